@@ -2,13 +2,13 @@
 #
 #   docker-compose -f docker-compose.yml -f docker-compose.chaos.yml up -d
 #
-# A node dials a peer through `toxiproxy`, at port 21000 + 10 × its own number + the peer's; deploy/chaos-test.sh makes the
-# proxies over the HTTP interface (localhost:8474) and runs a short schedule through it.
+# A node dials a peer through `toxiproxy`, at port 21000 + 10 × its own number + the peer's; deploy/chaos-test.sh creates the
+# proxies with the HTTP API (localhost:8474) and runs a short schedule through it.
 version: "3.8"
 
 services:
   toxiproxy:
-    # The proxy of this repository (./dev image chaos); CHAOS_PROXY_IMAGE names the image of Toxiproxy itself in its place.
+    # The proxy of this repository (./dev image chaos); CHAOS_PROXY_IMAGE selects another image, such as Toxiproxy.
     image: ${CHAOS_PROXY_IMAGE:-rookery-fault-proxy:dev}
     read_only: true
     cap_drop: [ALL]

@@ -1,12 +1,12 @@
 # Three nodes on this machine: docker-compose up -d (image: ./dev image, or docker build -f deploy/Dockerfile -t rookery:dev .)
 #
-# `setup` makes keys, certificates and configuration once, one volume a node, so that no node reads another's key.
-# `ready` ends with 0 when the cluster serves. The nodes are localhost:7441 to 7443 on this machine, and under the same
-# ports n1, n2, n3 inside. The administrator's package is in the volume `admin`:
+# `setup` creates keys, certificates and configuration once. Each node has its own volume and cannot read other keys.
+# `ready` exits with 0 when the cluster is ready. The nodes listen on localhost:7441 to 7443, and as n1, n2, n3 on the
+# same ports inside the Compose network. The administrator's package is in the volume `admin`:
 #
 #   docker cp "$(docker-compose ps -q ready)":/client/admin.zip . && rookery context import admin.zip
 #
-# Only what compose 1.29 and v2 share is used.
+# This file works with both Compose 1.29 and v2.
 version: "3.8"
 
 x-hardened: &hardened

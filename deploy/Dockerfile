@@ -1,4 +1,4 @@
-# The whole build in containers, for people with a registry: docker build -f deploy/Dockerfile -t rookery:dev .
+# Builds everything in containers (needs registry access): docker build -f deploy/Dockerfile -t rookery:dev .
 # `./dev image` makes the same image from a binary that was built on the host, and needs no registry.
 
 FROM rust:1.95-bookworm AS build
@@ -17,7 +17,7 @@ RUN for folder in etc/rookery var/lib/rookery setup/ca setup/admin setup/n1 setu
 
 FROM scratch
 COPY --from=build /image/rookery /rookery
-# Empty folders: a named volume takes owner and mode from the one it covers, and the node wants them closed.
+# Empty folders: a named volume inherits owner and mode from its mount point, and the node requires mode 0700.
 COPY --from=build --chown=65532:65532 /rootfs/ /
 USER 65532:65532
 ENV ROOKERY_CONFIG_FILE=/etc/rookery/rookery.toml

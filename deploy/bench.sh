@@ -6,7 +6,7 @@ export ROOKERY_CONFIG=$folder/contexts
 playground=$!
 trap 'kill "$playground" 2>/dev/null; wait "$playground" 2>/dev/null; rm -rf "$folder"' EXIT
 for _ in $(seq 120); do
-  grep -q 'The cluster serves' "$folder/dev.txt" && break
+  grep -q 'The cluster is ready' "$folder/dev.txt" && break
   sleep 0.5
 done
 nodes=$(pgrep -P "$playground")

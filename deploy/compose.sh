@@ -1,7 +1,7 @@
-# What the trials of the compose files share; sourced by them with the project's name, the time that a call may take, and
-# the files. Leaves `rookery`, `compose` and `folder`, and takes everything down at the end.
+# Shared code of the Compose tests. Source it with the project name, the call timeout and the Compose files as
+# arguments. Sets `rookery`, `compose` and `folder`, and removes the containers on exit.
 #
-# ROOKERY_BIN names the binary that speaks to the cluster from outside; else the one that `./dev image` built is taken.
+# ROOKERY_BIN is the client binary to use on the host. The default is the one that `./dev image` built.
 rookery=${ROOKERY_BIN:-${ROOKERY_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/rookery}/image-target/context/rookery}
 if command -v docker-compose >/dev/null; then compose=(docker-compose); else compose=(docker compose); fi
 compose+=(-p "$1-$$")
@@ -19,16 +19,16 @@ trap finish EXIT
 
 step() { printf '== %s\n' "$*"; }
 fail() { printf 'FAILED: %s\n' "$*"; exit 1; }
-through() { # NODE ARGUMENTS...: rookery as the administrator, through one node alone
+through() { # NODE ARGUMENTS...: runs rookery as the Cluster Admin, connected only to this node
   local port=744${1#n}
   shift
   "$rookery" --context-file "$folder/admin.zip" --address "localhost:$port" --timeout "$call_timeout" "$@"
 }
-up() { # until the cluster is ready; its administrator's package is in the folder then
+up() { # starts the cluster, waits until it is ready, and copies admin.zip to $folder
   local ready status
   "${compose[@]}" up -d 2>&1 | tail -n 3
   ready=$("${compose[@]}" ps -q ready)
-  status=$(timeout 120 docker wait "$ready") || fail "ready did not end within 120 s"
-  [ "$status" = 0 ] || fail "ready ended with $status"
+  status=$(timeout 120 docker wait "$ready") || fail "the cluster was not ready within 120 s"
+  [ "$status" = 0 ] || fail "the readiness check exited with $status"
   docker cp "$ready:/client/admin.zip" "$folder/admin.zip"
 }

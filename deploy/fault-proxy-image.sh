@@ -1,4 +1,4 @@
-# Builds the image rookery-fault-proxy:dev FROM scratch: the proxy of the tests, which speaks Toxiproxy's interface.
+# Builds the image rookery-fault-proxy:dev FROM scratch: the test proxy, which implements the Toxiproxy API.
 # Sourced by `./dev image chaos`, after deploy/image.sh, whose folders it uses.
 # shellcheck shell=bash
 

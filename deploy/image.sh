@@ -1,7 +1,7 @@
 # Builds the container image rookery:dev FROM scratch, from a static binary built on this machine. Sourced by `./dev image`.
 # shellcheck shell=bash
 #
-# The binary needs no file of the image: glibc is linked statically (`crt-static`, with an explicit --target, so that
+# The binary is self-contained: glibc is linked statically (`crt-static`, with an explicit --target, so that
 # build scripts stay dynamic). The static libstdc++ must come first and alone in its folder: otherwise the program links
 # without an error and crashes.
 
@@ -30,7 +30,7 @@ strip "$context/rookery"
 "$context/rookery" --version >/dev/null || { say "the static binary does not run"; exit 1; }
 
 if ! docker info >/dev/null 2>&1; then
-  say "no Docker engine answers; the image's content is in $context (deploy/Dockerfile.binary builds it)"
+  say "cannot connect to Docker; the build context is in $context (build it with deploy/Dockerfile.binary)"
   exit 1
 fi
 docker build -q -f deploy/Dockerfile.binary -t rookery:dev "$context" >/dev/null

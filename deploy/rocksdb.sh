@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compiles librocksdb.a into FOLDER from the sources of the pinned crate librocksdb-sys.
 #
-# usage: deploy/rocksdb.sh FOLDER LEVEL   (LEVEL: of optimisation, 0 to 3)
+# usage: deploy/rocksdb.sh FOLDER LEVEL   (LEVEL: optimisation level, 0 to 3)
 #
 # The crate compiles 343 files one by one, and most of that time goes into the same headers. Here each translation unit
 # includes about 30 of them, which takes a fifth of the time. Defines and flags are those of the crate's build.rs.
@@ -17,7 +17,7 @@ crate=$(cargo metadata --locked --format-version 1 |
   grep -o '"manifest_path":"[^"]*/librocksdb-sys-[^"]*/Cargo.toml"' | head -n 1 | cut -d '"' -f 4)
 crate=${crate%/Cargo.toml}
 [ -f "$crate/rocksdb_lib_sources.txt" ] || {
-  echo "the sources of librocksdb-sys are missing: cargo metadata named '$crate'" >&2
+  echo "the sources of librocksdb-sys are missing: cargo metadata returned '$crate'" >&2
   exit 1
 }
 

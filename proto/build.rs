@@ -203,7 +203,7 @@ fn request(area: &str, options: &Options, rpc: &MethodDescriptor) -> Result<Stri
     if matches!(options.list, "database" | "reads") {
         let field =
             ["database", "name"].into_iter().find(|it| input.get_field_by_name(it).is_some());
-        let field = field.ok_or_else(|| format!("{} names no database", input.full_name()))?;
+        let field = field.ok_or_else(|| format!("{} has no database field", input.full_name()))?;
         writeln!(
             code,
             "impl DatabaseRequest for {path} {{ fn database(&self) -> &str {{ &self.{field} }} }}"
@@ -219,7 +219,7 @@ fn commands(contract: &Contract) -> Result<String> {
     let mut rows = String::new();
     for field in message.fields() {
         let Kind::Message(command) = field.kind() else {
-            return Err(format!("{} is no message", field.full_name()).into());
+            return Err(format!("{} is not a message", field.full_name()).into());
         };
         writeln!(rows, "{} {};", camel(&field.name().replace('_', "-")), command.name())?;
     }

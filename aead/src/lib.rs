@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_is_that_of_the_crate_chacha20poly1305() {
+    fn output_matches_the_chacha20poly1305_crate() {
         for len in (0..300).chain([1_023, 4_076, 4_096, 70_000]) {
             let key: [u8; 32] = bytes(32, len).try_into().unwrap();
             let nonce: [u8; NONCE_BYTES] = bytes(NONCE_BYTES, len + 1).try_into().unwrap();
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_authenticate_stays_as_it_is() {
+    fn failed_authentication_leaves_the_buffer_unchanged() {
         let (key, nonce) = ([1; 32], [2; NONCE_BYTES]);
         let mut sealed = bytes(500, 0);
         let tag = encrypt(&key, nonce, b"place", &mut sealed).unwrap();

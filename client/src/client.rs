@@ -193,7 +193,7 @@ impl Client {
         let address = self.candidates().into_iter().next();
         match address {
             Some(address) => self.channel_to(&address).map_err(Attempt::into_error),
-            None => Err(Attempt::no_address("the context names no address").into_error()),
+            None => Err(Attempt::no_address("the context has no addresses").into_error()),
         }
     }
 
@@ -232,7 +232,7 @@ impl Client {
             candidates.retain(|address| !unfit.contains(address));
             if candidates.is_empty() {
                 let last =
-                    told.unwrap_or_else(|| Attempt::no_address("the context names no address"));
+                    told.unwrap_or_else(|| Attempt::no_address("the context has no addresses"));
                 return Err(give_up(kind, ambiguous, last));
             }
             for (position, address) in candidates.iter().enumerate() {

@@ -36,7 +36,7 @@ pub(crate) struct Trust {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The address is not `host:port`.
-    #[error("{0:?} is not host:port")]
+    #[error("invalid address {0:?}: expected host:port")]
     Address(String),
     /// The TCP connection failed.
     #[error("cannot connect to {address}: {source}")]
@@ -51,7 +51,7 @@ pub(crate) enum Error {
     #[error("{0}")]
     Tls(String),
     /// The connection timed out.
-    #[error("{address} did not answer within {seconds} s ({step})")]
+    #[error("connection to {address} timed out after {seconds} s ({step})")]
     Timeout {
         /// `host:port`.
         address: String,
@@ -132,12 +132,13 @@ fn tls_error(address: &str, ca: &str, error: std::io::Error) -> Error {
 fn tls_problem(address: &str, ca: &str, problem: &rustls::Error) -> String {
     use rustls::{CertificateError as Certificate, Error::InvalidCertificate};
     let InvalidCertificate(problem) = problem else {
-        return format!("TLS with {address}: {problem}");
+        return format!("TLS handshake with {address} failed: {problem}");
     };
     if matches!(problem, Certificate::UnknownIssuer | Certificate::BadSignature) {
         return format!(
-            "{address} is not signed by {ca}: it belongs to another cluster, or was set up with a CA of its own"
+            "the certificate of {address} is not signed by {ca}: the node belongs to another \
+             cluster, or was set up with a different CA"
         );
     }
-    format!("the certificate of {address}: {problem}")
+    format!("cannot verify the certificate of {address}: {problem}")
 }

@@ -47,7 +47,7 @@ pub enum Error {
         problem: String,
     },
     /// The package is malformed.
-    #[error("package: {0}")]
+    #[error("invalid package: {0}")]
     Package(String),
 }
 
@@ -126,11 +126,11 @@ impl Context {
         let files = package_files(bytes)?;
         let text = files
             .get(CONTEXT_FILE)
-            .ok_or_else(|| Error::Package(format!("holds no {CONTEXT_FILE}")))?;
+            .ok_or_else(|| Error::Package(format!("{CONTEXT_FILE} is missing")))?;
         Self::assemble(text, |name| {
             let file = name.to_str().and_then(|name| files.get(name));
             file.map(|bytes| bytes.to_vec())
-                .ok_or_else(|| Error::Package(format!("holds no {}", name.display())))
+                .ok_or_else(|| Error::Package(format!("{} is missing", name.display())))
         })
     }
 
@@ -237,11 +237,13 @@ impl ContextFile {
     /// # Errors
     /// [`Error::Parse`] if the text is malformed.
     pub fn parse(text: &[u8]) -> Result<Self, Error> {
-        let text = std::str::from_utf8(text).map_err(|_| Error::Parse("is not UTF-8".into()))?;
+        let text = std::str::from_utf8(text).map_err(|_| Error::Parse("not valid UTF-8".into()))?;
         let file: Self =
             toml::from_str(text).map_err(|e| Error::Parse(e.to_string().trim_end().to_owned()))?;
         if file.addresses.is_empty() || file.addresses.len() > ADDRESSES_MAX {
-            return Err(Error::Parse(format!("addresses must name 1 to {ADDRESSES_MAX} nodes")));
+            return Err(Error::Parse(format!(
+                "addresses must list between 1 and {ADDRESSES_MAX} nodes"
+            )));
         }
         Ok(file)
     }
@@ -259,7 +261,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
     let file = std::fs::File::open(path).map_err(failed)?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let why = format!("is larger than {FILE_BYTES_MAX} bytes, which no file of a context is");
+        let why = format!("file is larger than the limit of {FILE_BYTES_MAX} bytes");
         return Err(failed(std::io::Error::other(why)));
     }
     Ok(bytes)
@@ -270,7 +272,7 @@ fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'st
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| Error::Credential { what, problem: e.to_string() })?;
     if found.is_empty() {
-        return Err(Error::Credential { what, problem: "holds no PEM certificate".into() });
+        return Err(Error::Credential { what, problem: "no PEM certificate found".into() });
     }
     Ok(found)
 }
@@ -284,14 +286,14 @@ pub fn package_files(bytes: &[u8]) -> Result<BTreeMap<String, Zeroizing<Vec<u8>>
     let refused = |e: zip::result::ZipError| Error::Package(e.to_string());
     let mut archive = zip::ZipArchive::new(Cursor::new(bytes)).map_err(refused)?;
     if archive.len() > PACKAGE_FILES_MAX {
-        return Err(Error::Package(format!("holds more than {PACKAGE_FILES_MAX} files")));
+        return Err(Error::Package(format!("too many files (the limit is {PACKAGE_FILES_MAX})")));
     }
     let mut files = BTreeMap::new();
     for at in 0..archive.len() {
         let file = archive.by_index(at).map_err(refused)?;
         let name = plain_name(file.name())?.to_owned();
         if !file.is_file() {
-            return Err(Error::Package(format!("{name:?} is not a plain file")));
+            return Err(Error::Package(format!("{name:?} is not a regular file")));
         }
         let mut content = Zeroizing::new(Vec::new());
         file.take(FILE_BYTES_MAX + 1)
@@ -301,7 +303,7 @@ pub fn package_files(bytes: &[u8]) -> Result<BTreeMap<String, Zeroizing<Vec<u8>>
             return Err(Error::Package(format!("{name} is larger than {FILE_BYTES_MAX} bytes")));
         }
         if files.insert(name.clone(), content).is_some() {
-            return Err(Error::Package(format!("holds {name} twice")));
+            return Err(Error::Package(format!("duplicate file {name}")));
         }
     }
     Ok(files)
@@ -314,7 +316,9 @@ fn plain_name(name: &str) -> Result<&str, Error> {
         && !name.starts_with('.')
         && !name.contains(['/', '\\', ':', '\0'])
         && !name.chars().any(char::is_control);
-    plain.then_some(name).ok_or_else(|| Error::Package(format!("the name {name:?} is refused")))
+    plain
+        .then_some(name)
+        .ok_or_else(|| Error::Package(format!("file name {name:?} is not allowed")))
 }
 
 #[cfg(test)]
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_package_becomes_a_context() {
+    fn context_is_loaded_from_a_package() {
         let (certificate, key) = certificate_and_key();
         let package = zip_of(&[
             ("context.toml", CONTEXT.as_bytes()),
@@ -361,23 +365,26 @@ mod tests {
     }
 
     #[test]
-    fn packages_that_write_elsewhere_or_do_not_fit_are_refused() {
+    fn unsafe_malformed_and_oversized_packages_are_refused() {
         let (certificate, key) = certificate_and_key();
         let check = |entries: &[(&str, &[u8])], words: &str| {
             let error = Context::from_package(&zip_of(entries)).unwrap_err().to_string();
             assert!(error.contains(words), "{words:?} is not in {error}");
         };
-        let name = |name: &str| check(&[(name, b"x")], "is refused");
+        let name = |name: &str| check(&[(name, b"x")], "is not allowed");
         for bad in ["../evil", "/etc/passwd", "a/b", "..\\evil", "C:evil", ".bashrc", "a\nb"] {
             name(bad);
         }
-        check(&[("README.md", b"x")], "holds no context.toml");
-        check(&[("context.toml", CONTEXT.as_bytes())], "holds no alice.crt");
+        check(&[("README.md", b"x")], "context.toml is missing");
+        check(&[("context.toml", CONTEXT.as_bytes())], "alice.crt is missing");
         check(&[("context.toml", b"name = 1")], "invalid type");
         check(&[("context.toml", b"nam = 1")], "unknown field");
         let outside = CONTEXT.replace("\"alice.key\"", "\"../../id_rsa\"");
         let crt = certificate.as_bytes();
-        check(&[("context.toml", outside.as_bytes()), ("alice.crt", crt)], "holds no ../../id_rsa");
+        check(
+            &[("context.toml", outside.as_bytes()), ("alice.crt", crt)],
+            "../../id_rsa is missing",
+        );
         check(
             &[
                 ("context.toml", CONTEXT.as_bytes()),
@@ -385,13 +392,13 @@ mod tests {
                 ("alice.key", key.as_bytes()),
                 ("ca.crt", crt),
             ],
-            "certificate: holds no PEM",
+            "certificate: no PEM certificate found",
         );
         let large = vec![0_u8; 2 * 1024 * 1024];
         check(&[("large", &large)], "is larger than");
         let names: Vec<String> = (0..40).map(|n| format!("f{n}")).collect();
         let many: Vec<(&str, &[u8])> = names.iter().map(|n| (n.as_str(), &b""[..])).collect();
-        check(&many, "holds more than");
+        check(&many, "too many files");
         let error = Context::from_package(b"no zip").unwrap_err().to_string();
         assert!(error.starts_with("package: "), "{error}");
     }

@@ -15,9 +15,9 @@ pub struct Failure {
     pub code: Code,
     /// Stable reason in `UPPER_SNAKE` case, such as `CLEARANCE_TOO_LOW`; empty if the error does not come from a node.
     pub reason: String,
-    /// Message for people.
+    /// Human-readable message.
     pub message: String,
-    /// Additional facts, such as `required`, `have` and `rule`.
+    /// Additional details, such as `required`, `have` and `rule`.
     pub metadata: BTreeMap<String, String>,
     /// The invalid fields of the request.
     pub violations: Vec<FieldViolation>,
@@ -137,7 +137,7 @@ pub enum Error {
     /// The requested object does not exist.
     #[error("{0}")]
     NotFound(Box<Failure>),
-    /// The object to create exists already.
+    /// The object to create already exists.
     #[error("{0}")]
     AlreadyExists(Box<Failure>),
     /// A precondition failed because the object has changed in the meantime.
@@ -289,7 +289,7 @@ impl Attempt {
 
     /// Returns the result of an attempt that timed out.
     pub(crate) fn timed_out(limit: Duration) -> Self {
-        let message = format!("no answer within {:.1} s", limit.as_secs_f64());
+        let message = format!("no response within {:.1} s", limit.as_secs_f64());
         Self::Lost(Failure::local(Code::DeadlineExceeded, message))
     }
 
@@ -415,14 +415,14 @@ fn transport(status: &Status) -> Option<Transport> {
             // In TLS 1.3, the client finishes its handshake before the server checks the client's certificate. A
             // refusal arrives later, as an alert.
             if let Some(refused @ rustls::Error::AlertReceived(_)) = inner {
-                return Some(Transport::Tls(format!("the node ended the connection: {refused}")));
+                return Some(Transport::Tls(format!("the node closed the connection: {refused}")));
             }
         }
         if error.is::<tonic::TimeoutExpired>() {
             return None; // The call timed out, not the connection.
         }
         if error.is::<tonic::transport::Error>() {
-            found = Some(Transport::Lost(format!("the connection ended: {}", chain(error))));
+            found = Some(Transport::Lost(format!("connection lost: {}", chain(error))));
         }
         cause = error.source();
     }
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_becomes_its_error() {
+    fn every_status_code_maps_to_an_error_kind() {
         let check = |code: Code, reason: &str, kind: &str| {
             let error = Error::from_status(&status(code, reason, &[]));
             assert_eq!((error.kind(), error.reason(), error.code()), (kind, reason, code));
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_message_says_is_not_said_again_for_its_field() {
+    fn field_violation_is_omitted_if_it_repeats_the_message() {
         let check = |message: &str, description: &str, expected: &str| {
             let mut details = ErrorDetails::new();
             details.add_bad_request_violation("name", description);
@@ -514,9 +514,9 @@ mod tests {
             assert_eq!(Failure::from_status(&status).to_string(), expected);
         };
         check(
-            "there is a database sales already",
-            "there is a database sales already",
-            "there is a database sales already",
+            "database sales already exists",
+            "database sales already exists",
+            "database sales already exists",
         );
         check("name: must not be empty.", "must not be empty", "name: must not be empty.");
         check("malformed", "must not be empty", "malformed\n  name: must not be empty");
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_from_garbage_is_still_an_error() {
+    fn status_with_malformed_details_is_still_an_error() {
         let status = Status::with_details(Code::Aborted, "x", vec![0xff; 20].into());
         assert_eq!(Error::from_status(&status).kind(), "conflict");
     }

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_jitter_and_stay_in_bounds() {
+    fn backoff_is_exponential_jittered_and_bounded() {
         let ms = Duration::from_millis;
         let check = |attempt, asked, fraction, expected| {
             assert_eq!(Policy::default().pause(attempt, asked, fraction), expected);

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_kept_for_its_owner_and_forgotten_when_it_is_over() {
+    fn session_file_is_private_and_deleted_after_expiry() {
         let folder = tempfile::tempdir().unwrap();
         assert!(Session::load(folder.path()).is_none());
         let later = now_unix_ms() + 60_000;
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_cannot_be_sent_is_not_sent() {
+    fn invalid_token_is_not_sent() {
         for token in ["", "a\nb", "ä\u{0}"] {
             assert!(Session::new(token, i64::MAX).metadata().is_none(), "{token:?}");
         }

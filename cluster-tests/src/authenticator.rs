@@ -36,7 +36,7 @@ fn at(secret: &[u8], step: i64) -> Result<String> {
 mod tests {
     /// Test vectors from RFC 6238, appendix B. They have eight digits, of which the last six are compared.
     #[test]
-    fn codes_are_those_of_the_rfc() {
+    fn codes_match_the_rfc_test_vectors() {
         let check = |seconds: i64, expected: &str| {
             assert_eq!(super::at(b"12345678901234567890", seconds / 30).unwrap(), expected);
         };

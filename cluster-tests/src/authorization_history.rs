@@ -96,7 +96,7 @@ impl fmt::Display for Violation {
         let (node, start, end) = (request.node + 1, request.start, request.end);
         write!(
             f,
-            "n{node} {decided} a request of {start:.1?} to {end:.1?}, which none of the versions {from} to {to} does"
+            "n{node} {decided} a request from {start:.1?} to {end:.1?}, which contradicts all versions from {from} to {to}"
         )?;
         match acknowledged {
             Some(at) => write!(
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_order_each_request_is_explained_by_itself() {
+    fn unordered_requests_are_checked_independently() {
         let mut dice = Dice(20_261_122);
         let (mut legal, mut illegal) = (0, 0);
         for round in 0..30_000 {
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn coverage_counts_what_came_right_after_a_revocation() {
+    fn coverage_counts_requests_right_after_a_revocation() {
         let made = requests(&[
             (0, 150, 160, false),
             (0, 210, 220, false),

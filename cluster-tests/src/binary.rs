@@ -19,10 +19,14 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 pub fn path() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("ROOKERY_BIN") {
         let path = PathBuf::from(path);
-        anyhow::ensure!(path.is_file(), "ROOKERY_BIN names {}, which is no file", path.display());
+        anyhow::ensure!(
+            path.is_file(),
+            "ROOKERY_BIN is set to {}, which is not a file",
+            path.display()
+        );
         return Ok(path);
     }
-    let program = std::env::current_exe().context("the path of this program")?;
+    let program = std::env::current_exe().context("locating this executable")?;
     let beside = program.ancestors().skip(1).take(2).map(|folder| folder.join("rookery"));
     match beside.into_iter().find(|candidate| candidate.is_file()) {
         Some(path) => Ok(path),
@@ -58,7 +62,7 @@ pub async fn run(
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(COMMAND_LIMIT, command.output())
         .await
-        .with_context(|| format!("`rookery {}` did not end in time", arguments.join(" ")))??;
+        .with_context(|| format!("`rookery {}` timed out", arguments.join(" ")))??;
     Ok(Output {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -78,7 +82,7 @@ pub async fn succeed(
     let output = run(folder, environment, arguments).await?;
     anyhow::ensure!(
         output.code == 0,
-        "`rookery {}` ended with {}\n{}{}",
+        "`rookery {}` exited with {}\n{}{}",
         arguments.join(" "),
         output.code,
         output.stdout,

@@ -207,7 +207,7 @@ impl Cluster {
     /// # Errors
     /// A node is not ready within `limit`, or has exited unexpectedly.
     pub async fn ready_within(&mut self, limit: Duration) -> Result<()> {
-        self.nobody_died()?;
+        self.check_no_node_died()?;
         for at in self.running() {
             let name = self.nodes[at].name.clone();
             let admin = self.admin(at)?;
@@ -222,7 +222,7 @@ impl Cluster {
             })
             .await;
             if outcome.is_err() {
-                self.nobody_died()?;
+                self.check_no_node_died()?;
             }
             outcome?;
         }
@@ -233,7 +233,7 @@ impl Cluster {
     ///
     /// # Errors
     /// A process has exited. The error contains its last log lines.
-    fn nobody_died(&mut self) -> Result<()> {
+    fn check_no_node_died(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             if let Some(status) = node.died() {
                 anyhow::bail!(node.told_death(status));
@@ -302,7 +302,7 @@ impl Cluster {
     /// The nodes do not reach the same index, their hashes differ (promise S5 in `docs/testing.md`), or a node has
     /// exited unexpectedly.
     pub async fn same_state(&mut self) -> Result<BTreeMap<String, (u64, String)>> {
-        self.nobody_died()?;
+        self.check_no_node_died()?;
         let running = self.running();
         let this = &*self;
         eventually("equal state on all nodes", HEAL_LIMIT, async || {

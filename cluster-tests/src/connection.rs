@@ -29,12 +29,12 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 /// A verifier that accepts only one server certificate, and checks that the server has its private key.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedVerifier {
     certificate: CertificateDer<'static>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -78,9 +78,9 @@ impl ServerCertVerifier for Pinned {
 /// A resolver that always presents this client certificate and key, even if they do not match or the server asks for
 /// other issuers or signature schemes.
 #[derive(Debug)]
-struct Presents(Arc<CertifiedKey>);
+struct FixedResolver(Arc<CertifiedKey>);
 
-impl ResolvesClientCert for Presents {
+impl ResolvesClientCert for FixedResolver {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -125,7 +125,8 @@ impl Tls {
         identity: Option<&Identity>,
     ) -> Result<ClientConfig> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let pinned = Pinned { certificate: server.clone(), provider: Arc::clone(&provider) };
+        let pinned =
+            PinnedVerifier { certificate: server.clone(), provider: Arc::clone(&provider) };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&self.versions)?
             .dangerous()
@@ -134,7 +135,8 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some(identity) => {
                 let key = provider.key_provider.load_private_key(identity.key.clone_key())?;
-                let presents = Presents(Arc::new(CertifiedKey::new(identity.chain.clone(), key)));
+                let presents =
+                    FixedResolver(Arc::new(CertifiedKey::new(identity.chain.clone(), key)));
                 builder.with_client_cert_resolver(Arc::new(presents))
             }
         };

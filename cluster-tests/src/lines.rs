@@ -68,13 +68,13 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    /// Returns the entrance to the client listener of `node`.
+    /// Returns the connection details for the client listener of `node`.
     #[must_use]
     pub fn of(node: &Node, identity: &Identity) -> Self {
         Self::new(node.addresses.client, node.certificate(), identity)
     }
 
-    /// Returns the entrance to the client listener at `address`, which must present the certificate `server`.
+    /// Returns the connection details for the client listener at `address`, which must present the certificate `server`.
     #[must_use]
     pub fn new(address: SocketAddr, server: &CertificateDer<'static>, identity: &Identity) -> Self {
         Self { address, server: server.clone(), identity: identity.clone() }
@@ -255,7 +255,7 @@ fn parse_headers(bytes: &[u8]) -> Result<HeaderMap> {
 
 /// The outcome of one session.
 #[derive(Debug)]
-pub struct Told {
+pub struct SessionResult {
     /// The line that the session used.
     pub line: Line,
     /// Requests that got a decision.
@@ -268,7 +268,7 @@ pub struct Told {
 pub struct Watch {
     began: Instant,
     stop: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<Told>>,
+    tasks: Vec<JoinHandle<SessionResult>>,
 }
 
 impl Watch {
@@ -314,7 +314,7 @@ impl Watch {
     ///
     /// # Errors
     /// A session panicked.
-    pub async fn finish(self) -> Result<Vec<Told>> {
+    pub async fn finish(self) -> Result<Vec<SessionResult>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut told = Vec::new();
         for task in self.tasks {
@@ -331,8 +331,8 @@ async fn repeat(
     began: Instant,
     stop: &AtomicBool,
     pause: Duration,
-) -> Told {
-    let mut told = Told { line: session.line, requests: Vec::new(), last: None };
+) -> SessionResult {
+    let mut told = SessionResult { line: session.line, requests: Vec::new(), last: None };
     while !stop.load(Ordering::Relaxed) {
         let start = began.elapsed();
         let made = tokio::time::timeout(ANSWER_LIMIT, session.make(target)).await;
@@ -355,7 +355,7 @@ async fn repeat(
 
 /// Groups the requests of all sessions by line.
 #[must_use]
-pub fn by_line(told: Vec<Told>) -> BTreeMap<Line, Vec<Request>> {
+pub fn by_line(told: Vec<SessionResult>) -> BTreeMap<Line, Vec<Request>> {
     let mut lines: BTreeMap<Line, Vec<Request>> = BTreeMap::new();
     for one in told {
         lines.entry(one.line).or_default().extend(one.requests);

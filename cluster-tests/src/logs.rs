@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 /// Warnings that every test accepts, because they are about the machine: its disk is shared with other tests and
 /// programs.
-const OF_THE_MACHINE: [&str; 1] = ["the disk of this node stands still"];
+const OF_THE_MACHINE: [&str; 1] = ["the disk of this node is stalled"];
 
 /// Maximum number of lines reported per log.
 const REPORTED_MAX: usize = 20;

@@ -23,7 +23,7 @@ pub struct Hit {
 
 /// The result of a search.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct SearchResult {
     /// Number of files read.
     pub files: usize,
     /// Number of bytes read.
@@ -37,16 +37,20 @@ pub struct Found {
 ///
 /// # Errors
 /// A file cannot be read. Files that disappear during the search are skipped.
-pub fn search(folder: &Path, markers: &[String]) -> Result<Found> {
+pub fn search(folder: &Path, markers: &[String]) -> Result<SearchResult> {
     let patterns: Vec<(String, Vec<Vec<u8>>)> =
         markers.iter().map(|marker| (marker.clone(), encodings(marker))).collect();
-    let mut found = Found::default();
+    let mut found = SearchResult::default();
     walk(folder, &patterns, &mut found)
         .with_context(|| format!("searching {}", folder.display()))?;
     Ok(found)
 }
 
-fn walk(folder: &Path, patterns: &[(String, Vec<Vec<u8>>)], found: &mut Found) -> Result<()> {
+fn walk(
+    folder: &Path,
+    patterns: &[(String, Vec<Vec<u8>>)],
+    found: &mut SearchResult,
+) -> Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let path = entry.path();

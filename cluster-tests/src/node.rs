@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_that_nobody_asked_for_is_told_once() {
+    async fn unexpected_exit_is_reported_once() {
         let folder = tempfile::tempdir().unwrap();
         let mut node = dead(folder.path());
         assert_eq!(node.died().unwrap().code(), Some(1));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_was_started_to_die_may_unless_it_stays_dead() {
+    fn expected_crash_is_accepted_unless_the_node_stays_down() {
         let folder = tempfile::tempdir().unwrap();
         let mut node = dead(folder.path());
         node.meant_to_die = true;

@@ -107,7 +107,7 @@ struct Probe {
 
 /// The result of probing one revocation.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct ProbeResult {
     /// Number of calls that were allowed before the acknowledgement.
     pub before: usize,
     /// Number of calls that started after the acknowledgement. All of them were refused.
@@ -128,7 +128,7 @@ pub async fn through(
     calls: &[Call],
     reasons: &[&str],
     revoke: impl Future<Output = Result<(), Status>>,
-) -> Result<Seen> {
+) -> Result<ProbeResult> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut probers = Vec::new();
     for (node, caller) in cluster.everywhere(Some(identity))?.into_iter().enumerate() {
@@ -144,7 +144,7 @@ pub async fn through(
     let acknowledged = Instant::now();
     tokio::time::sleep(AFTER).await;
     stop.store(true, Ordering::Relaxed);
-    let mut seen = Seen { took: acknowledged - asked, ..Seen::default() };
+    let mut seen = ProbeResult { took: acknowledged - asked, ..ProbeResult::default() };
     for (node, call, prober) in probers {
         let probes = prober.await?;
         let who = format!("n{}, {}", node + 1, call.name());
@@ -177,7 +177,7 @@ fn judge(
     probes: &[Probe],
     acknowledged: Instant,
     reasons: &[&str],
-    seen: &mut Seen,
+    seen: &mut ProbeResult,
 ) -> Result<()> {
     let mut told = false;
     for probe in probes {

@@ -42,7 +42,7 @@ struct Ack {
 
 /// The acknowledged writes of a load.
 #[derive(Debug, Default)]
-pub struct Written {
+pub struct AcknowledgedWrites {
     /// Documents of all acknowledged writes, by id.
     pub documents: BTreeMap<String, String>,
     /// Longest time between two successive acknowledgements, over all writers together.
@@ -50,7 +50,7 @@ pub struct Written {
 }
 
 impl Load {
-    /// Starts `writers` tasks that put documents into `database`. Each one starts with another of the `callers`.
+    /// Starts `writers` tasks that put documents into `database`. Each one starts with a different caller.
     #[must_use]
     pub fn start(callers: &[Caller], database: &str, writers: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -94,7 +94,7 @@ impl Load {
     ///
     /// # Errors
     /// A writer got an error that a retry cannot fix.
-    pub async fn finish(self) -> Result<Written> {
+    pub async fn finish(self) -> Result<AcknowledgedWrites> {
         self.stop.store(true, Ordering::Relaxed);
         let mut acks = Vec::new();
         for writer in self.writers {
@@ -104,7 +104,7 @@ impl Load {
         let longest_gap =
             acks.windows(2).map(|pair| pair[1].at - pair[0].at).max().unwrap_or_default();
         let documents = acks.into_iter().map(|ack| (ack.id, ack.json)).collect();
-        Ok(Written { documents, longest_gap })
+        Ok(AcknowledgedWrites { documents, longest_gap })
     }
 }
 
@@ -155,7 +155,7 @@ fn worth_a_retry(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
 }
 
-impl Written {
+impl AcknowledgedWrites {
     /// Reads all documents through `caller`, linearizably, and checks that each acknowledged document is unchanged,
     /// byte for byte.
     ///

@@ -47,7 +47,7 @@ fn generate(c: &mut Criterion) {
     });
     let key = rcgen::KeyPair::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
-    c.bench_function("certify the key of a request", |b| {
+    c.bench_function("sign a certificate request", |b| {
         b.iter(|| {
             let csr = SigningRequest::parse(black_box(csr.der())).unwrap();
             certificates::issue_for_request(&request(), &csr, &ca.der, ca.key_pem.expose()).unwrap()
@@ -72,10 +72,10 @@ fn open(c: &mut Criterion) {
     let mut group = c.benchmark_group("open a PFX");
     group.sample_size(10);
     for (name, how) in [
-        ("2,048 rounds, as OpenSSL makes them", &["-iter", "2048"][..]),
+        ("2,048 rounds, the OpenSSL default", &["-iter", "2048"][..]),
         ("2,048 rounds, RC2-40", &["-iter", "2048", "-legacy"]),
-        ("600,000 rounds, as NSS makes them", &["-iter", "600000"]),
-        ("1,000,000 rounds twice, the most that is done", &["-iter", "1000000"]),
+        ("600,000 rounds, the NSS default", &["-iter", "600000"]),
+        ("1,000,000 rounds twice, the maximum", &["-iter", "1000000"]),
     ] {
         let file = pfx(&issued, how);
         group.bench_function(name, |b| {

@@ -83,23 +83,20 @@ fn decide(c: &mut Criterion) {
             black_box(decide_database(caller, write, DatabaseId(next), NOW, 1).is_ok())
         });
     });
-    c.bench_function(
-        "allowed and its use noted: the same, with the minute of the connection",
-        |b| {
-            // Same as in `edge::connections`: a single atomic load if a use is already recorded for this minute.
-            let noted = AtomicI64::new(i64::MIN);
-            let mut next = 0;
-            b.iter(|| {
-                next = (next + 397) % GRANTS;
-                let caller = caller(&registry, black_box(&granted));
-                let allowed = decide_database(caller, write, DatabaseId(next), NOW, 1).is_ok();
-                let minute = black_box(NOW).0.div_euclid(60_000);
-                let first = noted.load(Ordering::Relaxed) != minute
-                    && noted.swap(minute, Ordering::Relaxed) != minute;
-                black_box((allowed, first))
-            });
-        },
-    );
+    c.bench_function("allowed: the same, with last-use tracking", |b| {
+        // Same as in `edge::connections`: a single atomic load if a use is already recorded for this minute.
+        let noted = AtomicI64::new(i64::MIN);
+        let mut next = 0;
+        b.iter(|| {
+            next = (next + 397) % GRANTS;
+            let caller = caller(&registry, black_box(&granted));
+            let allowed = decide_database(caller, write, DatabaseId(next), NOW, 1).is_ok();
+            let minute = black_box(NOW).0.div_euclid(60_000);
+            let first = noted.load(Ordering::Relaxed) != minute
+                && noted.swap(minute, Ordering::Relaxed) != minute;
+            black_box((allowed, first))
+        });
+    });
     c.bench_function("explained: one operation on a database, denied", |b| {
         b.iter(|| {
             let caller = caller(&registry, black_box(&granted));

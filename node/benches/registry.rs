@@ -85,7 +85,7 @@ fn build() -> Registry {
         began.elapsed()
     );
     println!(
-        "{per} bytes resident a certificate, of which its record is {}",
+        "{per} resident bytes per certificate, including {} for its record",
         record(1).encoded_len()
     );
     registry
@@ -102,7 +102,7 @@ fn lists(c: &mut Criterion, registry: &Registry) {
         ("all", base()),
         ("a common part of the name", Query { name_contains: "team 7".into(), ..base() }),
         ("a rare part of the name", Query { name_contains: "service 00042".into(), ..base() }),
-        ("a name that nobody has", Query { name_contains: "nobody".into(), ..base() }),
+        ("a name without matches", Query { name_contains: "absent".into(), ..base() }),
         ("a thumbprint of 2 digits", Query { prefix: prefix(2), ..base() }),
         ("a thumbprint of 12 digits", Query { prefix: prefix(12), ..base() }),
         ("Cluster Admins", Query { clearance: Some(Clearance::ClusterAdmin), ..base() }),
@@ -139,7 +139,7 @@ fn lists(c: &mut Criterion, registry: &Registry) {
 /// Changes the registry: copy, change, compare and publish. Then makes an access decision with the new registry.
 fn changes(c: &mut Criterion, registry: &Registry) {
     c.bench_function("copy of the registry", |b| b.iter(|| black_box(registry.clone())));
-    c.bench_function("edit of one certificate, and who lost rights", |b| {
+    c.bench_function("edit one certificate and find revoked permissions", |b| {
         let edited = CertificateRecord { disabled: true, ..record(4_711) };
         b.iter(|| {
             let mut next = registry.clone();

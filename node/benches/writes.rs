@@ -91,7 +91,7 @@ fn on_processor() -> Duration {
 }
 
 fn writes(c: &mut Criterion) {
-    let mut group = c.benchmark_group("writes, time on a processor");
+    let mut group = c.benchmark_group("writes, CPU time");
     // A sample has 64 entries, in one batch or in 64 batches. This takes long enough for a clock with a few hundred
     // ticks per second.
     for (entries, batches) in [(1, 64), (64, 1)] {
@@ -104,7 +104,7 @@ fn writes(c: &mut Criterion) {
             }
         }
         for (counted, mode) in [(0, "same length"), (1, "other length")] {
-            group.bench_function(format!("64 entries, {entries} a batch, {mode}"), |b| {
+            group.bench_function(format!("64 entries, {entries} per batch, {mode}"), |b| {
                 b.iter_custom(|times| {
                     let mut spent = Duration::ZERO;
                     for _ in 0..times {

@@ -43,7 +43,7 @@ const RESEALED_AT_ONCE: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The secret is not encrypted for this node yet.
-    #[error("the cluster secret {0} is not sealed to this node yet")]
+    #[error("cluster secret {0} has not been shared with this node yet")]
     NotSealedHere(u64),
     /// The secret cannot be decrypted, or the random number generator failed.
     #[error(transparent)]
@@ -59,31 +59,31 @@ impl From<Error> for Status {
             Error::NotSealedHere(_) => convert::Answer::new(
                 Code::Unavailable,
                 "CLUSTER_SECRET_MISSING",
-                "This node has not received the secret that second factors are sealed with; it joined a moment ago. \
-                 Try again, or ask another node.",
+                "This node joined recently and has not yet received the cluster secret that encrypts second factors. \
+                 Retry, or use another node.",
             )
             .retry()
             .status(),
-            Error::Crypto(cause) => convert::internal("A sealed secret could not be used", cause),
+            Error::Crypto(cause) => convert::internal("Could not encrypt or decrypt a secret", cause),
             Error::Consensus(error) => convert::status(error),
         }
     }
 }
 
-/// Access of this node to the cluster secrets.
+/// This node's handle to the cluster secrets.
 pub struct Secrets<'a> {
     engine: &'a dyn Engine,
     sealing: &'a SealingKey,
 }
 
 impl<'a> Secrets<'a> {
-    /// Creates access to the secrets that were encrypted for the key `sealing`.
+    /// Creates a handle to the secrets that were encrypted for the key `sealing`.
     #[must_use]
     pub fn new(engine: &'a dyn Engine, sealing: &'a SealingKey) -> Self {
         Self { engine, sealing }
     }
 
-    /// Returns the secret for encrypting new data. Creates one if there is none.
+    /// Returns the secret for encrypting new data. Creates it on first use.
     ///
     /// # Errors
     /// Returns an [`Error`] if the secret cannot be created or decrypted.
@@ -183,7 +183,10 @@ impl<'a> Secrets<'a> {
         // If too many secrets are in use, re-encrypt their data before a new secret is created.
         let room = registry.cluster_secrets().count() < limits::CLUSTER_SECRETS_MAX;
         if current.leaver_knew && room {
-            tracing::info!(key_id = current.key_id, "a member left that knew the cluster secret");
+            tracing::info!(
+                key_id = current.key_id,
+                "a removed member had access to the cluster secret"
+            );
             return self.make(&registry, current.key_id, deadline).await;
         }
         self.reseal(&registry, current, deadline).await?;
@@ -254,7 +257,7 @@ impl<'a> Secrets<'a> {
 
 fn owner(record: &SecondFactorRecord) -> Result<Thumbprint, Error> {
     let owner = Thumbprint::from_bytes(&record.sealed_for);
-    Ok(owner.map_err(|_| crypto::Error::NotAuthentic("the second factor names no owner"))?)
+    Ok(owner.map_err(|_| crypto::Error::NotAuthentic("the second factor has no valid owner"))?)
 }
 
 /// Returns the context to which an encrypted secret is bound: the cluster and the node.

@@ -281,27 +281,35 @@ impl Authorization {
     fn problems(&self, refuse: &mut dyn FnMut(&str, String, &str)) {
         const KEY: &str = "authorization.well_known_admins";
         if self.freshness_ms > 60_000 {
-            refuse("authorization.freshness_ms", "is out of bounds".into(), "choose 0 to 60000");
+            refuse(
+                "authorization.freshness_ms",
+                "is out of range".into(),
+                "use a value from 0 to 60000",
+            );
         }
         if !(1_000..=3_600_000).contains(&self.last_used_interval_ms) {
             refuse(
                 "authorization.last_used_interval_ms",
-                "is out of bounds".into(),
-                "choose 1000 to 3600000; 60000 is usual",
+                "is out of range".into(),
+                "use a value from 1000 to 3600000 (typically 60000)",
             );
         }
         for (place, text) in self.well_known_admins.iter().enumerate() {
             if let Err(why) = text.parse::<Thumbprint>() {
                 refuse(
                     KEY,
-                    format!("holds at place {}: a thumbprint that {}", place + 1, why.why),
+                    format!("is invalid at position {}: the thumbprint {}", place + 1, why.why),
                     "print it with `openssl x509 -in FILE -noout -fingerprint -sha256`",
                 );
             }
         }
         if self.well_known_admins.len() > limits::WELL_KNOWN_ADMINS_MAX {
             let most = limits::WELL_KNOWN_ADMINS_MAX;
-            refuse(KEY, format!("holds more than {most}"), "register administrators instead");
+            refuse(
+                KEY,
+                format!("has more than {most} entries"),
+                "register Cluster Admin certificates instead",
+            );
         }
     }
 }
@@ -432,7 +440,7 @@ impl fmt::Display for Problem {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
-    #[error("{}: cannot be read: {source}; name the file with --config", path.display())]
+    #[error("{}: cannot be read: {source}; specify the configuration file with --config", path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -575,7 +583,7 @@ fn layer(overrides: &Overrides, problems: &mut Vec<Problem>) -> Vec<(String, Str
                 origin: Origin::Flag,
                 key: assignment.clone(),
                 problem: "has no value".to_owned(),
-                advice: "write --set section.key=value".to_owned(),
+                advice: "use --set section.key=value".to_owned(),
             }),
         }
     }
@@ -595,8 +603,8 @@ fn typed(key: &str, text: &str) -> Result<toml::Value, String> {
         .ok()
         .and_then(|mut table| table.remove("value"));
     match parsed {
-        Some(value) => fits(&value).map(|()| value).map_err(|e| format!("is refused: {e}")),
-        None => Err(format!("is refused: {first}")),
+        Some(value) => fits(&value).map(|()| value).map_err(|e| format!("is invalid: {e}")),
+        None => Err(format!("is invalid: {first}")),
     }
 }
 
@@ -655,7 +663,7 @@ fn walk(prefix: &str, table: &toml::Table, visit: &mut dyn FnMut(&str, &toml::Va
 fn read_bounded(path: &Path) -> std::io::Result<String> {
     let length = std::fs::metadata(path)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(std::io::Error::other(format!("{length} bytes are too many")));
+        return Err(std::io::Error::other(format!("the file is too large ({length} bytes)")));
     }
     std::fs::read_to_string(path)
 }
@@ -685,7 +693,7 @@ impl Config {
                 problems.push(Problem {
                     origin: Origin::File(loaded_from.to_owned()),
                     key: key.to_owned(),
-                    problem: format!("names {}, {problem}", path.display()),
+                    problem: format!("points to {}, {problem}", path.display()),
                     advice,
                 });
             }
@@ -765,8 +773,8 @@ impl Config {
         if let Err(e) = tracing_subscriber::EnvFilter::try_new(&self.log.level) {
             refuse(
                 "log.level",
-                format!("is refused: {e}"),
-                "write error, warn, info, debug or trace",
+                format!("is invalid: {e}"),
+                "use error, warn, info, debug or trace",
             );
         }
         problems
@@ -779,31 +787,35 @@ impl Config {
             refuse("node.name", e.why, "give the node a name, such as \"n1\"");
         }
         if self.node.data.as_os_str().is_empty() {
-            refuse("node.data", "is missing".into(), "name a folder that only this node uses");
+            refuse("node.data", "is missing".into(), "specify a folder that only this node uses");
         }
     }
 
     fn tls_problems(&self, refuse: &mut dyn FnMut(&str, String, &str)) {
         let elsewhere = self.tls.certificate_exec.is_some() || self.tls.pfx.is_some();
         if self.tls.certificate.as_os_str().is_empty() && !elsewhere {
-            refuse("tls.certificate", "is missing".into(), "`rookery init` makes a certificate");
+            refuse(
+                "tls.certificate",
+                "is missing".into(),
+                "run `rookery init` to create a certificate",
+            );
         }
         if self.tls.certificate_exec.is_some() && self.tls.pfx.is_some() {
             let why = "and tls.pfx are both set".into();
-            refuse("tls.certificate_exec", why, "name one source of the certificate");
+            refuse("tls.certificate_exec", why, "set only one certificate source");
         }
         if self.tls.certificate_exec.as_ref().is_some_and(Vec::is_empty) {
             let advice =
-                "write the command and its arguments, such as [\"get-certificate\", \"n1\"]";
+                "specify the command and its arguments, such as [\"get-certificate\", \"n1\"]";
             refuse("tls.certificate_exec", "is empty".into(), advice);
         }
         if self.tls.key.as_os_str().is_empty() && !elsewhere {
-            refuse("tls.key", "is missing".into(), "`rookery init` makes a key");
+            refuse("tls.key", "is missing".into(), "run `rookery init` to create a key");
         }
     }
 
     fn address_problems(&self, refuse: &mut dyn FnMut(&str, String, &str)) {
-        const PORT: &str = "write address:port with a port from 1 to 65535";
+        const PORT: &str = "use address:port with a port from 1 to 65535";
         for (key, listen) in
             [("listen.client", self.listen.client), ("listen.peer", self.listen.peer)]
         {
@@ -818,24 +830,20 @@ impl Config {
             if address.is_empty() {
                 refuse(
                     key,
-                    format!("is missing, and {other} is the unspecified address"),
-                    "write the host:port at which others reach this node",
+                    format!("is missing, and {other} is a wildcard address"),
+                    "specify the host:port at which this node is reachable",
                 );
             } else if let Err(why) = host_and_port(address) {
-                refuse(key, why, "write host:port, such as \"n1.example:7443\"");
+                refuse(key, why, "use host:port, such as \"n1.example:7443\"");
             }
         }
         for (name, peer) in &self.peers {
             if let Err(why) = host_and_port(&peer.dial) {
-                refuse(&format!("peers.{name}.dial"), why, "write the host:port to dial");
+                refuse(&format!("peers.{name}.dial"), why, "specify the host:port to connect to");
             }
         }
         if self.listen.client == self.listen.peer {
-            refuse(
-                "listen.peer",
-                "is the address of listen.client too".into(),
-                "give it its own port",
-            );
+            refuse("listen.peer", "is the same as listen.client".into(), "use a different port");
         }
     }
 
@@ -843,8 +851,8 @@ impl Config {
         if !limits::RESERVE_MIB.contains(&self.storage.reserve_mib) {
             refuse(
                 "storage.reserve_mib",
-                "is out of bounds".into(),
-                "choose 16 to 65536; 128 is usual",
+                "is out of range".into(),
+                "use a value from 16 to 65536 (typically 128)",
             );
         }
     }
@@ -852,41 +860,33 @@ impl Config {
     fn time_problems(&self, refuse: &mut dyn FnMut(&str, String, &str)) {
         let raft = &self.raft;
         if !(10..=10_000).contains(&raft.heartbeat_ms) {
-            refuse("raft.heartbeat_ms", "is out of bounds".into(), "choose 10 to 10000");
+            refuse("raft.heartbeat_ms", "is out of range".into(), "use a value from 10 to 10000");
         }
         if raft.election_timeout_min_ms < raft.heartbeat_ms.saturating_mul(2) {
             refuse(
                 "raft.election_timeout_min_ms",
                 format!("is less than two heartbeats of {} ms", raft.heartbeat_ms),
-                "choose at least three heartbeats, so that one lost message elects nobody",
+                "use at least three heartbeat intervals, so that one lost message does not trigger an election",
             );
         }
         if raft.election_timeout_max_ms <= raft.election_timeout_min_ms {
             refuse(
                 "raft.election_timeout_max_ms",
                 "is not greater than raft.election_timeout_min_ms".into(),
-                "choose twice the minimum, so that candidates do not meet",
+                "use twice the minimum to avoid split votes",
             );
         }
         if raft.election_timeout_max_ms > 120_000 {
-            refuse(
-                "raft.election_timeout_max_ms",
-                "is out of bounds".into(),
-                "choose at most 120000",
-            );
+            refuse("raft.election_timeout_max_ms", "is out of range".into(), "use at most 120000");
         }
         if raft.snapshot_after_entries == 0 {
-            refuse(
-                "raft.snapshot_after_entries",
-                "is 0".into(),
-                "choose 1 or more; 10000 is usual",
-            );
+            refuse("raft.snapshot_after_entries", "is 0".into(), "use 1 or more (typically 10000)");
         }
         if raft.hold_entries_ms > 3_600_000 {
             refuse(
                 "raft.hold_entries_ms",
-                "is out of bounds".into(),
-                "choose at most 3600000; 30000 is usual",
+                "is out of range".into(),
+                "use at most 3600000 (typically 30000)",
             );
         }
     }
@@ -901,11 +901,11 @@ fn file_problem(path: &Path, secret: bool) -> Option<(String, String)> {
         Err(e) => return Some((format!("which cannot be read: {e}"), "check the path".to_owned())),
     };
     if !metadata.is_file() {
-        return Some(("which is no file".to_owned(), "check the path".to_owned()));
+        return Some(("which is not a file".to_owned(), "check the path".to_owned()));
     }
     let mode = metadata.permissions().mode() & 0o777;
     if secret && mode & TOO_OPEN != 0 {
-        let problem = format!("which others may read or write (mode {mode:04o})");
+        let problem = format!("which is accessible to other users (mode {mode:04o})");
         return Some((problem, format!("run: chmod 600 {}", path.display())));
     }
     None
@@ -920,7 +920,7 @@ pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let port = match port.parse::<u16>() {
         // `+80` and `080` are rejected, because addresses are compared as text and must be unique.
         Ok(number) if number != 0 && !port.starts_with(['+', '0']) => number,
-        Ok(_) | Err(_) => return Err(format!("has no usable port ({port:?})")),
+        Ok(_) | Err(_) => return Err(format!("has an invalid port ({port:?})")),
     };
     let inner = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
     let host_is_name = |h: &str| {
@@ -931,7 +931,7 @@ pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     match inner {
         Some(v6) if v6.parse::<std::net::Ipv6Addr>().is_ok() => Ok((v6, port)),
         None if host_is_name(host) => Ok((host, port)),
-        Some(_) | None => Err(format!("has no usable host ({host:?})")),
+        Some(_) | None => Err(format!("has an invalid host ({host:?})")),
     }
 }
 
@@ -984,11 +984,11 @@ impl Encryption {
         next.problems_of("encryption.next", refuse);
         if next.next.is_some() {
             let advice = "rotate to the next master key first";
-            refuse("encryption.next.next", "has no meaning".into(), advice);
+            refuse("encryption.next.next", "is not supported".into(), advice);
         }
         if next.source() == self.source() {
-            let problem = "names the source of the current master key".into();
-            refuse("encryption.next", problem, "give the next key a place of its own");
+            let problem = "has the same source as the current master key".into();
+            refuse("encryption.next", problem, "use a separate source for the next key");
         }
     }
 
@@ -1006,8 +1006,8 @@ impl Encryption {
         ];
         match given.iter().filter(|given| **given).count() {
             1 => {}
-            0 => refuse(section, "names no master key".into(), ADVICE),
-            n => refuse(section, format!("names {n} master keys"), ADVICE),
+            0 => refuse(section, "specifies no master key".into(), ADVICE),
+            n => refuse(section, format!("specifies {n} master keys"), ADVICE),
         }
         for (key, command) in [
             ("master_key_exec", &self.master_key_exec),
@@ -1015,12 +1015,16 @@ impl Encryption {
         ] {
             if command.as_ref().is_some_and(|c| c.first().is_none_or(String::is_empty)) {
                 let key = format!("{section}.{key}");
-                refuse(&key, "is empty".into(), "write [\"/path/of/command\"]");
+                refuse(
+                    &key,
+                    "is empty".into(),
+                    "specify a command, such as [\"/path/to/command\"]",
+                );
             }
         }
         if self.master_key_env.as_ref().is_some_and(String::is_empty) {
             let key = format!("{section}.master_key_env");
-            refuse(&key, "is empty".into(), "write the variable's name");
+            refuse(&key, "is empty".into(), "specify the name of the environment variable");
         }
     }
 }

@@ -121,17 +121,17 @@ pub fn reached(name: &'static str) -> io::Result<()> {
 pub fn arm() -> Result<(), String> {
     let Ok(asked) = std::env::var("FAILPOINTS") else { return Ok(()) };
     if cfg!(not(feature = "fault-points")) {
-        tracing::warn!("FAILPOINTS is set, but this program was built without fault points");
+        tracing::warn!("FAILPOINTS is set, but this binary was built without fault points");
         return Ok(());
     }
     for point in asked.split(';').map(str::trim).filter(|point| !point.is_empty()) {
         let (name, actions) = point.split_once('=').unwrap_or((point, ""));
         if !is_known(name) {
-            return Err(format!("FAILPOINTS names `{name}`, which is no fault point"));
+            return Err(format!("FAILPOINTS contains the unknown fault point `{name}`"));
         }
         configure(name, actions).map_err(|why| format!("FAILPOINTS, `{name}`: {why}"))?;
     }
-    tracing::warn!(points = asked, "FAILPOINTS is set: this node fails where a test asked for it");
+    tracing::warn!(points = asked, "FAILPOINTS is set: fault injection is enabled on this node");
     Ok(())
 }
 
@@ -154,7 +154,7 @@ mod armed {
             Some("kill") => end_at_once(),
             Some("eio") => Err(io::Error::from_raw_os_error(libc::EIO)),
             Some("enospc") => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-            _ => Err(io::Error::other(format!("the fault point {name} was asked to fail"))),
+            _ => Err(io::Error::other(format!("injected failure at fault point {name}"))),
         }
     }
 
@@ -172,7 +172,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     #[test]
-    fn a_point_does_what_was_asked_for_and_nothing_else() {
+    fn fault_point_performs_only_the_configured_action() {
         assert!(fault_point!("apply-before").is_ok());
         fail::cfg("apply-before", "1*return(eio)->1*return(enospc)->1*return->off").unwrap();
         let numbers = [Some(libc::EIO), Some(libc::ENOSPC), None];

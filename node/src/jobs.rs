@@ -71,7 +71,7 @@ impl Jobs {
             };
             if ended.is_err() {
                 on_fatal(format!(
-                    "the background job \"{name}\" failed unexpectedly; its log line says where"
+                    "the background job \"{name}\" failed unexpectedly; see the log for details"
                 ));
             }
         });
@@ -98,7 +98,7 @@ where
 {
     loop {
         if let Err(error) = round().await {
-            tracing::debug!(%error, "a round of a background job failed; it is tried again");
+            tracing::debug!(%error, "background job failed; will retry");
         }
         tokio::time::sleep(pause).await;
     }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_job_that_panics_ends_the_node_and_others_end_with_it() {
+    async fn panicking_job_stops_the_node_and_the_other_jobs() {
         let (fatal, mut reasons) = tokio::sync::mpsc::unbounded_channel();
         let jobs = Jobs::new(Arc::new(move |why| drop(fatal.send(why))));
         let finished = Arc::new(AtomicUsize::new(0));

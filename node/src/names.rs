@@ -137,7 +137,7 @@ impl FromStr for Thumbprint {
 const THUMBPRINT: &str = "thumbprint";
 
 fn sha1_given() -> Invalid {
-    let why = "is SHA-1 (40 hex digits); give the SHA-256 thumbprint (64 hex digits)";
+    let why = "looks like SHA-1 (40 hex digits); use the SHA-256 thumbprint (64 hex digits)";
     Invalid::new(THUMBPRINT, why)
 }
 
@@ -145,7 +145,7 @@ fn sha1_given() -> Invalid {
 fn thumbprint_digits(text: &str) -> Result<String, Invalid> {
     let text = text.trim_start_matches('\u{feff}');
     if text.len() > 256 {
-        return Err(Invalid::new(THUMBPRINT, "is too long; 64 hex digits are expected"));
+        return Err(Invalid::new(THUMBPRINT, "is too long; expected 64 hex digits"));
     }
     let digits: String = text.chars().filter(|c| !matches!(c, ':' | ' ' | '-')).collect();
     if !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -198,7 +198,7 @@ impl FromStr for ThumbprintPrefix {
             0 => Err(Invalid::new(THUMBPRINT, "must not be empty")),
             40 => Err(sha1_given()),
             1..=64 => Ok(Self(digits)),
-            n => Err(Invalid::new(THUMBPRINT, format!("has at most 64 hex digits, not {n}"))),
+            n => Err(Invalid::new(THUMBPRINT, format!("must be at most 64 hex digits, not {n}"))),
         }
     }
 }
@@ -238,7 +238,7 @@ macro_rules! sixteen_bytes {
 
 sixteen_bytes!(
     /// An idempotency key of a client. A retry with the same key is applied only once.
-    RequestId, "request id"
+    RequestId, "request ID"
 );
 sixteen_bytes!(
     /// Random bytes that identify a data folder. A folder that was wiped gets a new incarnation.
@@ -257,8 +257,9 @@ impl FromStr for RequestId {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let id = uuid::Uuid::try_parse(text)
-            .map_err(|_| Invalid::new("request_id", "must be a UUID, such as `uuidgen` prints"))?;
+        let id = uuid::Uuid::try_parse(text).map_err(|_| {
+            Invalid::new("request_id", "must be a UUID; generate one with `uuidgen`")
+        })?;
         Ok(Self(*id.as_bytes()))
     }
 }
@@ -288,7 +289,7 @@ impl DatabaseName {
             return invalid("must not be longer than 128 bytes");
         }
         if !given.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-')) {
-            return invalid("may hold only ASCII letters, digits, `_`, `.` and `-`");
+            return invalid("may contain only ASCII letters, digits, `_`, `.` and `-`");
         }
         if !given.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             return invalid("must start with a letter or digit");
@@ -338,7 +339,7 @@ fn plain_text(what: &'static str, text: &str, bytes_max: usize) -> Result<(), In
         return Err(Invalid::new(what, format!("must not be longer than {bytes_max} bytes")));
     }
     if text.chars().any(char::is_control) {
-        return Err(Invalid::new(what, "must not hold control characters"));
+        return Err(Invalid::new(what, "must not contain control characters"));
     }
     Ok(())
 }
@@ -388,7 +389,7 @@ impl DocumentId {
     /// # Errors
     /// The first rule that the id violates.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
-        const WHAT: &str = "document id";
+        const WHAT: &str = "document ID";
         if text.is_empty() {
             return Err(Invalid::new(WHAT, "must not be empty"));
         }
@@ -457,10 +458,10 @@ impl NodeName {
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         const WHAT: &str = "node name";
         if text.is_empty() || text.len() > 63 {
-            return Err(Invalid::new(WHAT, "must have 1 to 63 characters"));
+            return Err(Invalid::new(WHAT, "must be 1 to 63 characters long"));
         }
         if !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-')) {
-            return Err(Invalid::new(WHAT, "may hold only ASCII letters, digits, `.` and `-`"));
+            return Err(Invalid::new(WHAT, "may contain only ASCII letters, digits, `.` and `-`"));
         }
         let alphanumeric = |c: char| c.is_ascii_alphanumeric();
         if !text.starts_with(alphanumeric) || !text.ends_with(alphanumeric) {

@@ -44,7 +44,7 @@ pub enum Error {
     #[error(transparent)]
     Storage(#[from] storage::Error),
     /// A record is authentic but does not match its key or format.
-    #[error("the state holds a {what} that cannot be read: {why}")]
+    #[error("the stored {what} cannot be read: {why}")]
     Corrupt {
         /// The kind of record.
         what: &'static str,
@@ -53,8 +53,8 @@ pub enum Error {
     },
     /// The entry was written by a newer build.
     #[error(
-        "log entry {index} has version {version} and this build knows version {COMMAND_VERSION}: \
-         install the version that the other nodes run, then start this node again"
+        "log entry {index} has version {version}, but this build supports version {COMMAND_VERSION}; install the \
+         same release as the other nodes, then restart this node"
     )]
     UnknownVersion {
         /// The log index.
@@ -64,8 +64,8 @@ pub enum Error {
     },
     /// The entry contains a command, or a part of one, that this build does not know.
     #[error(
-        "log entry {index} holds no {what} that this build knows: \
-         install the version that the other nodes run, then start this node again"
+        "log entry {index} contains a {what} that this build does not support; install the same release as the \
+         other nodes, then restart this node"
     )]
     UnknownCommand {
         /// The log index.
@@ -181,7 +181,7 @@ pub(crate) fn once(
             let refusal = refusal_at(
                 "REQUEST_ID_REUSED",
                 "request_id",
-                "this request id was used for another command; take a new one",
+                "this request ID was already used for a different command; use a new ID",
             );
             return Ok(answer(applied::Outcome::Refusal(refusal), revision));
         }
@@ -213,7 +213,7 @@ fn envelope(index: u64, command: &Command) -> Result<(Entry<'_>, RequestId), Ref
         ),
         (true, false) => Author::Node(&command.internal_reason),
         (true, true) | (false, false) => {
-            return Err(invalid("author", "an entry has exactly one author".to_owned()));
+            return Err(invalid("author", "a log entry must have exactly one author".to_owned()));
         }
     };
     Ok((Entry { index, at: Timestamp(command.at_unix_ms), author }, request_id))
@@ -261,7 +261,7 @@ fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Resu
     kept.applied
         .clone()
         .map(|applied| Found::Kept(Box::new(applied)))
-        .ok_or_else(|| Error::corrupt("kept result", "it holds no result"))
+        .ok_or_else(|| Error::corrupt("request result", "it is empty"))
 }
 
 /// Returns whether a result need not be kept any more: it has expired, and enough entries have followed it.
@@ -272,7 +272,7 @@ fn is_past(kept: &KeptResult, index: u64, now: Timestamp) -> bool {
 }
 
 fn decode(bytes: &[u8]) -> Result<KeptResult, Error> {
-    KeptResult::decode(bytes).map_err(|e| Error::corrupt("kept result", e))
+    KeptResult::decode(bytes).map_err(|e| Error::corrupt("request result", e))
 }
 
 /// Returns how long the result of a command is kept, in milliseconds.
@@ -387,7 +387,7 @@ pub(crate) mod testing {
                 match change {
                     Change::Put(_, key, value) => drop(self.records.insert(key, value)),
                     Change::Delete(_, key) => drop(self.records.remove(&key)),
-                    Change::DeleteRange(..) => panic!("an overlay makes none"),
+                    Change::DeleteRange(..) => panic!("an overlay never deletes ranges"),
                 }
             }
         }

@@ -50,7 +50,7 @@ pub fn init(log: &Log) -> anyhow::Result<()> {
         LogFormat::Text => builder.finish().with(repeats).try_init(),
         LogFormat::Json => builder.json().finish().with(repeats).try_init(),
     };
-    installed.map_err(|e| anyhow::anyhow!("the log cannot be set up: {e}"))?;
+    installed.map_err(|e| anyhow::anyhow!("cannot initialize logging: {e}"))?;
     OUTPUT.get_or_init(|| output);
     std::panic::set_hook(Box::new(log_panic));
     Ok(())

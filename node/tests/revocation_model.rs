@@ -770,12 +770,12 @@ fn every_planted_fault_is_found() {
 }
 
 #[test]
-fn the_protocol_holds_with_leaders_that_change() {
+fn protocol_holds_with_leader_changes() {
     assert!(holds(WITH_ELECTION) > 500_000);
 }
 
 #[test]
-fn the_protocol_holds_with_nodes_that_crash() {
+fn protocol_holds_with_node_crashes() {
     assert!(holds(Bounds { ticks: 4, questions: 2, elections: 0, crashes: 1 }) > 300_000);
 }
 

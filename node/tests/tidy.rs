@@ -85,23 +85,19 @@ const CONSENSUS: &[(&str, &str)] = &[
 const LONG_FILES: &[(&str, &str)] = &[
     ("config.rs", "all settings with their defaults and checks"),
     ("consensus/groups/peer_service.rs", "one session from its first frame to its end"),
-    ("storage/rocks.rs", "everything that names the engine's options and handles"),
+    ("storage/rocks.rs", "all code that uses the engine's options and handles"),
 ];
 
 /// Libraries that only some modules may use, and the reason.
 const FENCES: &[(&str, &[&str], &str)] = &[
     // telemetry needs the name to set the log level of openraft.
-    (
-        "openraft",
-        &["consensus", "telemetry"],
-        "consensus is the only place that knows how Raft is done",
-    ),
-    ("rocksdb", &["storage"], "storage is the only place that knows the engine"),
-    ("rookery_aead", &["crypto"], "crypto is the only place that names the AEAD"),
+    ("openraft", &["consensus", "telemetry"], "only consensus may depend on the Raft library"),
+    ("rocksdb", &["storage"], "only storage may depend on the storage engine"),
+    ("rookery_aead", &["crypto"], "only crypto may use the AEAD"),
     ("chacha20poly1305", &[], "the crate rookery-aead compiles it, optimised in every profile"),
-    ("pkcs5", &["crypto"], "crypto is the only place that names a cipher"),
-    ("rc2", &["crypto"], "crypto is the only place that names a cipher"),
-    ("hpke", &["crypto"], "crypto is the only place that names a cipher"),
+    ("pkcs5", &["crypto"], "only crypto may use a cipher"),
+    ("rc2", &["crypto"], "only crypto may use a cipher"),
+    ("hpke", &["crypto"], "only crypto may use a cipher"),
     ("openssl", &[], "one TLS implementation: rustls"),
     ("native_tls", &[], "one TLS implementation: rustls"),
 ];
@@ -254,23 +250,23 @@ fn check_imports(of: &[&str], allowed: &[(&str, &str)]) {
         }
         for unused in to.iter().filter(|name| !imports.contains_key(**name)) {
             wrong.push(format!(
-                "`{module}` does not import `{unused}` any more: take it out of the row"
+                "`{module}` does not import `{unused}` any more: remove it from the row"
             ));
         }
         for up in to.iter().filter(|name| !order[..place].contains(name)) {
-            wrong.push(format!("`{module}` imports `{up}`, which does not stand above it"));
+            wrong.push(format!("`{module}` imports `{up}`, which must come earlier in the table"));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
 #[test]
-fn every_module_imports_only_what_stands_below_it() {
+fn modules_import_only_lower_layers() {
     check_imports(&[], IMPORTS);
 }
 
 #[test]
-fn consensus_has_no_circles() {
+fn consensus_has_no_import_cycles() {
     check_imports(&["consensus"], CONSENSUS);
 }
 
@@ -322,7 +318,10 @@ fn files_and_functions_of_the_architecture_exist() {
             assert!(declared, "ARCHITECTURE.md: {path} has no function `{function}`");
         }
     }
-    assert!(files > 40, "only {files} files were found: the test does not read the page as it is");
+    assert!(
+        files > 40,
+        "only {files} files were found: has the format of ARCHITECTURE.md changed?"
+    );
 }
 
 #[test]
@@ -353,14 +352,14 @@ fn files_are_short_enough_to_read() {
         );
         assert!(
             lines > LINES_MAX || reason.is_none(),
-            "{}: take it out of LONG_FILES",
+            "{}: remove it from LONG_FILES",
             path.display()
         );
     }
 }
 
 #[test]
-fn libraries_stay_behind_their_fences() {
+fn restricted_libraries_are_used_only_in_their_modules() {
     let mut wrong = Vec::new();
     for (path, text) in sources() {
         for (library, folders, why) in FENCES.iter().filter(|_| !is_test(&path)) {
@@ -369,7 +368,7 @@ fn libraries_stay_behind_their_fences() {
             let named =
                 code.contains(&format!("{library}::")) || code.contains(&format!("use {library}"));
             if named && !inside {
-                wrong.push(format!("{}: names `{library}`: {why}", path.display()));
+                wrong.push(format!("{}: uses `{library}`: {why}", path.display()));
             }
         }
     }
@@ -377,7 +376,7 @@ fn libraries_stay_behind_their_fences() {
 }
 
 #[test]
-fn unsafe_code_stays_where_it_is_explained() {
+fn unsafe_code_is_confined_and_has_safety_comments() {
     for (path, text) in sources() {
         let place = path.to_str().unwrap();
         let allows = code(&text).contains("allow(unsafe_code)");
@@ -394,37 +393,104 @@ fn unsafe_code_stays_where_it_is_explained() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_file_has_a_module_comment() {
     for (path, text) in sources() {
         assert!(text.starts_with("//!"), "{}: begins without a `//!` line", path.display());
     }
 }
 
-/// Phrases that made comments hard to read. Write the term of the field instead, see docs/glossary.md.
-const UNCLEAR: &[&str] = &[
-    "that is none",
-    "are none of",
-    "whoever",
-    "as it is told",
-    "whose sake",
-    "stands in",
-    "stands under",
-    "waited out",
+/// Phrases that make text hard to read, each with better alternatives. See also docs/glossary.md.
+const BANNED_PHRASES: &[(&str, &str)] = &[
+    ("anew", "again, re-create, rejoin"),
+    ("are none", "do not exist, are invalid"),
+    ("gives back", "returns"),
+    ("is none", "does not exist, is invalid"),
+    ("is told", "receives, is notified"),
+    ("nobody", "no node, no client, no user"),
+    ("stands in", "is in"),
+    ("stands still", "is paused, is stalled"),
+    ("stands under", "is stored under"),
+    ("waited out", "waited for"),
+    ("was told", "received, was notified"),
+    ("whoever", "the caller, anyone who"),
+    ("whose sake", "on behalf of"),
 ];
 
-#[test]
-fn comments_use_the_terms_of_the_field() {
-    for (path, text) in sources() {
-        for (line, text) in text.lines().enumerate() {
-            let comment = text.trim_start().strip_prefix("//").unwrap_or_default().to_lowercase();
-            let found = UNCLEAR.iter().find(|phrase| comment.contains(**phrase));
-            assert!(found.is_none(), "{}:{}: {found:?}", path.display(), line + 1);
+/// Returns the first banned phrase in a line. Matches whole words in any case, also inside `snake_case` names.
+fn banned_phrase(line: &str) -> Option<(&'static str, &'static str)> {
+    // Methods named `is_none` are not prose.
+    let line = line.replace(".is_none", ".").replace("::is_none", "::").replace("`is_none", "`");
+    let line = line.replace("fn is_none(", "fn (").to_ascii_lowercase().replace('_', " ");
+    BANNED_PHRASES.iter().copied().find(|&(phrase, _)| {
+        line.match_indices(phrase).any(|(start, _)| {
+            !line[..start].ends_with(char::is_alphanumeric)
+                && !line[start + phrase.len()..].starts_with(char::is_alphanumeric)
+        })
+    })
+}
+
+/// Collects the sources, templates, protos, scripts and documents below `folder`.
+fn text_files(folder: &Path, found: &mut Vec<PathBuf>) {
+    const SKIPPED: &[&str] = &["target", "image", "corpus", "artifacts", "coverage"];
+    const EXTENSIONS: &str = "cc css html js md proto py rs session sh toml yml";
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_str().unwrap_or_default();
+        let extension = path.extension().unwrap_or_default();
+        if path.is_dir() {
+            let is_hidden = name.starts_with('.') && !matches!(name, ".ci" | ".config");
+            if !is_hidden && !SKIPPED.contains(&name) {
+                text_files(&path, found);
+            }
+        } else if EXTENSIONS.split(' ').any(|known| extension == known)
+            || matches!(name, "dev" | "run")
+            || name.starts_with("Dockerfile")
+        {
+            found.push(path);
         }
     }
 }
 
 #[test]
-fn pinned_libraries_are_at_least_as_new_as_their_advisories_ask() {
+fn no_file_contains_a_banned_phrase() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut files = Vec::new();
+    text_files(root, &mut files);
+    assert!(files.len() > 500, "found only {} files in {}", files.len(), root.display());
+    files.sort();
+    let mut wrong = Vec::new();
+    // This file has to spell out the phrases.
+    for path in files.iter().filter(|path| !path.ends_with("node/tests/tidy.rs")) {
+        let file = path.strip_prefix(root).unwrap().display();
+        let text = fs::read_to_string(path).unwrap();
+        for (index, line) in text.lines().enumerate() {
+            if let Some((phrase, better)) = banned_phrase(line) {
+                wrong.push(format!("{file}:{}: avoid {phrase:?} (try: {better})", index + 1));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn banned_phrases_match_only_whole_words() {
+    for (line, expected) in [
+        ("// Nobody reads it.", Some("nobody")),
+        ("A record that is none.", Some("is none")),
+        ("fn a_record_that_is_none() {", Some("is none")),
+        ("fn node_joins_anew() {", Some("anew")),
+        ("if leader.is_none() || term.is_none_or(is_old) {", None),
+        ("fn is_none(&self) -> bool {", None),
+        ("all(Option::is_none)", None),
+        ("/// The leader is `None`, see `is_none()`.", None),
+        ("The list is nonempty, and this told us so.", None),
+    ] {
+        assert_eq!(banned_phrase(line).map(|(phrase, _)| phrase), expected, "{line}");
+    }
+}
+
+#[test]
+fn pinned_libraries_include_their_security_fixes() {
     let lock =
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.lock")).unwrap();
     let least = [
@@ -446,7 +512,7 @@ fn pinned_libraries_are_at_least_as_new_as_their_advisories_ask() {
 }
 
 #[test]
-fn what_is_released_has_no_fault_points() {
+fn release_builds_have_no_fault_points() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let manifest = fs::read_to_string(root.join("node/Cargo.toml")).unwrap();
     assert!(!manifest.contains("\ndefault = "), "node/Cargo.toml: a default feature");
@@ -462,5 +528,5 @@ fn what_is_released_has_no_fault_points() {
             assert!(!with, "{}: a release build with features: {line}", path.display());
         }
     }
-    assert!(releases >= 3, "found {releases} release builds: does this test look where they are?");
+    assert!(releases >= 3, "found {releases} release builds: have the build scripts moved?");
 }

@@ -77,23 +77,23 @@ impl From<Refusal> for Status {
                 Code::ResourceExhausted,
                 "LIMIT_EXCEEDED",
                 format!(
-                    "The message has more than {ELEMENTS_MAX} fields and elements. Send less at once."
+                    "The message has more than {ELEMENTS_MAX} fields and elements. Send smaller requests."
                 ),
             ),
             Refusal::Depth => (
                 Code::ResourceExhausted,
                 "LIMIT_EXCEEDED",
-                format!("The message has more than {DEPTH_MAX} levels."),
+                format!("The message is nested more than {DEPTH_MAX} levels deep."),
             ),
             Refusal::Field(name, most) => (
                 Code::InvalidArgument,
                 "INVALID_ARGUMENT",
-                format!("{name}: holds more than {most} elements. Send less at once."),
+                format!("{name}: has more than {most} elements. Send smaller requests."),
             ),
         };
         let mut details = ErrorDetails::with_error_info(reason, "rookery", []);
         if let Refusal::Field(name, most) = refusal {
-            details.add_bad_request_violation(name, format!("holds more than {most} elements"));
+            details.add_bad_request_violation(name, format!("has more than {most} elements"));
         }
         Self::with_error_details(code, message, details)
     }
@@ -217,7 +217,7 @@ impl<U: Received> Decoder for CountingDecoder<U> {
         if let Some(shape) = U::SHAPE {
             let message = buffer.chunk();
             if message.len() < buffer.remaining() {
-                return Err(Status::internal("The message is in several pieces.")); // Tonic's buffer is contiguous.
+                return Err(Status::internal("The message buffer is not contiguous.")); // Tonic's buffer is contiguous.
             }
             check(shape, message)?;
         }
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_messages_are_refused_and_their_beginnings_counted() {
+    fn malformed_messages_are_refused_and_their_prefixes_counted() {
         let check = |message: &[u8], expected| assert_eq!(check(&NUMBERS, message), expected);
         for message in
             [&[0xff; 40][..], &[0x1a], &[0x1a, 2, 8], &[0x12, 9, 0], &[0x0b], &[0x0d, 0, 0]]
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn every_request_of_the_contract_is_known_by_its_rpc() {
+    fn every_request_shape_is_listed_under_its_rpc() {
         assert!(REQUESTS.len() > 60);
         assert!(REQUESTS.is_sorted_by(|a, b| a.0 < b.0));
         let name = "rookery.document.v1.DocumentService/BatchWrite";

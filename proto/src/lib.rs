@@ -69,7 +69,7 @@ mod tests {
     use crate::security::v1 as security;
 
     #[test]
-    fn a_message_with_a_password_prints_its_name_alone() {
+    fn message_with_a_password_prints_only_its_name() {
         let password = "correct horse".to_owned();
         let request = security::InspectCertificateRequest { certificate: vec![7; 3], password };
         assert_eq!(format!("{request:?}"), "InspectCertificateRequest { .. }");

@@ -41,7 +41,7 @@ impl Script {
             "conflict" => Err(status(tonic::Code::Aborted, "CONCURRENCY", None)),
             "passive" => Err(status(tonic::Code::FailedPrecondition, "NOT_FORMED", None)),
             "denied" => Err(status(tonic::Code::PermissionDenied, "DATABASE_ACCESS_DENIED", None)),
-            other => panic!("{other} is not in the script's language"),
+            other => panic!("unknown script step {other}"),
         }
     }
 }
@@ -148,7 +148,7 @@ async fn check(answers: &[&'static str], expected: &str, asked: usize) {
 }
 
 #[tokio::test]
-async fn retries_carry_the_same_request_id_and_end_as_the_log_decides() {
+async fn retries_reuse_the_request_id_and_report_the_outcome_from_the_log() {
     check(&["ok"], "ok", 1).await;
     check(&["stale", "stale", "ok"], "ok", 3).await;
     check(&["busy", "ok"], "ok", 2).await;
@@ -164,7 +164,7 @@ async fn retries_carry_the_same_request_id_and_end_as_the_log_decides() {
 }
 
 #[tokio::test]
-async fn the_pause_a_node_asks_for_is_kept() {
+async fn retry_delay_from_the_node_is_respected() {
     let certificate = made("localhost");
     let node = node(&certificate, &["busy", "ok"]).await;
     let started = Instant::now();
@@ -173,7 +173,7 @@ async fn the_pause_a_node_asks_for_is_kept() {
 }
 
 #[tokio::test]
-async fn the_next_node_is_asked_where_one_is_gone_and_a_pinned_client_does_not() {
+async fn client_fails_over_to_the_next_node_unless_pinned() {
     let certificate = made("localhost");
     let node = node(&certificate, &[]).await;
     let gone = "localhost:1";
@@ -186,7 +186,7 @@ async fn the_next_node_is_asked_where_one_is_gone_and_a_pinned_client_does_not()
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_is_asked_once_and_the_others_serve() {
+async fn passive_node_is_tried_once_and_then_skipped() {
     let certificate = made("localhost");
     let (passive, member) = (node(&certificate, &["passive"]).await, node(&certificate, &[]).await);
     let ca = certificate.cert.pem();
@@ -199,7 +199,7 @@ async fn a_node_without_a_cluster_is_asked_once_and_the_others_serve() {
 }
 
 #[tokio::test]
-async fn a_wrong_ca_fails_at_once_and_names_the_expected_one() {
+async fn wrong_ca_fails_immediately_and_names_the_expected_ca() {
     let (expected, other) = (made("localhost"), made("localhost"));
     let (strange, stranger) = (node(&other, &[]).await, node(&other, &[]).await);
     let ca = expected.cert.pem();
@@ -234,7 +234,7 @@ async fn servers_are_verified_with_anchor_and_host_name() {
 }
 
 #[tokio::test]
-async fn a_self_signed_certificate_that_calls_itself_a_ca_is_its_own_anchor() {
+async fn self_signed_ca_certificate_can_be_its_own_trust_anchor() {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -245,7 +245,7 @@ async fn a_self_signed_certificate_that_calls_itself_a_ca_is_its_own_anchor() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_an_anchor_is_trusted_alone_whoever_issued_it() {
+async fn trust_anchor_is_accepted_regardless_of_its_issuer() {
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let issuer = rcgen::Issuer::new(params, rcgen::KeyPair::generate().unwrap());
@@ -273,7 +273,7 @@ async fn a_certificate_that_is_an_anchor_is_trusted_alone_whoever_issued_it() {
 }
 
 #[tokio::test]
-async fn what_a_node_said_is_reported_and_not_the_silence_after_it() {
+async fn node_error_is_reported_instead_of_a_later_timeout() {
     let certificate = made("localhost");
     let node = node(&certificate, &["busy", "hang", "hang", "hang"]).await;
     let error = put(&client(&[&node.address], &certificate.cert.pem(), 900)).await.unwrap_err();
@@ -281,7 +281,7 @@ async fn what_a_node_said_is_reported_and_not_the_silence_after_it() {
 }
 
 #[tokio::test]
-async fn reads_end_with_the_deadline() {
+async fn reads_time_out_at_the_deadline() {
     let certificate = made("localhost");
     let node = node(&certificate, &[]).await;
     let client = client(&[&node.address], &certificate.cert.pem(), 600);

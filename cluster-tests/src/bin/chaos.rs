@@ -38,7 +38,7 @@ struct Arguments {
 
 fn kind(text: &str) -> Result<Kind, String> {
     let found = Kind::ALL.into_iter().find(|kind| kind.name() == text);
-    found.ok_or_else(|| "no such kind; --list prints them".to_owned())
+    found.ok_or_else(|| "unknown fault; use --list to show all faults".to_owned())
 }
 
 fn main() -> ExitCode {
@@ -58,12 +58,12 @@ fn main() -> ExitCode {
     let began = Instant::now();
     match execute(&plan) {
         Ok(report) => {
-            println!("{}in {:.0} s all in all", report.text(), began.elapsed().as_secs_f64());
+            println!("{}total time: {:.0} s", report.text(), began.elapsed().as_secs_f64());
             ExitCode::from(report.end().code())
         }
         Err(why) => {
             eprintln!(
-                "REJECTED: the harness failed, or was interrupted: {why:?}\nCHAOS_SEED={seed}"
+                "REJECTED: the harness failed or was interrupted: {why:?}\nCHAOS_SEED={seed}"
             );
             ExitCode::from(End::Rejected.code())
         }
@@ -81,6 +81,6 @@ async fn execute(plan: &Plan) -> Result<Report> {
             pressed.context("waiting for Ctrl-C")?;
             anyhow::bail!("interrupted")
         }
-        _ = term.recv() => anyhow::bail!("asked to end"),
+        _ = term.recv() => anyhow::bail!("received SIGTERM"),
     }
 }

@@ -57,11 +57,11 @@ async fn main() -> ExitCode {
     let started = Instant::now();
     match demo(&arguments).await {
         Ok(()) => {
-            println!("\nAll of it held, in {:.1} s.", started.elapsed().as_secs_f64());
+            println!("\nAll checks passed in {:.1} s.", started.elapsed().as_secs_f64());
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("\nIt did NOT hold: {error:#}");
+            eprintln!("\nThe demo FAILED: {error:#}");
             ExitCode::FAILURE
         }
     }
@@ -89,15 +89,15 @@ async fn demo(arguments: &Arguments) -> Result<()> {
     let mut steps = Steps { number: 0, last: Instant::now() };
     let mut cluster = Cluster::start(3).await?;
     steps.done(
-        "three nodes serve; PKI, configuration and first administrator made by `rookery init`",
+        "three nodes are ready; PKI, configuration and the first Cluster Admin were created by `rookery init`",
     );
     for node in &cluster.nodes {
         let pid = node.pid().unwrap_or_default();
-        steps.detail(&format!("{} on {}, process {pid}", node.name, node.addresses.client));
+        steps.detail(&format!("{} on {}, PID {pid}", node.name, node.addresses.client));
     }
     load_documents(&mut cluster, arguments, &mut steps).await?;
     let people = people(&cluster).await?;
-    steps.done("certificates generated for everybody; each package works on every node at once");
+    steps.done("certificates generated for all roles; each works on every node immediately");
     decisions(&cluster, &people, &mut steps).await?;
     failover(&mut cluster, &mut steps).await?;
     revocation(&cluster, &people, &mut steps).await?;
@@ -106,7 +106,7 @@ async fn demo(arguments: &Arguments) -> Result<()> {
         stay(&mut cluster, &people).await?;
     }
     cluster.finish().await?;
-    steps.done("all nodes stopped cleanly, and no log holds a warning or an error");
+    steps.done("all nodes stopped cleanly, with no warnings or errors in their logs");
     Ok(())
 }
 
@@ -174,7 +174,7 @@ async fn load_documents(
     for database in [GRANTED, OTHER] {
         admin.create_database(database, 3).await?;
     }
-    steps.done("two databases created, each a Raft group of its own on all three nodes");
+    steps.done("two databases created, each with its own Raft group on all three nodes");
     let mut lines = documents_of(arguments)?;
     lines.push(planted());
     let started = Instant::now();
@@ -190,12 +190,12 @@ async fn load_documents(
     let expected: BTreeMap<_, _> = lines.into_iter().map(|line| (line.id, line.json)).collect();
     for (at, node) in cluster.everywhere(Some(&cluster.administrator))?.iter().enumerate() {
         let stored = read_all(node, GRANTED, "").await?;
-        anyhow::ensure!(stored == expected, "n{} gives back other documents", at + 1);
+        anyhow::ensure!(stored == expected, "n{} returned different documents", at + 1);
     }
     let count = expected.len();
     let rate = count as f64 / took.as_secs_f64();
     steps.done(&format!(
-        "{count} documents loaded through all nodes ({rate:.0} a second), and read back from each, byte for byte"
+        "{count} documents loaded through all nodes ({rate:.0} per second) and read back from each node, byte for byte"
     ));
     Ok(())
 }
@@ -242,7 +242,7 @@ const PEOPLE: [(&str, Option<Rights>); 7] = [
     ("Cluster Admin", Some((Clearance::ClusterAdmin, None))),
     ("Operator", Some((Clearance::Operator, None))),
     ("database Admin", Some((Clearance::User, Some(Access::Admin)))),
-    ("ReadWrite", Some((Clearance::User, Some(Access::ReadWrite)))),
+    ("Read/Write", Some((Clearance::User, Some(Access::ReadWrite)))),
     ("Read", Some((Clearance::User, Some(Access::Read)))),
     ("no grants", Some((Clearance::User, None))),
     ("unregistered", None),
@@ -250,7 +250,7 @@ const PEOPLE: [(&str, Option<Rights>); 7] = [
 
 /// Returns the name under which a caller's certificate is registered. The search of the disks looks for it.
 fn certificate_name(person: &str) -> String {
-    format!("planted-{}-whimbrel", person.to_lowercase().replace(' ', "-"))
+    format!("planted-{}-whimbrel", person.to_lowercase().replace([' ', '/'], "-"))
 }
 
 async fn people(cluster: &Cluster) -> Result<BTreeMap<&'static str, Identity>> {
@@ -312,8 +312,8 @@ const OPERATIONS: [Operation; 12] = [
     operation("list documents", Some(OTHER), [1, 1, 0, 0, 0, 0, 0]),
     operation("show the database", Some(OTHER), [1, 1, 0, 0, 0, 0, 0]),
     operation("list certificates", None, [1, 1, 0, 0, 0, 0, 0]),
-    operation("make a Cluster Admin", None, [1, 0, 0, 0, 0, 0, 0]),
-    operation("make a join token", None, [1, 0, 0, 0, 0, 0, 0]),
+    operation("create a Cluster Admin", None, [1, 0, 0, 0, 0, 0, 0]),
+    operation("create a join token", None, [1, 0, 0, 0, 0, 0, 0]),
 ];
 
 impl Operation {
@@ -341,12 +341,12 @@ impl Operation {
                 let request = ListCertificatesRequest::default();
                 caller.security().list_certificates(request).await.map(drop)
             }
-            "make a Cluster Admin" => {
+            "create a Cluster Admin" => {
                 let identity = Identity::new("made-by-the-demo")
                     .map_err(|error| Status::internal(error.to_string()))?;
                 caller.register(&identity, Clearance::ClusterAdmin, &[]).await
             }
-            "make a join token" => {
+            "create a join token" => {
                 let request =
                     CreateJoinTokenRequest { lifetime_seconds: 60, request_id: request_id() };
                 caller.cluster().create_join_token(request).await.map(drop)
@@ -385,7 +385,8 @@ async fn decisions(
                 }
             }
             if seen.len() > 1 {
-                problems.push(format!("{person}, {}: the nodes differ: {seen:?}", operation.name));
+                problems
+                    .push(format!("{person}, {}: the nodes disagree: {seen:?}", operation.name));
             }
             row.push(
                 seen.into_iter().map(|decision| symbol(&decision)).collect::<Vec<_>>().join("/"),
@@ -393,10 +394,12 @@ async fn decisions(
         }
         table.add_row(row);
     }
-    steps.done(&format!("{made} decisions made by three nodes; equal on all, and as specified:"));
+    steps.done(&format!(
+        "{made} authorization decisions, identical on all three nodes and as specified:"
+    ));
     println!("\n{table}\n");
     steps.detail("✓ allowed   – denied   ? certificate not registered");
-    anyhow::ensure!(problems.is_empty(), "decisions differ:\n{}", problems.join("\n"));
+    anyhow::ensure!(problems.is_empty(), "unexpected decisions:\n{}", problems.join("\n"));
     Ok(())
 }
 
@@ -419,20 +422,20 @@ async fn failover(cluster: &mut Cluster, steps: &mut Steps) -> Result<()> {
     let name = cluster.nodes[leader].name.clone();
     let before = load.acknowledged();
     cluster.nodes[leader].kill()?;
-    load.progress(100, HEAL_LIMIT).await.context("writing on without the leader")?;
+    load.progress(100, HEAL_LIMIT).await.context("writing after the leader was killed")?;
     steps.done(&format!(
-        "{name}, leader of {GRANTED}, killed with -9 under load after {before} writes; writing went on"
+        "{name}, leader of {GRANTED}, killed with SIGKILL under load after {before} writes; writes continued"
     ));
     cluster.nodes[leader].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
     load.progress(100, HEAL_LIMIT).await?;
     let written = load.finish().await?;
-    steps.done(&format!("{name} restarted under load and serves again"));
+    steps.done(&format!("{name} restarted under load and is ready again"));
     for caller in &everywhere {
         written.check(caller, GRANTED).await?;
     }
     steps.done(&format!(
-        "all {} acknowledged writes are there, on each node; the longest pause was {:.2} s",
+        "all {} acknowledged writes are present on every node; the longest pause was {:.2} s",
         written.documents.len(),
         written.longest_gap.as_secs_f64()
     ));
@@ -457,7 +460,7 @@ async fn revocation(
     people: &BTreeMap<&'static str, Identity>,
     steps: &mut Steps,
 ) -> Result<()> {
-    let victim = &people["ReadWrite"];
+    let victim = &people["Read/Write"];
     let planted = planted();
     let target = Target { database: GRANTED, id: &planted.id };
     let calls = [Call::Read, Call::StaleRead, Call::Write];
@@ -467,10 +470,10 @@ async fn revocation(
     let seen =
         probes::through(cluster, victim, target, &calls, &["CERTIFICATE_UNKNOWN"], revoke).await?;
     steps.done(
-        "a ReadWrite certificate deleted while it read and wrote on open connections to all nodes",
+        "a Read/Write certificate deleted during reads and writes on open connections to all nodes",
     );
     steps.detail(&format!(
-        "acknowledged after {:.0} ms; {} calls were served before, 0 of {} that started after",
+        "acknowledged after {:.0} ms; {} calls were served before that, and 0 of the {} started afterwards",
         seen.took.as_secs_f64() * 1000.0,
         seen.before,
         seen.after
@@ -505,7 +508,7 @@ fn search_the_disks(
     let found = markers::search(&control, &markers)?;
     anyhow::ensure!(
         found.hits.len() == markers.len(),
-        "the search missed {} words in the control file",
+        "the search missed {} markers in the control file",
         markers.len() - found.hits.len()
     );
     let (mut files, mut bytes, mut hits) = (0, 0, Vec::new());
@@ -518,8 +521,8 @@ fn search_the_disks(
     }
     anyhow::ensure!(hits.is_empty(), "found on disk: {hits:?}");
     steps.done(&format!(
-        "{} planted words (ids, values, field, collection, database and certificate names, keys) searched in {files} \
-         data files, {:.1} MB: none found; in a control file: all",
+        "no plaintext on disk: searched for {} markers (IDs, values, names, private keys) in {files} data files \
+         ({:.1} MB); the same search finds all of them in a control file",
         markers.len(),
         bytes as f64 / 1e6
     ));
@@ -536,27 +539,27 @@ async fn stay(cluster: &mut Cluster, people: &BTreeMap<&'static str, Identity>) 
     let reader = reader.display();
     let n1 = &cluster.nodes[0];
     println!(
-        "\nThe cluster stays up until Ctrl-C. Everything of it is in {}. Try, in another terminal:\n",
+        "\nThe cluster runs until you press Ctrl-C. Its files are in {}. Try these commands in another terminal:\n",
         cluster.folder().display()
     );
     for (comment, command) in [
-        ("who the administrator is", format!("{rookery} --context-file {admin} whoami")),
-        ("every group on every node", format!("{rookery} --context-file {admin} cluster status")),
+        ("show your identity", format!("{rookery} --context-file {admin} whoami")),
+        ("show the cluster status", format!("{rookery} --context-file {admin} cluster status")),
         (
-            "a document",
+            "read a document",
             format!("{rookery} --context-file {admin} doc get {GRANTED} planted-id-curlew"),
         ),
         (
-            "the same as a reader",
+            "read it with Read access",
             format!("{rookery} --context-file {reader} doc get {GRANTED} planted-id-curlew"),
         ),
         (
-            "what a reader may not",
+            "try to write with Read access (denied)",
             format!("{rookery} --context-file {reader} doc put {GRANTED} x '{{}}'"),
         ),
-        ("everybody who is registered", format!("{rookery} --context-file {admin} cert list")),
+        ("list the certificates", format!("{rookery} --context-file {admin} cert list")),
         ("kill a node", format!("kill -9 {}", n1.pid().unwrap_or_default())),
-        ("start it again", format!("{rookery} start --config {}", n1.configuration().display())),
+        ("restart it", format!("{rookery} start --config {}", n1.configuration().display())),
     ] {
         println!("  # {comment}\n  {command}");
     }

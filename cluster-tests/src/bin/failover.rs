@@ -21,12 +21,13 @@ async fn main() -> Result<()> {
     let kills = Arguments::parse().kills;
     let failovers = measure(kills, |line| println!("{line}")).await?;
     let [least, median, late, most] =
-        figures(&failovers.of_database).context("no kill, no figures")?;
+        figures(&failovers.of_database).context("no failovers were measured")?;
     println!(
         "{kills} kills of the database's leader: \
          min {least:.2?}, median {median:.2?}, p99 {late:.2?}, max {most:.2?}"
     );
-    let [_, median, _, most] = figures(&failovers.of_cluster).context("no kill, no figures")?;
+    let [_, median, _, most] =
+        figures(&failovers.of_cluster).context("no failovers were measured")?;
     let kills = failovers.of_cluster.len();
     println!("{kills} kills of the cluster group's leader: median {median:.2?}, max {most:.2?}");
     Ok(())

@@ -54,10 +54,10 @@ async fn main() -> Result<()> {
 
 /// Returns the user and system time of a node since its start, in ticks.
 fn cpu_ticks(node: &Node) -> Result<u64> {
-    let pid = node.pid().context("the node does not run")?;
+    let pid = node.pid().context("the node is not running")?;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The process name before the last parenthesis may contain spaces. User and system time are fields 14 and 15.
-    let (_, fields) = stat.rsplit_once(") ").context("a process without a name")?;
+    let (_, fields) = stat.rsplit_once(") ").context("malformed stat file in /proc")?;
     let times = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
     Ok(times.sum::<Result<_, _>>()?)
 }

@@ -82,7 +82,7 @@ impl Figures {
         for (name, values) in [
             ("acknowledgement", &mut self.acknowledgement),
             ("first refusal - acknowledgement", &mut self.first_refusal),
-            ("last permission (start) - acknowledgement", &mut self.last_permission),
+            ("last allowed (start) - acknowledgement", &mut self.last_permission),
         ] {
             values.sort_by(f64::total_cmp);
             let at = |share: f64| {
@@ -98,7 +98,7 @@ impl Figures {
             );
         }
         println!(
-            "  {} requests decided, {} of them started within 100 ms after an acknowledgement; 0 allowed after",
+            "  {} requests checked, {} of them started within 100 ms after an acknowledgement; 0 allowed after it",
             self.coverage.requests, self.coverage.near
         );
     }
@@ -135,7 +135,7 @@ async fn measure(arguments: &Arguments) -> Result<()> {
         figures.add(&requests, invoked, acknowledged).with_context(|| format!("round {round}"))?;
         cluster.ready().await?;
     }
-    figures.print(if arguments.paused { "a follower stands still" } else { "healthy" });
+    figures.print(if arguments.paused { "one follower paused" } else { "healthy" });
     anyhow::ensure!(figures.coverage.near >= arguments.near, "too few requests near a revocation");
     cluster.finish().await
 }

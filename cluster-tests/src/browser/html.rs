@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_read_as_it_is_shown() {
+    fn extracted_text_matches_the_displayed_page() {
         let page = Html::read(
             "<!doctype html><title>A · B</title><nav><button>Not this</button></nav>\
              <main><h1>Head <b>line</b></h1><a class=button href=/x>Go</a><a href=/y>Text</a>\

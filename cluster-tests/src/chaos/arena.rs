@@ -315,7 +315,7 @@ impl Arena {
 
     /// Makes a new node with an empty folder join through any member that responds.
     async fn join(&mut self) -> Result<()> {
-        anyhow::ensure!(self.cluster.nodes.len() == MEMBERS, "one spare node at a time");
+        anyhow::ensure!(self.cluster.nodes.len() == MEMBERS, "a spare node is already running");
         self.spares += 1;
         let folder = format!("spare-{}", self.spares);
         let at =
@@ -376,7 +376,7 @@ impl Arena {
     /// Removes the member with the spare node's name, and retries until no such member is left.
     async fn remove_by_name(&self) -> Result<()> {
         eventually("the spare node is removed", HEAL_LIMIT, async || {
-            let mut last = anyhow::anyhow!("nobody answered");
+            let mut last = anyhow::anyhow!("no node responded");
             for via in 0..MEMBERS {
                 match remove_spare_through(&self.cluster.admin(via)?).await {
                     Ok(()) => return Ok(()),
@@ -529,8 +529,8 @@ async fn sidecar(network: &Network, place: usize) -> Result<Sidecar> {
 /// # Errors
 /// The program does not exist. The error says how to build it.
 pub fn beside(name: &str) -> Result<std::path::PathBuf> {
-    let program = std::env::current_exe().context("the path of this program")?;
+    let program = std::env::current_exe().context("locating this executable")?;
     let folders = program.ancestors().skip(1).take(2);
     let found = folders.map(|folder: &Path| folder.join(name)).find(|path| path.is_file());
-    found.with_context(|| format!("no `{name}`; run `cargo build --workspace --bins` first"))
+    found.with_context(|| format!("`{name}` not found; run `cargo build --workspace --bins` first"))
 }

@@ -85,7 +85,7 @@ impl Clocks {
         let real = read_clocks(&[])?;
         let moved: Vec<f64> = faked.iter().zip(&real).map(|(faked, real)| faked - real).collect();
         let [wall, monotonic, boot] = moved[..] else {
-            anyhow::bail!("not three clocks: {moved:?}")
+            anyhow::bail!("expected three clocks, got {moved:?}")
         };
         // The clocks are read one after another, so allow for some difference.
         let near = |seconds: f64, expected: f64| (seconds - expected).abs() < 30.0;
@@ -111,7 +111,7 @@ fn read_clocks(launcher: &[String]) -> Result<Vec<f64>> {
     let output = Command::new(words[0]).args(&words[1..]).output().context("running python3")?;
     anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    printed.split_whitespace().map(|word| word.parse().context("a clock")).collect()
+    printed.split_whitespace().map(|word| word.parse().context("parsing a clock value")).collect()
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
         match Clocks::new(folder.path()) {
             Ok(_proven) => {}
             Err(why) if why.to_string().contains("not installed") => {
-                crate::machine::not_run("clocks that jump", &format!("{why:#}"));
+                crate::machine::not_run("clock jumps", &format!("{why:#}"));
             }
             Err(why) => panic!("{why:#}"),
         }

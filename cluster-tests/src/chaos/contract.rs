@@ -6,7 +6,7 @@ use tonic::Code;
 
 use super::{
     health::Interval,
-    watch::{Asked, Seen, Told},
+    watch::{Observations, Outcome, Sample},
 };
 use crate::cluster::FAILOVER_LIMIT;
 
@@ -36,7 +36,7 @@ impl std::fmt::Display for Violation {
 
 /// Coverage of the checks of L1 and L3.
 #[derive(Debug, Default)]
-pub struct Judged {
+pub struct Coverage {
     /// Number of periods with a healthy majority that were longer than the limit of L1.
     pub majorities: usize,
     /// For each period with a healthy majority: the step, and the longest time without an acknowledged write.
@@ -80,8 +80,8 @@ impl std::fmt::Display for Refusals {
         let Self { unavailable, deadline, too_late, broken } = self;
         write!(
             f,
-            "{unavailable} times UNAVAILABLE and {deadline} times DEADLINE_EXCEEDED from nodes that were alone, \
-             {too_late} deadlines that passed before an answer, {broken} connections that failed"
+            "isolated nodes: {unavailable} UNAVAILABLE, {deadline} DEADLINE_EXCEEDED, \
+             {too_late} client timeouts, {broken} connection failures"
         )
     }
 }
@@ -91,14 +91,14 @@ impl std::fmt::Display for Refusals {
 #[must_use]
 pub fn judge(
     intervals: &[Interval],
-    seen: &Seen,
+    seen: &Observations,
     began: Instant,
     patience: u32,
-) -> (Judged, Vec<Violation>) {
-    let (mut judged, mut violations) = (Judged::default(), Vec::new());
+) -> (Coverage, Vec<Violation>) {
+    let (mut judged, mut violations) = (Coverage::default(), Vec::new());
     let mut acknowledged: Vec<(Instant, usize)> = {
         let writes = seen.writes.lock();
-        let served = writes.iter().filter(|write| write.told == Told::Served);
+        let served = writes.iter().filter(|write| write.told == Outcome::Served);
         served.map(|write| (write.end, write.node)).collect()
     };
     acknowledged.sort_unstable();
@@ -176,9 +176,14 @@ fn longest_gap(acknowledged: &[(Instant, usize)], run: &Run) -> Duration {
 
 /// Checks L3 for the isolated nodes of this run: they must refuse calls in time, with UNAVAILABLE or DEADLINE_EXCEEDED.
 /// Calls that failed in the client are only counted.
-fn alone(run: &Run, seen: &Seen, began: Instant, violations: &mut Vec<Violation>) -> Refusals {
+fn alone(
+    run: &Run,
+    seen: &Observations,
+    began: Instant,
+    violations: &mut Vec<Violation>,
+) -> Refusals {
     let mut refusals = Refusals::default();
-    let mut broken = |asked: &Asked, what: String| {
+    let mut broken = |asked: &Sample, what: String| {
         violations.push(Violation {
             promise: "L3",
             step: run.step.clone(),
@@ -194,18 +199,20 @@ fn alone(run: &Run, seen: &Seen, began: Instant, violations: &mut Vec<Violation>
             continue;
         }
         match asked.told {
-            Told::Served => {
+            Outcome::Served => {
                 broken(
                     asked,
                     format!("served {:.2?} after it was cut off", asked.start - run.from),
                 );
             }
-            Told::Nothing => broken(asked, format!("no answer in {:?}", asked.end - asked.start)),
-            Told::Refused(Code::Unavailable) => refusals.unavailable += 1,
-            Told::Refused(Code::DeadlineExceeded) => refusals.deadline += 1,
-            Told::Refused(code) => broken(asked, format!("refused with {code:?}")),
-            Told::TooLate => refusals.too_late += 1,
-            Told::Broken => refusals.broken += 1,
+            Outcome::Nothing => {
+                broken(asked, format!("no answer in {:?}", asked.end - asked.start))
+            }
+            Outcome::Refused(Code::Unavailable) => refusals.unavailable += 1,
+            Outcome::Refused(Code::DeadlineExceeded) => refusals.deadline += 1,
+            Outcome::Refused(code) => broken(asked, format!("refused with {code:?}")),
+            Outcome::TooLate => refusals.too_late += 1,
+            Outcome::Broken => refusals.broken += 1,
         }
     }
     refusals
@@ -226,14 +233,14 @@ mod tests {
     /// Isolates n1 for `seconds` and checks which `promises` are broken. `served` contains the second and the node of
     /// each successful write.
     fn check(seconds: u32, served: &[(u32, usize)], promises: &[&str]) {
-        let told: Vec<_> = served.iter().map(|(at, node)| (*at, *node, Told::Served)).collect();
+        let told: Vec<_> = served.iter().map(|(at, node)| (*at, *node, Outcome::Served)).collect();
         let (_, broken) = judged(seconds, &told);
         assert_eq!(broken, promises, "{seconds} s, {served:?}");
     }
 
     /// Isolates n1 for `seconds` and returns the broken promises. `told` contains the second, the node and the outcome
     /// of each write.
-    fn judged(seconds: u32, told: &[(u32, usize, Told)]) -> (Refusals, Vec<&'static str>) {
+    fn judged(seconds: u32, told: &[(u32, usize, Outcome)]) -> (Refusals, Vec<&'static str>) {
         let began = Instant::now();
         let mut health = Health::of(&[0, 1, 2]);
         for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
@@ -241,11 +248,11 @@ mod tests {
         }
         let interval =
             Interval { from: began, to: began + seconds * SECOND, health, step: "x".into() };
-        let seen = Seen::default();
+        let seen = Observations::default();
         for &(second, node, told) in told {
             let start = began + second * SECOND;
             let (end, call) = (start + SECOND / 10, Call::Write);
-            seen.writes.lock().push(Asked { node, start, end, told, call });
+            seen.writes.lock().push(Sample { node, start, end, told, call });
         }
         let (judged, violations) = judge(&[interval], &seen, began, 1);
         let broken = violations.iter().map(|violation| violation.promise).collect();
@@ -253,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_of_a_majority_and_service_of_one_that_is_alone_are_seen() {
+    fn unavailable_majority_and_serving_isolated_node_are_violations() {
         check(3, &[], &[]);
         check(5, &[], &["L1"]);
         check(5, &[(2, 1), (4, 2)], &[]);
@@ -264,27 +271,27 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_may_refuse_with_two_codes_and_must_answer() {
-        let check = |told: Told, refusals: Refusals, promises: &[&str]| {
-            let seen = judged(3, &[(1, 1, Told::Served), (2, 0, told)]);
+    fn isolated_node_must_refuse_with_one_of_two_codes() {
+        let check = |told: Outcome, refusals: Refusals, promises: &[&str]| {
+            let seen = judged(3, &[(1, 1, Outcome::Served), (2, 0, told)]);
             assert_eq!(seen, (refusals, promises.to_vec()), "{told:?}");
         };
         let none = Refusals::default();
-        check(Told::Refused(Code::Unavailable), Refusals { unavailable: 1, ..none }, &[]);
-        check(Told::Refused(Code::DeadlineExceeded), Refusals { deadline: 1, ..none }, &[]);
-        check(Told::TooLate, Refusals { too_late: 1, ..none }, &[]);
-        check(Told::Broken, Refusals { broken: 1, ..none }, &[]);
-        check(Told::Refused(Code::Internal), none, &["L3"]);
-        check(Told::Refused(Code::PermissionDenied), none, &["L3"]);
-        check(Told::Nothing, none, &["L3"]);
-        check(Told::Served, none, &["L3"]);
+        check(Outcome::Refused(Code::Unavailable), Refusals { unavailable: 1, ..none }, &[]);
+        check(Outcome::Refused(Code::DeadlineExceeded), Refusals { deadline: 1, ..none }, &[]);
+        check(Outcome::TooLate, Refusals { too_late: 1, ..none }, &[]);
+        check(Outcome::Broken, Refusals { broken: 1, ..none }, &[]);
+        check(Outcome::Refused(Code::Internal), none, &["L3"]);
+        check(Outcome::Refused(Code::PermissionDenied), none, &["L3"]);
+        check(Outcome::Nothing, none, &["L3"]);
+        check(Outcome::Served, none, &["L3"]);
         // A failed write does not count as a success.
-        assert_eq!(judged(5, &[(2, 1, Told::Refused(Code::Unavailable))]).1, ["L1"]);
+        assert_eq!(judged(5, &[(2, 1, Outcome::Refused(Code::Unavailable))]).1, ["L1"]);
     }
 
     #[test]
-    fn states_that_differ_at_one_index_are_seen() {
-        let seen = Seen::default();
+    fn different_states_at_the_same_index_are_detected() {
+        let seen = Observations::default();
         seen.note_for_tests(0, (1, 7), "a");
         seen.note_for_tests(1, (1, 7), "a");
         seen.note_for_tests(1, (1, 8), "b");

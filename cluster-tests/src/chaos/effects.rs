@@ -47,10 +47,10 @@ pub struct Effects {
 impl Effects {
     fn tallies(&self) -> [(&'static str, Tally); 4] {
         [
-            ("transfers of leadership", self.transfers),
+            ("leadership transfers", self.transfers),
             ("joins", self.joins),
             ("removals", self.removals),
-            ("recreations of a database", self.recreations),
+            ("database re-creations", self.recreations),
         ]
     }
 
@@ -61,7 +61,7 @@ impl Effects {
             format!("{took_place} of {asked} {what}")
         };
         let tallies: Vec<_> = self.tallies().iter().map(told).collect();
-        format!("took place: {}; {} snapshots installed", tallies.join(", "), self.snapshots)
+        format!("completed: {}; {} snapshots installed", tallies.join(", "), self.snapshots)
     }
 
     /// Lists the types of changes that were requested but never succeeded. If the run has every kind of fault (`full`),
@@ -70,9 +70,8 @@ impl Effects {
     pub fn lacks(&self, full: bool) -> Vec<String> {
         let never = |tally: Tally| tally.took_place == 0 && (full || tally.asked > 0);
         let lacking = self.tallies().into_iter().filter(|(_, tally)| never(*tally));
-        let mut lacks: Vec<_> = lacking
-            .map(|(what, tally)| format!("0 of {} {what} took place", tally.asked))
-            .collect();
+        let mut lacks: Vec<_> =
+            lacking.map(|(what, tally)| format!("0 of {} {what} completed", tally.asked)).collect();
         if full && self.snapshots == 0 {
             lacks.push("no snapshot was installed".to_owned());
         }
@@ -98,12 +97,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_never_took_place_is_lacking_if_it_was_asked_for_or_belongs_to_the_run() {
+    fn required_effects_that_never_occurred_are_reported() {
         let mut effects = Effects::default();
         assert_eq!(effects.lacks(false), Vec::<String>::new());
         assert_eq!(effects.lacks(true).len(), 5);
         effects.joins.note(false);
-        assert_eq!(effects.lacks(false), ["0 of 1 joins took place"]);
+        assert_eq!(effects.lacks(false), ["0 of 1 joins completed"]);
         effects.joins.note(true);
         assert_eq!(effects.lacks(false), Vec::<String>::new());
         for tally in [&mut effects.transfers, &mut effects.removals, &mut effects.recreations] {
@@ -112,8 +111,8 @@ mod tests {
         assert_eq!(effects.lacks(true), ["no snapshot was installed"]);
         effects.snapshots = 1;
         assert_eq!(effects.lacks(true), Vec::<String>::new());
-        let text = "took place: 1 of 1 transfers of leadership, 1 of 2 joins, 1 of 1 removals, \
-                    1 of 1 recreations of a database; 1 snapshots installed";
+        let text = "completed: 1 of 1 leadership transfers, 1 of 2 joins, 1 of 1 removals, \
+                    1 of 1 database re-creations; 1 snapshots installed";
         assert_eq!(effects.text(), text);
     }
 }

@@ -207,7 +207,7 @@ pub enum Group {
 
 /// A fault in the schedule. The affected nodes are chosen when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Planned {
+pub struct PlannedFault {
     /// Kind of the fault.
     pub kind: Kind,
     /// Start time, relative to the start of the step.
@@ -220,7 +220,7 @@ pub struct Planned {
     pub seed: u64,
 }
 
-impl Planned {
+impl PlannedFault {
     /// Chooses a random duration, group and seed. With `briefly`, the duration is close to the minimum.
     #[must_use]
     pub fn draw(kind: Kind, dice: &mut StdRng, briefly: bool) -> Self {
@@ -283,11 +283,11 @@ pub enum Action {
 }
 
 /// An action with its time, in milliseconds after the start of the step.
-pub type Timed = (u64, Action);
+pub type TimedAction = (u64, Action);
 
 /// Returns the actions of a fault for nodes with these roles, ordered by time.
 #[must_use]
-pub fn actions(planned: &Planned, cast: &Cast, dice: &mut StdRng) -> Vec<Timed> {
+pub fn actions(planned: &PlannedFault, cast: &Cast, dice: &mut StdRng) -> Vec<TimedAction> {
     let mut script = Script { planned, cast, dice, timed: Vec::new() };
     script.write();
     let mut timed = script.timed;
@@ -297,10 +297,10 @@ pub fn actions(planned: &Planned, cast: &Cast, dice: &mut StdRng) -> Vec<Timed> 
 }
 
 struct Script<'a> {
-    planned: &'a Planned,
+    planned: &'a PlannedFault,
     cast: &'a Cast,
     dice: &'a mut StdRng,
-    timed: Vec<Timed>,
+    timed: Vec<TimedAction>,
 }
 
 impl Script<'_> {

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_promised_to_majorities_and_refusals_to_who_is_alone() {
+    fn majorities_must_accept_writes_and_isolated_nodes_must_refuse() {
         check(&[], &[0, 1, 2], &[]);
         check(&[Action::Kill(1)], &[0, 2], &[]);
         check(&[Action::Kill(1), Action::Pause(2)], &[], &[0]);

@@ -8,24 +8,15 @@ use super::{contract::Violation, fault::Kind};
 
 /// Faults that these tests cannot inject on any machine, with the reason.
 const NEVER_RUN: [(&str, &str); 6] = [
-    (
-        "memory that runs out (F3)",
-        "a limit needs a control group of its own, which a container may not make",
-    ),
-    (
-        "processors that are taken away (F5)",
-        "this machine's two are shared with the clients that judge",
-    ),
-    (
-        "packets out of order (F29)",
-        "a proxy of TCP streams cannot, and the kernel's filter only drops",
-    ),
-    ("names that resolve otherwise (F32)", "the nodes of a run know each other by address"),
+    ("out of memory (F3)", "a memory limit needs its own cgroup, which a container cannot create"),
+    ("CPU starvation (F5)", "the nodes share their CPUs with the test clients"),
+    ("packet reordering (F29)", "neither a TCP proxy nor the packet filter can reorder packets"),
+    ("DNS changes (F32)", "the test nodes connect by IP address"),
     (
         "a wall clock more than 24 h ahead (F33)",
-        "where most clocks have it, every certificate of the run would expire for good",
+        "on a majority of nodes, it would permanently expire all test certificates",
     ),
-    ("a machine that is suspended (F34)", "the boot clock cannot be set forward for a process"),
+    ("system suspend (F34)", "the boot clock cannot be advanced for a single process"),
 ];
 
 /// The result of a run.
@@ -90,12 +81,12 @@ pub struct Totals {
 impl Totals {
     fn named(&self) -> [(&'static str, u64); 6] {
         [
-            ("operations on documents", self.documents),
+            ("document operations", self.documents),
             ("decisions", self.decisions),
             ("revocations", self.revocations),
-            ("judged times of healthy majorities", self.majorities),
-            ("refusals of nodes that were alone", self.refusals),
-            ("compared states", self.states),
+            ("checked periods with a healthy majority", self.majorities),
+            ("refusals by isolated nodes", self.refusals),
+            ("state comparisons", self.states),
         ]
     }
 }
@@ -138,7 +129,7 @@ impl Report {
         let mut lacks = Vec::new();
         let mut hold = |what: &str, seen: u64, least: u64| {
             if seen < least {
-                lacks.push(format!("{seen} {what} of at least {least}"));
+                lacks.push(format!("{seen} {what}, expected at least {least}"));
             }
         };
         for ((what, seen), (_, least)) in self.totals.named().into_iter().zip(gate.totals.named()) {
@@ -148,9 +139,9 @@ impl Report {
             let name = kind.name();
             hold(&format!("injections of {name}"), row.injected as u64, 1);
             if row.injected > 0 {
-                let operations = format!("operations on documents during {name}");
+                let operations = format!("document operations during {name}");
                 hold(&operations, row.operations, gate.operations_each);
-                hold(&format!("changes of rights during {name}"), row.changes, gate.changes_each);
+                hold(&format!("permission changes during {name}"), row.changes, gate.changes_each);
             }
         }
         self.rejected.extend(lacks);
@@ -193,12 +184,12 @@ impl Report {
             line(&format!("VIOLATION {violation}"));
         }
         for lack in &self.rejected {
-            line(&format!("TOO LITTLE: {lack}"));
+            line(&format!("INSUFFICIENT COVERAGE: {lack}"));
         }
         let verdict = match self.end() {
             End::Passed => "PASSED: 0 violations".to_owned(),
             End::Violated => format!("VIOLATED: {} violations", self.violations.len()),
-            End::Rejected => "REJECTED: it says nothing".to_owned(),
+            End::Rejected => "REJECTED: the run is inconclusive".to_owned(),
         };
         line(&verdict);
         text
@@ -209,15 +200,15 @@ impl Report {
         table.load_preset(presets::NOTHING);
         table.set_header([
             "fault",
-            "times",
+            "injections",
             "operations",
-            "changes of rights",
+            "permission changes",
             "refusals",
             "violations",
-            "ready after: min",
+            "recovery: min",
             "median",
             "max",
-            "no write: max",
+            "write gap: max",
         ]);
         for column in table.column_iter_mut().skip(1) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -240,7 +231,7 @@ impl Report {
             self.rows.values().flat_map(|row| row.recoveries.iter().copied()).collect();
         let mut text = table.to_string();
         let [least, median, most] = spread(&all).map(seconds);
-        let _ = write!(text, "\nready after healing: min {least}, median {median}, max {most}");
+        let _ = write!(text, "\nrecovery time: min {least}, median {median}, max {most}");
         text
     }
 }
@@ -284,20 +275,28 @@ mod tests {
     }
 
     #[test]
-    fn a_run_passes_only_if_enough_was_seen_and_nothing_broken() {
+    fn run_passes_only_with_enough_coverage_and_no_violations() {
         use End::{Passed, Rejected, Violated};
         check(|_| {}, Passed, &[]);
-        let lacks = ["99 operations on documents of at least 100"];
+        let lacks = ["99 document operations, expected at least 100"];
         check(|report| report.totals.documents = 99, Rejected, &lacks);
-        check(|report| report.totals.decisions = 0, Rejected, &["0 decisions of at least 90"]);
-        check(|report| report.totals.revocations = 9, Rejected, &["9 revocations of at least 10"]);
-        let lacks = ["0 refusals of nodes that were alone of at least 1"];
+        check(
+            |report| report.totals.decisions = 0,
+            Rejected,
+            &["0 decisions, expected at least 90"],
+        );
+        check(
+            |report| report.totals.revocations = 9,
+            Rejected,
+            &["9 revocations, expected at least 10"],
+        );
+        let lacks = ["0 refusals by isolated nodes, expected at least 1"];
         check(|report| report.totals.refusals = 0, Rejected, &lacks);
-        let lacks = ["4 operations on documents during kill-all of at least 5"];
+        let lacks = ["4 document operations during kill-all, expected at least 5"];
         check(|report| of_all(report).operations = 4, Rejected, &lacks);
-        let lacks = ["0 changes of rights during kill-all of at least 1"];
+        let lacks = ["0 permission changes during kill-all, expected at least 1"];
         check(|report| of_all(report).changes = 0, Rejected, &lacks);
-        let lacks = ["0 injections of kill-all of at least 1"];
+        let lacks = ["0 injections of kill-all, expected at least 1"];
         check(|report| *of_all(report) = Row::default(), Rejected, &lacks);
         // A violation counts even if the coverage is insufficient.
         let broken = |report: &mut Report| {
@@ -305,7 +304,7 @@ mod tests {
             report.violations.push(Violation { promise: "L1", step, at: Duration::ZERO, what });
             report.totals.revocations = 0;
         };
-        check(broken, Violated, &["0 revocations of at least 10"]);
+        check(broken, Violated, &["0 revocations, expected at least 10"]);
     }
 
     fn of_all(report: &mut Report) -> &mut Row {

@@ -193,7 +193,7 @@ impl Run<'_> {
             row.changes += after.changes - before.changes;
         }
         (self.plan.tell)(&format!(
-            "{:7.1} s  {name}: {:.1} s, {} operations on documents, {} changes of rights",
+            "{:7.1} s  {name}: {:.1} s, {} document operations, {} permission changes",
             (began - self.began).as_secs_f64(),
             began.elapsed().as_secs_f64(),
             after.operations - before.operations,
@@ -278,7 +278,7 @@ impl Run<'_> {
         report.rejected.extend(verdict.rejected);
         report.coverage.extend(verdict.coverage);
         let mut broken = |promise, what| {
-            let (step, at) = ("in the end".to_owned(), began.elapsed());
+            let (step, at) = ("final checks".to_owned(), began.elapsed());
             report.violations.push(Violation { promise, step, at, what });
         };
         verdict.violations.into_iter().for_each(|(promise, what)| broken(promise, what));
@@ -327,7 +327,7 @@ fn warnings(arena: &Arena) -> Vec<String> {
 /// Copies the logs of the nodes to a folder that outlives the cluster.
 fn keep_logs(arena: &Arena, seed: u64) -> PathBuf {
     let folder = std::env::temp_dir().join(format!("rookery-chaos-{seed}"));
-    let _ = std::fs::create_dir_all(&folder); // If this fails, the copies fail too, and the folder is missing.
+    let _ = std::fs::create_dir_all(&folder); // If this fails, the copies fail too, and the folder does not exist.
     for node in &arena.cluster.nodes {
         let _ = std::fs::copy(node.log(), folder.join(format!("{}.log", node.name)));
     }
@@ -335,7 +335,7 @@ fn keep_logs(arena: &Arena, seed: u64) -> PathBuf {
 }
 
 /// Adds the results of each step to the rows of its kinds of faults.
-fn attribute(report: &mut Report, judged: contract::Judged) {
+fn attribute(report: &mut Report, judged: contract::Coverage) {
     let is_of = |step: &str, kind: &Kind| step.split(" + ").any(|name| name == kind.name());
     for (kind, row) in &mut report.rows {
         row.gaps.extend(judged.gaps.iter().filter(|(step, _)| is_of(step, kind)).map(|of| of.1));
@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_run_is_held_to_more_than_a_short_one_and_one_with_some_kinds() {
+    fn full_run_requires_more_coverage_than_a_short_or_partial_run() {
         let quarter = Duration::from_mins(15);
         let of = |length, kinds: &[Kind]| {
             let plan = Plan { seed: 1, length, kinds: kinds.to_vec(), patience: 1, tell: |_| {} };

@@ -3,7 +3,7 @@
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
-use super::fault::{Kind, Planned};
+use super::fault::{Kind, PlannedFault};
 
 /// Probability that two faults overlap, if both kinds allow it.
 const OVERLAP: f64 = 0.25;
@@ -12,7 +12,7 @@ const OVERLAP: f64 = 0.25;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     /// One or two faults.
-    pub faults: Vec<Planned>,
+    pub faults: Vec<PlannedFault>,
     /// Length of the pause after all nodes are ready again, in milliseconds.
     pub calm_ms: u64,
 }
@@ -66,12 +66,12 @@ impl Iterator for Schedule {
 
     fn next(&mut self) -> Option<Step> {
         let kind = self.draw()?;
-        let mut faults = vec![Planned::draw(kind, &mut self.dice, self.briefly)];
+        let mut faults = vec![PlannedFault::draw(kind, &mut self.dice, self.briefly)];
         let overlap = self.dice.random_bool(OVERLAP);
         let next = self.deck.last().copied().filter(|next| next.overlaps());
         if !self.alone && overlap && kind.overlaps() && next.is_some() {
             self.deck.pop();
-            let mut second = Planned::draw(next?, &mut self.dice, self.briefly);
+            let mut second = PlannedFault::draw(next?, &mut self.dice, self.briefly);
             second.after_ms = self.dice.random_range(0..=faults[0].hold_ms / 2);
             faults.push(second);
         }
@@ -90,14 +90,14 @@ mod tests {
     use crate::chaos::fault::{Action, Cast, actions};
 
     #[test]
-    fn a_seed_gives_the_same_schedule_and_another_one_another() {
+    fn schedule_is_determined_by_its_seed() {
         let steps = |seed| Schedule::new(seed, &Kind::ALL, false).take(100).collect::<Vec<_>>();
         assert_eq!(steps(7), steps(7));
         assert_ne!(steps(7), steps(8));
     }
 
     #[test]
-    fn every_kind_comes_once_in_a_deck_and_alone_in_the_first() {
+    fn each_deck_has_every_kind_once_and_the_first_has_no_overlaps() {
         let first: Vec<_> = Schedule::new(1, &Kind::ALL, true)
             .take(Kind::ALL.len())
             .map(|step| step.faults)
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_the_same_for_the_same_cast_and_do_something_within_their_time() {
+    fn faults_are_deterministic_and_act_within_their_duration() {
         let cast = Cast { leader: 1, followers: vec![0, 2] };
         for step in Schedule::new(3, &Kind::ALL, false).take(500) {
             for planned in &step.faults {

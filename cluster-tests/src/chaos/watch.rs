@@ -49,7 +49,7 @@ const GIVE_UP: u32 = 4;
 
 /// A request with its outcome.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked {
+pub struct Sample {
     /// Node that received the request.
     pub node: usize,
     /// Time just before the request was sent.
@@ -57,14 +57,14 @@ pub struct Asked {
     /// Time just after the response arrived, or the client gave up.
     pub end: Instant,
     /// Outcome.
-    pub told: Told,
+    pub told: Outcome,
     /// Type of the request.
     pub call: Call,
 }
 
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
+pub enum Outcome {
     /// The request succeeded.
     Served,
     /// The node responded with this error code.
@@ -77,7 +77,7 @@ pub enum Told {
     Nothing,
 }
 
-impl Told {
+impl Outcome {
     fn of<T>(outcome: &Result<Result<T, Status>, Elapsed>) -> Self {
         match outcome {
             Ok(Ok(_)) => Self::Served,
@@ -105,11 +105,11 @@ impl Told {
 
 /// The observations of all clients.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct Observations {
     /// Writes of the canaries, successful or not.
-    pub writes: Mutex<Vec<Asked>>,
+    pub writes: Mutex<Vec<Sample>>,
     /// Requests of the probes.
-    pub probes: Mutex<Vec<Asked>>,
+    pub probes: Mutex<Vec<Sample>>,
     /// State hashes, to compare nodes at the same log position.
     states: Mutex<States>,
 }
@@ -150,7 +150,7 @@ impl States {
 
 /// The running clients. Dropping this value stops them.
 pub struct Watch {
-    seen: Arc<Seen>,
+    seen: Arc<Observations>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -163,7 +163,7 @@ impl Watch {
     pub async fn start(arena: &Arena) -> Result<Self> {
         let callers = arena.admins()?;
         callers[0].put(DATABASE, PLANTED, "{}").await.context("the planted document")?;
-        let (seen, stop) = (Arc::new(Seen::default()), Arc::new(AtomicBool::new(false)));
+        let (seen, stop) = (Arc::new(Observations::default()), Arc::new(AtomicBool::new(false)));
         let mut tasks = Vec::new();
         for node in 0..MEMBERS {
             // Separate connections, so that no client waits for another.
@@ -189,7 +189,7 @@ impl Watch {
 
     /// Returns the observations so far.
     #[must_use]
-    pub fn seen(&self) -> &Seen {
+    pub fn seen(&self) -> &Observations {
         &self.seen
     }
 
@@ -197,7 +197,7 @@ impl Watch {
     ///
     /// # Errors
     /// A client panicked.
-    pub async fn finish(mut self) -> Result<Arc<Seen>> {
+    pub async fn finish(mut self) -> Result<Arc<Observations>> {
         self.stop.store(true, Ordering::Relaxed);
         for task in std::mem::take(&mut self.tasks) {
             task.await?;
@@ -212,7 +212,7 @@ impl Drop for Watch {
     }
 }
 
-impl Seen {
+impl Observations {
     /// Returns how many state hashes of two nodes at the same index were compared, and where they differed.
     #[must_use]
     pub fn states(&self) -> (u64, Vec<(Instant, String)>) {
@@ -226,7 +226,7 @@ impl Seen {
     }
 }
 
-async fn canary(node: usize, caller: Caller, seen: Arc<Seen>, stop: Arc<AtomicBool>) {
+async fn canary(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<AtomicBool>) {
     for count in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             return;
@@ -239,24 +239,30 @@ async fn canary(node: usize, caller: Caller, seen: Arc<Seen>, stop: Arc<AtomicBo
         let mut documents = caller.documents();
         let answer = documents.put_document(request);
         let answer = tokio::time::timeout(CANARY_LIMIT + CANARY_MARGIN, answer).await;
-        let (end, told, call) = (Instant::now(), Told::of(&answer), Call::Write);
-        seen.writes.lock().push(Asked { node, start, end, told, call });
+        let (end, told, call) = (Instant::now(), Outcome::of(&answer), Call::Write);
+        seen.writes.lock().push(Sample { node, start, end, told, call });
         tokio::time::sleep(CANARY_PAUSE).await;
     }
 }
 
-async fn probe(node: usize, call: Call, caller: Caller, seen: Arc<Seen>, stop: Arc<AtomicBool>) {
+async fn probe(
+    node: usize,
+    call: Call,
+    caller: Caller,
+    seen: Arc<Observations>,
+    stop: Arc<AtomicBool>,
+) {
     let target = Target { database: DATABASE, id: PLANTED };
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         let answer = tokio::time::timeout(REFUSAL_LIMIT, call.make(&caller, target)).await;
-        let (end, told) = (Instant::now(), Told::of(&answer));
-        seen.probes.lock().push(Asked { node, start, end, told, call });
+        let (end, told) = (Instant::now(), Outcome::of(&answer));
+        seen.probes.lock().push(Sample { node, start, end, told, call });
         tokio::time::sleep(PROBE_PAUSE).await;
     }
 }
 
-async fn states(node: usize, caller: Caller, seen: Arc<Seen>, stop: Arc<AtomicBool>) {
+async fn states(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         let status = tokio::time::timeout(CANARY_LIMIT, local_status(&caller)).await;
         if let Ok(Ok(status)) = status {
@@ -321,7 +327,7 @@ async fn is_ready(node: usize, caller: &Caller, doing: &mut &'static str) -> Res
     let status = local_status(caller).await?;
     anyhow::ensure!(status.authorization_fresh, "its registry is not fresh");
     let leaderless = status.groups.iter().find(|group| group.leader_id == 0);
-    anyhow::ensure!(leaderless.is_none(), "it knows no leader of a group");
+    anyhow::ensure!(leaderless.is_none(), "one of its groups has no known leader");
     *doing = "write";
     caller.put(DATABASE, &format!("canary/{node}/ready"), "{}").await?;
     *doing = "read";
@@ -355,28 +361,28 @@ mod tests {
     use crate::connection;
 
     #[tokio::test]
-    async fn a_refusal_is_told_from_a_deadline_and_from_a_connection_that_failed() {
-        let sent = |code| Told::of_status(&Status::new(code, "told by a node"));
-        assert_eq!(sent(Code::Unavailable), Told::Refused(Code::Unavailable));
-        assert_eq!(sent(Code::Internal), Told::Refused(Code::Internal));
-        let of = |error| Told::of_status(&Status::from_error(error));
-        assert_eq!(of(Box::new(TimeoutExpired(()))), Told::TooLate);
-        assert_eq!(of(Box::new(std::io::Error::other("reset"))), Told::Broken);
+    async fn refusals_timeouts_and_connection_failures_are_distinguished() {
+        let sent = |code| Outcome::of_status(&Status::new(code, "returned by a node"));
+        assert_eq!(sent(Code::Unavailable), Outcome::Refused(Code::Unavailable));
+        assert_eq!(sent(Code::Internal), Outcome::Refused(Code::Internal));
+        let of = |error| Outcome::of_status(&Status::from_error(error));
+        assert_eq!(of(Box::new(TimeoutExpired(()))), Outcome::TooLate);
+        assert_eq!(of(Box::new(std::io::Error::other("reset"))), Outcome::Broken);
         // The results of the real client for a closed port, and for a port that accepts connections but never responds.
         let port = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = port.local_addr().unwrap();
-        assert_eq!(asked(address).await, Told::Nothing); // The deadline only starts once the connection is established.
+        assert_eq!(asked(address).await, Outcome::Nothing); // The deadline only starts once the connection is established.
         drop(port);
-        assert_eq!(asked(address).await, Told::Broken);
+        assert_eq!(asked(address).await, Outcome::Broken);
     }
 
-    async fn asked(address: std::net::SocketAddr) -> Told {
+    async fn asked(address: std::net::SocketAddr) -> Outcome {
         let identity = crate::identity::Identity::new("n1").unwrap();
         let caller =
             Caller { channel: connection::channel(address, identity.leaf(), None).unwrap() };
         let mut request = tonic::Request::new(put_request(DATABASE, "a", "{}"));
         request.set_timeout(CANARY_LIMIT / 10);
-        Told::of(
+        Outcome::of(
             &tokio::time::timeout(CANARY_LIMIT, caller.documents().put_document(request)).await,
         )
     }

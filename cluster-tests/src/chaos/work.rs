@@ -108,7 +108,7 @@ impl Work {
     pub async fn finish(self, arena: &Arena) -> Result<Verdict> {
         let Self { recorder, nodes, load, administrators } = self;
         let decisions = administrators.finish().await.context("the administrators")?;
-        let answers = load.finish().await.context("the clients of documents")?;
+        let answers = load.finish().await.context("the document clients")?;
         let resolved = settle(&nodes, &arena.admins()?, &recorder, &answers).await?;
         let history = recorder.finish();
         let mut verdict = Verdict::default();
@@ -116,7 +116,9 @@ impl Work {
         verdict.add_decisions(decisions.judge(&history.modes, &gate));
         let gate = Gate { final_nodes: MEMBERS, known_min_by_mode: 0, ..Gate::default() };
         verdict.add_documents(judge(&history, &gate));
-        verdict.coverage.push(format!("{resolved} unknown writes were resolved in the end"));
+        verdict
+            .coverage
+            .push(format!("{resolved} writes with unknown outcome were resolved at the end"));
         Ok(verdict)
     }
 }

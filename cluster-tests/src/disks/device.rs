@@ -29,7 +29,7 @@ pub struct Device {
 
 /// The type of operations that fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failing {
+pub enum IoKind {
     /// Reads.
     Reads,
     /// Writes, flushes and discards.
@@ -98,10 +98,10 @@ impl Device {
     ///
     /// # Errors
     /// The control file cannot be written or deleted.
-    pub fn fail(&self, what: Failing, failing: bool) -> Result<()> {
+    pub fn fail(&self, what: IoKind, failing: bool) -> Result<()> {
         let switch = self.folder.path().join(match what {
-            Failing::Reads => "reads",
-            Failing::Writes => "writes",
+            IoKind::Reads => "reads",
+            IoKind::Writes => "writes",
         });
         match failing {
             true => Ok(fs::write(switch, b"")?),

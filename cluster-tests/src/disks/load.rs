@@ -42,7 +42,7 @@ pub struct Ledger {
 }
 
 /// A load that is running.
-pub struct Running {
+pub struct RunningLoad {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
     writers: Vec<JoinHandle<Acks>>,
@@ -59,7 +59,7 @@ struct Acks {
 
 /// The result of a load.
 #[derive(Debug)]
-pub struct Ended {
+pub struct LoadResult {
     /// Number of acknowledged writes.
     pub writes: usize,
     /// Number of acknowledged revocations.
@@ -70,7 +70,7 @@ pub struct Ended {
     pub last: Option<Instant>,
 }
 
-impl Ended {
+impl LoadResult {
     /// Returns the 99th percentile of the write latency.
     #[must_use]
     pub fn p99(&self) -> Duration {
@@ -105,7 +105,7 @@ impl Ledger {
         writers: usize,
         prefix: &str,
         victims: &[Identity],
-    ) -> Running {
+    ) -> RunningLoad {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
         let writers = (0..writers).map(|number| {
@@ -116,14 +116,14 @@ impl Ledger {
         let writers = writers.collect();
         let victims: Vec<_> = victims.iter().map(Identity::thumbprint).collect();
         let revoker = tokio::spawn(revoke(callers.to_vec(), victims, Arc::clone(&stop)));
-        Running { stop, acknowledged, writers, revoker }
+        RunningLoad { stop, acknowledged, writers, revoker }
     }
 
     /// Stops a load and adds the acknowledged changes to this ledger.
     ///
     /// # Errors
     /// A task of the load failed.
-    pub async fn finish(&mut self, running: Running) -> Result<Ended> {
+    pub async fn finish(&mut self, running: RunningLoad) -> Result<LoadResult> {
         running.stop.store(true, Ordering::Relaxed);
         let mut times = Vec::new();
         let (mut writes, mut last) = (0, None);
@@ -138,7 +138,7 @@ impl Ledger {
         let revocations = revoked.len();
         self.revoked.extend(revoked);
         times.sort_unstable();
-        Ok(Ended { writes, revocations, times, last })
+        Ok(LoadResult { writes, revocations, times, last })
     }
 
     /// Checks on every running node that each acknowledged write can be read and each revoked certificate is refused.
@@ -186,7 +186,7 @@ impl Ledger {
     }
 }
 
-impl Running {
+impl RunningLoad {
     /// Waits until `more` additional writes are acknowledged.
     ///
     /// # Errors

@@ -25,7 +25,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::{
-    proxy::{Proxies, ProxySpec, Refused},
+    proxy::{Proxies, ProxySpec, Refusal},
     toxic::{Attributes, Toxic},
 };
 
@@ -33,7 +33,7 @@ use super::{
 const VERSION: &str = "2.12.0";
 
 type Answer = Result<Response, Error>;
-type Shared = State<Arc<Proxies>>;
+type ApiState = State<Arc<Proxies>>;
 
 struct Error(StatusCode, String);
 
@@ -43,8 +43,8 @@ impl IntoResponse for Error {
     }
 }
 
-impl From<Refused> for Error {
-    fn from(refused: Refused) -> Self {
+impl From<Refusal> for Error {
+    fn from(refused: Refusal) -> Self {
         let status = StatusCode::from_u16(refused.status());
         Self(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), refused.to_string())
     }
@@ -79,20 +79,20 @@ fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Error> {
         .map_err(|why| Error(StatusCode::BAD_REQUEST, format!("bad request body: {why}")))
 }
 
-async fn list(State(proxies): Shared) -> Response {
+async fn list(State(proxies): ApiState) -> Response {
     Json(proxies.list()).into_response()
 }
 
-async fn show(State(proxies): Shared, Path(name): Path<String>) -> Answer {
+async fn show(State(proxies): ApiState, Path(name): Path<String>) -> Answer {
     Ok(Json(proxies.find(&name)?).into_response())
 }
 
-async fn create(State(proxies): Shared, body: Bytes) -> Answer {
+async fn create(State(proxies): ApiState, body: Bytes) -> Answer {
     let made = proxies.create(parse(&body)?).await?;
     Ok((StatusCode::CREATED, Json(made)).into_response())
 }
 
-async fn populate(State(proxies): Shared, body: Bytes) -> Answer {
+async fn populate(State(proxies): ApiState, body: Bytes) -> Answer {
     let mut made = Vec::new();
     for spec in parse::<Vec<ProxySpec>>(&body)? {
         // Replace an existing proxy of the same name.
@@ -111,36 +111,36 @@ struct Update {
     enabled: Option<bool>,
 }
 
-async fn update(State(proxies): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
+async fn update(State(proxies): ApiState, Path(name): Path<String>, body: Bytes) -> Answer {
     let change: Update = parse(&body)?;
     let spec = proxies.update(&name, change.listen, change.upstream, change.enabled).await?;
     Ok(Json(spec).into_response())
 }
 
-async fn delete(State(proxies): Shared, Path(name): Path<String>) -> Answer {
+async fn delete(State(proxies): ApiState, Path(name): Path<String>) -> Answer {
     proxies.delete(&name)?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn reset(State(proxies): Shared) -> Answer {
+async fn reset(State(proxies): ApiState) -> Answer {
     proxies.reset().await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn toxics(State(proxies): Shared, Path(name): Path<String>) -> Answer {
+async fn toxics(State(proxies): ApiState, Path(name): Path<String>) -> Answer {
     Ok(Json(proxies.find(&name)?.toxics).into_response())
 }
 
-async fn add_toxic(State(proxies): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
+async fn add_toxic(State(proxies): ApiState, Path(name): Path<String>, body: Bytes) -> Answer {
     Ok(Json(proxies.add_toxic(&name, parse(&body)?)?).into_response())
 }
 
-fn one(proxies: &Proxies, name: &str, toxic: &str) -> Result<Toxic, Refused> {
+fn one(proxies: &Proxies, name: &str, toxic: &str) -> Result<Toxic, Refusal> {
     let found = proxies.find(name)?.toxics.into_iter().find(|other| other.name == toxic);
-    found.ok_or(Refused::NoToxic)
+    found.ok_or(Refusal::NoToxic)
 }
 
-async fn toxic(State(proxies): Shared, Path((name, toxic)): Path<(String, String)>) -> Answer {
+async fn toxic(State(proxies): ApiState, Path((name, toxic)): Path<(String, String)>) -> Answer {
     Ok(Json(one(&proxies, &name, &toxic)?).into_response())
 }
 
@@ -151,13 +151,13 @@ struct Change {
 }
 
 async fn change_toxic(
-    State(proxies): Shared,
+    State(proxies): ApiState,
     Path((name, toxic)): Path<(String, String)>,
     body: Bytes,
 ) -> Answer {
     let change: Change = parse(&body)?;
     proxies.change(&name, |toxics| {
-        let found = toxics.iter_mut().find(|other| other.name == toxic).ok_or(Refused::NoToxic)?;
+        let found = toxics.iter_mut().find(|other| other.name == toxic).ok_or(Refusal::NoToxic)?;
         found.toxicity = change.toxicity.unwrap_or(found.toxicity);
         found.attributes = change.attributes.unwrap_or(found.attributes);
         Ok(())
@@ -166,7 +166,7 @@ async fn change_toxic(
 }
 
 async fn remove_toxic(
-    State(proxies): Shared,
+    State(proxies): ApiState,
     Path((name, toxic)): Path<(String, String)>,
 ) -> Answer {
     proxies.remove_toxic(&name, &toxic)?;

@@ -46,7 +46,7 @@ pub(super) struct Link {
     began: Instant,
 }
 
-struct Held {
+struct DelayedChunk {
     bytes: Vec<u8>,
     due: Instant,
 }
@@ -68,7 +68,7 @@ impl Link {
 
     async fn copy(&mut self, from: &mut ReadHalf<'_>, to: &mut WriteHalf<'_>) -> io::Result<End> {
         let mut buffer = vec![0; CHUNK_BYTES_MAX];
-        let mut held: VecDeque<Held> = VecDeque::new();
+        let mut held: VecDeque<DelayedChunk> = VecDeque::new();
         let mut held_bytes = 0;
         let mut open = true;
         loop {
@@ -89,7 +89,7 @@ impl Link {
                         && !self.swallows()
                     {
                         held_bytes += count;
-                        held.push_back(Held { bytes: bytes.to_vec(), due: self.due() });
+                        held.push_back(DelayedChunk { bytes: bytes.to_vec(), due: self.due() });
                     }
                 }
                 () = at(next) => {

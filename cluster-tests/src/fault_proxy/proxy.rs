@@ -41,7 +41,7 @@ fn yes() -> bool {
 
 /// The reason why a change was refused, with the HTTP status that Toxiproxy uses.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refused {
+pub(super) enum Refusal {
     #[error("proxy not found")]
     NoProxy,
     #[error("toxic not found")]
@@ -54,7 +54,7 @@ pub(super) enum Refused {
     Listen(io::Error),
 }
 
-impl Refused {
+impl Refusal {
     pub(super) fn status(&self) -> u16 {
         match self {
             Self::NoProxy | Self::NoToxic => 404,
@@ -100,13 +100,13 @@ impl Proxies {
         self.all.lock().iter().map(|(name, proxy)| (name.clone(), proxy.spec.clone())).collect()
     }
 
-    pub(super) fn find(&self, name: &str) -> Result<ProxySpec, Refused> {
-        self.all.lock().get(name).map(|proxy| proxy.spec.clone()).ok_or(Refused::NoProxy)
+    pub(super) fn find(&self, name: &str) -> Result<ProxySpec, Refusal> {
+        self.all.lock().get(name).map(|proxy| proxy.spec.clone()).ok_or(Refusal::NoProxy)
     }
 
-    pub(super) async fn create(&self, mut spec: ProxySpec) -> Result<ProxySpec, Refused> {
+    pub(super) async fn create(&self, mut spec: ProxySpec) -> Result<ProxySpec, Refusal> {
         if self.all.lock().contains_key(&spec.name) {
-            return Err(Refused::ProxyExists);
+            return Err(Refusal::ProxyExists);
         }
         spec.toxics = spec.toxics.into_iter().map(Toxic::named).collect();
         let toxics = watch::Sender::new(Arc::new(spec.toxics.clone()));
@@ -123,10 +123,10 @@ impl Proxies {
         listen: Option<String>,
         upstream: Option<String>,
         enabled: Option<bool>,
-    ) -> Result<ProxySpec, Refused> {
+    ) -> Result<ProxySpec, Refusal> {
         let (mut spec, toxics, was_running) = {
             let mut all = self.all.lock();
-            let proxy = all.get_mut(name).ok_or(Refused::NoProxy)?;
+            let proxy = all.get_mut(name).ok_or(Refusal::NoProxy)?;
             let moves = listen.as_ref().is_some_and(|listen| *listen != proxy.spec.listen)
                 || upstream.as_ref().is_some_and(|upstream| *upstream != proxy.spec.upstream);
             if (moves || enabled == Some(false))
@@ -146,7 +146,7 @@ impl Proxies {
             None
         };
         let mut all = self.all.lock();
-        let proxy = all.get_mut(name).ok_or(Refused::NoProxy)?;
+        let proxy = all.get_mut(name).ok_or(Refusal::NoProxy)?;
         spec.toxics.clone_from(&proxy.spec.toxics);
         proxy.spec = spec.clone();
         if opened.is_some() {
@@ -155,12 +155,12 @@ impl Proxies {
         Ok(spec)
     }
 
-    pub(super) fn delete(&self, name: &str) -> Result<(), Refused> {
-        self.all.lock().remove(name).map(drop).ok_or(Refused::NoProxy)
+    pub(super) fn delete(&self, name: &str) -> Result<(), Refusal> {
+        self.all.lock().remove(name).map(drop).ok_or(Refusal::NoProxy)
     }
 
     /// Enables every proxy and removes every toxic.
-    pub(super) async fn reset(&self) -> Result<(), Refused> {
+    pub(super) async fn reset(&self) -> Result<(), Refusal> {
         let names: Vec<String> = self.all.lock().keys().cloned().collect();
         for name in names {
             self.change(&name, |toxics| {
@@ -172,21 +172,21 @@ impl Proxies {
         Ok(())
     }
 
-    pub(super) fn add_toxic(&self, name: &str, toxic: Toxic) -> Result<Toxic, Refused> {
+    pub(super) fn add_toxic(&self, name: &str, toxic: Toxic) -> Result<Toxic, Refusal> {
         let toxic = toxic.named();
         self.change(name, |toxics| {
             if toxics.iter().any(|other| other.name == toxic.name) {
-                return Err(Refused::ToxicExists);
+                return Err(Refusal::ToxicExists);
             }
             toxics.push(toxic.clone());
             Ok(toxic)
         })
     }
 
-    pub(super) fn remove_toxic(&self, name: &str, toxic: &str) -> Result<(), Refused> {
+    pub(super) fn remove_toxic(&self, name: &str, toxic: &str) -> Result<(), Refusal> {
         self.change(name, |toxics| {
             let place = toxics.iter().position(|other| other.name == toxic);
-            toxics.remove(place.ok_or(Refused::NoToxic)?);
+            toxics.remove(place.ok_or(Refusal::NoToxic)?);
             Ok(())
         })
     }
@@ -195,10 +195,10 @@ impl Proxies {
     pub(super) fn change<T>(
         &self,
         name: &str,
-        change: impl FnOnce(&mut Vec<Toxic>) -> Result<T, Refused>,
-    ) -> Result<T, Refused> {
+        change: impl FnOnce(&mut Vec<Toxic>) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
         let mut all = self.all.lock();
-        let proxy = all.get_mut(name).ok_or(Refused::NoProxy)?;
+        let proxy = all.get_mut(name).ok_or(Refusal::NoProxy)?;
         let changed = change(&mut proxy.spec.toxics)?;
         proxy.toxics.send_replace(Arc::new(proxy.spec.toxics.clone()));
         Ok(changed)
@@ -209,11 +209,11 @@ impl Proxies {
         &self,
         spec: &mut ProxySpec,
         toxics: &watch::Sender<Toxics>,
-    ) -> Result<CancellationToken, Refused> {
-        let listener = TcpListener::bind(&spec.listen).await.map_err(Refused::Listen)?;
-        spec.listen = listener.local_addr().map_err(Refused::Listen)?.to_string();
+    ) -> Result<CancellationToken, Refusal> {
+        let listener = TcpListener::bind(&spec.listen).await.map_err(Refusal::Listen)?;
+        spec.listen = listener.local_addr().map_err(Refusal::Listen)?.to_string();
         let running = CancellationToken::new();
-        let accepting = Accepting {
+        let accepting = Acceptor {
             listener,
             upstream: spec.upstream.clone(),
             toxics: toxics.subscribe(),
@@ -225,7 +225,7 @@ impl Proxies {
     }
 }
 
-struct Accepting {
+struct Acceptor {
     listener: TcpListener,
     upstream: String,
     toxics: watch::Receiver<Toxics>,
@@ -233,7 +233,7 @@ struct Accepting {
     seed: u64,
 }
 
-impl Accepting {
+impl Acceptor {
     async fn run(self) {
         let places = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX));
         for number in 0_u64.. {
@@ -278,7 +278,7 @@ impl Connection {
             () = running.cancelled() => return,
         };
         let Ok(mut server) = connected else { return };
-        let _ = (client.set_nodelay(true), server.set_nodelay(true)); // If this fails, data is only slower.
+        let _ = (client.set_nodelay(true), server.set_nodelay(true)); // If this fails, only latency suffers.
         let end = tokio::select! {
             end = links(&mut client, &mut server, &toxics, seed) => end,
             () = running.cancelled() => End::Closed,

@@ -86,7 +86,7 @@ async fn latency_delays_open_connections_until_it_is_removed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_cut_link_stays_open_and_silent_in_one_direction_alone() -> Result<()> {
+async fn cut_link_stays_open_and_drops_data_in_one_direction_only() -> Result<()> {
     let fixture = Fixture::start().await?;
     let mut stream = fixture.connect().await?;
     echoed(&mut stream, b"before").await?;
@@ -120,7 +120,7 @@ async fn a_timeout_closes_and_a_reset_resets() -> Result<()> {
 }
 
 #[tokio::test]
-async fn slicer_bandwidth_and_data_limit_do_what_they_are_called() -> Result<()> {
+async fn slicer_bandwidth_and_data_limit_toxics_take_effect() -> Result<()> {
     let fixture = Fixture::start().await?;
     let slices =
         Attributes { average_size: 10, size_variation: 5, delay: 100, ..Default::default() };
@@ -162,14 +162,14 @@ async fn a_disabled_proxy_refuses_and_comes_back_at_its_address() -> Result<()> 
 }
 
 #[tokio::test]
-async fn what_the_interface_does_not_know_is_refused_with_its_status() -> Result<()> {
+async fn invalid_api_requests_return_the_right_status() -> Result<()> {
     let fixture = Fixture::start().await?;
     let check = |outcome: Result<()>, status: &str| {
         let told = outcome.map_err(|error| format!("{error:#}")).err().unwrap_or_default();
         assert!(told.contains(&format!("answered {status}")), "{told}");
     };
     check(fixture.toxiproxy.remove("echo", "nothing").await, "404");
-    check(fixture.toxiproxy.remove("nobody", "nothing").await, "404");
+    check(fixture.toxiproxy.remove("missing", "nothing").await, "404");
     let address = &fixture.address;
     check(fixture.toxiproxy.create("echo", "127.0.0.1:0", address).await.map(drop), "409");
     let twice = Toxic::new(Kind::Latency, Stream::Upstream, Attributes::default());

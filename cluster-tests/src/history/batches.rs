@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::{
     judge::{VIOLATIONS_MAX, Violation},
-    operation::{Change, Key, Kind, Moment, Operation, Outcome, Revision, Seen, Value},
+    operation::{Change, Key, Kind, Moment, Observation, Operation, Outcome, Revision, Value},
     recorder::History,
     timeline::{Step, Timeline},
     witness::Log,
@@ -70,7 +70,7 @@ fn by_revisions(
     history: &History,
     members: &[Member<'_>],
     list: &Operation,
-    seen: &[Option<Seen>],
+    seen: &[Option<Observation>],
 ) -> Option<Violation> {
     let cut = seen.iter().flatten().map(|seen| seen.revision).max()?;
     for (member, seen) in members.iter().zip(seen) {
@@ -80,7 +80,7 @@ fn by_revisions(
         let may_be_gone = shown.is_none() && member.log.may_be_deleted(list.ret);
         if expected != shown && !may_be_gone {
             let what = format!(
-                "the list shows revision {} of the group, but of this document {} instead of {}",
+                "the list shows revision {} of the group, but this document is {} instead of {}",
                 cut.0,
                 name(shown),
                 name(expected)
@@ -117,7 +117,7 @@ fn by_times(
     requests: &BTreeMap<Value, &Operation>,
     group: &[Key],
     list: &Operation,
-    seen: &[Option<Seen>],
+    seen: &[Option<Observation>],
 ) -> Option<Violation> {
     let writers: Vec<Option<&Operation>> =
         seen.iter().map(|seen| requests.get(&(*seen)?.value).copied()).collect();
@@ -135,7 +135,7 @@ fn by_times(
             };
             if ended < newer.call {
                 let what = format!(
-                    "the list shows a batch on one document, and not that it left {:?} here",
+                    "the list shows a partial batch: this document should be {:?}",
                     wrote.change
                 );
                 let operations = older.iter().copied().chain([*newer, list]).cloned().collect();

@@ -116,7 +116,7 @@ impl fmt::Display for Coverage {
         write!(
             f,
             "{batches} batches, {lists} lists of groups, {repeated} repeated requests, {stale_reads} stale reads, \
-             {reads_dropped} reads without answer, {keys} documents, {finals} of them read in the end"
+             {reads_dropped} reads without a response, {keys} documents, {finals} of them read at the end"
         )
     }
 }
@@ -148,7 +148,10 @@ impl Gate {
         let mut lacks = Vec::new();
         let known = coverage.all.known();
         if known < self.known_min {
-            lacks.push(format!("{known} operations with a known outcome, not {}", self.known_min));
+            lacks.push(format!(
+                "{known} operations with a known outcome, expected at least {}",
+                self.known_min
+            ));
         }
         for mode in &self.modes {
             if !coverage.modes.contains_key(mode) {
@@ -158,7 +161,9 @@ impl Gate {
         for (mode, counts) in &coverage.modes {
             let (known, least) = (counts.known(), self.known_min_by_mode);
             if known < least {
-                lacks.push(format!("{known} operations in the mode {mode:?}, not {least}"));
+                lacks.push(format!(
+                    "{known} operations in the mode {mode:?}, expected at least {least}"
+                ));
             }
         }
         if history.overflowed > 0 {
@@ -177,7 +182,7 @@ impl Gate {
         }
         let lacking = nodes.iter().filter(|count| **count < self.final_nodes).count();
         (lacking > 0).then(|| {
-            format!("{lacking} documents were not read on {} nodes in the end", self.final_nodes)
+            format!("{lacking} documents were not read on {} nodes at the end", self.final_nodes)
         })
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     judge::{VIOLATIONS_MAX, Violation},
-    operation::{Key, Moment, Seen, Value},
+    operation::{Key, Moment, Observation, Value},
     recorder::{FinalRead, History},
     timeline::{Act, Step, Timeline},
     witness::Log,
@@ -55,13 +55,13 @@ pub fn check(history: &History, timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-type Wrong<'a> = (String, Vec<&'a Step>);
+type Mismatch<'a> = (String, Vec<&'a Step>);
 
-fn differ<'a>(reads: &[&FinalRead]) -> Option<Wrong<'a>> {
+fn differ<'a>(reads: &[&FinalRead]) -> Option<Mismatch<'a>> {
     let first = reads.first()?;
     let other = reads.iter().find(|read| read.seen != first.seen)?;
     let name = |read: &FinalRead| {
-        let seen = read.seen.map_or("nothing".to_owned(), |Seen { value, revision }| {
+        let seen = read.seen.map_or("nothing".to_owned(), |Observation { value, revision }| {
             format!("{value} of revision {}", revision.0)
         });
         format!("n{} holds {seen}", u32::from(read.node) + 1)
@@ -70,7 +70,7 @@ fn differ<'a>(reads: &[&FinalRead]) -> Option<Wrong<'a>> {
 }
 
 /// Returns an acknowledged write that is missing in the final state.
-fn lost(steps: &[Step], last: Option<Seen>) -> Option<Wrong<'_>> {
+fn lost(steps: &[Step], last: Option<Observation>) -> Option<Mismatch<'_>> {
     by_times(steps, last.map(|seen| seen.value)).or_else(|| by_revisions(steps, last))
 }
 
@@ -84,14 +84,14 @@ fn left(step: &Step) -> Option<(Option<Value>, bool)> {
     }
 }
 
-fn by_times(steps: &[Step], last: Option<Value>) -> Option<Wrong<'_>> {
+fn by_times(steps: &[Step], last: Option<Value>) -> Option<Mismatch<'_>> {
     // A missing document may never have existed. If several writes explain the final state, the check uses the one that
     // ended last, because it excludes the fewest other writes.
     let initial = last.is_none().then_some((Moment::ZERO, None));
     let writers = steps.iter().filter(|step| left(step).is_some_and(|(state, _)| state == last));
     let explained = writers.map(|step| (step.ret, Some(step))).chain(initial);
     let Some((ended, writer)) = explained.max_by_key(|(ended, _)| *ended) else {
-        return Some((format!("the last state is {last:?}, which nobody wrote"), Vec::new()));
+        return Some((format!("the last state is {last:?}, which no client wrote"), Vec::new()));
     };
     let gone = steps.iter().find(|step| {
         step.call > ended && left(step).is_some_and(|(state, known)| known && state != last)
@@ -100,7 +100,7 @@ fn by_times(steps: &[Step], last: Option<Value>) -> Option<Wrong<'_>> {
     Some((what, writer.into_iter().chain([gone]).collect()))
 }
 
-fn by_revisions(steps: &[Step], last: Option<Seen>) -> Option<Wrong<'_>> {
+fn by_revisions(steps: &[Step], last: Option<Observation>) -> Option<Mismatch<'_>> {
     let log = Log::new(steps).ok()?;
     let (revision, placed) = log.last()?;
     let is_lost = match last {

@@ -79,7 +79,7 @@ impl fmt::Display for Report {
         let Self { coverage, zones, searched, search_steps, took } = self;
         write!(
             f,
-            "{coverage}\n{zones} documents by zones, {searched} by search ({search_steps} steps);"
+            "{coverage}\n{zones} documents checked by zones, {searched} by search ({search_steps} steps);"
         )?;
         for (check, time) in took {
             write!(f, " {check} {time:.1?}")?;
@@ -176,7 +176,7 @@ pub fn judge(history: &History, gate: &Gate) -> Verdict {
         report.zones = zones;
         found
     });
-    let mut searched = search::Searched::default();
+    let mut searched = search::Summary::default();
     timed(search::NAME, &mut || {
         searched = search::check(history, &timeline, Instant::now() + SEARCH_LIMIT);
         std::mem::take(&mut searched.violations)

@@ -44,6 +44,7 @@ pub use coverage::{Coverage, Gate};
 pub use finals::NodeState;
 pub use judge::{Report, Verdict, Violation, judge};
 pub use operation::{
-    Change, Condition, Group, Key, Kind, Moment, Operation, Outcome, Revision, Seen, Value, Write,
+    Change, Condition, Group, Key, Kind, Moment, Observation, Operation, Outcome, Revision, Value,
+    Write,
 };
 pub use recorder::{FinalRead, History, KeyInfo, Mode, Recorder, Shape, Ticket};

@@ -143,7 +143,7 @@ pub enum Kind {
 
 /// A document as returned by a read or a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct Observation {
     /// Value of the document.
     pub value: Value,
     /// Revision of the write that stored it.
@@ -164,7 +164,7 @@ pub enum Outcome {
     /// The read found a document. The node had applied at least `applied` when it read.
     Found {
         /// The document.
-        seen: Seen,
+        seen: Observation,
         /// Log position up to which the node had applied entries.
         applied: Revision,
     },
@@ -173,7 +173,7 @@ pub enum Outcome {
     /// The list returned these documents, in the order of the group's keys.
     Listed {
         /// The documents, `None` for missing ones.
-        seen: Box<[Option<Seen>]>,
+        seen: Box<[Option<Observation>]>,
         /// Log position up to which the node had applied entries.
         applied: Revision,
     },

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     finals::NodeState,
-    operation::{Group, Key, Kind, Moment, Operation, Outcome, Seen},
+    operation::{Group, Key, Kind, Moment, Observation, Operation, Outcome},
 };
 
 /// Default maximum number of operations, about 150 MB.
@@ -55,7 +55,7 @@ pub struct FinalRead {
     /// The document.
     pub key: Key,
     /// Content, or `None` if there is no document.
-    pub seen: Option<Seen>,
+    pub seen: Option<Observation>,
 }
 
 /// A complete recorded history.

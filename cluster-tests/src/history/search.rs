@@ -33,7 +33,7 @@ const STEPS_BETWEEN_LOOKS: u64 = 4096;
 
 /// The result of all searches.
 #[derive(Debug, Default)]
-pub struct Searched {
+pub struct Summary {
     /// Number of searched documents.
     pub keys: u64,
     /// Total number of steps.
@@ -46,8 +46,8 @@ pub struct Searched {
 
 /// Searches every document that the zone check does not cover, until `deadline`.
 #[must_use]
-pub fn check(history: &History, timeline: &Timeline, deadline: Instant) -> Searched {
-    let mut searched = Searched::default();
+pub fn check(history: &History, timeline: &Timeline, deadline: Instant) -> Summary {
+    let mut searched = Summary::default();
     for (key, steps) in (0..).map(Key).zip(&timeline.keys) {
         if zone::applies(steps) || searched.violations.len() >= VIOLATIONS_MAX {
             continue;
@@ -56,13 +56,13 @@ pub fn check(history: &History, timeline: &Timeline, deadline: Instant) -> Searc
         let (found, taken) = check_key(steps, STEPS_MAX, deadline);
         searched.steps += taken;
         match found {
-            Found::Order => {}
-            Found::NoOrder { explained, stuck } => {
+            SearchResult::Order => {}
+            SearchResult::NoOrder { explained, stuck } => {
                 let what = format!("no order explains more than {explained} operations; then");
                 let shown = Step::show(history, &stuck.iter().collect::<Vec<_>>());
                 searched.violations.push(Violation::at(NAME, history, key, what, shown));
             }
-            Found::GaveUp => searched.gave_up.push(format!(
+            SearchResult::GaveUp => searched.gave_up.push(format!(
                 "the search of {} gave up after {taken} steps",
                 history.keys.get(key.0 as usize).map_or("?", |info| info.id.as_str())
             )),
@@ -73,7 +73,7 @@ pub fn check(history: &History, timeline: &Timeline, deadline: Instant) -> Searc
 
 /// The result of one search.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SearchResult {
     /// A valid order exists.
     Order,
     /// No valid order exists.
@@ -120,7 +120,7 @@ impl Call<'_> {
 /// A set of chosen operations with the resulting state. It contains all known operations before `first`, and those
 /// whose bits are set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Reached {
+struct Configuration {
     first: usize,
     bits: Box<[u64]>,
     unknown: Box<[u64]>,
@@ -162,26 +162,26 @@ struct Search<'a> {
     count: usize,
     state: Option<Value>,
     choices: Vec<Choice>,
-    reached: BTreeSet<Reached>,
+    reached: BTreeSet<Configuration>,
     /// The maximum number of known operations that could be ordered, and the candidates for the next one.
     best: (usize, Vec<Step>),
 }
 
 /// Searches for a valid order of the operations on one document. Returns the result and the number of steps.
 #[must_use]
-pub fn check_key(steps: &[Step], steps_max: u64, deadline: Instant) -> (Found, u64) {
+pub fn check_key(steps: &[Step], steps_max: u64, deadline: Instant) -> (SearchResult, u64) {
     let mut search = Search::new(steps);
     let mut taken = 0;
     // The last candidate in the current state that failed. Only the candidates after it remain to be tried.
     let mut after = None;
     loop {
         if search.count == search.known.len() {
-            return (Found::Order, taken);
+            return (SearchResult::Order, taken);
         }
         taken += 1;
         let is_late = taken % STEPS_BETWEEN_LOOKS == 0 && Instant::now() > deadline;
         if taken > steps_max || is_late {
-            return (Found::GaveUp, taken);
+            return (SearchResult::GaveUp, taken);
         }
         match search.forward(after) {
             true => after = None,
@@ -189,7 +189,7 @@ pub fn check_key(steps: &[Step], steps_max: u64, deadline: Instant) -> (Found, u
                 Some(nowhere) => after = Some(nowhere),
                 None => {
                     let (explained, stuck) = search.best;
-                    return (Found::NoOrder { explained, stuck }, taken);
+                    return (SearchResult::NoOrder { explained, stuck }, taken);
                 }
             },
         }
@@ -248,7 +248,7 @@ impl<'a> Search<'a> {
         candidates
     }
 
-    /// Chooses the first candidate after `after` that fits. Returns false if there is none.
+    /// Chooses the first candidate after `after` that fits. Returns false if no candidate fits.
     fn forward(&mut self, after: Option<usize>) -> bool {
         let candidates = self.candidates();
         // If an operation fits and does not change the state, no alternatives need to be tried.
@@ -324,12 +324,12 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn reached(&self) -> Reached {
+    fn reached(&self) -> Configuration {
         // All bits before `first` are set, so their words need not be stored.
         let from = self.first / 64;
         let words = self.taken.0.get(from..).unwrap_or_default();
         let end = words.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
-        Reached {
+        Configuration {
             first: self.first,
             bits: words[..end].into(),
             unknown: self.taken_unknown.0.as_slice().into(),

@@ -2,8 +2,8 @@
 //! histories. Tests then plant errors in them, which the right checker must find.
 
 use super::{
-    Change, Condition, FinalRead, Group, History, Key, KeyInfo, Kind, Moment, Operation, Outcome,
-    Revision, Seen, Shape, Value, Write,
+    Change, Condition, FinalRead, Group, History, Key, KeyInfo, Kind, Moment, Observation,
+    Operation, Outcome, Revision, Shape, Value, Write,
 };
 
 /// A small random number generator (xorshift64*) with the same results on every machine.
@@ -57,7 +57,7 @@ impl World {
 }
 
 /// A running operation.
-struct Pending {
+struct PendingOperation {
     client: u32,
     call: u64,
     /// Time at which the store applies the operation, or `None` if the request was lost.
@@ -69,7 +69,7 @@ struct Pending {
 }
 
 struct Store {
-    documents: Vec<Option<Seen>>,
+    documents: Vec<Option<Observation>>,
     index: u64,
 }
 
@@ -98,7 +98,7 @@ impl Store {
             let holds = match write.condition {
                 Condition::None => true,
                 Condition::Absent => stored.is_none(),
-                Condition::Is(value, revision) => stored == Some(Seen { value, revision }),
+                Condition::Is(value, revision) => stored == Some(Observation { value, revision }),
             };
             if !holds {
                 let current = stored.map(|seen| seen.revision);
@@ -112,7 +112,7 @@ impl Store {
             if write.change == Change::Delete {
                 existed |= u32::from(stored.is_some()) << at;
             }
-            *stored = write.change.state().map(|value| Seen { value, revision });
+            *stored = write.change.state().map(|value| Observation { value, revision });
         }
         Outcome::Applied { revision, existed }
     }
@@ -122,7 +122,7 @@ impl Store {
 pub fn legal(dice: &mut Dice, world: World) -> History {
     let mut history = keys(world);
     let mut store = Store { documents: vec![None; history.keys.len()], index: 0 };
-    let mut pending: Vec<Pending> = Vec::new();
+    let mut pending: Vec<PendingOperation> = Vec::new();
     let (mut clients, mut counter, mut now, mut begun) = (0_u32, 0_u32, 10_u64, 0_usize);
     let mut late = Vec::new();
     let mut free: Vec<u32> = (0..world.clients).map(|_| next(&mut clients)).collect();
@@ -142,7 +142,7 @@ pub fn legal(dice: &mut Dice, world: World) -> History {
             let takes_effect = now + dice.below(until.max(1)) + u64::from(until > 1);
             let takes_effect = (!lost || !dice.once_in(2)).then(|| takes_effect.min(now + until));
             let answered = !lost;
-            pending.push(Pending {
+            pending.push(PendingOperation {
                 client,
                 call: now,
                 takes_effect,
@@ -195,8 +195,8 @@ fn next(clients: &mut u32) -> u32 {
 
 /// Converts a finished operation to its recorded form. One tick is a microsecond. Ends are shifted by half a tick, so
 /// that no end coincides with a start.
-fn recorded(one: Pending, now: u64) -> Operation {
-    let Pending { client, call, kind, answered, outcome, .. } = one;
+fn recorded(one: PendingOperation, now: u64) -> Operation {
+    let PendingOperation { client, call, kind, answered, outcome, .. } = one;
     let (ret, outcome) = match outcome.filter(|_| answered) {
         Some(outcome) => (Moment(now * 1_000 + 500), outcome),
         None => (Moment::NEVER, Outcome::Unknown),

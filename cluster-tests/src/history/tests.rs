@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    search::Found,
+    search::SearchResult,
     simulation::{Dice, World, legal},
     timeline::{Act, Step, Timeline},
     *,
@@ -22,7 +22,7 @@ fn later() -> Instant {
 }
 
 /// Builds a small history by hand: operations on the documents 0 to 3, of which 2 and 3 form a group.
-struct Told(History);
+struct HistoryBuilder(History);
 
 const A: Key = Key(0);
 const B: Key = Key(1);
@@ -33,15 +33,15 @@ fn value(number: u32) -> Value {
     Value::new(number, 1)
 }
 
-fn seen(number: u32, revision: u64) -> Seen {
-    Seen { value: value(number), revision: Revision(revision) }
+fn seen(number: u32, revision: u64) -> Observation {
+    Observation { value: value(number), revision: Revision(revision) }
 }
 
 fn put(key: Key, number: u32) -> Write {
     Write { key, change: Change::Put(value(number)), condition: Condition::None }
 }
 
-fn swap(key: Key, number: u32, expected: Seen) -> Write {
+fn swap(key: Key, number: u32, expected: Observation) -> Write {
     Write { condition: Condition::Is(expected.value, expected.revision), ..put(key, number) }
 }
 
@@ -61,7 +61,7 @@ fn deleted(revision: u64) -> Outcome {
     Outcome::Applied { revision: Revision(revision), existed: 1 }
 }
 
-impl Told {
+impl HistoryBuilder {
     fn new() -> Self {
         let of = |id: &str, shape| KeyInfo { id: id.into(), shape };
         let member = Shape::Member(Group(0));
@@ -100,22 +100,22 @@ impl Told {
         self.wrote(call, 0, write, Outcome::Unknown)
     }
 
-    fn read(self, call: u64, ret: u64, key: Key, seen: Option<Seen>) -> Self {
-        let found = |seen: Seen| Outcome::Found { seen, applied: seen.revision };
+    fn read(self, call: u64, ret: u64, key: Key, seen: Option<Observation>) -> Self {
+        let found = |seen: Observation| Outcome::Found { seen, applied: seen.revision };
         self.did(call, ret, Kind::Read(key), seen.map_or(Outcome::Absent, found))
     }
 
-    fn stale(self, call: u64, ret: u64, key: Key, seen: Seen, applied: u64) -> Self {
+    fn stale(self, call: u64, ret: u64, key: Key, seen: Observation, applied: u64) -> Self {
         let applied = Revision(applied);
         self.did(call, ret, Kind::StaleRead(key), Outcome::Found { seen, applied })
     }
 
-    fn listed(self, call: u64, ret: u64, seen: [Option<Seen>; 2], applied: u64) -> Self {
+    fn listed(self, call: u64, ret: u64, seen: [Option<Observation>; 2], applied: u64) -> Self {
         let outcome = Outcome::Listed { seen: seen.into(), applied: Revision(applied) };
         self.did(call, ret, Kind::List(Group(0)), outcome)
     }
 
-    fn ends(mut self, node: u8, key: Key, seen: Option<Seen>) -> Self {
+    fn ends(mut self, node: u8, key: Key, seen: Option<Observation>) -> Self {
         self.0.finals.push(FinalRead { node, key, seen });
         self
     }
@@ -139,14 +139,16 @@ fn found_by(history: &History) -> Vec<&'static str> {
 }
 
 #[test]
-fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
-    let told = Told::new;
-    let two =
-        |told: Told| told.wrote(10, 20, put(A, 1), applied(1)).wrote(30, 40, put(A, 2), applied(2));
+fn each_injected_anomaly_is_found_by_the_expected_checkers() {
+    let told = HistoryBuilder::new;
+    let two = |told: HistoryBuilder| {
+        told.wrote(10, 20, put(A, 1), applied(1)).wrote(30, 40, put(A, 2), applied(2))
+    };
     let both = |number| [put(LEFT, number), put(RIGHT, number)];
-    let batches =
-        |told: Told| told.batch(10, 20, &both(1), applied(1)).batch(30, 90, &both(2), applied(2));
-    let table: Vec<(&str, &[&str], Told)> = vec![
+    let batches = |told: HistoryBuilder| {
+        told.batch(10, 20, &both(1), applied(1)).batch(30, 90, &both(2), applied(2))
+    };
+    let table: Vec<(&str, &[&str], HistoryBuilder)> = vec![
         (
             "a read after two writes",
             &[],
@@ -173,7 +175,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .read(60, 70, A, Some(seen(1, 1))),
         ),
         (
-            "reads that go back from a write that nobody knows about",
+            "reads that go back from a write with unknown outcome",
             &["witness", "zone"],
             told()
                 .wrote(10, 20, put(A, 1), applied(1))
@@ -182,7 +184,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .read(60, 70, A, Some(seen(1, 1))),
         ),
         (
-            "a write that nobody knows about, seen late",
+            "a write with unknown outcome, seen late",
             &[],
             told()
                 .wrote(10, 20, put(A, 1), applied(1))
@@ -196,9 +198,14 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
             told().read(10, 20, A, Some(seen(1, 1))).wrote(30, 40, put(A, 1), applied(1)),
         ),
         (
-            "bytes that nobody wrote",
+            "bytes that were never written",
             &["order", "witness", "zone"],
-            told().read(10, 20, A, Some(Seen { value: Value::GARBLED, revision: Revision(1) })),
+            told().read(
+                10,
+                20,
+                A,
+                Some(Observation { value: Value::GARBLED, revision: Revision(1) }),
+            ),
         ),
         (
             "the value of another document",
@@ -222,22 +229,22 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
             two(told()).stale(50, 60, A, seen(1, 1), 2),
         ),
         (
-            "a write that is lost in the end",
+            "a write that is lost at the end",
             &["final", "witness", "zone"],
             two(told()).ends(0, A, Some(seen(1, 1))).ends(1, A, Some(seen(1, 1))),
         ),
         (
-            "everything is lost in the end",
+            "everything is lost at the end",
             &["final", "witness", "zone"],
             two(told()).ends(0, A, None).ends(1, A, None),
         ),
         (
-            "a value in the end that nobody wrote",
+            "a final value that was never written",
             &["final", "order", "witness", "zone"],
             two(told()).ends(0, A, Some(seen(9, 9))),
         ),
         (
-            "nodes that differ in the end",
+            "nodes that differ at the end",
             &["final"],
             told()
                 .wrote(10, 0, put(A, 1), Outcome::Unknown)
@@ -260,7 +267,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
             told().wrote(10, 20, put(A, 1), applied(1)).again(30, 40, put(A, 1), applied(5)),
         ),
         (
-            "a write without an answer that stands at two places",
+            "a write without an answer that has two revisions",
             &["order", "witness"],
             told().lost(10, put(A, 1)).read(20, 30, A, Some(seen(1, 1))).read(
                 40,
@@ -319,7 +326,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .read(50, 60, B, Some(seen(1, 1))),
         ),
         (
-            "a deleted document that comes back in the end",
+            "a deleted document that comes back at the end",
             &["final", "search", "witness"],
             told()
                 .wrote(10, 20, create(B, 1), applied(1))
@@ -327,7 +334,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .ends(0, B, Some(seen(1, 1))),
         ),
         (
-            "a deletion that found nothing where something was",
+            "a deletion that missed an existing document",
             &["search", "witness"],
             told().wrote(10, 20, create(B, 1), applied(1)).wrote(30, 40, delete(B), applied(2)),
         ),
@@ -342,7 +349,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
             ),
         ),
         (
-            "gone by a deletion without an answer, and created anew",
+            "deleted without a response, then re-created",
             &[],
             told()
                 .wrote(10, 20, create(B, 1), applied(1))
@@ -352,7 +359,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .read(80, 90, B, Some(seen(2, 3))),
         ),
         (
-            "gone by a deletion without an answer, and back",
+            "deleted without a response, then reappears",
             &["search", "witness"],
             told()
                 .wrote(10, 20, create(B, 1), applied(1))
@@ -381,7 +388,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
             batches(told()).listed(40, 50, [Some(seen(2, 1)), Some(seen(1, 1))], 1),
         ),
         (
-            "half of a batch that nobody knows about",
+            "half of a batch with unknown outcome",
             &["batches"],
             told()
                 .batch(10, 20, &both(1), applied(1))
@@ -389,7 +396,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .listed(40, 50, [Some(seen(2, 2)), Some(seen(1, 1))], 1),
         ),
         (
-            "half of a batch that nobody knows about, document by document",
+            "half of a batch with unknown outcome, document by document",
             &["witness"],
             told()
                 .batch(10, 20, &both(1), applied(1))
@@ -399,7 +406,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .read(80, 90, RIGHT, Some(seen(2, 2))),
         ),
         (
-            "half of a batch is lost in the end",
+            "half of a batch is lost at the end",
             &["final", "witness", "zone"],
             told()
                 .batch(10, 20, &both(1), applied(1))
@@ -408,7 +415,7 @@ fn each_planted_mistake_is_found_by_the_checkers_that_are_there_for_it() {
                 .ends(0, RIGHT, Some(seen(1, 1))),
         ),
         (
-            "half of a batch that nobody knows about is lost in the end",
+            "half of a batch with unknown outcome is lost at the end",
             &["final"],
             told()
                 .batch(10, 20, &both(1), applied(1))
@@ -543,7 +550,7 @@ fn the_search_agrees_with_brute_force() {
         let steps = random_steps(&mut dice, 6, false);
         let (found, _) = search::check_key(&steps, 1_000_000, later());
         let expected = brute_force(&steps, &mut Vec::new(), None);
-        let agrees = (found == Found::Order) == expected && found != Found::GaveUp;
+        let agrees = (found == SearchResult::Order) == expected && found != SearchResult::GaveUp;
         assert!(
             agrees,
             "HISTORY_SEED={}, round {round}: {expected}, {found:?}\n{steps:#?}",
@@ -563,7 +570,8 @@ fn zones_agree_with_the_search() {
         assert!(zone::applies(&steps));
         let zones = zone::check_key(&steps);
         let (found, _) = search::check_key(&steps, 1_000_000, later());
-        let agrees = zones.is_ok() == (found == Found::Order) && found != Found::GaveUp;
+        let agrees =
+            zones.is_ok() == (found == SearchResult::Order) && found != SearchResult::GaveUp;
         assert!(agrees, "HISTORY_SEED={}, round {round}: {zones:?}, {found:?}\n{steps:#?}", seed());
         *(if zones.is_ok() { &mut legal } else { &mut illegal }) += 1;
     }
@@ -572,7 +580,7 @@ fn zones_agree_with_the_search() {
 
 /// Changes one random detail of a history.
 fn spoil(dice: &mut Dice, history: &mut History) {
-    let shown: Vec<Seen> = history
+    let shown: Vec<Observation> = history
         .operations
         .iter()
         .filter_map(|operation| {
@@ -604,7 +612,7 @@ fn spoil(dice: &mut Dice, history: &mut History) {
 }
 
 #[test]
-fn whatever_values_rule_out_revisions_rule_out_too() {
+fn revision_check_rejects_every_history_that_the_value_check_rejects() {
     let mut dice = Dice::new(seed());
     // Without deletions of unknown position, revisions determine the order of all operations.
     let worlds = [
@@ -655,16 +663,16 @@ fn late_outcomes_and_unknown_ones_keep_searches_small() {
             let (timeline, _) = Timeline::new(&history);
             let (found, steps) = search::check_key(&timeline.keys[0], search::STEPS_MAX, later());
             let context = format!("HISTORY_SEED={}, {world:?}, round {round}", seed());
-            assert_eq!(found, Found::Order, "{context}");
+            assert_eq!(found, SearchResult::Order, "{context}");
             assert!(steps < 200_000, "{context}: {steps} steps");
         }
     }
 }
 
 #[test]
-fn a_run_that_saw_too_little_is_rejected_and_has_not_passed() {
+fn run_with_insufficient_coverage_is_rejected() {
     let history = |change: &dyn Fn(&mut History)| {
-        let told = Told::new().wrote(10, 20, put(A, 1), applied(1)).lost(30, put(A, 2));
+        let told = HistoryBuilder::new().wrote(10, 20, put(A, 1), applied(1)).lost(30, put(A, 2));
         let mut history = told.0;
         history.keys.truncate(2);
         history.groups.clear();
@@ -692,8 +700,8 @@ fn a_run_that_saw_too_little_is_rejected_and_has_not_passed() {
             Gate { known_min: 2, ..gate.clone() },
             &|_| {},
         ),
-        ("a mode that never was", Some("never in the mode"), wants(&["pause"]), &|_| {}),
-        ("a mode that was", None, wants(&["pause"]), &|history| mode(history, 5, "pause")),
+        ("a mode that was never entered", Some("never in the mode"), wants(&["pause"]), &|_| {}),
+        ("a mode that was entered", None, wants(&["pause"]), &|history| mode(history, 5, "pause")),
         (
             "a mode with nothing but unknown outcomes",
             Some("0 operations in the mode \"pause\""),
@@ -725,12 +733,12 @@ fn a_run_that_saw_too_little_is_rejected_and_has_not_passed() {
 }
 
 #[test]
-fn a_search_that_comes_to_its_bounds_proves_nothing() {
+fn search_that_reaches_its_limits_is_inconclusive() {
     let mut dice = Dice::new(seed());
     let world = World { registers: 0, groups: 0, conditional: 1, ..World::SMALL };
     let history = legal(&mut dice, world);
     let (timeline, _) = Timeline::new(&history);
-    assert_eq!(search::check_key(&timeline.keys[0], 10, later()).0, Found::GaveUp);
+    assert_eq!(search::check_key(&timeline.keys[0], 10, later()).0, SearchResult::GaveUp);
     // The search checks the deadline only after some steps, and reports it.
     let long = World { operations: 9_000, ..world };
     let history = legal(&mut dice, long);
@@ -740,9 +748,10 @@ fn a_search_that_comes_to_its_bounds_proves_nothing() {
 }
 
 #[test]
-fn a_recorder_is_bounded_and_says_so() {
+fn recorder_is_bounded_and_reports_overflow() {
     let recorder = Recorder::new(1);
-    let operation = Told::new().wrote(10, 20, put(A, 1), applied(1)).0.operations.remove(0);
+    let operation =
+        HistoryBuilder::new().wrote(10, 20, put(A, 1), applied(1)).0.operations.remove(0);
     assert!(recorder.note(operation.clone()).is_some());
     assert!(recorder.note(operation).is_none());
     let history = recorder.finish();
@@ -750,7 +759,7 @@ fn a_recorder_is_bounded_and_says_so() {
 }
 
 #[test]
-fn a_history_is_read_back_as_it_was_written() {
+fn history_round_trips() {
     let mut history = legal(&mut Dice::new(seed()), World::SMALL);
     history.modes.push(Mode { from: Moment(5), name: "pause".to_owned() });
     history.reads_dropped = 3;
@@ -763,7 +772,7 @@ fn a_history_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn values_are_read_as_they_are_written() {
+fn values_round_trip() {
     for value in [Value::new(0, 0), Value::new(1, 2), Value::new(u32::MAX, u32::MAX - 1)] {
         assert_eq!(Value::parse(value.json().as_bytes()), value);
     }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use super::{
     judge::{VIOLATIONS_MAX, Violation},
     operation::{
-        Change, Condition, Key, Kind, Moment, Operation, Outcome, Revision, Seen, Value, Write,
+        Change, Condition, Key, Kind, Moment, Observation, Operation, Outcome, Revision, Value,
+        Write,
     },
     recorder::History,
 };
@@ -23,14 +24,14 @@ pub enum Act {
     /// A linearizable read.
     Read {
         /// The document that it returned.
-        seen: Option<Seen>,
+        seen: Option<Observation>,
         /// Minimum log position that the node had applied. Unknown if there was no document.
         applied: Option<Revision>,
     },
     /// A read that may be stale.
     Stale {
         /// The document that it returned.
-        seen: Option<Seen>,
+        seen: Option<Observation>,
         /// Minimum log position that the node had applied.
         applied: Option<Revision>,
     },
@@ -94,7 +95,7 @@ pub struct Timeline {
 
 /// What is known about one value.
 #[derive(Debug, Clone, Copy)]
-struct Written {
+struct ValueOrigin {
     /// Index of its operation in the history.
     operation: u32,
     revision: Option<Revision>,
@@ -103,7 +104,7 @@ struct Written {
 
 struct Builder<'a> {
     history: &'a History,
-    values: BTreeMap<Value, Written>,
+    values: BTreeMap<Value, ValueOrigin>,
     violations: Vec<Violation>,
 }
 
@@ -152,11 +153,11 @@ impl Builder<'_> {
             let refused = matches!(operation.outcome, Outcome::Refused { .. });
             for write in operation.writes() {
                 let Change::Put(value) = write.change else { continue };
-                let written = Written { operation: at, revision, refused };
+                let written = ValueOrigin { operation: at, revision, refused };
                 if let Some(other) = self.values.insert(value, written)
                     && other.operation != at
                 {
-                    let what = format!("the harness wrote {value} by two requests");
+                    let what = format!("the harness wrote {value} in two requests");
                     self.report(write.key, what, &[other.operation, at]);
                 }
             }
@@ -172,13 +173,13 @@ impl Builder<'_> {
             for write in operation.writes() {
                 let Change::Put(value) = write.change else { continue };
                 if let Outcome::Applied { revision, .. } = operation.outcome {
-                    let seen = Seen { value, revision };
+                    let seen = Observation { value, revision };
                     self.place(write.key, seen, Some(at), "answered again");
                 } else if operation.outcome.is_known()
-                    && let Some(Written { operation: first, revision: Some(_), .. }) =
+                    && let Some(ValueOrigin { operation: first, revision: Some(_), .. }) =
                         self.values.get(&value).copied()
                 {
-                    let what = format!("{value} was applied, and then answered otherwise");
+                    let what = format!("{value} was applied, but a retry got a different response");
                     self.report(write.key, what, &[first, at]);
                 }
             }
@@ -206,7 +207,12 @@ impl Builder<'_> {
                 Kind::Write(_) | Kind::Batch(_) => {
                     for write in operation.writes().iter().filter(|_| !operation.repeated) {
                         if let Condition::Is(value, revision) = write.condition {
-                            self.place(write.key, Seen { value, revision }, Some(at), "expected");
+                            self.place(
+                                write.key,
+                                Observation { value, revision },
+                                Some(at),
+                                "expected",
+                            );
                         }
                     }
                 }
@@ -214,21 +220,21 @@ impl Builder<'_> {
         }
         for read in &self.history.finals {
             if let Some(seen) = read.seen {
-                self.place(read.key, seen, None, "read in the end");
+                self.place(read.key, seen, None, "read at the end");
             }
         }
     }
 
     /// Records the revision of a value that was observed in the document `key`. Reports a violation if this contradicts
     /// the history.
-    fn place(&mut self, key: Key, seen: Seen, at: Option<u32>, how: &str) {
-        let Seen { value, revision } = seen;
+    fn place(&mut self, key: Key, seen: Observation, at: Option<u32>, how: &str) {
+        let Observation { value, revision } = seen;
         let by: Vec<u32> = at.into_iter().collect();
         let Some(written) = self.values.get_mut(&value) else {
             let what = if value == Value::GARBLED {
-                format!("bytes that nobody wrote were {how}")
+                format!("bytes that no client wrote were {how}")
             } else {
-                format!("{value}, which nobody wrote, was {how}")
+                format!("{value}, which no client wrote, was {how}")
             };
             return self.report(key, what, &by);
         };
@@ -239,12 +245,12 @@ impl Builder<'_> {
         let place = operation as usize;
         let asked = self.history.operations.get(place).map(Operation::writes).unwrap_or_default();
         if refused {
-            self.report(key, format!("{value} was refused and {how} all the same"), &both);
+            self.report(key, format!("{value} was refused but still {how}"), &both);
         } else if !asked.iter().any(|w| w.key == key && w.change == Change::Put(value)) {
             self.report(key, format!("{value} was {how}, but written to another document"), &both);
         } else if known != revision {
             let what = format!(
-                "{value} stands at {} and was {how} at {}: it was applied twice",
+                "{value} has revision {} and was {how} at {}: it was applied twice",
                 known.0, revision.0
             );
             self.report(key, what, &both);
@@ -266,7 +272,7 @@ impl Builder<'_> {
             if pair[0].0 == pair[1].0 {
                 let operation = &self.history.operations[pair[0].1 as usize];
                 let Some(key) = operation.writes().first().map(|write| write.key) else { continue };
-                let what = format!("two requests stand at revision {}", pair[0].0.0);
+                let what = format!("two requests have revision {}", pair[0].0.0);
                 self.report(key, what, &[pair[0].1, pair[1].1]);
             }
         }
@@ -343,7 +349,7 @@ impl Builder<'_> {
 }
 
 /// Returns the result of a read, or `None` for other outcomes.
-fn found(outcome: &Outcome) -> Option<(Option<Seen>, Option<Revision>)> {
+fn found(outcome: &Outcome) -> Option<(Option<Observation>, Option<Revision>)> {
     match outcome {
         Outcome::Found { seen, applied } => Some((Some(*seen), Some(*applied))),
         Outcome::Absent => Some((None, None)),

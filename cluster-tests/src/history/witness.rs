@@ -45,18 +45,18 @@ pub fn check(history: &History, timeline: &Timeline) -> Vec<Violation> {
 
 /// A violation of a rule.
 #[derive(Debug)]
-pub struct Broken<'a> {
+pub struct RuleViolation<'a> {
     what: String,
     steps: Vec<&'a Step>,
 }
 
-fn broken<'a>(what: impl Into<String>, steps: &[&'a Step]) -> Broken<'a> {
-    Broken { what: what.into(), steps: steps.to_vec() }
+fn broken<'a>(what: impl Into<String>, steps: &[&'a Step]) -> RuleViolation<'a> {
+    RuleViolation { what: what.into(), steps: steps.to_vec() }
 }
 
 /// A write with a known revision.
 #[derive(Debug, Clone, Copy)]
-pub struct Placed<'a> {
+pub struct LogEntry<'a> {
     /// State after the write.
     pub state: Option<Value>,
     /// Step of the write.
@@ -66,7 +66,7 @@ pub struct Placed<'a> {
 /// The writes of one document in log order.
 #[derive(Debug, Default)]
 pub struct Log<'a> {
-    writes: BTreeMap<Revision, Placed<'a>>,
+    writes: BTreeMap<Revision, LogEntry<'a>>,
     /// Earliest call of a deletion without a known position.
     lost_delete: Option<Moment>,
     /// Earliest call of a put without a known position.
@@ -78,7 +78,7 @@ impl<'a> Log<'a> {
     ///
     /// # Errors
     /// Two writes have the same revision (rule 1).
-    pub fn new(steps: &'a [Step]) -> Result<Self, Broken<'a>> {
+    pub fn new(steps: &'a [Step]) -> Result<Self, RuleViolation<'a>> {
         let mut log = Self::default();
         for step in steps {
             let (change, revision) = match step.act {
@@ -94,9 +94,9 @@ impl<'a> Log<'a> {
                 *lost = Some(lost.map_or(step.call, |earlier| earlier.min(step.call)));
                 continue;
             };
-            let placed = Placed { state: change.state(), step };
+            let placed = LogEntry { state: change.state(), step };
             if let Some(other) = log.writes.insert(revision, placed) {
-                let what = format!("two writes stand at revision {}", revision.0);
+                let what = format!("two writes have revision {}", revision.0);
                 return Err(broken(what, &[other.step, step]));
             }
         }
@@ -104,19 +104,19 @@ impl<'a> Log<'a> {
     }
 
     /// Returns the last write before `revision`.
-    fn before(&self, revision: Revision) -> Option<(Revision, Placed<'a>)> {
+    fn before(&self, revision: Revision) -> Option<(Revision, LogEntry<'a>)> {
         self.writes.range(..revision).next_back().map(|(at, placed)| (*at, *placed))
     }
 
     /// Returns the last write up to and including `revision`.
     #[must_use]
-    pub fn at(&self, revision: Revision) -> Option<(Revision, Placed<'a>)> {
+    pub fn at(&self, revision: Revision) -> Option<(Revision, LogEntry<'a>)> {
         self.writes.range(..=revision).next_back().map(|(at, placed)| (*at, *placed))
     }
 
     /// Returns the last write.
     #[must_use]
-    pub fn last(&self) -> Option<(Revision, Placed<'a>)> {
+    pub fn last(&self) -> Option<(Revision, LogEntry<'a>)> {
         self.writes.iter().next_back().map(|(at, placed)| (*at, *placed))
     }
 
@@ -149,7 +149,7 @@ impl Place {
 ///
 /// # Errors
 /// The first rule that is violated.
-pub fn check_key(steps: &[Step]) -> Result<(), Broken<'_>> {
+pub fn check_key(steps: &[Step]) -> Result<(), RuleViolation<'_>> {
     let log = Log::new(steps)?;
     conditions(&log)?;
     for step in steps {
@@ -159,8 +159,8 @@ pub fn check_key(steps: &[Step]) -> Result<(), Broken<'_>> {
 }
 
 /// Checks rule 2.
-fn conditions<'a>(log: &Log<'a>) -> Result<(), Broken<'a>> {
-    for (revision, Placed { step, .. }) in &log.writes {
+fn conditions<'a>(log: &Log<'a>) -> Result<(), RuleViolation<'a>> {
+    for (revision, LogEntry { step, .. }) in &log.writes {
         let (condition, deletion) = match step.act {
             Act::Applied { change, condition, existed, .. } => {
                 (condition, (change == Change::Delete).then_some(existed))
@@ -177,23 +177,25 @@ fn conditions<'a>(log: &Log<'a>) -> Result<(), Broken<'a>> {
         match condition {
             Condition::None => {}
             Condition::Absent if was_there && !log.may_be_deleted(step.ret) => {
-                return Err(with("created over a document that was there"));
+                return Err(with("a create overwrote an existing document"));
             }
             Condition::Absent => {}
             Condition::Is(value, expected) => {
                 let is_it = before
                     .is_some_and(|(at, placed)| at == expected && placed.state == Some(value));
                 if !is_it {
-                    return Err(with("written over another document than the one it expected"));
+                    return Err(with(
+                        "a conditional write overwrote a version that it did not expect",
+                    ));
                 }
             }
         }
         match deletion {
             Some(true) if !was_there && !log.may_be_put(step.ret) => {
-                return Err(with("a deletion found something where nothing was"));
+                return Err(with("a deletion found a document that did not exist"));
             }
             Some(false) if was_there && !log.may_be_deleted(step.ret) => {
-                return Err(with("a deletion found nothing where something was"));
+                return Err(with("a deletion missed an existing document"));
             }
             Some(_) | None => {}
         }
@@ -202,7 +204,7 @@ fn conditions<'a>(log: &Log<'a>) -> Result<(), Broken<'a>> {
 }
 
 /// Checks rules 1, 3 and 5 for one response.
-fn answers<'a>(log: &Log<'a>, step: &'a Step) -> Result<(), Broken<'a>> {
+fn answers<'a>(log: &Log<'a>, step: &'a Step) -> Result<(), RuleViolation<'a>> {
     let (seen, applied) = match step.act {
         Act::Read { seen, applied } | Act::Stale { seen, applied } => (seen, applied),
         Act::Refused { condition, current } => return refused(log, step, condition, current),
@@ -210,10 +212,10 @@ fn answers<'a>(log: &Log<'a>, step: &'a Step) -> Result<(), Broken<'a>> {
     };
     if let Some(seen) = seen {
         match log.writes.get(&seen.revision) {
-            None => return Err(broken("read at a revision where nobody wrote it", &[step])),
+            None => return Err(broken("read at a revision at which it was not written", &[step])),
             Some(placed) if placed.state != Some(seen.value) => {
                 return Err(broken(
-                    "read something else than was written there",
+                    "the value read differs from the value written at that revision",
                     &[placed.step, step],
                 ));
             }
@@ -232,7 +234,7 @@ fn answers<'a>(log: &Log<'a>, step: &'a Step) -> Result<(), Broken<'a>> {
         }
     };
     if is_older {
-        let what = format!("the answer knew of revision {} and showed less", stood.0);
+        let what = format!("the response reported revision {} but returned older data", stood.0);
         return Err(broken(what, &[placed.step, step]));
     }
     Ok(())
@@ -244,7 +246,7 @@ fn refused<'a>(
     step: &'a Step,
     condition: Condition,
     current: Option<Revision>,
-) -> Result<(), Broken<'a>> {
+) -> Result<(), RuleViolation<'a>> {
     let held = match condition {
         Condition::None => true,
         Condition::Absent => current.is_none(),
@@ -255,11 +257,14 @@ fn refused<'a>(
     }
     let Some(placed) = current.and_then(|current| log.writes.get(&current)) else { return Ok(()) };
     if placed.state.is_none() {
-        return Err(broken("refused for a document that was a deletion", &[placed.step, step]));
+        return Err(broken(
+            "refused because of a revision that is a deletion",
+            &[placed.step, step],
+        ));
     }
     if step.ret < placed.step.call {
         return Err(broken(
-            "refused for a document that was not written yet",
+            "refused because of a document that was not written yet",
             &[placed.step, step],
         ));
     }
@@ -275,7 +280,7 @@ enum Event {
 }
 
 /// Checks rule 4.
-fn real_time<'a>(log: &Log<'a>, steps: &'a [Step]) -> Result<(), Broken<'a>> {
+fn real_time<'a>(log: &Log<'a>, steps: &'a [Step]) -> Result<(), RuleViolation<'a>> {
     let mut events = Vec::with_capacity(2 * steps.len());
     for (at, step) in steps.iter().enumerate() {
         events.push((step.call, Event::Call(at)));
@@ -307,7 +312,7 @@ fn place(log: &Log<'_>, step: &Step, floor: Place) -> Result<Place, &'static str
     let no_older = |revision: Revision| {
         let place = Place::of(revision);
         if place < floor {
-            Err("an older document than one that was seen before")
+            Err("the document is older than a version observed earlier")
         } else {
             Ok(place)
         }
@@ -317,7 +322,7 @@ fn place(log: &Log<'_>, step: &Step, floor: Place) -> Result<Place, &'static str
         if place > floor {
             Ok(place)
         } else {
-            Err("a write that stands before an earlier operation")
+            Err("a write is ordered before an earlier operation")
         }
     };
     match step.act {
@@ -327,7 +332,7 @@ fn place(log: &Log<'_>, step: &Step, floor: Place) -> Result<Place, &'static str
         Act::Read { seen: Some(seen), .. } => no_older(seen.revision),
         Act::Refused { current: Some(current), .. } => no_older(current),
         Act::Read { seen: None, .. } | Act::Refused { current: None, .. } => {
-            absent(log, step, floor).ok_or("nothing was there, and something had to be")
+            absent(log, step, floor).ok_or("a document that must exist was not found")
         }
         Act::Stale { .. } | Act::Unknown { revision: None, .. } => Ok(floor),
     }

@@ -119,11 +119,7 @@ impl<'a> Zone<'a> {
         let name = |zone: &Self| zone.value.map_or("nothing".to_owned(), |v| v.to_string());
         let ends = [self.first_end.1, other.last_start.1, other.first_end.1, self.last_start.1];
         Conflict {
-            what: format!(
-                "{} and {} each had to be there before the other",
-                name(self),
-                name(other)
-            ),
+            what: format!("{} and {} must each precede the other", name(self), name(other)),
             steps: ends.into_iter().flatten().collect(),
         }
     }
@@ -148,7 +144,10 @@ pub fn check_key(steps: &[Step]) -> Result<(), Conflict<'_>> {
     for step in steps {
         let Act::Read { seen, .. } = step.act else { continue };
         let Some(zone) = zones.get_mut(&seen.map(|seen| seen.value)) else {
-            return Err(Conflict { what: "nobody wrote this".to_owned(), steps: vec![step] });
+            return Err(Conflict {
+                what: "this value was never written".to_owned(),
+                steps: vec![step],
+            });
         };
         if step.ret < zone.begins {
             let writer = zone.last_start.1;

@@ -60,7 +60,7 @@ fn reached_by_the_test(network: &Network, place: usize) -> bool {
 }
 
 #[test]
-fn places_hear_each_other_but_for_what_is_cut_and_the_test_hears_all() {
+fn partitions_affect_only_the_cut_links_and_never_the_test_client() {
     if let Err(why) = available() {
         crate::machine::not_run("network namespaces", &format!("{why:#}"));
         return;
@@ -87,7 +87,7 @@ fn places_hear_each_other_but_for_what_is_cut_and_the_test_hears_all() {
 }
 
 #[test]
-fn a_network_whose_run_was_killed_is_removed_by_the_next() {
+fn network_of_a_killed_run_is_removed_by_the_next_run() {
     if let Err(why) = available() {
         crate::machine::not_run("network namespaces", &format!("{why:#}"));
         return;

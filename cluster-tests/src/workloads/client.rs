@@ -11,13 +11,13 @@ use rand::{RngExt as _, rngs::StdRng};
 use tonic::Status;
 
 use super::{
-    Shared, mix,
+    SharedState, mix,
     requests::{self, Request},
     slots::{Target, Use},
 };
 use crate::{
     caller::Caller,
-    history::{Key, Kind, Moment, Operation, Outcome, Revision, Seen, Ticket, Value},
+    history::{Key, Kind, Moment, Observation, Operation, Outcome, Revision, Ticket, Value},
 };
 
 /// Pause after a failed attempt.
@@ -31,7 +31,7 @@ const REPEAT_ONE_IN: u32 = 40;
 
 /// A write with unknown outcome, to be retried at the end.
 #[derive(Debug, Clone)]
-pub struct Unresolved {
+pub struct UnresolvedWrite {
     pub(super) ticket: Ticket,
     pub(super) request: Request,
     pub(super) target: Target,
@@ -39,8 +39,8 @@ pub struct Unresolved {
 
 /// A document as a client last read or wrote it.
 #[derive(Debug, Clone)]
-pub(super) struct Known {
-    pub seen: Seen,
+pub(super) struct KnownDocument {
+    pub seen: Observation,
     pub etag: String,
 }
 
@@ -55,9 +55,9 @@ pub(super) enum Attempt {
 pub(super) struct Client {
     /// Index among the clients of the load.
     pub place: usize,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedState>,
     pub dice: StdRng,
-    pub known: BTreeMap<Key, Known>,
+    pub known: BTreeMap<Key, KnownDocument>,
     /// Client number in the history. Replaced after an unknown outcome.
     number: u32,
     counter: u32,
@@ -65,7 +65,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn new(place: usize, shared: Arc<Shared>, dice: StdRng) -> Self {
+    pub fn new(place: usize, shared: Arc<SharedState>, dice: StdRng) -> Self {
         let number = shared.recorder.client();
         let known = BTreeMap::new();
         Self { place, shared, dice, known, number, counter: 0, node: place }
@@ -159,7 +159,7 @@ impl Client {
                 let Some(document) = answer.document else { return recorder.dropped() };
                 let seen = requests::seen(&document);
                 if !stale_ok {
-                    self.know(key, Known { seen, etag: document.etag });
+                    self.know(key, KnownDocument { seen, etag: document.etag });
                 }
                 Outcome::Found { seen, applied }
             }
@@ -199,7 +199,7 @@ impl Client {
             let place = target.ids.iter().position(|id| *id == document.id);
             let seen = requests::seen(&document);
             if let Some(place) = place {
-                self.know(target.keys[place], Known { seen, etag: document.etag });
+                self.know(target.keys[place], KnownDocument { seen, etag: document.etag });
             }
         }
         let _ = recorder.note(self.operation(node, call, ret, Kind::List(group), outcome));
@@ -234,7 +234,7 @@ impl Client {
         }
         let unresolved = &mut *self.shared.unresolved.lock();
         if let Some(ticket) = ticket.filter(|_| unresolved.len() < UNRESOLVED_MAX) {
-            unresolved.push(Unresolved { ticket, request, target: target.clone() });
+            unresolved.push(UnresolvedWrite { ticket, request, target: target.clone() });
         }
     }
 
@@ -246,7 +246,7 @@ impl Client {
         tokio::time::sleep(PAUSE).await;
     }
 
-    fn know(&mut self, key: Key, known: Known) {
+    fn know(&mut self, key: Key, known: KnownDocument) {
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
         }
@@ -264,8 +264,8 @@ impl Client {
             let etag = etags.next().unwrap_or_default();
             match (outcome, write.change.state()) {
                 (Outcome::Applied { revision, .. }, Some(value)) if !etag.is_empty() => {
-                    let seen = Seen { value, revision: *revision };
-                    self.know(write.key, Known { seen, etag });
+                    let seen = Observation { value, revision: *revision };
+                    self.know(write.key, KnownDocument { seen, etag });
                 }
                 _ => drop(self.known.remove(&write.key)),
             }

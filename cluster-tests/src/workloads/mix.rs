@@ -34,7 +34,7 @@ async fn operation(client: &mut Client, of: Use) -> Result<()> {
     let choice = client.dice.random_range(0..1_000_usize);
     let slot = client.shared.documents.slot(of, client.place, choice);
     let target = client.shared.documents.take(&client.shared.recorder, of, slot);
-    let target = target.context("the recorder takes no more documents")?;
+    let target = target.context("the recorder has reached its document limit")?;
     let drawn = client.dice.random_range(0..100_u32);
     match of {
         Use::Register => register(client, slot, &target, drawn).await,

@@ -47,7 +47,7 @@ use parking_lot::{Mutex, RwLock};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::task::JoinHandle;
 
-pub use client::Unresolved;
+pub use client::UnresolvedWrite;
 pub use settle::settle;
 
 use crate::{caller::Caller, history::Recorder};
@@ -153,7 +153,7 @@ impl Default for Mix {
 }
 
 /// The state that all clients of a load share.
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub plan: Plan,
     pub nodes: Arc<Nodes>,
     pub recorder: Arc<Recorder>,
@@ -162,12 +162,12 @@ pub(crate) struct Shared {
     pub stop: AtomicBool,
     /// Failed attempts by status code.
     pub failures: Mutex<BTreeMap<String, u64>>,
-    pub unresolved: Mutex<Vec<Unresolved>>,
+    pub unresolved: Mutex<Vec<UnresolvedWrite>>,
 }
 
 /// A running load.
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     clients: Vec<JoinHandle<Result<()>>>,
 }
 
@@ -176,7 +176,7 @@ pub struct Answers {
     /// Failed attempts by status code.
     pub failures: BTreeMap<String, u64>,
     /// Writes with unknown outcome.
-    pub unresolved: Vec<Unresolved>,
+    pub unresolved: Vec<UnresolvedWrite>,
     /// Parameters of the load.
     pub plan: Plan,
 }
@@ -186,7 +186,7 @@ impl Load {
     #[must_use]
     pub fn start(nodes: &Arc<Nodes>, recorder: &Arc<Recorder>, plan: Plan, seed: u64) -> Self {
         let mut dice = StdRng::seed_from_u64(seed);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedState {
             nodes: Arc::clone(nodes),
             recorder: Arc::clone(recorder),
             documents: Documents::new(&plan),

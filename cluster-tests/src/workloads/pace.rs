@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Maximum delay that a load makes up for. Operations that are further behind are skipped.
+/// Maximum lag that a load catches up on. Operations that are further behind are skipped.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The schedule of operations.

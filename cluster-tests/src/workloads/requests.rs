@@ -11,7 +11,7 @@ use tonic_types::StatusExt as _;
 use super::slots::Target;
 use crate::{
     caller::{reason, request_id},
-    history::{Change, Condition, Outcome, Revision, Seen, Value, Write},
+    history::{Change, Condition, Observation, Outcome, Revision, Value, Write},
 };
 
 /// A write request with its request id. Sending it again is a retry.
@@ -108,8 +108,8 @@ pub fn list(database: &str, target: &Target) -> ListDocumentsRequest {
 
 /// Returns the value and revision of a document.
 #[must_use]
-pub fn seen(document: &Document) -> Seen {
-    Seen { value: Value::parse(&document.json), revision: Revision(document.revision) }
+pub fn seen(document: &Document) -> Observation {
+    Observation { value: Value::parse(&document.json), revision: Revision(document.revision) }
 }
 
 /// Returns the outcome of listing a group.

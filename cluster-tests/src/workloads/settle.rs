@@ -11,13 +11,13 @@ use rookery_proto::document::v1::ListDocumentsRequest;
 
 use super::{
     Answers, Nodes,
-    client::{Attempt, Unresolved, send},
+    client::{Attempt, UnresolvedWrite, send},
     requests,
 };
 use crate::{
     caller::Caller,
     cluster::{HEAL_LIMIT, local_status},
-    history::{FinalRead, Key, NodeState, Recorder, Seen},
+    history::{FinalRead, Key, NodeState, Observation, Recorder},
     wait::eventually,
 };
 
@@ -63,7 +63,7 @@ pub async fn settle(
 }
 
 /// Retries unknown writes and returns the number of writes whose outcome is now known.
-async fn resolve(nodes: &Nodes, recorder: &Recorder, unresolved: &[Unresolved]) -> usize {
+async fn resolve(nodes: &Nodes, recorder: &Recorder, unresolved: &[UnresolvedWrite]) -> usize {
     let until = Instant::now() + RESOLVE_LIMIT;
     let mut resolved = 0;
     for some in unresolved.chunks(AT_ONCE) {
@@ -91,7 +91,7 @@ async fn read_all(
     database: &str,
     prefix: &str,
     keys: &BTreeMap<String, Key>,
-) -> Result<BTreeMap<Key, Seen>> {
+) -> Result<BTreeMap<Key, Observation>> {
     let mut found = BTreeMap::new();
     let mut page_token = String::new();
     loop {
@@ -117,7 +117,7 @@ async fn read_all(
 
 /// Returns the state of every group on every node that holds it, once all of them have applied the same entries.
 async fn states(admins: &[Caller]) -> Result<Vec<NodeState>> {
-    eventually("nodes that have applied the same", HEAL_LIMIT, async || {
+    eventually("all nodes have applied the same entries", HEAL_LIMIT, async || {
         let mut states = Vec::new();
         for (node, admin) in admins.iter().enumerate() {
             for group in local_status(admin).await?.groups {

@@ -19,7 +19,7 @@ const REGISTERS: usize = 16;
 const GROUPS: usize = 6;
 /// Number of clients in a team, which shares its conditional documents. Searches stay small with up to 6 clients.
 const TEAM: usize = 4;
-/// Number of operations that a write with unknown outcome counts as, because it remains a candidate until the end of
+/// Weight of a write with unknown outcome, in operations. It counts more because it remains a candidate until the end of
 /// the search.
 const UNKNOWN_WEIGHT: u32 = 60;
 

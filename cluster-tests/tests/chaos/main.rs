@@ -29,7 +29,7 @@ const SEED: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::print_stderr)] // Prints the seed, to repeat the run, and the report.
-async fn every_kind_of_fault_leaves_the_contract_standing() -> Result<()> {
+async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
     if let Err(why) = net::available() {
         for kind in Kind::ALL {
             not_run(&kind.name(), &format!("{why:#}"));
@@ -63,7 +63,7 @@ async fn every_kind_of_fault_leaves_the_contract_standing() -> Result<()> {
 /// because nothing is written, but n1 cannot reach it.
 #[tokio::test]
 #[allow(clippy::print_stderr)] // Prints the duration.
-async fn a_database_whose_leader_hears_no_leader_of_the_cluster_is_led_by_another() -> Result<()> {
+async fn database_leader_cut_off_from_the_cluster_leader_hands_over() -> Result<()> {
     if let Err(why) = net::available() {
         not_run("a link broken between two leaders", &format!("{why:#}"));
         return Ok(());

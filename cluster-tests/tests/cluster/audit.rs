@@ -311,7 +311,7 @@ async fn a_flood_of_denials_is_counted_and_bounded() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_stream_of_records_is_live_and_ends_with_its_readers_rights() -> Result<()> {
+async fn audit_stream_is_live_and_ends_when_its_reader_loses_access() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let viewer = cluster.register("viewer", Clearance::Operator, &[]).await?;
     let caller = cluster.nodes[1].caller(Some(&viewer))?;
@@ -414,7 +414,7 @@ async fn an_export_verifies_without_the_cluster_and_holds_no_secret() -> Result<
 }
 
 #[tokio::test]
-async fn a_killed_leader_takes_no_record_of_an_acknowledged_action_with_it() -> Result<()> {
+async fn audit_records_of_acknowledged_actions_survive_a_leader_kill() -> Result<()> {
     const CALLS: usize = 40;
     let mut cluster = Cluster::start(3).await?;
     let leader = cluster.leader("cluster").await?;
@@ -453,7 +453,7 @@ async fn a_killed_leader_takes_no_record_of_an_acknowledged_action_with_it() -> 
 /// An isolated leader may still authorize calls for a while, but it cannot write. It must not perform operations whose
 /// audit record has to be written first.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_recorded_is_not_done() -> Result<()> {
+async fn action_is_refused_if_it_cannot_be_audited() -> Result<()> {
     // The registry stays fresh for longer than the leader is isolated. So the calls can only fail because of the
     // missing audit record.
     const ALONE: Duration = Duration::from_secs(3);

@@ -19,16 +19,16 @@ use crate::request_memory;
 /// Maximum growth of a node's memory during the whole test.
 const GROWTH_BYTES_MAX: u64 = 50_000_000;
 
-struct Refused {
+struct BadDocument {
     what: String,
     json: Vec<u8>,
     code: Code,
 }
 
-fn documents() -> Vec<Refused> {
+fn documents() -> Vec<BadDocument> {
     let mut rows = Vec::new();
     let mut row = |what: &str, json: Vec<u8>, code| {
-        rows.push(Refused { what: what.to_owned(), json, code });
+        rows.push(BadDocument { what: what.to_owned(), json, code });
     };
     let invalid = Code::InvalidArgument;
     for (what, json) in [

@@ -13,13 +13,13 @@ use rookery_proto::security::v1::{
 use tonic::{Code, Status};
 
 #[tokio::test]
-async fn certificates_are_managed_by_the_rules() -> Result<()> {
+async fn certificate_management_enforces_its_rules() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
-    a_generated_package_opens_every_node_at_once(&mut cluster).await.context("packages")?;
-    nobody_locks_the_last_administrator_out(&mut cluster).await.context("last administrator")?;
+    generated_package_works_on_every_node_immediately(&mut cluster).await.context("packages")?;
+    last_admin_cannot_be_locked_out(&mut cluster).await.context("last administrator")?;
     an_operator_cannot_raise_or_touch_administrators(&mut cluster).await.context("operators")?;
-    a_certificate_is_registered_once_and_never_by_upload_overwritten(&mut cluster)
+    a_certificate_is_registered_once_and_not_overwritten_by_an_upload(&mut cluster)
         .await
         .context("uploads")?;
     edits_are_guarded_by_etags(&mut cluster).await.context("edits")?;
@@ -57,7 +57,7 @@ async fn generate(
     Ok((identity, answer.package, answer.password))
 }
 
-async fn a_generated_package_opens_every_node_at_once(cluster: &mut Cluster) -> Result<()> {
+async fn generated_package_works_on_every_node_immediately(cluster: &mut Cluster) -> Result<()> {
     let admin = cluster.admin(1)?;
     for round in 0..5 {
         let grants = [("sales", Access::ReadWrite)];
@@ -90,7 +90,7 @@ async fn a_generated_package_opens_every_node_at_once(cluster: &mut Cluster) -> 
     Ok(())
 }
 
-async fn nobody_locks_the_last_administrator_out(cluster: &mut Cluster) -> Result<()> {
+async fn last_admin_cannot_be_locked_out(cluster: &mut Cluster) -> Result<()> {
     let admin = cluster.admin(0)?;
     let thumbprint = cluster.administrator.thumbprint();
     refused(admin.revoke(&thumbprint).await, &["OWN_CERTIFICATE", "LAST_CLUSTER_ADMIN"])?;
@@ -171,7 +171,7 @@ async fn an_operator_cannot_raise_or_touch_administrators(cluster: &mut Cluster)
     Ok(())
 }
 
-async fn a_certificate_is_registered_once_and_never_by_upload_overwritten(
+async fn a_certificate_is_registered_once_and_not_overwritten_by_an_upload(
     cluster: &mut Cluster,
 ) -> Result<()> {
     let admin = cluster.admin(0)?;
@@ -286,8 +286,8 @@ async fn who_am_i_answers_everybody(cluster: &mut Cluster) -> Result<()> {
             let caller = node.caller(identity)?;
             Ok(caller.security().who_am_i(WhoAmIRequest {}).await?.into_inner())
         };
-        let nobody = ask(None).await?;
-        anyhow::ensure!(!nobody.registered && nobody.thumbprint.is_empty(), "{nobody:?}");
+        let anonymous = ask(None).await?;
+        anyhow::ensure!(!anonymous.registered && anonymous.thumbprint.is_empty(), "{anonymous:?}");
         let stranger = ask(Some(&unknown)).await?;
         anyhow::ensure!(!stranger.registered && stranger.thumbprint == unknown.thumbprint());
         // Unregistered callers learn nothing about the cluster.

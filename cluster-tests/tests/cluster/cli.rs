@@ -29,7 +29,7 @@ use tokio::process::Command;
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn the_command_line_does_what_is_written() -> Result<()> {
+async fn command_line_matches_the_session_scripts() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     // Nodes log the use of local administration commands as warnings.
     cluster.expect_in_logs("over the admin socket");
@@ -97,7 +97,7 @@ async fn shell(folder: &Path, line: &str) -> Result<binary::Output> {
 
 fn shell_command(folder: &Path, line: &str) -> Result<Command> {
     let binary = binary::path()?;
-    let bin = binary.parent().context("the binary stands in a folder")?;
+    let bin = binary.parent().context("the binary has no parent folder")?;
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
     // Define `rookery` as a shell function, because the tested binary may have another name.
     let function = format!("rookery() {{ '{}' \"$@\"; }}\n{line}", binary.display());

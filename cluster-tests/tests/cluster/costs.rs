@@ -27,7 +27,7 @@ const COSTS: [(&str, &str, f64, f64); 5] = [
 
 #[tokio::test]
 #[allow(clippy::print_stderr)] // Prints figures.
-async fn a_put_and_a_get_cost_what_they_should() -> Result<()> {
+async fn put_and_get_stay_within_their_cost_budgets() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
     let leader = cluster.leader("sales").await?;

@@ -29,12 +29,12 @@ const VERBATIM: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn documents_behave_alike_through_every_node() -> Result<()> {
+async fn documents_behave_the_same_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database(DB, 3).await?;
     let nodes = cluster.everywhere(Some(&cluster.administrator))?;
-    bytes_come_back_as_they_were(&nodes).await.context("bytes")?;
-    what_one_node_acknowledged_every_node_reads(&nodes).await.context("read your writes")?;
+    documents_round_trip_byte_for_byte(&nodes).await.context("bytes")?;
+    acknowledged_writes_are_visible_on_every_node(&nodes).await.context("read your writes")?;
     a_repeated_request_id_is_applied_once(&nodes).await.context("request ids")?;
     preconditions_hold_or_nothing_happens(&nodes).await.context("preconditions")?;
     a_batch_is_applied_whole_or_not_at_all(&nodes).await.context("batches")?;
@@ -43,14 +43,14 @@ async fn documents_behave_alike_through_every_node() -> Result<()> {
     deletes_and_missing_documents(&nodes).await.context("deletes")?;
     pages_cover_each_document_once_in_byte_order(&nodes).await.context("pages")?;
     page_tokens_are_bound_to_caller_and_query(&mut cluster, &nodes).await.context("page tokens")?;
-    database_names_are_one_key_whatever_their_case(&nodes).await.context("database names")?;
+    database_names_are_case_insensitive(&nodes).await.context("database names")?;
     a_disabled_database_answers_no_document_call(&nodes).await.context("disabling")?;
     a_database_on_one_node_is_served_by_all(&nodes).await.context("placement")?;
     cluster.same_state().await?;
     cluster.finish().await
 }
 
-async fn bytes_come_back_as_they_were(nodes: &[Caller]) -> Result<()> {
+async fn documents_round_trip_byte_for_byte(nodes: &[Caller]) -> Result<()> {
     let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(4 * 1024 * 1024 - 11));
     for (number, json) in VERBATIM.iter().copied().chain([large.as_str()]).enumerate() {
         let id = format!("verbatim/{number}");
@@ -70,7 +70,7 @@ async fn bytes_come_back_as_they_were(nodes: &[Caller]) -> Result<()> {
     Ok(())
 }
 
-async fn what_one_node_acknowledged_every_node_reads(nodes: &[Caller]) -> Result<()> {
+async fn acknowledged_writes_are_visible_on_every_node(nodes: &[Caller]) -> Result<()> {
     for count in 0..60 {
         let json = format!(r#"{{"count":{count}}}"#);
         nodes[count % 3].put(DB, "counter", &json).await?;
@@ -393,7 +393,7 @@ async fn page_tokens_are_bound_to_caller_and_query(
     Ok(())
 }
 
-async fn database_names_are_one_key_whatever_their_case(nodes: &[Caller]) -> Result<()> {
+async fn database_names_are_case_insensitive(nodes: &[Caller]) -> Result<()> {
     let status = nodes[1].create_database("SALES", 3).await.err().context("a second SALES")?;
     anyhow::ensure!(status.code() == Code::AlreadyExists, "{status:?}");
     nodes[0].put(DB, "case", "{}").await?;

@@ -80,24 +80,24 @@ const SNAPSHOTS: &[(&str, Way)] = &[
 ];
 
 #[tokio::test]
-async fn a_node_that_dies_at_any_point_of_its_log_comes_back_whole() -> Result<()> {
+async fn node_recovers_from_a_crash_at_every_log_fault_point() -> Result<()> {
     survive(VOTES_AND_LOGS).await
 }
 
 #[tokio::test]
-async fn a_node_that_dies_at_any_point_of_its_state_comes_back_whole() -> Result<()> {
+async fn node_recovers_from_a_crash_at_every_state_fault_point() -> Result<()> {
     survive(STATE).await
 }
 
 #[tokio::test]
-async fn a_node_that_dies_during_a_snapshot_comes_back_whole_whichever_end_it_is() -> Result<()> {
+async fn sender_and_receiver_recover_from_a_crash_during_a_snapshot() -> Result<()> {
     survive(SNAPSHOTS).await
 }
 
-/// Fault point, action, event, and a text that the last log lines must contain.
+/// Fault point, action, event, and text that the last log lines must contain.
 const FAILURES: &[(&str, &str, Way, &str)] = &[
     ("store-write-before", "200*off->return(eio)", Way::Load, "data/store cannot be written: "),
-    ("store-write-before", "200*off->return(enospc)", Way::Load, "make room on its file system"),
+    ("store-write-before", "200*off->return(enospc)", Way::Load, "free up disk space"),
     ("sentinel-write-before", "200*off->return(eio)", Way::Load, "data/sentinel/slot"),
     ("keyring-write-before", "return(eio)", Way::Creation, "data/keyring cannot be written: "),
     ("vote-save-before", "return(eio)", Way::Election, "Input/output error"),
@@ -105,9 +105,11 @@ const FAILURES: &[(&str, &str, Way, &str)] = &[
 ];
 
 #[tokio::test]
-async fn a_node_whose_storage_fails_ends_with_a_reason_and_comes_back_whole() -> Result<()> {
+async fn node_exits_with_a_reason_on_storage_failure_and_recovers() -> Result<()> {
     let mut ordeal = Ordeal::start().await?;
-    for part in ["cannot be written", "Input/output", "panicked", "this node stops", "stopped"] {
+    for part in
+        ["cannot be written", "Input/output", "panicked", "this node is stopping", "stopped"]
+    {
         ordeal.cluster.expect_in_logs(part);
     }
     for (point, action, way, reason) in FAILURES {

@@ -21,9 +21,9 @@ const REFUSAL_LIMIT: Duration = Duration::from_secs(10);
 /// The old copy and the current folder have the same start sessions, like after a snapshot of a running virtual
 /// machine. Peers can therefore recognize the copy only by its number of ticks.
 #[tokio::test]
-async fn a_rolled_back_folder_is_refused_for_good_and_its_node_joins_anew() -> Result<()> {
+async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    for part in ["older copy", "this node stops"] {
+    for part in ["older copy", "this node is stopping"] {
         cluster.expect_in_logs(part);
     }
     cluster.admin(0)?.create_database(DATABASE, 3).await?;
@@ -49,8 +49,8 @@ async fn a_rolled_back_folder_is_refused_for_good_and_its_node_joins_anew() -> R
     let refused = refuse(&mut cluster, victim).await?;
     anyhow::ensure!(refused.contains("node 2 has seen it at start"), "{refused}");
     cluster.nodes[1].kill()?;
-    let alone = refuse(&mut cluster, victim).await.context("a second start, with nobody there")?;
-    anyhow::ensure!(alone.contains("older copy of itself"), "{alone}");
+    let alone = refuse(&mut cluster, victim).await.context("a second start, without peers")?;
+    anyhow::ensure!(alone.contains("rolled back to an older copy"), "{alone}");
     for at in [0, 1] {
         cluster.nodes[at].start()?;
     }
@@ -92,7 +92,7 @@ async fn refuse(cluster: &mut Cluster, node: usize) -> Result<String> {
     let status = node.wait_exit(REFUSAL_LIMIT).await?;
     anyhow::ensure!(status.code().is_some_and(|code| code != 0), "{status}");
     let words = logs::tail(&node.log(), 1);
-    for part in ["cluster remove", "delete the data folder", "join anew"] {
+    for part in ["cluster remove", "delete the data folder", "rejoin with a join token"] {
         anyhow::ensure!(words.contains(part), "its last words are: {words}");
     }
     Ok(words)

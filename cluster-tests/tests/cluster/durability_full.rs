@@ -48,8 +48,8 @@ impl Full {
         let reserve = RESERVE_MIB.to_string();
         let mut cluster = Cluster::prepare(3, &[("storage.reserve_mib", &reserve)]).await?;
         // On a completely full disk, the storage engine cannot save its options when compaction is paused.
-        let engine = ["persist options", "compaction cannot be switched"];
-        for part in ["is full", "leadership was not handed over"].into_iter().chain(engine) {
+        let engine = ["persist options", "failed to enable or disable compaction"];
+        for part in ["is full", "leadership transfer failed"].into_iter().chain(engine) {
             cluster.expect_in_logs(part);
         }
         for (at, node) in cluster.nodes.iter_mut().enumerate() {
@@ -139,7 +139,7 @@ impl Full {
 }
 
 #[tokio::test]
-async fn one_full_disk_stops_nobody_and_all_full_disks_stop_writes_alone() -> Result<()> {
+async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> Result<()> {
     let Some(mut full) = Full::start().await? else { return Ok(()) };
     let grants = [(DATABASE, Access::Read)];
     let mut victims = Vec::new();
@@ -200,7 +200,7 @@ async fn one_full_disk_stops_nobody_and_all_full_disks_stop_writes_alone() -> Re
         let status = refused.err().context("a write was taken on a full disk")?;
         anyhow::ensure!(status.code() == Code::ResourceExhausted, "{status:?}");
         anyhow::ensure!(reason(&status) == "DISK_FULL", "{status:?}");
-        anyhow::ensure!(status.message().contains("Make room"), "{status:?}");
+        anyhow::ensure!(status.message().contains("Free up disk space"), "{status:?}");
     }
     full.reads_everywhere().await.context("all full")?;
     full.revoke(&victims.pop().context("a victim")?).await.context("all full")?;

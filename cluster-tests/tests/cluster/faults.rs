@@ -102,7 +102,7 @@ async fn a_leader_that_is_asked_to_stop_hands_over_and_exits_cleanly() -> Result
 }
 
 #[tokio::test]
-async fn a_leader_that_stood_still_serves_nothing_from_its_past() -> Result<()> {
+async fn resumed_leader_serves_no_stale_data() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("ledger", 3).await?;
     let leader = cluster.leader("ledger").await?;

@@ -28,7 +28,7 @@ const HALF_OPEN: u16 = 1500;
 const GROWTH_BYTES_MAX: u64 = 50_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_handshakes_end_and_disturb_nobody() -> Result<()> {
+async fn broken_handshakes_are_closed_without_affecting_other_clients() -> Result<()> {
     let mut cluster = Cluster::start(1).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 1).await?;
@@ -36,7 +36,7 @@ async fn broken_handshakes_end_and_disturb_nobody() -> Result<()> {
     let memory = cluster.status(0).await?.resident_bytes;
     plaintext_is_not_answered(&cluster).await.context("plaintext")?;
     old_versions_are_refused(&cluster).await.context("old versions")?;
-    what_stays_unfinished_is_closed(&cluster).await.context("unfinished")?;
+    unfinished_handshakes_are_closed(&cluster).await.context("unfinished")?;
     many_half_open_handshakes_do_not_keep_others_out(&cluster).await.context("half-open")?;
     sessions_are_never_resumed(&cluster).await.context("resumption")?;
     a_certificate_without_its_key_is_refused(&cluster).await.context("stolen")?;
@@ -138,7 +138,7 @@ async fn old_versions_are_refused(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn what_stays_unfinished_is_closed(cluster: &Cluster) -> Result<()> {
+async fn unfinished_handshakes_are_closed(cluster: &Cluster) -> Result<()> {
     let half = client_hello(0x0303, &[0x1301]);
     let half = &half[..half.len() / 2];
     let mut waits = Vec::new();

@@ -55,7 +55,7 @@ async fn trouble(cluster: &mut Cluster, recorder: &Recorder, part: Duration) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::print_stderr)] // Prints the seed, to repeat the run, and the results.
-async fn histories_hold_while_a_node_dies_and_another_stands_still() -> Result<()> {
+async fn histories_stay_consistent_while_one_node_is_killed_and_another_paused() -> Result<()> {
     let seed = number("HISTORY_SEED", rand::random())?;
     let seconds = number("HISTORY_SECONDS", SECONDS_DEFAULT)?;
     eprintln!("HISTORY_SEED={seed} HISTORY_SECONDS={seconds}");
@@ -89,7 +89,7 @@ async fn histories_hold_while_a_node_dies_and_another_stands_still() -> Result<(
     if !matches!(verdict, Verdict::Passed(_)) {
         let path = std::env::temp_dir().join(format!("rookery-history-{seed}.jsonl"));
         history.write(&path)?;
-        eprintln!("the history stands in {}", path.display());
+        eprintln!("the history was saved to {}", path.display());
     }
     eprintln!("{}", verdict.passed()?);
     cluster.finish().await

@@ -103,7 +103,7 @@ async fn a_rotation_under_load_survives_kills_and_loses_nothing() -> Result<()> 
         load.progress(20, ROTATION_LIMIT).await?;
         cluster.nodes[i].start()?;
         cluster.ready().await?;
-        let went_on = cluster.nodes[i].logged("a rotation of a data key goes on");
+        let went_on = cluster.nodes[i].logged("resuming a data key rotation");
         assert!(went_on || seen.older_versions.is_empty(), "{seen:?}");
         in_the_middle += usize::from(went_on);
     }
@@ -148,7 +148,7 @@ fn configure(node: &Node, from: &str, to: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_master_key_is_rotated_and_the_former_one_not_needed_any_more() -> Result<()> {
+async fn old_master_key_is_not_needed_after_rotation() -> Result<()> {
     let mut cluster = Cluster::start(1).await?;
     cluster.expect_in_logs("the master key was rotated");
     cluster.expect_in_logs("is sealed by the next master key");
@@ -241,7 +241,7 @@ async fn a_deleted_database_is_shredded_though_the_node_is_killed_meanwhile() ->
 #[tokio::test]
 async fn a_recovery_export_opens_the_folder_under_another_master_key() -> Result<()> {
     let mut cluster = Cluster::start(1).await?;
-    cluster.expect_in_logs("a recovery export was made");
+    cluster.expect_in_logs("a recovery export was created");
     let admin = cluster.admin(0)?;
     admin.create_database("before", 1).await?;
     let folder = cluster.nodes[0].folder.clone();
@@ -256,7 +256,11 @@ async fn a_recovery_export_opens_the_folder_under_another_master_key() -> Result
     let mode = fs::metadata(folder.join("export"))?.permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let again = export(&cluster.nodes[0], &["again"]).await?;
-    assert!(again.code != 0 && again.stderr.contains("made before"), "{}", again.stderr);
+    assert!(
+        again.code != 0 && again.stderr.contains("export of this node already exists"),
+        "{}",
+        again.stderr
+    );
     assert!(!folder.join("again").exists());
     let over = export(&cluster.nodes[0], &["export", "--force"]).await?;
     assert!(over.code != 0, "the file was overwritten");
@@ -291,13 +295,13 @@ async fn a_recovery_export_opens_the_folder_under_another_master_key() -> Result
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     assert_eq!(admin.get("after", "a").await?, b"{}");
-    let recovery = status(&admin).await?.recovery.context("no export is told of")?;
+    let recovery = status(&admin).await?.recovery.context("the status shows no export")?;
     assert!(!recovery.current, "{recovery:?}");
     cluster.finish().await
 }
 
 #[tokio::test]
-async fn verify_store_finds_a_flipped_byte_and_tells_no_content() -> Result<()> {
+async fn verify_store_finds_a_flipped_byte_and_reveals_no_content() -> Result<()> {
     let mut cluster = Cluster::start(1).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 1).await?;
@@ -344,10 +348,10 @@ async fn verify_store_finds_a_flipped_byte_and_tells_no_content() -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_passphrase_opens_a_node_and_a_wrong_one_does_not() -> Result<()> {
+async fn only_the_correct_passphrase_unlocks_a_node() -> Result<()> {
     let mut cluster = Cluster::prepare(1, &[]).await?;
     cluster.expect_in_logs("passphrase is wrong");
-    cluster.expect_in_logs("is gone, and without it");
+    cluster.expect_in_logs("is missing, and the master key");
     let node = &mut cluster.nodes[0];
     let words = "master_passphrase_file = \"passphrase\"\n";
     configure(node, "master_key_file = \"master.key\"\n", words)?;
@@ -368,21 +372,21 @@ async fn a_passphrase_opens_a_node_and_a_wrong_one_does_not() -> Result<()> {
     let kdf = node.data().join("master.kdf");
     fs::rename(&kdf, node.folder.join("kept"))?;
     let without = node.run(&start).await?;
-    assert!(without.code != 0 && without.stderr.contains("is gone"), "{}", without.stderr);
+    assert!(without.code != 0 && without.stderr.contains("is missing"), "{}", without.stderr);
     assert!(!kdf.exists(), "another salt was made");
     fs::rename(node.folder.join("kept"), &kdf)?;
     node.start()?;
     cluster.ready().await?;
     assert_eq!(admin.get("sales", "a").await?, b"{}");
     assert_eq!(cluster.nodes[0].stop().await?, 0);
-    reseals_that_are_cut_short_keep_the_salt_in_use(&cluster.nodes[0]).await?;
+    interrupted_reseal_keeps_the_current_salt(&cluster.nodes[0]).await?;
     cluster.finish().await
 }
 
 /// Simulates a crash during a change of the passphrase: the salt that the keyring currently uses still has the file
 /// name of the next salt. Then another change is interrupted before it writes the keyring. The current passphrase must
 /// still work.
-async fn reseals_that_are_cut_short_keep_the_salt_in_use(node: &Node) -> Result<()> {
+async fn interrupted_reseal_keeps_the_current_salt(node: &Node) -> Result<()> {
     fs::rename(node.data().join("master.kdf"), node.data().join("master.kdf.next"))?;
     let in_the_way = node.data().join("keyring.new");
     fs::create_dir(&in_the_way)?;
@@ -403,7 +407,7 @@ async fn reseals_that_are_cut_short_keep_the_salt_in_use(node: &Node) -> Result<
 }
 
 #[tokio::test]
-async fn keys_are_in_locked_memory_that_nobody_else_reads() -> Result<()> {
+async fn keys_are_in_locked_memory_that_other_processes_cannot_read() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let pid = cluster.nodes[0].pid().context("it does not run")?;
     let of = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
@@ -427,14 +431,15 @@ async fn keys_are_in_locked_memory_that_nobody_else_reads() -> Result<()> {
 }
 
 /// Returns whether an unprivileged user can read the memory map of a process.
-fn readable_by_nobody(pid: u32) -> Result<bool> {
+fn readable_by_unprivileged_user(pid: u32) -> Result<bool> {
     let script = format!("head -c 1 /proc/{pid}/maps >/dev/null 2>&1");
-    let as_nobody = ["--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-c", &script];
-    Ok(Command::new("setpriv").args(as_nobody).status()?.success())
+    let as_unprivileged_user =
+        ["--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-c", &script];
+    Ok(Command::new("setpriv").args(as_unprivileged_user).status()?.success())
 }
 
 #[tokio::test]
-async fn a_user_cannot_attach_to_a_node_of_their_own() -> Result<()> {
+async fn user_cannot_attach_to_their_own_node_process() -> Result<()> {
     // Determine the current user from the owner of a new file.
     let own = tempfile::NamedTempFile::new()?;
     let uid = std::os::unix::fs::MetadataExt::uid(&own.as_file().metadata()?);
@@ -456,18 +461,19 @@ async fn a_user_cannot_attach_to_a_node_of_their_own() -> Result<()> {
     let copy = folder.join("rookery");
     fs::copy(&binary, &copy)?;
     let configuration = cluster.nodes[0].configuration();
-    let mut control = as_nobody(Command::new("sleep").arg("60"))?;
+    let mut control = as_unprivileged_user(Command::new("sleep").arg("60"))?;
     let mut start = Command::new(&copy);
     start.arg("start").arg("--config").arg(&configuration).current_dir(&folder);
     let log = fs::File::create(folder.join("log.txt"))?;
     start.stdout(log.try_clone()?).stderr(log);
-    let mut node = as_nobody(&mut start)?;
+    let mut node = as_unprivileged_user(&mut start)?;
     let admin = cluster.admin(0)?;
     let ended = eventually("the node serves", ROTATION_LIMIT, async || {
         cluster_tests::cluster::local_status(&admin).await.map(drop)
     })
     .await;
-    let readable = (readable_by_nobody(control.id()), readable_by_nobody(node.id()));
+    let readable =
+        (readable_by_unprivileged_user(control.id()), readable_by_unprivileged_user(node.id()));
     for child in [&mut control, &mut node] {
         child.kill()?;
         child.wait()?;
@@ -479,7 +485,7 @@ async fn a_user_cannot_attach_to_a_node_of_their_own() -> Result<()> {
 }
 
 /// Starts a command as an unprivileged user.
-fn as_nobody(command: &mut Command) -> Result<std::process::Child> {
+fn as_unprivileged_user(command: &mut Command) -> Result<std::process::Child> {
     use std::os::unix::process::CommandExt as _;
     Ok(command.uid(65534).gid(65534).spawn()?)
 }

@@ -21,18 +21,18 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 #[tokio::test]
-async fn registrations_live_and_end_by_the_rules() -> Result<()> {
+async fn registration_lifecycle_enforces_its_rules() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     for database in ["sales", "stock"] {
         cluster.admin(0)?.create_database(database, 3).await?;
     }
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
-    one_upload_of_several_is_one_entry(&mut cluster).await.context("entries")?;
+    upload_of_several_certificates_creates_one_entry(&mut cluster).await.context("entries")?;
     an_upload_is_all_or_nothing(&mut cluster).await.context("uploads")?;
     an_overwrite_is_an_edit_of_the_target(&mut cluster).await.context("overwrites")?;
     a_disabled_certificate_is_refused_at_once(&mut cluster).await.context("disabled")?;
     a_clone_has_the_rights_of_its_source(&mut cluster).await.context("clones")?;
-    expired_certificates_are_purged_by_who_may(&mut cluster).await.context("purges")?;
+    purge_respects_the_callers_clearance(&mut cluster).await.context("purges")?;
     remarks_and_names_are_bounded_and_readable(&mut cluster).await.context("remarks")?;
     ones_own_certificate_is_not_weakened_by_mistake(&mut cluster).await.context("oneself")?;
     lists_are_searched_filtered_and_sorted(&mut cluster).await.context("lists")?;
@@ -44,7 +44,7 @@ async fn registrations_live_and_end_by_the_rules() -> Result<()> {
 /// The strict guarantee of revocation, for disabled certificates and for entries with several certificates: no call
 /// that starts after the acknowledgement is allowed, on any node, even on open and busy connections.
 #[tokio::test]
-async fn disabling_and_dropping_certificates_bites_at_the_acknowledgement() -> Result<()> {
+async fn disabling_and_dropping_certificates_takes_effect_on_acknowledgement() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
@@ -186,7 +186,7 @@ async fn connected(cluster: &Cluster, identity: &Identity) -> Result<Vec<Caller>
     Ok(callers)
 }
 
-async fn one_upload_of_several_is_one_entry(cluster: &mut Cluster) -> Result<()> {
+async fn upload_of_several_certificates_creates_one_entry(cluster: &mut Cluster) -> Result<()> {
     let people = [Identity::new("crew")?, Identity::new("mate")?, Identity::new("cook")?];
     let [crew, mate, cook] = &people;
     let admin = cluster.admin(1)?;
@@ -441,7 +441,7 @@ async fn a_clone_has_the_rights_of_its_source(cluster: &mut Cluster) -> Result<(
     Ok(())
 }
 
-async fn expired_certificates_are_purged_by_who_may(cluster: &mut Cluster) -> Result<()> {
+async fn purge_respects_the_callers_clearance(cluster: &mut Cluster) -> Result<()> {
     let admin = cluster.admin(0)?;
     let life = Duration::from_secs(6);
     let mut all = Vec::new();
@@ -493,9 +493,9 @@ async fn expired_certificates_are_purged_by_who_may(cluster: &mut Cluster) -> Re
 async fn remarks_and_names_are_bounded_and_readable(cluster: &mut Cluster) -> Result<()> {
     let admin = cluster.admin(1)?;
     let base = || -> Result<_> { Ok(upload_request(&[&Identity::new("odd")?], Clearance::User)) };
-    type Spoil = fn(&mut UploadCertificateRequest);
+    type Mutation = fn(&mut UploadCertificateRequest);
     let grant = |database: &str, access| Grant { database: database.into(), access };
-    let cases: Vec<(&str, Spoil)> = vec![
+    let cases: Vec<(&str, Mutation)> = vec![
         ("name", |r| r.name = " \u{3000} ".into()),
         ("name", |r| r.name = "a\u{1b}[2J".into()),
         ("name", |r| r.name = "a\nb".into()),

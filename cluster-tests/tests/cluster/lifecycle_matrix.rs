@@ -86,7 +86,7 @@ fn allowed(actor: Clearance, action: &str, target: Target) -> Option<bool> {
     }
     Some(match target {
         Target::Member => false,
-        // The specification says "Y, not last admin" for admins, and "edit own name only" for Operators. Nobody may
+        // The specification says "Y, not last admin" for admins, and "edit own name only" for Operators. No one may
         // delete, disable or enable their own certificate.
         Target::Oneself => match action {
             "delete" | "disable" | "enable" => false,
@@ -99,7 +99,7 @@ fn allowed(actor: Clearance, action: &str, target: Target) -> Option<bool> {
 }
 
 #[tokio::test]
-async fn every_cell_of_actor_action_and_target() -> Result<()> {
+async fn every_combination_of_actor_action_and_target_is_checked() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     // Register one more Cluster Admin, so that no certificate in the table belongs to the last one. The last Cluster
     // Admin cannot be deleted or demoted.

@@ -48,7 +48,7 @@ pub(super) async fn start_passive(cluster: &mut Cluster, name: &str) -> Result<u
 }
 
 #[tokio::test]
-async fn a_node_that_joins_by_snapshot_decides_and_holds_what_the_others_do() -> Result<()> {
+async fn node_that_joins_by_snapshot_has_the_same_decisions_and_state() -> Result<()> {
     let mut cluster = Cluster::start_with(3, SNAPSHOT_SOON).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
@@ -103,8 +103,7 @@ async fn a_node_that_joins_by_snapshot_decides_and_holds_what_the_others_do() ->
 }
 
 #[tokio::test]
-async fn a_database_starts_though_one_of_its_nodes_was_removed_before_the_others_knew_it()
--> Result<()> {
+async fn database_starts_even_if_one_of_its_nodes_was_just_removed() -> Result<()> {
     let mut cluster = Cluster::start(4).await?;
     // Make one node the only voter, so that the other nodes can be stopped.
     let leader = cluster.leader("cluster").await?;
@@ -154,7 +153,7 @@ async fn a_database_starts_though_one_of_its_nodes_was_removed_before_the_others
 }
 
 #[tokio::test]
-async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() -> Result<()> {
+async fn returning_node_follows_a_leader_that_joined_in_its_absence() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let away = (cluster.leader("cluster").await? + 1) % 3;
     let via = usize::from(away == 0); // A running node, through which the new node joins.
@@ -179,12 +178,12 @@ async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() -> Result
     cluster.nodes[away].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
     cluster.same_state().await?;
-    anyhow::ensure!(cluster.nodes[away].logged("vouches for a node"), "nobody had to vouch");
+    anyhow::ensure!(cluster.nodes[away].logged("vouched for a node"), "no member had to vouch");
     cluster.finish().await
 }
 
 #[tokio::test]
-async fn a_follower_that_missed_the_log_is_brought_up_by_snapshot() -> Result<()> {
+async fn lagging_follower_catches_up_by_snapshot() -> Result<()> {
     let mut cluster = Cluster::start_with(3, SNAPSHOT_SOON).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
@@ -258,8 +257,7 @@ async fn a_passive_node_serves_nothing_until_it_is_bootstrapped_from_its_own_fil
 /// The first administrator must get a working package even if the certificate files in the configuration do not exist,
 /// because the node gets its certificate from a command.
 #[tokio::test]
-async fn the_first_administrator_gets_a_package_wherever_the_nodes_certificate_comes_from()
--> Result<()> {
+async fn first_admin_gets_a_package_with_any_source_of_server_certificate() -> Result<()> {
     let mut cluster = Cluster::prepare(1, &[]).await?;
     cluster.expect_in_logs("a certificate was registered over the admin socket");
     let at = cluster.add_passive("lonely")?;
@@ -317,7 +315,7 @@ async fn refuses_everything(caller: &Caller) -> Result<()> {
 #[tokio::test]
 async fn a_wiped_node_neither_elects_itself_nor_forms_a_cluster_and_says_why() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    cluster.expect_in_logs("another folder");
+    cluster.expect_in_logs("different data folder");
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
     admin.put("sales", "a", "{}").await?;
@@ -342,7 +340,7 @@ async fn a_wiped_node_neither_elects_itself_nor_forms_a_cluster_and_says_why() -
     eventually("the wiped node says why it does not serve", HEAL_LIMIT, async || {
         let state = node_state(this, 0).await?;
         anyhow::ensure!(state.state != "member", "it is a member again");
-        let told = state.reason.contains("empty") && state.reason.contains("another folder");
+        let told = state.reason.contains("empty") && state.reason.contains("different data folder");
         anyhow::ensure!(told, "its reason is {:?}", state.reason);
         Ok(())
     })
@@ -384,8 +382,7 @@ async fn never_leads(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_join_token_admits_one_node_once_in_time_and_only_to_the_cluster_it_names() -> Result<()>
-{
+async fn join_token_is_single_use_expires_and_is_bound_to_its_cluster() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let node = start_passive(&mut cluster, "n4").await?;
     let token = cluster.join_token(60).await?;

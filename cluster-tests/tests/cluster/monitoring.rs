@@ -30,7 +30,7 @@ use tonic::{Code, Status, Streaming};
 const SOON: Duration = Duration::from_secs(10);
 
 #[tokio::test]
-async fn connections_of_a_certificate_are_seen_and_cut_from_any_node() -> Result<()> {
+async fn connections_of_a_certificate_are_listed_and_closed_from_any_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let watcher = cluster.register("watcher", Clearance::Operator, &[]).await?;
     let bystander = cluster.register("bystander", Clearance::Operator, &[]).await?;
@@ -89,15 +89,17 @@ async fn connections_of_a_certificate_are_seen_and_cut_from_any_node() -> Result
         anyhow::ensure!(who.registered, "{who:?}");
     }
     the_connection_itself_closes(&third, one).await?;
-    cuts_stand_in_the_audit_log(&third, &watcher).await.context("audit")?;
-    operators_do_not_reach_administrators(&mut cluster, &bystander).await.context("operator")?;
-    a_node_that_is_told_decides_again(&mut cluster, &bystander).await.context("a peer's word")?;
+    closed_connections_are_audited(&third, &watcher).await.context("audit")?;
+    operators_cannot_close_admin_connections(&mut cluster, &bystander).await.context("operator")?;
+    forwarded_request_is_authorized_again(&mut cluster, &bystander)
+        .await
+        .context("forwarded request")?;
     cluster.same_state().await?;
     cluster.finish().await
 }
 
 #[tokio::test]
-async fn a_silent_node_is_named_and_nobody_waits_for_it() -> Result<()> {
+async fn unresponsive_node_is_reported_and_does_not_block_the_call() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let leader = cluster.leader("cluster").await?;
     let silent = (leader + 1) % 3;
@@ -124,7 +126,7 @@ async fn a_silent_node_is_named_and_nobody_waits_for_it() -> Result<()> {
 }
 
 #[tokio::test]
-async fn samples_hold_the_calls_of_every_node_and_what_became_of_them() -> Result<()> {
+async fn samples_contain_the_calls_and_outcomes_of_every_node() -> Result<()> {
     let cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     let stranger = cluster.nodes[1].caller(Some(&Identity::new("stranger")?))?;
@@ -321,7 +323,7 @@ async fn records(caller: &Caller, whose: &Identity) -> Result<Vec<AuditRecord>> 
 }
 
 /// Checks the audit records of closed connections: who closed them, whose connections they were, and how many.
-async fn cuts_stand_in_the_audit_log(caller: &Caller, whose: &Identity) -> Result<()> {
+async fn closed_connections_are_audited(caller: &Caller, whose: &Identity) -> Result<()> {
     let records = records(caller, whose).await?;
     let [one, all] = records.as_slice() else { anyhow::bail!("{records:#?}") };
     for record in [one, all] {
@@ -336,7 +338,7 @@ async fn cuts_stand_in_the_audit_log(caller: &Caller, whose: &Identity) -> Resul
 
 /// Checks that an Operator cannot close an administrator's connections, neither on the node that receives the call nor
 /// on a node to which it is forwarded. The denial is recorded.
-async fn operators_do_not_reach_administrators(
+async fn operators_cannot_close_admin_connections(
     cluster: &mut Cluster,
     operator: &Identity,
 ) -> Result<()> {
@@ -384,7 +386,7 @@ async fn operators_do_not_reach_administrators(
 }
 
 /// Checks that a node does not trust forwarded calls: it checks the permissions of the author against its own registry.
-async fn a_node_that_is_told_decides_again(
+async fn forwarded_request_is_authorized_again(
     cluster: &mut Cluster,
     operator: &Identity,
 ) -> Result<()> {
@@ -420,7 +422,7 @@ async fn a_node_that_is_told_decides_again(
         (operator, &look, ""),
         (operator, &figures, ""),
     ] {
-        let told = told_by_a_member(cluster, author, call).await?;
+        let told = forward_as_member(cluster, author, call).await?;
         let reason = match told {
             forward_response::Result::Refused(refusal) => refusal.reason,
             forward_response::Result::Local(_) => String::new(),
@@ -431,13 +433,13 @@ async fn a_node_that_is_told_decides_again(
         };
         anyhow::ensure!(reason == expected, "{}: {call:?}: {reason}", author.name);
     }
-    recorded_whoever_asks(cluster, &administrator, &promote).await?;
+    recorded_for_every_caller(cluster, &administrator, &promote).await?;
     lives(cluster, &mut stream).await
 }
 
 /// Checks that the leader records a call that another member forwards for an administrator. The record must contain the
 /// id of that member.
-async fn recorded_whoever_asks(
+async fn recorded_for_every_caller(
     cluster: &mut Cluster,
     administrator: &Identity,
     promote: &forward_request::Call,
@@ -445,7 +447,7 @@ async fn recorded_whoever_asks(
     let admin = cluster.admin(0)?;
     let lead = TransferLeaderRequest { group: "cluster".to_owned(), node_id: 1 };
     admin.cluster().transfer_leader(lead).await?;
-    let told = told_by_a_member(cluster, administrator, promote).await?;
+    let told = forward_as_member(cluster, administrator, promote).await?;
     anyhow::ensure!(matches!(told, forward_response::Result::Led(_)), "{told:?}");
     let filter = Filter { operation: "promote-node".to_owned(), ..Filter::default() };
     let asked = ListRecordsRequest { filter: Some(filter), ..Default::default() };
@@ -458,7 +460,7 @@ async fn recorded_whoever_asks(
 }
 
 /// Forwards a call to the first node, as the second node would do for `author`. Returns the response.
-async fn told_by_a_member(
+async fn forward_as_member(
     cluster: &mut Cluster,
     author: &Identity,
     call: &forward_request::Call,

@@ -193,7 +193,7 @@ async fn impostors(cluster: &mut Cluster) -> Result<Vec<(&'static str, Option<Id
     cluster.known_everywhere(&pretender).await?;
     let stolen = cluster.nodes[1].identity.stolen_by(&user);
     Ok(vec![
-        ("nobody", None),
+        ("no certificate", None),
         ("an unknown certificate", Some(Identity::new("unknown")?)),
         ("a User", Some(user)),
         ("an Operator", Some(operator)),

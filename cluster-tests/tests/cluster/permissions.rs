@@ -279,7 +279,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
             bytes(&database::GetDatabaseStatisticsRequest { name: variant, ..Default::default() })
         }
         "GetDatabaseRecord" => bytes(&database::GetDatabaseRecordRequest { name: variant }),
-        // Refused after the authorization, so that this test does not create many databases.
+        // Refused after authorization, so that this test does not create many databases.
         "CreateDatabase" => bytes(&database::CreateDatabaseRequest {
             size_bytes_max: None,
             name: format!("d{unique}"),
@@ -350,7 +350,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
             request_id: request_id(),
             ..Default::default()
         }),
-        // Refused after the authorization, because a purge would delete the expired certificate that this test uses as
+        // Refused after authorization, because a purge would delete the expired certificate that this test uses as
         // a caller.
         "PurgeCertificates" => {
             bytes(&security::PurgeCertificatesRequest { limit: u32::MAX, request_id: request_id() })
@@ -441,7 +441,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
         }
         "TriggerSnapshot" => bytes(&cluster::TriggerSnapshotRequest { group: "cluster".into() }),
         "ListRecords" => bytes(&audit::ListRecordsRequest::default()),
-        // Refused after the authorization, because a successful call returns an endless stream.
+        // Refused after authorization, because a successful call returns an endless stream.
         "TailRecords" => bytes(&audit::TailRecordsRequest {
             filter: Some(audit::Filter { request_id: "no id".into(), ..audit::Filter::default() }),
             after_sequence: 0,
@@ -492,7 +492,7 @@ Who may call what: each RPC of the contract, called with each kind of certificat
 Y allowed (with the answer, where it is not OK)   absent: not served by the client listener
 ? the certificate is not good enough to ask: required, unknown, expired
 - denied: by clearance, for want of access to the database, by who may manage whom, for want of a token
-Databases: sales (granted to db-admin, read-write, read), other (granted to nobody), missing (does not exist).
+Databases: sales (granted to db-admin, read-write, read), other (granted to no User), missing (does not exist).
 
 ";
 
@@ -576,7 +576,7 @@ fn every_rpc_of_the_contract_has_a_row() {
 }
 
 #[tokio::test]
-async fn every_rpc_is_decided_by_its_rule_and_alike_on_every_node() -> Result<()> {
+async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     for database in ["sales", "other"] {

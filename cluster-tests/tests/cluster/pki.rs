@@ -244,7 +244,7 @@ async fn python(cluster: &Cluster, folder: &Path, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn containers_of_openssl_are_uploaded_and_their_holders_let_in() -> Result<()> {
+async fn openssl_containers_are_uploaded_and_their_certificates_accepted() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 1).await?;
@@ -289,7 +289,7 @@ async fn containers_of_openssl_are_uploaded_and_their_holders_let_in() -> Result
 }
 
 #[tokio::test]
-async fn requests_are_certified_and_the_key_never_travels() -> Result<()> {
+async fn signing_requests_are_signed_without_the_private_key() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 1).await?;
@@ -399,7 +399,7 @@ async fn on_the_command_line(cluster: &Cluster) -> Result<()> {
 }
 
 #[tokio::test]
-async fn server_certificates_are_exported_without_keys_and_let_in_elsewhere() -> Result<()> {
+async fn server_certificates_are_exported_without_keys_and_accepted_elsewhere() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let operator = cluster.register("operator", Clearance::Operator, &[]).await?;
     let operator = cluster.nodes[1].caller(Some(&operator))?;

@@ -44,22 +44,22 @@ fn rows() -> Result<Vec<Row>> {
         rows.push(Row { what, certificate, password, code: Code::InvalidArgument, field, says });
     };
     add("nothing", Vec::new(), "", "certificate", "empty");
-    add("one byte", vec![0x30], "", "certificate", "cut off");
+    add("one byte", vec![0x30], "", "certificate", "truncated");
     add("one byte that is no DER", vec![7], "", "certificate", "no certificate was found");
-    add("a wrong password", good.clone(), "wrong", "password", "not the password");
+    add("a wrong password", good.clone(), "wrong", "password", "password is incorrect");
     add("no password", good.clone(), "", "password", "password-protected");
     let long = "x".repeat(1_025);
     add("a long password", good.clone(), &long, "password", "longer than");
     let bomb = |rounds| pfx(std::slice::from_ref(&one), rounds);
-    add("2^31 rounds", bomb(1 << 31), PASSWORD, "certificate", "2147483648 rounds");
-    add("2^63 rounds", bomb(1 << 63), PASSWORD, "certificate", "rounds");
-    add("1,000,001 rounds", bomb(1_000_001), PASSWORD, "certificate", "1000001 rounds");
+    add("2^31 rounds", bomb(1 << 31), PASSWORD, "certificate", "2147483648 key derivation");
+    add("2^63 rounds", bomb(1 << 63), PASSWORD, "certificate", "iterations");
+    add("1,000,001 rounds", bomb(1_000_001), PASSWORD, "certificate", "1000001 key derivation");
     let levels = pfx(&[nested(1_000, one.clone())], 1);
-    add("1,000 levels of bags", levels, PASSWORD, "certificate", "more than 4 levels of bags");
+    add("1,000 levels of bags", levels, PASSWORD, "certificate", "nesting levels (maximum 4)");
     let bags = pfx(&vec![bag(5, &tlv(0x30, &[])); 1_000], 1);
-    add("1,000 bags", bags, PASSWORD, "certificate", "more than 64 bags");
+    add("1,000 bags", bags, PASSWORD, "certificate", "bags (maximum 64)");
     let keys = pfx(&vec![key_bag(1 << 31); 1_000], 1);
-    add("1,000 keys of 2^31 rounds", keys, PASSWORD, "certificate", "more than 64 bags");
+    add("1,000 keys of 2^31 rounds", keys, PASSWORD, "certificate", "bags (maximum 64)");
     add("a key alone", pfx(&[key_bag(1 << 31)], 1), PASSWORD, "certificate", "private key");
     let many = |count| pfx(&vec![one.clone(); count], 1);
     add("17 certificates", many(17), PASSWORD, "certificate", "more than 16 certificates");
@@ -69,9 +69,9 @@ fn rows() -> Result<Vec<Row>> {
     add("1,000 certificates in PEM", text, "", "certificate", "too large");
     add("indefinite BER", indefinite(&good), PASSWORD, "certificate", "BER");
     let short = good[..good.len() - 1].to_vec();
-    add("a file that is cut off", short, PASSWORD, "certificate", "cut off");
+    add("a file that is cut off", short, PASSWORD, "certificate", "truncated");
     let more = [good.as_slice(), b"more"].concat();
-    add("bytes behind", more, PASSWORD, "certificate", "bytes follow it");
+    add("bytes behind", more, PASSWORD, "certificate", "trailing data");
     let mut changed = good;
     let middle = changed.len() / 2;
     changed[middle] ^= 1;
@@ -111,7 +111,7 @@ fn judge(
 }
 
 #[tokio::test]
-async fn containers_made_to_hurt_are_refused_at_once_and_leave_no_trace() -> Result<()> {
+async fn malicious_containers_are_refused_quickly_and_leave_no_trace() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
@@ -166,22 +166,27 @@ async fn refuse_requests(callers: &[Caller]) -> Result<Vec<String>> {
     let with_csr = |csr: Vec<u8>| GenerateCertificateRequest { csr, ..ask.clone() };
     let until = |not_after_unix_ms| GenerateCertificateRequest { not_after_unix_ms, ..ask.clone() };
     let table = [
-        ("one byte", with_csr(vec![0x30]), "csr", "damaged"),
+        ("one byte", with_csr(vec![0x30]), "csr", "malformed"),
         ("a word", with_csr(b"request".to_vec()), "csr", "no certificate request"),
         ("a key", with_csr(key.serialize_pem().into_bytes()), "csr", "private key"),
         ("a large one", with_csr(vec![0x30; 17_000]), "csr", "too large"),
-        ("a signature that does not hold", with_csr(unsigned), "csr", "not signed by the key"),
+        (
+            "a signature that does not hold",
+            with_csr(unsigned),
+            "csr",
+            "does not match its public key",
+        ),
         (
             "a password for a request",
             GenerateCertificateRequest { password: "x".into(), ..with_csr(csr.clone()) },
             "password",
-            "stays with its owner",
+            "no PFX file is created",
         ),
         (
             "an old PFX for a request",
             GenerateCertificateRequest { pfx_compat: true, ..with_csr(csr) },
             "pfx_compat",
-            "stays with its owner",
+            "no PFX file is created",
         ),
         (
             "an emoji for a password",
@@ -196,19 +201,19 @@ async fn refuse_requests(callers: &[Caller]) -> Result<Vec<String>> {
             "two ends",
             GenerateCertificateRequest { lifetime_seconds: 3600, ..until(past) },
             "not_after_unix_ms",
-            "together",
+            "cannot be combined",
         ),
         (
             "a lifetime of a second",
             GenerateCertificateRequest { lifetime_seconds: 1, ..ask.clone() },
             "lifetime_seconds",
-            "must be 60",
+            "must be between 60",
         ),
         (
             "a lifetime without end",
             GenerateCertificateRequest { lifetime_seconds: u64::MAX, ..ask.clone() },
             "lifetime_seconds",
-            "must be 60",
+            "must be between 60",
         ),
     ];
     let mut problems = Vec::new();
@@ -224,7 +229,7 @@ async fn refuse_requests(callers: &[Caller]) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn no_name_leaves_its_place() -> Result<()> {
+async fn hostile_names_cannot_escape_their_context() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let admin = cluster.admin(0)?;
     let long = "n".repeat(128);

@@ -134,7 +134,7 @@ fn peak(node: &Node) -> Result<u64> {
     Ok(kib * 1024)
 }
 
-#[allow(clippy::print_stderr)] // Prints a figure.
+#[allow(clippy::print_stderr)] // Prints a measurement.
 fn grew_little(node: &Node, before: u64, row: &str) -> Result<()> {
     let growth = peak(node)?.saturating_sub(before);
     eprintln!("{row}: {} took {:.1} MB for {REQUESTS} requests", node.name, growth as f64 / 1e6);

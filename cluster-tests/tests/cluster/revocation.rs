@@ -29,7 +29,7 @@ async fn probe_through(
 }
 
 #[tokio::test]
-async fn what_is_taken_away_is_gone_on_every_node_at_the_acknowledgement() -> Result<()> {
+async fn revocation_takes_effect_on_every_node_on_acknowledgement() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
@@ -69,7 +69,7 @@ async fn what_is_taken_away_is_gone_on_every_node_at_the_acknowledgement() -> Re
 }
 
 #[tokio::test]
-async fn a_demoted_operator_and_a_deleted_database_take_their_rights_along() -> Result<()> {
+async fn demoting_an_operator_or_deleting_a_database_revokes_permissions() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(1)?;
     admin.create_database("sales", 3).await?;
@@ -110,7 +110,7 @@ async fn a_demoted_operator_and_a_deleted_database_take_their_rights_along() -> 
 }
 
 #[tokio::test]
-async fn a_revocation_is_acknowledged_and_holds_while_a_node_stands_still() -> Result<()> {
+async fn revocation_is_acknowledged_and_holds_while_a_node_is_paused() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;

@@ -124,18 +124,18 @@ async fn check(troubles: &[Trouble]) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_revocation_holds_around_a_follower_in_trouble() -> Result<()> {
+async fn revocation_holds_during_follower_faults() -> Result<()> {
     check(&[Trouble::FollowerStandsStill, Trouble::FollowerDead]).await
 }
 
 #[tokio::test]
-async fn a_revocation_holds_around_a_leader_in_trouble() -> Result<()> {
+async fn revocation_holds_during_leader_faults() -> Result<()> {
     check(&[Trouble::LeaderStandsStill, Trouble::LeaderDead]).await
 }
 
 /// Both other nodes are paused, so the remaining node cannot confirm that its registry is fresh.
 #[tokio::test]
-async fn a_node_that_is_alone_serves_nobody_until_it_is_fresh_again() -> Result<()> {
+async fn isolated_node_refuses_calls_until_its_registry_is_fresh() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
@@ -180,7 +180,7 @@ async fn a_node_that_is_alone_serves_nobody_until_it_is_fresh_again() -> Result<
 }
 
 #[tokio::test]
-async fn a_removed_nodes_certificate_opens_nothing_any_more() -> Result<()> {
+async fn certificate_of_a_removed_node_is_refused() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.expect_in_logs("peer"); // The other nodes refuse the removed one.
     let leader = cluster.leader("cluster").await?;
@@ -203,7 +203,10 @@ async fn a_removed_nodes_certificate_opens_nothing_any_more() -> Result<()> {
     for (line, requests) in lines::by_line(watch.finish().await?) {
         let checked = authorization_history::check(&versions, &requests);
         let coverage = checked.with_context(|| format!("{line:?}"))?;
-        anyhow::ensure!(coverage.near > 0, "{line:?}: nobody asked after the acknowledgement");
+        anyhow::ensure!(
+            coverage.near > 0,
+            "{line:?}: no request started after the acknowledgement"
+        );
     }
     let took = acknowledged - invoked;
     anyhow::ensure!(took < LEASE + SLACK, "acknowledged after {took:?}");

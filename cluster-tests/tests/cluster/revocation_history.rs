@@ -197,7 +197,7 @@ fn number(name: &str, or: u64) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::print_stderr)] // Prints the seed, to repeat the run.
-async fn random_histories_of_rights_hold_on_three_nodes() -> Result<()> {
+async fn random_permission_histories_are_consistent_on_three_nodes() -> Result<()> {
     let seed = number("AUTHZ_SEED", rand::random())?;
     let seconds = number("AUTHZ_SECONDS", SECONDS_DEFAULT)?;
     eprintln!("AUTHZ_SEED={seed} AUTHZ_SECONDS={seconds}");
@@ -237,7 +237,7 @@ async fn random_histories_of_rights_hold_on_three_nodes() -> Result<()> {
     }
     eprintln!("{coverage:?}");
     let enough = coverage.revocations as u64 > seconds && coverage.near as u64 > 10 * seconds;
-    anyhow::ensure!(enough, "a run with too little in it: {coverage:?}");
+    anyhow::ensure!(enough, "insufficient coverage: {coverage:?}");
     cluster.ready().await?;
     cluster.same_state().await?;
     cluster.finish().await

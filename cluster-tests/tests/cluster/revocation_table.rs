@@ -11,7 +11,7 @@ use cluster_tests::{
     caller::{Caller, reason, request_id},
     cluster::Cluster,
     identity::Identity,
-    lines::{Entrance, Line, Session, Told, Watch},
+    lines::{Entrance, Line, Session, SessionResult, Watch},
     probes::{Call, Target},
 };
 use rookery_proto::{
@@ -32,7 +32,7 @@ const EXPIRY_LIMIT: Duration = Duration::from_secs(2);
 
 /// The change that revokes permissions.
 #[derive(Debug, Clone, Copy)]
-enum Taken {
+enum Revocation {
     Delete,
     Disable,
     Grants(&'static [(&'static str, Access)]),
@@ -40,7 +40,7 @@ enum Taken {
     DeleteDatabase,
 }
 
-impl Taken {
+impl Revocation {
     async fn from(self, admin: &Caller, thumbprint: &str) -> Result<(), Status> {
         match self {
             Self::Delete => admin.revoke(thumbprint).await,
@@ -77,7 +77,7 @@ struct Row {
     what: &'static str,
     clearance: Clearance,
     grants: &'static [(&'static str, Access)],
-    taken: Taken,
+    taken: Revocation,
     ends: &'static [Line],
     reasons: &'static [&'static str],
 }
@@ -91,7 +91,7 @@ const ROWS: &[Row] = &[
         what: "deleted",
         clearance: Clearance::User,
         grants: READ_WRITE,
-        taken: Taken::Delete,
+        taken: Revocation::Delete,
         ends: &[
             Kept(Call::Read),
             Kept(Call::StaleRead),
@@ -108,7 +108,7 @@ const ROWS: &[Row] = &[
         what: "disabled",
         clearance: Clearance::User,
         grants: READ_WRITE,
-        taken: Taken::Disable,
+        taken: Revocation::Disable,
         ends: &[
             Kept(Call::Read),
             Kept(Call::StaleRead),
@@ -124,7 +124,7 @@ const ROWS: &[Row] = &[
         what: "narrowed to reading",
         clearance: Clearance::User,
         grants: READ_WRITE,
-        taken: Taken::Grants(&[("sales", Access::Read)]),
+        taken: Revocation::Grants(&[("sales", Access::Read)]),
         ends: &[Kept(Call::Write), New(Call::Write)],
         reasons: DENIED,
     },
@@ -132,7 +132,7 @@ const ROWS: &[Row] = &[
         what: "its grant removed",
         clearance: Clearance::User,
         grants: READ_WRITE,
-        taken: Taken::Grants(&[]),
+        taken: Revocation::Grants(&[]),
         ends: &[Kept(Call::Read), Kept(Call::StaleRead), Kept(Call::Write), New(Call::Read), Http1],
         reasons: DENIED,
     },
@@ -140,7 +140,7 @@ const ROWS: &[Row] = &[
         what: "demoted to User",
         clearance: Clearance::Operator,
         grants: &[],
-        taken: Taken::Clearance(Clearance::User),
+        taken: Revocation::Clearance(Clearance::User),
         ends: &[
             Kept(Call::Read),
             Kept(Call::Write),
@@ -154,7 +154,7 @@ const ROWS: &[Row] = &[
         what: "demoted to Operator",
         clearance: Clearance::ClusterAdmin,
         grants: &[],
-        taken: Taken::Clearance(Clearance::Operator),
+        taken: Revocation::Clearance(Clearance::Operator),
         ends: &[Kept(Call::JoinTokens), New(Call::JoinTokens)],
         reasons: &["CLEARANCE_TOO_LOW"],
     },
@@ -163,7 +163,7 @@ const ROWS: &[Row] = &[
         what: "its database deleted",
         clearance: Clearance::User,
         grants: READ_WRITE,
-        taken: Taken::DeleteDatabase,
+        taken: Revocation::DeleteDatabase,
         ends: &[Kept(Call::Read), Kept(Call::StaleRead), Kept(Call::Write), New(Call::Read), Http1],
         reasons: DENIED,
     },
@@ -186,7 +186,12 @@ async fn check(cluster: &mut Cluster, through: usize, row: &Row) -> Result<(Iden
     Ok((holder, acknowledged - invoked))
 }
 
-fn judge(told: &Told, reasons: &[&str], invoked: Duration, acknowledged: Duration) -> Result<()> {
+fn judge(
+    told: &SessionResult,
+    reasons: &[&str],
+    invoked: Duration,
+    acknowledged: Duration,
+) -> Result<()> {
     let versions = [
         Version { invoked: Duration::ZERO, acknowledged: Some(Duration::ZERO), allows: true },
         Version { invoked, acknowledged: Some(acknowledged), allows: false },
@@ -195,14 +200,18 @@ fn judge(told: &Told, reasons: &[&str], invoked: Duration, acknowledged: Duratio
     authorization_history::check(&versions, &told.requests)
         .with_context(|| format!("{line:?}, revoked at {invoked:.1?} to {acknowledged:.1?}"))?;
     let late = told.requests.iter().filter(|request| request.start > acknowledged).count();
-    anyhow::ensure!(late > 0, "{line:?}: nobody asked after the acknowledgement; {:?}", told.last);
+    anyhow::ensure!(
+        late > 0,
+        "{line:?}: no request started after the acknowledgement; {:?}",
+        told.last
+    );
     let last = told.last.as_ref().map(reason).unwrap_or_default();
     anyhow::ensure!(reasons.contains(&last.as_str()), "{line:?}: told {:?}", told.last);
     Ok(())
 }
 
 #[tokio::test]
-async fn each_loss_of_rights_ends_each_line_on_every_node() -> Result<()> {
+async fn every_revocation_affects_every_connection_type_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 2).await?;
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
@@ -231,7 +240,7 @@ async fn each_loss_of_rights_ends_each_line_on_every_node() -> Result<()> {
 }
 
 #[tokio::test]
-async fn rights_that_are_given_work_at_once_on_the_connection_that_is_open() -> Result<()> {
+async fn new_permissions_apply_immediately_to_open_connections() -> Result<()> {
     let cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 2).await?;

@@ -200,7 +200,7 @@ async fn with_sales(count: usize) -> Result<Cluster> {
 }
 
 #[tokio::test]
-async fn one_login_opens_every_node_and_one_logout_shuts_them() -> Result<()> {
+async fn login_and_logout_apply_to_every_node() -> Result<()> {
     let mut cluster = with_sales(3).await?;
     let alice = Holder::enrolled(&mut cluster, "alice", 1).await?;
     // The second factor becomes active with its first code. Until then, the certificate alone is enough.
@@ -293,7 +293,7 @@ fn nothing_is_found(cluster: &Cluster, holder: &Holder, shown: &[String]) -> Res
         anyhow::ensure!(found.files > 3 && found.bytes > 10_000, "{found:?}");
         anyhow::ensure!(found.hits.is_empty(), "on {}: {:?}", node.name, found.hits);
         let found = raw(&node.folder, &holder.secret)?;
-        anyhow::ensure!(found.is_empty(), "the secret itself stands in {found:?}");
+        anyhow::ensure!(found.is_empty(), "the secret itself appears in {found:?}");
     }
     // Check the search itself: it must find planted data.
     let folder = cluster.folder().join("control");
@@ -368,7 +368,7 @@ async fn wrong_codes_lock_a_second_factor_on_every_node() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_session_ends_by_itself_and_streams_end_with_it() -> Result<()> {
+async fn session_expires_and_its_streams_end() -> Result<()> {
     let mut cluster = with_sales(3).await?;
     let alice = Holder::enrolled(&mut cluster, "alice", 2).await?;
     alice.confirm(&cluster, 0, &alice.code(0)?).await?;
@@ -420,7 +420,7 @@ async fn status(
 }
 
 #[tokio::test]
-async fn nodes_that_join_check_codes_and_nodes_that_leave_take_no_current_secret() -> Result<()> {
+async fn joining_nodes_verify_codes_and_removed_nodes_keep_no_current_secret() -> Result<()> {
     let mut cluster = with_sales(3).await?;
     let alice = Holder::enrolled(&mut cluster, "alice", 0).await?;
     alice.confirm(&cluster, 0, &alice.code(0)?).await?;
@@ -444,7 +444,7 @@ async fn nodes_that_join_check_codes_and_nodes_that_leave_take_no_current_secret
     eventually("the cluster secret is replaced", HEAL_LIMIT, async || {
         let logged =
             cluster.nodes.iter().any(|node| node.logged("the cluster secret was replaced"));
-        anyhow::ensure!(logged, "nobody says so");
+        anyhow::ensure!(logged, "no node logged it");
         Ok(())
     })
     .await?;
@@ -456,7 +456,7 @@ async fn nodes_that_join_check_codes_and_nodes_that_leave_take_no_current_secret
 }
 
 #[tokio::test]
-async fn people_log_in_at_a_terminal() -> Result<()> {
+async fn login_works_from_a_terminal() -> Result<()> {
     let cluster = with_sales(1).await?;
     let folder = cluster.folder().join("terminal");
     std::fs::create_dir(&folder)?;

@@ -341,7 +341,7 @@ async fn a_node_that_was_down_paused_or_killed_completes_the_rotation_when_it_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_outlives_the_leader_that_took_it() -> Result<()> {
+async fn replacement_survives_the_loss_of_the_leader_that_started_it() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     for wait_ms in [0, 120] {
         let new = new_identity(&format!("with the leader killed after {wait_ms} ms"))?;
@@ -371,7 +371,7 @@ async fn a_replacement_outlives_the_leader_that_took_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_that_begin_later_are_swapped_when_they_begin() -> Result<()> {
+async fn future_certificates_are_activated_when_they_become_valid() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     let mut params = node_params("later")?;
@@ -408,7 +408,7 @@ async fn certificates_that_begin_later_are_swapped_when_they_begin() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_is_checked_aborted_superseded_and_never_doubled() -> Result<()> {
+async fn replacement_is_validated_aborted_superseded_and_never_runs_twice() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     let elsewhere = Identity::signed(
@@ -482,9 +482,9 @@ async fn a_replacement_is_checked_aborted_superseded_and_never_doubled() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_files_are_taken_under_open_connections_and_broken_ones_are_not() -> Result<()> {
+async fn valid_files_are_reloaded_with_open_connections_and_invalid_ones_ignored() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    cluster.expect_in_logs("the source of this node's certificate cannot be used");
+    cluster.expect_in_logs("cannot load the server certificate from its source");
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
     admin.put("sales", "first", "{}").await?;
@@ -502,7 +502,7 @@ async fn new_files_are_taken_under_open_connections_and_broken_ones_are_not() ->
         }
         Ok(())
     };
-    let new = new_identity("n1 anew")?;
+    let new = new_identity("n1 renewed")?;
     let began = Instant::now();
     write(&new)?;
     presents(&cluster, 0, &new).await?;
@@ -518,7 +518,7 @@ async fn new_files_are_taken_under_open_connections_and_broken_ones_are_not() ->
 
     std::fs::write(folder.join("node.crt"), "no certificate")?;
     eventually("the broken file is complained of", HEAL_LIMIT, async || {
-        let told = cluster.nodes[0].logged("the source of this node's certificate cannot be used");
+        let told = cluster.nodes[0].logged("cannot load the server certificate from its source");
         anyhow::ensure!(told, "nothing in the log");
         Ok(())
     })
@@ -547,7 +547,7 @@ async fn new_files_are_taken_under_open_connections_and_broken_ones_are_not() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_node_turns_clients_away_and_is_given_another_certificate() -> Result<()> {
+async fn node_with_an_expired_certificate_refuses_clients_until_it_is_replaced() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.expect_in_logs("this node's certificate has EXPIRED");
     let admin = cluster.admin(0)?;

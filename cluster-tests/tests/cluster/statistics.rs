@@ -22,15 +22,15 @@ const DB: &str = "counted";
 type Sizes = BTreeMap<String, (u64, u64)>;
 
 #[tokio::test]
-async fn databases_are_counted_alike_through_every_node() -> Result<()> {
+async fn database_statistics_are_the_same_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database(DB, 3).await?;
     let nodes = cluster.everywhere(Some(&cluster.administrator))?;
-    an_empty_database_counts_nothing(&nodes).await.context("empty")?;
+    empty_database_has_zero_counts(&nodes).await.context("empty")?;
     counts_follow_every_kind_of_write(&nodes).await.context("writes")?;
     collections_come_in_pages(&mut cluster, &nodes).await.context("pages")?;
-    a_database_elsewhere_is_counted_where_it_is(&nodes).await.context("placement")?;
-    a_full_database_takes_no_more(&nodes).await.context("full")?;
+    statistics_of_a_remote_database_are_forwarded(&nodes).await.context("placement")?;
+    full_database_refuses_writes(&nodes).await.context("full")?;
     a_disabled_database_is_not_counted(&nodes).await.context("disabled")?;
     cluster.same_state().await?;
     cluster.finish().await
@@ -96,7 +96,7 @@ async fn check(nodes: &[Caller], database: &str) -> Result<Sizes> {
     Ok(expected)
 }
 
-async fn an_empty_database_counts_nothing(nodes: &[Caller]) -> Result<()> {
+async fn empty_database_has_zero_counts(nodes: &[Caller]) -> Result<()> {
     anyhow::ensure!(check(nodes, DB).await?.is_empty());
     Ok(())
 }
@@ -164,7 +164,7 @@ async fn collections_come_in_pages(cluster: &mut Cluster, nodes: &[Caller]) -> R
     Ok(())
 }
 
-async fn a_database_elsewhere_is_counted_where_it_is(nodes: &[Caller]) -> Result<()> {
+async fn statistics_of_a_remote_database_are_forwarded(nodes: &[Caller]) -> Result<()> {
     let create = database::CreateDatabaseRequest {
         name: "elsewhere".into(),
         nodes: vec!["n2".into()],
@@ -181,7 +181,7 @@ async fn a_database_elsewhere_is_counted_where_it_is(nodes: &[Caller]) -> Result
     Ok(())
 }
 
-async fn a_full_database_takes_no_more(nodes: &[Caller]) -> Result<()> {
+async fn full_database_refuses_writes(nodes: &[Caller]) -> Result<()> {
     const SMALL: &str = "small";
     const BYTES_MAX: u64 = 2_000;
     let create = database::CreateDatabaseRequest {

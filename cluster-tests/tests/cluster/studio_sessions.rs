@@ -47,10 +47,10 @@ async fn a_second_factor_guards_the_pages_of_every_node() -> Result<()> {
         at[browser].cookie = None;
     }
     // All nodes count wrong codes together. The correct code leads to the requested page.
-    at[0].post("/studio/log-in", "code=000000").await?.has(403, "4 more wrong ones")?;
-    at[2].post("/studio/log-in", "code=000000").await?.has(403, "3 more wrong ones")?;
+    at[0].post("/studio/log-in", "code=000000").await?.has(403, "lockout: 4.")?;
+    at[2].post("/studio/log-in", "code=000000").await?.has(403, "lockout: 3.")?;
     let used = at[2].post("/studio/log-in", &form).await?;
-    used.has(409, "used already")?;
+    used.has(409, "already been used")?;
     let right = format!("code={}&to=%2Fstudio%2Fcertificates%3Fstate%3Dvalid", code(&secret, 1)?);
     at[2].post("/studio/log-in", &right).await?.leads_to("/studio/certificates?state=valid")?;
     at[2].get("/studio/certificates?state=valid").await?.has(200, "Log out")?;
@@ -77,7 +77,7 @@ async fn a_second_factor_guards_the_pages_of_every_node() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_revocation_is_seen_at_the_next_click_and_ends_what_is_live() -> Result<()> {
+async fn revocation_applies_to_the_next_request_and_ends_live_updates() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let alice = cluster.register("alice", Clearance::ClusterAdmin, &[]).await?;
     let mut at = browsers(&cluster, &alice)?;
@@ -123,7 +123,7 @@ async fn upload(browser: &mut Browser, path: &str, file: &str) -> Result<Page> {
 }
 
 #[tokio::test]
-async fn a_replacement_is_watched_and_given_up_while_a_node_is_away() -> Result<()> {
+async fn replacement_is_monitored_and_aborted_while_a_node_is_down() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let mut admin = Browser::new(&cluster.nodes[0], Some(&cluster.administrator))?;
     let server = "/studio/certificates/server";
@@ -160,7 +160,10 @@ async fn a_replacement_is_watched_and_given_up_while_a_node_is_away() -> Result<
     let first = told.text.find("Waiting for n3").context("the step before")?;
     let last = told.text.find("aborted").context("the end")?;
     anyhow::ensure!(first < last && told.text.contains("event: ended"), "{}", told.text);
-    admin.post("/studio/certificates/server/abort", "").await?.has(404, "No replacement")?;
+    admin
+        .post("/studio/certificates/server/abort", "")
+        .await?
+        .has(404, "No server certificate replacement")?;
     cluster.nodes[2].start()?;
     cluster.ready().await?;
     cluster.finish().await

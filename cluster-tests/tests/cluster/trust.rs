@@ -98,7 +98,7 @@ const EXPLAINED: [&str; 6] = [
 ];
 
 #[tokio::test]
-async fn an_explanation_is_what_calls_are_answered_on_every_node() -> Result<()> {
+async fn explained_permissions_match_actual_decisions_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
@@ -107,10 +107,10 @@ async fn an_explanation_is_what_calls_are_answered_on_every_node() -> Result<()>
     let reader = cluster.register("reader", Clearance::User, &[("sales", Access::Read)]).await?;
     let writer =
         cluster.register("writer", Clearance::User, &[("sales", Access::ReadWrite)]).await?;
-    let nobody = cluster.register("nobody", Clearance::User, &[]).await?;
+    let no_grants = cluster.register("no-grants", Clearance::User, &[]).await?;
     let operator = cluster.register("operator", Clearance::Operator, &[]).await?;
     let operators = cluster.everywhere(Some(&operator))?;
-    let people = [&reader, &writer, &nobody, &operator, &cluster.administrator];
+    let people = [&reader, &writer, &no_grants, &operator, &cluster.administrator];
     let mut compared = 0;
     for identity in people {
         for (at, caller) in cluster.everywhere(Some(identity))?.iter().enumerate() {
@@ -130,8 +130,8 @@ async fn an_explanation_is_what_calls_are_answered_on_every_node() -> Result<()>
     }
     assert_eq!(compared, people.len() * 3 * EXPLAINED.len());
 
-    what_is_explained_to_whom(&cluster, &reader, &writer).await?;
-    a_remedy_turns_the_answer(&cluster, &reader).await?;
+    explanations_depend_on_the_caller(&cluster, &reader, &writer).await?;
+    suggested_remedy_allows_the_call(&cluster, &reader).await?;
 
     // List who may write, page by page: the writer, certificates with a higher clearance, and the nodes.
     let mut request = WhoMayRequest {
@@ -155,7 +155,7 @@ async fn an_explanation_is_what_calls_are_answered_on_every_node() -> Result<()>
     cluster.finish().await
 }
 
-async fn what_is_explained_to_whom(
+async fn explanations_depend_on_the_caller(
     cluster: &Cluster,
     reader: &Identity,
     writer: &Identity,
@@ -191,10 +191,10 @@ async fn what_is_explained_to_whom(
 }
 
 /// Follows the remedy that the explanation suggests. After that, the call must be allowed.
-async fn a_remedy_turns_the_answer(cluster: &Cluster, reader: &Identity) -> Result<()> {
+async fn suggested_remedy_allows_the_call(cluster: &Cluster, reader: &Identity) -> Result<()> {
     let user = cluster.nodes[2].caller(Some(reader))?;
     let told = explain(&user, "", "put-document", "sales").await?;
-    assert_eq!(told.remedies, ["grant ReadWrite on sales to reader"]);
+    assert_eq!(told.remedies, ["grant Read/Write on sales to reader"]);
     assert_eq!((told.have.as_str(), told.rule.as_str()), ("Read access", "B2.4a"));
     let grants = [("sales", Access::ReadWrite)];
     cluster.admin(0)?.set_grants(&reader.thumbprint(), &grants).await?;
@@ -275,7 +275,7 @@ async fn who_am_i_answers_every_kind_of_caller() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_owner_of_a_node_gets_back_in_when_no_administrator_is_left() -> Result<()> {
+async fn node_owner_regains_access_when_no_admin_is_left() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.expect_in_logs("over the admin socket");
     let leader = cluster.leader("cluster").await?;
@@ -372,7 +372,7 @@ async fn a_well_known_admin_works_everywhere_while_a_node_declares_it() -> Resul
     let upload = admin.register(&breakglass, Clearance::User, &[]).await.unwrap_err();
     assert_eq!(reason(&upload), "WELL_KNOWN");
     for node in &cluster.nodes {
-        assert!(node.logged("a well-known admin called"), "{} did not say so", node.name);
+        assert!(node.logged("call from a well-known admin"), "{} did not say so", node.name);
     }
 
     // The page must list the well-known admin on every node, as long as a configuration contains it.
@@ -457,7 +457,7 @@ async fn set_policy(cluster: &Cluster, renewal: Renewal) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_registers_itself_where_the_policy_says_so() -> Result<()> {
+async fn renewed_certificate_is_registered_if_the_policy_allows_it() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;

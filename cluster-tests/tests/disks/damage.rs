@@ -147,7 +147,7 @@ fn newest_log(specimen: &Specimen) -> Result<(PathBuf, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_judge_notices_what_is_missing_and_what_is_too_much() -> Result<()> {
+async fn checker_detects_missing_and_unexpected_data() -> Result<()> {
     let specimen = Specimen::make().await?;
     let addresses = Addresses::take(&mut Ports::claim()?)?;
     let earlier = specimen.earlier().to_owned();
@@ -181,7 +181,7 @@ async fn the_judge_notices_what_is_missing_and_what_is_too_much() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_is_torn_cut_or_gone_is_refused_or_whole() -> Result<()> {
+async fn torn_truncated_or_missing_log_is_refused_or_recovered() -> Result<()> {
     let specimen = Specimen::make().await?;
     let (log, length) = newest_log(&specimen)?;
     let mut cases = vec![untouched()];

@@ -8,7 +8,7 @@ use cluster_tests::{
     cluster::{Cluster, FAILOVER_LIMIT, HEAL_LIMIT},
     disks::{
         SMALL_RESERVE,
-        device::{Device, Failing},
+        device::{Device, IoKind},
         file_system::{Disks, Kind},
         load::Ledger,
     },
@@ -68,7 +68,7 @@ async fn one_failed_call(call: &str, which: u32) -> Result<()> {
     anyhow::ensure!(took < END_LIMIT, "it ran on for {took:?}");
     let late = took.saturating_sub(ended.saturating_duration_since(last));
     anyhow::ensure!(late < ON_ITS_WAY, "a write was acknowledged {late:?} after the failure");
-    anyhow::ensure!(cluster.nodes[0].logged("this node stops"), "it did not say why");
+    anyhow::ensure!(cluster.nodes[0].logged("this node is stopping"), "it did not say why");
     let log = std::fs::read_to_string(cluster.nodes[0].log())?;
     let panic: Vec<_> = log.lines().skip_while(|line| !line.contains("panicked at")).collect();
     anyhow::ensure!(panic.is_empty(), "{}", panic[..panic.len().min(40)].join("\n"));
@@ -95,7 +95,7 @@ fn failed_at(trace: &str) -> Option<Duration> {
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_fails_ends_and_the_others_go_on() -> Result<()> {
+async fn leader_exits_on_disk_failure_and_the_others_continue() -> Result<()> {
     let Some(device) = Device::start("EIO of all writes", Kind::Ext4)? else { return Ok(()) };
     let mut disks = Disks::empty()?;
     disks.add(device.file())?;
@@ -112,8 +112,8 @@ async fn a_leader_whose_disk_fails_ends_and_the_others_go_on() -> Result<()> {
     let load = ledger.start(&others, WRITERS, "load", &[]);
     load.progress(50, HEAL_LIMIT).await?;
     // The followers log this for calls that they forwarded to the failed leader.
-    cluster.expect_in_logs("a call found its group stopped");
-    device.fail(Failing::Writes, true)?;
+    cluster.expect_in_logs("call failed: the Raft group has stopped");
+    device.fail(IoKind::Writes, true)?;
     let start = Instant::now();
     let status = cluster.nodes[0].wait_exit(2 * END_LIMIT).await?;
     let took = start.elapsed();
@@ -123,7 +123,7 @@ async fn a_leader_whose_disk_fails_ends_and_the_others_go_on() -> Result<()> {
     anyhow::ensure!(took < END_LIMIT, "it ran on for {took:?}");
     anyhow::ensure!(!cluster.nodes[0].logged("panicked at"), "it panicked");
     cluster.nodes[0].forget_log()?;
-    device.fail(Failing::Writes, false)?;
+    device.fail(IoKind::Writes, false)?;
     disks.replay()?;
     cluster.nodes[0].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
@@ -185,7 +185,7 @@ async fn a_disk_that_becomes_read_only_ends_the_process() -> Result<()> {
 const LARGE: usize = 300;
 
 #[tokio::test]
-async fn a_read_that_fails_is_never_an_empty_answer() -> Result<()> {
+async fn failed_read_never_returns_an_empty_result() -> Result<()> {
     let Some(device) = Device::start("EIO of reads", Kind::Ext4)? else { return Ok(()) };
     let mut disks = Disks::empty()?;
     disks.add(device.file())?;
@@ -202,7 +202,7 @@ async fn a_read_that_fails_is_never_an_empty_answer() -> Result<()> {
     disks.replay()?; // Clears the page cache.
     cluster.nodes[0].start()?;
     cluster.leader("ledger").await?;
-    device.fail(Failing::Reads, true)?;
+    device.fail(IoKind::Reads, true)?;
     let mut refused = 0;
     for number in 0..LARGE {
         match cluster.admin(0)?.get("ledger", &format!("{number:03}")).await {
@@ -230,7 +230,7 @@ async fn a_read_that_fails_is_never_an_empty_answer() -> Result<()> {
     if refused == 0 {
         not_run("EIO of reads", "every block was in memory");
     }
-    device.fail(Failing::Reads, false)?;
+    device.fail(IoKind::Reads, false)?;
     if cluster.nodes[0].running() {
         cluster.nodes[0].kill()?;
     }

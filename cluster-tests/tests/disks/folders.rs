@@ -66,9 +66,19 @@ async fn the_folder_of_another_node_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_folder_of_an_earlier_time_never_counts() -> Result<()> {
+async fn rolled_back_folder_never_counts_towards_a_quorum() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    for part in ["older", "rolled back", "copy", "fewer", "shorter", "error:", "stops", "behind"] {
+    for part in [
+        "older",
+        "rolled back",
+        "copy",
+        "fewer",
+        "shorter",
+        "error:",
+        "stops",
+        "is stopping",
+        "behind",
+    ] {
         cluster.expect_in_logs(part);
     }
     cluster.admin(0)?.create_database("ledger", 3).await?;

@@ -19,12 +19,12 @@ const DISK_MEGABYTES: u32 = 160;
 const WRITERS: usize = 4;
 
 #[tokio::test]
-async fn full_disks_of_a_majority_refuse_writes_and_take_revocations() -> Result<()> {
+async fn majority_with_full_disks_refuses_writes_but_accepts_revocations() -> Result<()> {
     let Some(disks) = Disks::in_memory("full disks of a majority", DISK_MEGABYTES, 3)? else {
         return Ok(());
     };
     let mut cluster = Cluster::prepare(3, &[SMALL_RESERVE]).await?;
-    for part in ["full", "room", "reserve", "handed", "a call found"] {
+    for part in ["full", "disk space", "free space", "reserve", "transfer", "call failed:"] {
         cluster.expect_in_logs(part);
     }
     for (number, node) in cluster.nodes.iter_mut().enumerate() {

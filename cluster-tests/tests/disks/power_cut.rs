@@ -50,7 +50,7 @@ async fn power_cuts(kind: Kind, count: usize) -> Result<()> {
     let rounds: u32 = parameter("POWER_CUT_ROUNDS", 2)?;
     let fault = format!("power cut of {count} node(s)");
     let Some(disks) = Disks::on_images(&fault, kind, count)? else { return Ok(()) };
-    the_cut_is_real(&disks)?;
+    power_cut_discards_unsynced_data(&disks)?;
     let mut cluster = Cluster::prepare(count, &[SMALL_RESERVE]).await?;
     for (number, node) in cluster.nodes.iter_mut().enumerate() {
         node.keep_data_in(&disks.disk(number).data());
@@ -157,7 +157,7 @@ async fn back(disks: &Disks, cluster: &mut Cluster) -> Result<()> {
 
 /// Checks the simulation itself: after a power cut, written data without fsync must be gone, and data with fsync must
 /// be present.
-fn the_cut_is_real(disks: &Disks) -> Result<()> {
+fn power_cut_discards_unsynced_data(disks: &Disks) -> Result<()> {
     let point = disks.disk(0).point();
     let (kept, lost) = (point.join("fsynced"), point.join("written"));
     fs::write(&kept, [7; 100_000])?;
@@ -169,6 +169,6 @@ fn the_cut_is_real(disks: &Disks) -> Result<()> {
     disks.replay()?;
     anyhow::ensure!(fs::read(&kept)? == [7; 100_000], "the cut took what was fsynced");
     let left = fs::metadata(&lost).map_or(0, |it| it.len());
-    anyhow::ensure!(left < 100_000, "the cut kept {left} bytes that nobody had fsynced");
+    anyhow::ensure!(left < 100_000, "the cut kept {left} bytes that were never fsynced");
     Ok(fs::remove_file(kept)?)
 }

@@ -29,9 +29,9 @@ use crate::errors::lead;
 const WAITING: usize = 20;
 
 #[tokio::test]
-async fn a_leader_that_stood_still_answers_nothing_from_its_past() -> Result<()> {
+async fn paused_leader_returns_no_stale_data_after_resuming() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    for part in ["a call found", "not fresh"] {
+    for part in ["call failed:", "not fresh"] {
         cluster.expect_in_logs(part);
     }
     cluster.admin(0)?.create_database("ledger", 3).await?;
@@ -104,14 +104,14 @@ async fn write(caller: Caller, who: &str, number: usize) -> Result<Vec<u8>, Code
 }
 
 #[tokio::test]
-async fn a_node_without_free_files_goes_on_and_recovers() -> Result<()> {
+async fn node_survives_running_out_of_file_descriptors() -> Result<()> {
     if let Some(why) = missing(&["prlimit"], &[]) {
         not_run("no free files", &why);
         return Ok(());
     }
     let mut cluster = Cluster::prepare(1, &[]).await?;
     cluster.expect_in_logs("Too many open files");
-    cluster.expect_in_logs("this process may open 8192 files");
+    cluster.expect_in_logs("the open file limit is 8192,");
     let node = &mut cluster.nodes[0];
     node.launcher = vec!["prlimit".into(), "--nofile=512:8192".into()];
     node.start()?;
@@ -154,7 +154,7 @@ const FEW_FILES: usize = 1_024;
 
 /// Opens more connections than the node may have open files. The clients are unregistered and send nothing.
 async fn idle_connections_leave_files_for_the_store(cluster: &mut Cluster) -> Result<()> {
-    cluster.expect_in_logs("this process may open 1024 files");
+    cluster.expect_in_logs("the open file limit is 1024,");
     let node = &mut cluster.nodes[0];
     anyhow::ensure!(node.stop().await? == 0);
     node.launcher = vec!["prlimit".into(), format!("--nofile={FEW_FILES}:{FEW_FILES}")];
@@ -224,7 +224,7 @@ async fn folders_and_keys_that_others_may_read_are_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_memory_of_a_node_leaves_it_in_no_way() -> Result<()> {
+async fn node_memory_cannot_be_dumped_or_read() -> Result<()> {
     let mut cluster = Cluster::start(1).await?;
     let pid = cluster.nodes[0].pid().context("a process")?;
     let limits = fs::read_to_string(format!("/proc/{pid}/limits"))?;

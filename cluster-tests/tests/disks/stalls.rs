@@ -11,7 +11,7 @@ use cluster_tests::{
         SMALL_RESERVE,
         device::Device,
         file_system::{Disks, Kind},
-        load::{Ended, Ledger},
+        load::{Ledger, LoadResult},
     },
     identity::Identity,
     machine::{missing, not_run, parameter},
@@ -29,13 +29,13 @@ const NOISE: Duration = Duration::from_millis(60);
 /// A typical client deadline.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-async fn measure(ledger: &mut Ledger, callers: &[Caller], prefix: &str) -> Result<Ended> {
+async fn measure(ledger: &mut Ledger, callers: &[Caller], prefix: &str) -> Result<LoadResult> {
     let load = ledger.start(callers, WRITERS, prefix, &[]);
     tokio::time::sleep(MEASURED).await;
     ledger.finish(load).await
 }
 
-fn compare(what: &str, before: &Ended, during: &Ended) -> Result<()> {
+fn compare(what: &str, before: &LoadResult, during: &LoadResult) -> Result<()> {
     let (usual, now) = (before.p99(), during.p99());
     println!(
         "{what}: p99 {now:?} ({} writes), before {usual:?} ({} writes)",
@@ -47,7 +47,7 @@ fn compare(what: &str, before: &Ended, during: &Ended) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_follower_whose_fsyncs_are_slow_holds_nobody_up() -> Result<()> {
+async fn follower_with_slow_fsyncs_does_not_delay_the_cluster() -> Result<()> {
     if let Some(why) = missing(&["strace"], &[]) {
         not_run("slow fsync", &why);
         return Ok(());
@@ -81,12 +81,12 @@ async fn a_follower_whose_fsyncs_are_slow_holds_nobody_up() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_follower_whose_disk_stands_still_holds_nobody_up() -> Result<()> {
+async fn follower_with_a_stalled_disk_does_not_delay_the_cluster() -> Result<()> {
     let Some((device, _disks, mut cluster)) = with_a_device("stalled disk of a follower").await?
     else {
         return Ok(());
     };
-    cluster.expect_in_logs("the disk of this node stands still");
+    cluster.expect_in_logs("the disk of this node is stalled");
     lead(&mut cluster, 1).await?;
     let mut ledger = Ledger::default();
     let callers = [cluster.admin(1)?, cluster.admin(2)?];
@@ -94,7 +94,7 @@ async fn a_follower_whose_disk_stands_still_holds_nobody_up() -> Result<()> {
     device.pause()?;
     let during = measure(&mut ledger, &callers, "stalled").await;
     device.resume()?;
-    compare("a follower's disk stands still", &before, &during?)?;
+    compare("a follower's disk is stalled", &before, &during?)?;
     cluster.ready_within(HEAL_LIMIT).await?;
     ledger.check(&mut cluster).await?;
     cluster.same_state().await?;
@@ -102,13 +102,13 @@ async fn a_follower_whose_disk_stands_still_holds_nobody_up() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_stands_still_blocks_no_decision() -> Result<()> {
+async fn leader_with_a_stalled_disk_does_not_block_authorization() -> Result<()> {
     let Some((device, _disks, mut cluster)) = with_a_device("stalled disk of a leader").await?
     else {
         return Ok(());
     };
     // A node logs these messages if it cannot write for a while.
-    for part in ["a call found", "not fresh", "deadline", "the disk of this node stands still"] {
+    for part in ["call failed:", "not fresh", "deadline", "the disk of this node is stalled"] {
         cluster.expect_in_logs(part);
     }
     lead(&mut cluster, 0).await?;
@@ -119,7 +119,7 @@ async fn a_leader_whose_disk_stands_still_blocks_no_decision() -> Result<()> {
     let watched = watch(&cluster, &stranger, stall).await;
     device.resume()?;
     let watched = watched?;
-    println!("the disk of the leader of `ledger` stands still for {stall:?}:\n{watched}");
+    println!("the disk of the leader of `ledger` is stalled for {stall:?}:\n{watched}");
     cluster.ready_within(HEAL_LIMIT).await?;
     cluster.leader("ledger").await?;
     cluster.admin(0)?.put("ledger", "after", "{}").await?;
@@ -173,7 +173,7 @@ async fn watch(cluster: &Cluster, stranger: &Identity, stall: Duration) -> Resul
     let ready = ready.await?;
     text += &format!("  it says of itself at half time: {ready}");
     if !ready.starts_with("503") {
-        problems.push(format!("the node whose disk stands still says of itself: {ready}"));
+        problems.push(format!("the node whose disk is stalled reports: {ready}"));
     }
     anyhow::ensure!(problems.is_empty(), "{}\n{text}", problems.join("\n"));
     Ok(text)

@@ -36,13 +36,13 @@ const FOREIGN: &str = "[onerror], [onload], [onmouseover], script:not([src^='/st
                        img:not([src^='/studio/assets/']), a[href^='javascript']";
 
 #[tokio::test]
-async fn requests_that_no_page_makes_are_refused_and_change_nothing() -> Result<()> {
+async fn forged_requests_are_refused_and_change_nothing() -> Result<()> {
     let world = World::start().await?;
     changes_from_other_sites(&world).await.context("other sites")?;
     forged_fields(&world).await.context("forged fields")?;
     stale_versions(&world).await.context("stale versions")?;
     huge_values(&world).await.context("huge values")?;
-    wrong_ways_in(&world).await.context("wrong ways in")?;
+    wrong_ways_in(&world).await.context("invalid requests")?;
     every_answer_says_what_browsers_may_do_with_it(&world).await.context("headers")?;
     world.cluster.finish().await
 }
@@ -65,7 +65,7 @@ async fn markup_and_control_characters_are_shown_and_never_run() -> Result<()> {
 /// Fails if a page contains elements that do not come from a template.
 fn foreign(path: &str, text: &str) -> Result<()> {
     let count = html::count(text, FOREIGN);
-    anyhow::ensure!(count == 0, "{path} holds {count} foreign elements");
+    anyhow::ensure!(count == 0, "{path} contains {count} injected elements");
     Ok(())
 }
 
@@ -87,7 +87,7 @@ async fn planted(world: &World) -> Result<Vec<String>> {
             ("grant:sales", "read"),
         ];
         let answer = site.post("/studio/certificates/register", &fields).await?;
-        foreign("the answer to a registration", &answer.text())?;
+        foreign("the registration response", &answer.text())?;
         match answer.status {
             200 => taken += 1,
             400 => refused += 1,
@@ -116,7 +116,10 @@ async fn planted(world: &World) -> Result<Vec<String>> {
         paths.push(format!("/studio/database/delete?db={query}"));
         paths.push(format!("/studio/audit?actor={query}&target={query}"));
     }
-    anyhow::ensure!(taken > ODD.len(), "only {taken} odd words were taken, {refused} refused");
+    anyhow::ensure!(
+        taken > ODD.len(),
+        "only {taken} hostile strings were accepted, {refused} refused"
+    );
     for certificate in world.certificates("").await? {
         let t = &certificate.thumbprint;
         for page in ["", "/edit", "/clone", "/delete"] {
@@ -202,7 +205,7 @@ async fn changes_from_other_sites(world: &World) -> Result<()> {
     anyhow::ensure!(world.state().await? == before, "something was changed");
     // The same request from this origin is accepted, so the origin was the reason for the refusal.
     let answer = site.post("/studio/certificate/delete", &[("t", &target)]).await?;
-    anyhow::ensure!(answer.status == 303, "from here: {}", answer.status);
+    anyhow::ensure!(answer.status == 303, "same origin: {}", answer.status);
     let renewed = Identity::new("target-user")?;
     world.cluster.admin(0)?.register(&renewed, Clearance::User, &[("sales", Access::Read)]).await?;
     Ok(())
@@ -306,7 +309,7 @@ async fn forged_fields(world: &World) -> Result<()> {
     let fields =
         [("name", "x"), ("clearance", "user"), ("clearance", "cluster-admin"), ("days", "1")];
     let answer = site.post("/studio/certificates/generate", &fields).await?;
-    anyhow::ensure!((400..500).contains(&answer.status), "a field twice: {}", answer.status);
+    anyhow::ensure!((400..500).contains(&answer.status), "duplicate field: {}", answer.status);
     anyhow::ensure!(world.state().await? == before, "something was changed");
     Ok(())
 }
@@ -356,9 +359,15 @@ async fn stale_versions(world: &World) -> Result<()> {
         let text = answer.text();
         let escaped = shows.replace('"', "&#34;");
         anyhow::ensure!(text.contains(&escaped), "{path} has lost {shows:?}");
-        anyhow::ensure!(text.contains("Nothing was changed"), "{path} does not say so");
+        anyhow::ensure!(
+            text.contains("Nothing was changed"),
+            "{path} does not report that nothing was changed"
+        );
         if path == "/studio/document" {
-            anyhow::ensure!(text.contains("&#34;v&#34;: 2"), "{path} does not show what is there");
+            anyhow::ensure!(
+                text.contains("&#34;v&#34;: 2"),
+                "{path} does not show the stored version"
+            );
         }
     }
     anyhow::ensure!(world.state().await? == before, "something was changed");
@@ -393,7 +402,7 @@ async fn huge_values(world: &World) -> Result<()> {
     let answer = site.post("/studio/document", &[("db", "sales"), ("json", &over)]).await;
     // The node may close the connection without reading everything.
     let refused = answer.map_or(true, |it| it.status == 413);
-    anyhow::ensure!(refused, "a form beyond its bound was taken");
+    anyhow::ensure!(refused, "an oversized form was accepted");
     anyhow::ensure!(world.state().await? == before, "something was changed");
 
     // A document of ten megabytes may be stored or refused. In both cases, the pages must still work.

@@ -72,7 +72,7 @@ async fn time_the_page(count: usize) -> Result<()> {
         ("a later page", middle.as_str()),
         ("by expiry", "/studio/certificates?sort=-expiry"),
         ("search for a name", "/studio/certificates?q=holder+77"),
-        ("search without a hit", "/studio/certificates?q=nobody"),
+        ("search without a hit", "/studio/certificates?q=no-match"),
         ("search for a thumbprint", "/studio/certificates?q=0123456789ab"),
         ("Users of a database", "/studio/certificates?clearance=user&database=sales"),
         ("those that are disabled", "/studio/certificates?state=disabled"),

@@ -80,7 +80,7 @@ pub const FORMS: &[Form] = &[
         Plain(NEW_ADMIN),
     ),
     form(
-        "look into an upload",
+        "inspect an upload",
         "/studio/certificates/upload",
         Server("upload-certificate"),
         CertificateFile(&[]),
@@ -149,25 +149,25 @@ pub const FORMS: &[Form] = &[
         Certificate(Clearance::ClusterAdmin, &[("to", "disabled")]),
     ),
     form(
-        "cut the connections of a User",
+        "close the connections of a User",
         "/studio/certificate/cut",
         Server("close-connections"),
         Certificate(Clearance::User, &[]),
     ),
     form(
-        "cut the connections of a Cluster Admin",
+        "close the connections of a Cluster Admin",
         "/studio/certificate/cut",
         Server("disable-admin-certificate"),
         Certificate(Clearance::ClusterAdmin, &[]),
     ),
     form(
-        "make a second factor of a User",
+        "set up a second factor for a User",
         "/studio/second-factor/enrol",
         Server("edit-certificate"),
         Certificate(Clearance::User, &[]),
     ),
     form(
-        "make a second factor of a Cluster Admin",
+        "set up a second factor for a Cluster Admin",
         "/studio/second-factor/enrol",
         Server("edit-admin-certificate"),
         Certificate(Clearance::ClusterAdmin, &[]),
@@ -236,7 +236,7 @@ pub const FORMS: &[Form] = &[
         Plain(&[("db", "other"), ("to", "enabled")]),
     ),
     form(
-        "give access at a database",
+        "grant access to a database",
         "/studio/database/access",
         Server("edit-certificate"),
         Certificate(Clearance::User, &[("db", "other"), ("access", "admin")]),
@@ -257,7 +257,7 @@ pub const FORMS: &[Form] = &[
         Plain(&[("db", "sales"), ("id", "{new}"), ("json", "{\"a\":1}")]),
     ),
     form(
-        "create a document where nothing is granted",
+        "create a document without a grant",
         "/studio/document",
         Database("other", "put-document"),
         Plain(&[("db", "other"), ("id", "{new}"), ("json", "{\"a\":1}")]),
@@ -275,7 +275,7 @@ pub const FORMS: &[Form] = &[
         Document(&[]),
     ),
     form(
-        "make a join token",
+        "create a join token",
         "/studio/cluster/token",
         Server("create-join-token"),
         Plain(&[("minutes", "60")]),
@@ -305,7 +305,7 @@ pub const FORMS: &[Form] = &[
         },
     ),
     form(
-        "hand over the leadership",
+        "transfer leadership",
         "/studio/cluster/node",
         Server("transfer-leader"),
         ByRight {

@@ -64,7 +64,10 @@ async fn imported(world: &World, package: &[u8], password: &str) -> Result<Brows
     let profile = Profile::new(&world.authority())?;
     let file = profile.downloads().join("package.pfx");
     fs::write(&file, package_entry(package, ".pfx")?)?;
-    anyhow::ensure!(profile.import(Path::new(&file), "wrong").is_err(), "any password opens it");
+    anyhow::ensure!(
+        profile.import(Path::new(&file), "wrong").is_err(),
+        "the package opens with a wrong password"
+    );
     profile.import(Path::new(&file), password)?;
     Browser::open(profile).await
 }
@@ -131,7 +134,7 @@ async fn loses_its_rights_at_the_next_click(
     admin.shows("#notice", "deleted").await?;
     user.click(databases).await?;
     let page = user.shows("main", "Unknown certificate").await?;
-    anyhow::ensure!(page.contains(&thumbprint), "without the thumbprint to tell: {page}");
+    anyhow::ensure!(page.contains(&thumbprint), "the thumbprint is missing: {page}");
     album.shoot(user, "8-deleted").await?;
     let on = user.script("return document.querySelectorAll('.rail').length").await?;
     anyhow::ensure!(on == 0, "the frame is still there");

@@ -17,8 +17,8 @@ use serde_json::json;
 use crate::{screens::Album, world::World};
 
 #[tokio::test]
-async fn pages_move_by_themselves_where_they_say_so() -> Result<()> {
-    if !browser::is_here("pages that move, in a browser") {
+async fn live_pages_update_without_a_reload() -> Result<()> {
+    if !browser::is_here("live pages in a browser") {
         return Ok(());
     }
     let mut world = World::start().await?;
@@ -57,7 +57,7 @@ async fn follows_the_audit_log(
     // The page may not have opened its stream yet, and then misses the record. Register certificates until a record
     // appears.
     let mut registered = 0;
-    eventually("a record comes by itself", HEAL_LIMIT, async || {
+    eventually("a record appears without a reload", HEAL_LIMIT, async || {
         registered += 1;
         let name = format!("followed-{registered}");
         world.cluster.register(&name, Clearance::User, &[("sales", Access::Read)]).await?;
@@ -83,7 +83,7 @@ async fn follows_the_audit_log(
     admin.shows("#live-told", "Following").await?;
     let numbers = "return [...document.querySelectorAll('#records td:nth-child(2)')].map((it) => +it.textContent)";
     let paused = paused.as_u64().context("a number of rows")?;
-    eventually("the records of the pause come", HEAL_LIMIT, async || {
+    eventually("the records written during the pause appear", HEAL_LIMIT, async || {
         let now = admin.script(rows).await?.as_u64().context("a number of rows")?;
         anyhow::ensure!(now > paused, "{now} rows");
         Ok(())
@@ -91,7 +91,7 @@ async fn follows_the_audit_log(
     .await?;
     let numbers: Vec<u64> = serde_json::from_value(admin.script(numbers).await?)?;
     let gap = numbers.windows(2).find(|pair| pair[0] != pair[1] + 1);
-    anyhow::ensure!(gap.is_none(), "records are missing or twice at {gap:?}");
+    anyhow::ensure!(gap.is_none(), "records are missing or duplicated at {gap:?}");
     admin.press("Pause").await?;
     admin.shows("#live-told", "Paused").await?;
     // If the server refuses the stream, the page must report it and reset the button.
@@ -134,9 +134,9 @@ async fn watches_a_replacement(
         ("n2", &of_second.thumbprint()[..12]),
         ("n3", &new.thumbprint()[..12]),
     ] {
-        anyhow::ensure!(progress.contains(short), "the page tells {progress:?}");
+        anyhow::ensure!(progress.contains(short), "the page shows {progress:?}");
         let row = table.lines().find(|line| line.contains(node)).unwrap_or_default();
-        anyhow::ensure!(row.contains(short), "the table holds {table:?}");
+        anyhow::ensure!(row.contains(short), "the table contains {table:?}");
     }
     for (at, node) in world.cluster.nodes.iter_mut().enumerate() {
         node.identity = if at == 1 { of_second.clone() } else { new.clone() };
@@ -185,7 +185,7 @@ async fn changes_roles(world: &World, admin: &Browser, album: &mut Album) -> Res
 }
 
 #[tokio::test]
-async fn a_second_factor_is_made_and_opens_sessions_in_a_browser() -> Result<()> {
+async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
     if !browser::is_here("a second factor in a browser") {
         return Ok(());
     }
@@ -212,7 +212,7 @@ async fn a_second_factor_is_made_and_opens_sessions_in_a_browser() -> Result<()>
 /// Sets up a second factor on the user's own page, and returns the secret.
 async fn makes_it(world: &World, browser: &Browser, album: &mut Album) -> Result<String> {
     // Shortly after its start, a node does not have the cluster secret that encrypts second factors yet.
-    eventually("a second factor is made", HEAL_LIMIT, async || {
+    eventually("second factor setup", HEAL_LIMIT, async || {
         browser.goto(&world.url(0, "/studio/second-factor")).await?;
         browser.press("Set up a second factor").await?;
         browser.shows("h1", "Second factor for holder").await
@@ -242,7 +242,7 @@ async fn logs_in(world: &World, browser: &Browser, secret: &str, album: &mut Alb
     anyhow::ensure!(before.is_empty(), "before the log-in there are {before:?}");
     browser.fill("#code", "000000").await?;
     browser.press("Log in").await?;
-    browser.shows("#wrong", "4 more wrong ones").await?;
+    browser.shows("#wrong", "lockout: 4.").await?;
     album.shoot(browser, "3-wrong-code").await?;
     browser.fill("#code", &authenticator::code(secret, 1)?).await?;
     browser.press("Log in").await?;

@@ -109,7 +109,7 @@ impl Album {
 }
 
 #[tokio::test]
-async fn every_page_is_legible_labelled_and_still_in_every_size_and_theme() -> Result<()> {
+async fn every_page_is_legible_labelled_and_stable_in_every_size_and_theme() -> Result<()> {
     if !browser::is_here("the pages in a browser") {
         return Ok(());
     }
@@ -140,7 +140,7 @@ async fn every_page_is_legible_labelled_and_still_in_every_size_and_theme() -> R
     // Samples are taken every 15 seconds, so the charts contain lines by now.
     album.page(&admin, "overview-with-charts", &world.url(0, "/studio")).await?;
     // Must be last, because a purge deletes the expired certificate.
-    answers_of_forms(&world, &admin, &mut album).await.context("answers of forms")?;
+    answers_of_forms(&world, &admin, &mut album).await.context("form responses")?;
     admin.close().await?;
     album.judge()?;
     world.cluster.finish().await
@@ -176,14 +176,14 @@ async fn answers_of_forms(world: &World, admin: &Browser, album: &mut Album) -> 
     admin.goto(&world.url(0, &format!("/studio/certificate/edit?t={user}"))).await?;
     admin.click("input[name='grant:sales'][value='admin']").await?;
     admin.press("Save").await?;
-    admin.shows("main", "This gives the holder more rights").await?;
+    admin.shows("main", "This grants the holder more permissions").await?;
     album.shown(admin, "certificate-edit-to-be-confirmed").await?;
 
     admin.goto(&world.url(0, "/studio/documents/create?db=sales")).await?;
     admin.fill("#id", "orders/1").await?;
     admin.fill("#json", "{\"mine\": true}").await?;
     admin.press("Save").await?;
-    admin.shows("main", "Somebody else saved this document").await?;
+    admin.shows("main", "Someone else saved this document").await?;
     album.shown(admin, "document-conflict").await?;
 
     admin.goto(&world.url(0, "/studio/cluster")).await?;

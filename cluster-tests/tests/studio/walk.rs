@@ -22,9 +22,9 @@ use crate::{
 };
 
 const LEGEND: &str = "\
-What the Studio shows to whom. Each page: the status of the answer, then what is on it to click.
-Y can be clicked   -RULE shown disabled, with the rule that forbids it   . not shown   nothing: there is nothing to do it to
-Each form, posted by hand: the status of the answer, and for who is refused the reason.
+What the Studio shows to each user. For each page: the HTTP status, then its buttons and links.
+Y can be clicked   -RULE shown disabled, with the rule that forbids it   . not shown   nothing: the action has no target
+For each form, posted directly: the HTTP status, and the reason if it is denied.
 ! the certificate itself is refused, on a page that says why
 
 ";
@@ -151,7 +151,7 @@ impl Walk {
                 self.control(page, label, *needs, name, &found)
             });
             if cells.iter().all(|cell| cell == ".") {
-                self.problems.push(format!("{}: nobody is shown {label:?}", page.name));
+                self.problems.push(format!("{}: {label:?} is not shown to any user", page.name));
             }
             self.row(&format!("   {label}"), cells)?;
         }
@@ -187,14 +187,14 @@ impl Walk {
         let may = self.rights.may(name, needs);
         match (&first.why_not, may) {
             (None, true) => {}
-            (None, false) => self.problems.push(format!("{what}: can be clicked and is forbidden")),
+            (None, false) => self.problems.push(format!("{what}: enabled although forbidden")),
             // The control is disabled because it does not apply to this object, not because of permissions.
             (Some(why), true)
                 if why.starts_with("Not possible") || why == "No open connections." =>
             {
                 return "nothing".to_owned();
             }
-            (Some(_), true) => self.problems.push(format!("{what}: disabled and is allowed")),
+            (Some(_), true) => self.problems.push(format!("{what}: disabled although allowed")),
             (Some(why), false) => {
                 let rule = self.rights.of(name, needs).map_or("", |it| it.rule.as_str());
                 if first.rule() != Some(rule) {
@@ -223,7 +223,7 @@ impl Walk {
         let refused = status == 403;
         let mut problem = |why: String| self.problems.push(format!("{what} by {name}: {why}"));
         if refused == self.rights.may(name, needs) {
-            problem(format!("{status} {:?}, against the table", html.heading));
+            problem(format!("{status} {:?}, which contradicts the permission table", html.heading));
         }
         if !refused {
             return status.to_string();

@@ -90,11 +90,14 @@ impl Chain {
         if !is_first(start.anchor, start.hash) || !is_first(start.older_anchor, start.older_hash) {
             return Err(ChainError::at(
                 0,
-                "the chain does not begin with this cluster's first hash",
+                "the chain does not start with the genesis hash of this cluster",
             ));
         }
         if start.older_anchor > start.anchor {
-            return Err(ChainError::at(0, "the older records begin behind the anchor"));
+            return Err(ChainError::at(
+                0,
+                "the older administrative records start after the anchor",
+            ));
         }
         Ok(Self {
             cluster_id: cluster_id.to_owned(),
@@ -137,17 +140,17 @@ impl Chain {
         }
         let expected = self.last + 1;
         if next.sequence > expected {
-            let why = format!("is missing; record {} stands in its place", next.sequence);
+            let why = format!("is missing; found record {} instead", next.sequence);
             return Err(ChainError::at(expected, why));
         }
         if next.sequence < expected {
-            let why = format!("stands a second time, where record {expected} belongs");
+            let why = format!("is a duplicate; expected record {expected}");
             return Err(ChainError::at(next.sequence, why));
         }
         if next.previous != self.hash {
             return Err(ChainError::at(
                 expected,
-                "does not follow the record before it: one of them was changed",
+                "does not link to the previous record: one of them was changed",
             ));
         }
         let hash = record::hash(&self.hash, next);
@@ -162,17 +165,19 @@ impl Chain {
     fn older(&mut self, next: &AuditRecord) -> Result<(), ChainError> {
         let at = next.sequence;
         if at <= self.at {
-            return Err(ChainError::at(at, "stands a second time, or in the wrong place"));
+            return Err(ChainError::at(at, "is a duplicate or out of order"));
         }
         if !next.administrative {
-            return Err(ChainError::at(at, "is older than the anchor and not administrative"));
+            return Err(ChainError::at(
+                at,
+                "precedes the anchor but is not an administrative record",
+            ));
         }
         let previous = Hash::try_from(next.previous.as_slice());
-        let previous =
-            previous.map_err(|_| ChainError::at(at, "follows something that is no hash"))?;
+        let previous = previous.map_err(|_| ChainError::at(at, "has a malformed previous hash"))?;
         let hash = record::hash(&previous, next);
         if at == self.anchor && hash != self.hash {
-            return Err(ChainError::at(at, "is not the record that the chain is anchored in"));
+            return Err(ChainError::at(at, "does not match the anchor of the chain"));
         }
         self.link(next, hash)?;
         self.walked.older += 1;
@@ -183,7 +188,7 @@ impl Chain {
     fn link(&mut self, next: &AuditRecord, hash: Hash) -> Result<(), ChainError> {
         let at = next.sequence;
         if next.hash != hash {
-            return Err(ChainError::at(at, "was changed: it does not have the hash it was given"));
+            return Err(ChainError::at(at, "was changed: its content does not match its hash"));
         }
         let (sequence, administrative) = self.administrative;
         if (next.administrative_sequence, next.administrative_hash.as_slice())
@@ -191,8 +196,10 @@ impl Chain {
         {
             let named = next.administrative_sequence;
             let why = match named > sequence {
-                true => format!("is missing, and record {at} names it"),
-                false => format!("does not name the administrative record before it, {sequence}"),
+                true => format!("is missing, but record {at} refers to it"),
+                false => {
+                    format!("does not link to the previous administrative record ({sequence})")
+                }
             };
             return Err(ChainError::at(if named > sequence { named } else { at }, why));
         }
@@ -214,17 +221,14 @@ impl Chain {
     ) -> Result<(), ChainError> {
         let at = next.sequence;
         if at > self.last {
-            let why = format!("is missing; a checkpoint vouches for record {at}");
+            let why = format!("is missing; found a checkpoint for record {at}");
             return Err(ChainError::at(self.last + 1, why));
         }
         if at < self.last || self.last_checkpoint == Some(at) {
-            return Err(ChainError::at(at, "its checkpoint stands in the wrong place, or twice"));
+            return Err(ChainError::at(at, "its checkpoint is a duplicate or out of order"));
         }
         if next.hash != self.hash {
-            return Err(ChainError::at(
-                at,
-                "does not have the hash that its checkpoint vouches for",
-            ));
+            return Err(ChainError::at(at, "does not match the hash in its checkpoint"));
         }
         match certificate {
             Some(certificate) if !checkpoint::is_signed(&self.cluster_id, next, certificate) => {
@@ -246,17 +250,15 @@ impl Chain {
     /// The chain ends with another record, or no checkpoint covers the anchor.
     pub fn end(&self, sequence: u64, hash: &[u8]) -> Result<Walked, ChainError> {
         if self.last < sequence {
-            let why = format!("is missing, and all up to {sequence}: the chain was cut off");
+            let why =
+                format!("is missing: the chain is truncated and should end at record {sequence}");
             return Err(ChainError::at(self.last + 1, why));
         }
         if self.last > sequence || self.hash != hash {
-            return Err(ChainError::at(
-                self.last,
-                "is not the record that the chain should end with",
-            ));
+            return Err(ChainError::at(self.last, "does not match the expected end of the chain"));
         }
         if !self.anchor_sealed {
-            let why = "the first record kept follows a record that no checkpoint vouches for";
+            let why = "no checkpoint covers the last pruned record";
             return Err(ChainError::at(self.anchor, why));
         }
         Ok(self.walked)

@@ -381,11 +381,13 @@ pub fn verify(
 ) -> Result<Verified, Verify> {
     let mut lines = Lines { from, number: 0 };
     let Some(Line::Begin(begin)) = lines.next()? else {
-        return Err(ChainError::at(0, "the first line is not the beginning of an export").into());
+        return Err(ChainError::at(0, "the first line is not an export header").into());
     };
     if begin.format != FORMAT {
-        let why =
-            format!("the export has format {}, and this program reads {FORMAT}", begin.format);
+        let why = format!(
+            "unsupported export format {}; this version reads format {FORMAT}",
+            begin.format
+        );
         return Err(ChainError::at(0, why).into());
     }
     let start = Start {
@@ -406,16 +408,16 @@ pub fn verify(
             Some(Line::End(end)) => {
                 if lines.next()?.is_some() {
                     return Err(
-                        ChainError::at(0, "there is more behind the end of the export").into()
+                        ChainError::at(0, "unexpected data after the end of the export").into()
                     );
                 }
                 return Ok(ended(&chain, &begin, &end, certificates)?);
             }
             Some(Line::Begin(_)) => {
-                return Err(ChainError::at(0, "a second export begins inside of the first").into());
+                return Err(ChainError::at(0, "unexpected second export header").into());
             }
             None => {
-                let why = "and all behind it are missing: the export was cut off before its end";
+                let why = "is missing, along with any later records: the export is truncated";
                 return Err(ChainError::at(chain.head().0 + 1, why).into());
             }
         }
@@ -432,7 +434,8 @@ fn ended(
     let told = (end.records, end.older, end.checkpoints);
     if told != (walked.records, walked.older, walked.checkpoints) {
         let why = format!(
-            "the last line counts {} records, {} older ones, {} checkpoints; there are {}, {}, {}",
+            "the last line declares {} records, {} older records and {} checkpoints, but the export contains {}, {} \
+             and {}",
             end.records,
             end.older,
             end.checkpoints,
@@ -482,7 +485,7 @@ pub enum Verify {
     #[error(transparent)]
     ChainError(#[from] ChainError),
     /// The export cannot be read.
-    #[error("the export cannot be read: {0}")]
+    #[error("cannot read the export: {0}")]
     Read(#[from] io::Error),
 }
 
@@ -502,9 +505,9 @@ impl<R: BufRead> Lines<R> {
         self.number += 1;
         let wrong = |why: String| ChainError::at(0, format!("line {} {why}", self.number));
         if bytes.pop() != Some(b'\n') {
-            return Err(wrong("is cut off, or longer than any line of an export".to_owned()).into());
+            return Err(wrong("is truncated or too long".to_owned()).into());
         }
         let line = serde_json::from_slice(&bytes);
-        Ok(Some(line.map_err(|error| wrong(format!("is none of an export: {error}")))?))
+        Ok(Some(line.map_err(|error| wrong(format!("is malformed: {error}")))?))
     }
 }

@@ -102,7 +102,7 @@ fn canonical_bytes_and_hashes_never_change() {
 }
 
 #[test]
-fn every_field_of_a_record_is_under_its_hash() {
+fn hash_covers_every_field_of_a_record() {
     let hash = record::hash(&[0; 32], &full());
     let check = |change: fn(&mut AuditRecord)| {
         let mut changed = full();
@@ -147,7 +147,7 @@ fn every_field_of_a_record_is_under_its_hash() {
 }
 
 #[test]
-fn text_of_strangers_is_escaped_and_cut() {
+fn untrusted_text_is_escaped_and_truncated() {
     let check = |given: &str, expected: &str| assert_eq!(escaped(given), expected);
     check("sales", "sales");
     check("O'Brien & Söhne", "O'Brien \\u{26} Söhne");
@@ -230,7 +230,7 @@ fn verified(lines: &[String], of: &[&TlsIdentity]) -> Result<lines::Verified, Ch
 }
 
 #[test]
-fn an_export_passes_and_says_what_was_checked() {
+fn valid_export_passes_and_reports_what_was_verified() {
     let node = identity("n1");
     let lines = export(25, &node);
     let with = verified(&lines, &[&node]).unwrap();
@@ -242,7 +242,7 @@ fn an_export_passes_and_says_what_was_checked() {
 }
 
 #[test]
-fn an_export_that_was_tampered_with_fails_at_the_first_bad_record() {
+fn tampered_export_fails_at_the_first_bad_record() {
     let node = identity("n1");
     let lines = export(25, &node);
     let at = |sequence: u64| {
@@ -291,7 +291,7 @@ fn an_export_that_was_tampered_with_fails_at_the_first_bad_record() {
 
 /// A forger can compute the hashes of a consistent chain, but not the signatures.
 #[test]
-fn a_chain_that_was_made_anew_fails_by_its_signatures() {
+fn forged_chain_fails_signature_verification() {
     let (node, other) = (identity("n1"), identity("n2"));
     let forged = export(25, &other);
     assert!(verified(&forged, &[&other]).is_ok());
@@ -313,7 +313,7 @@ fn a_chain_that_was_made_anew_fails_by_its_signatures() {
 }
 
 #[test]
-fn a_chain_of_another_cluster_or_without_a_vouched_beginning_fails() {
+fn chain_of_another_cluster_or_with_an_unsigned_anchor_fails() {
     let node = identity("n1");
     let mut lines = export(25, &node);
     lines[0] = lines[0].replace("0f0e0d0c", "1f0e0d0c");
@@ -331,5 +331,5 @@ fn a_chain_of_another_cluster_or_without_a_vouched_beginning_fails() {
     let mut lines = vec![String::from_utf8(begin).unwrap().trim_end().to_owned()];
     lines.extend_from_slice(&honest[twelfth + 1..]);
     let wrong = verified(&lines, &[&node]).unwrap_err();
-    assert!(wrong.why.contains("no checkpoint vouches"), "{wrong}");
+    assert!(wrong.why.contains("no checkpoint covers"), "{wrong}");
 }

@@ -167,7 +167,7 @@ impl Attempt<'_> {
             return Err(self.forbidden(
                 "B3.operator",
                 "Cluster Admin clearance",
-                "Operators manage only Operator and User certificates that are registered, and give no higher \
+                "Operators can manage only registered Operator and User certificates, and cannot grant a higher \
                  clearance. Check the thumbprint, or ask a Cluster Admin.",
             ));
         }
@@ -180,15 +180,15 @@ impl Attempt<'_> {
             return Err(self.forbidden(
                 "B3.generate-node",
                 "another clearance",
-                "Cluster Node certificates are never generated: make the key on the node itself and upload its \
-                 certificate, or let the node join with a token.",
+                "Cluster Node certificates cannot be generated. Create the key on the node and upload its \
+                 certificate, or join the node with a join token.",
             ));
         }
         if self.target.clearance.is_some() {
             return Err(self.forbidden(
                 "B3.generate-existing",
                 "a new certificate",
-                "A generated certificate is always a new one. Edit the registered one instead.",
+                "A generated certificate cannot replace a registered one. Edit the registered certificate instead.",
             ));
         }
         Ok(())
@@ -215,7 +215,7 @@ impl Attempt<'_> {
                 DeniedReason::OwnCertificate,
                 "B3.own",
                 "another Operator or a Cluster Admin",
-                "Operators may change the name of their own certificate, nothing else. Ask another administrator.",
+                "Operators can change only the name of their own certificate. Ask another administrator.",
             ));
         }
         let demotes =
@@ -256,22 +256,23 @@ impl Attempt<'_> {
                 DeniedReason::OwnCertificate,
                 "B3.own",
                 "another administrator",
-                "Nobody can cut the connections of the certificate they call with. Close your own programs instead, or \
-                 ask another administrator.",
+                "You cannot close the connections of your own certificate. Disconnect your clients instead, or ask \
+                 another administrator.",
             ));
         }
         if self.target.is_current_member {
             return Err(self.forbidden(
                 "B3.member",
-                "a certificate of no member",
-                "These are connections of a current member, which would be cut off. Remove the node from the cluster instead.",
+                "a certificate that does not belong to a member",
+                "Cannot close the connections of a current cluster member. Remove the node from the cluster instead.",
             ));
         }
         if self.target.clearance == Some(Clearance::ClusterNode) {
             return Err(self.forbidden(
                 "B3.cut-node",
                 "another clearance",
-                "Connections of Cluster Node certificates cannot be cut. Remove the node, or delete the certificate.",
+                "Connections of Cluster Node certificates cannot be closed. Remove the node, or delete the \
+                 certificate.",
             ));
         }
         Ok(())
@@ -282,7 +283,7 @@ impl Attempt<'_> {
             return Err(self.forbidden(
                 "B3.clearance",
                 "a clearance",
-                "The clearance of a new certificate is always written out; none was given.",
+                "A new certificate requires a clearance. Specify one.",
             ));
         }
         Ok(())
@@ -295,8 +296,8 @@ impl Attempt<'_> {
                 "B3.own",
                 "another administrator",
                 &format!(
-                    "Nobody can {word} the certificate they call with, so that nobody locks themselves out by \
-                     mistake. Ask another administrator, or call with another certificate."
+                    "You cannot {word} your own certificate. This prevents accidental lockouts. Ask another \
+                     administrator, or use another certificate."
                 ),
             ));
         }
@@ -307,10 +308,10 @@ impl Attempt<'_> {
         if self.target.is_current_member {
             return Err(self.forbidden(
                 "B3.member",
-                "a certificate of no member",
+                "a certificate that does not belong to a member",
                 &format!(
-                    "This is the node certificate of a current member: to {word} it would cut the node off. Remove \
-                     the node from the cluster first; that revokes its certificate."
+                    "Cannot {word} the node certificate of a current member, because this would disconnect the node. \
+                     Remove the node from the cluster instead, which revokes its certificate."
                 ),
             ));
         }
@@ -324,8 +325,8 @@ impl Attempt<'_> {
                 "B3.last",
                 "another Cluster Admin certificate",
                 &format!(
-                    "No other Cluster Admin certificate is valid for at least another day, so to {word} this one would \
-                     leave the cluster without an administrator. Register another Cluster Admin first."
+                    "Cannot {word} the last Cluster Admin: no other Cluster Admin certificate is valid for at least \
+                     another day. Register another Cluster Admin first."
                 ),
             ));
         }
@@ -337,7 +338,7 @@ impl Attempt<'_> {
             DeniedReason::ClearanceTooLow,
             "B3.user",
             "Operator clearance",
-            "Certificates are managed by Operators and Cluster Admins. Ask one of them.",
+            "Only Operators and Cluster Admins can manage certificates. Ask an administrator.",
         )
     }
 

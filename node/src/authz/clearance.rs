@@ -6,7 +6,7 @@ use rookery_proto::security::v1 as wire;
 
 /// An unknown clearance or access, such as "unspecified".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} {given:?} is not known; write one of: {known}")]
+#[error("unknown {what} {given:?}; use one of: {known}")]
 pub struct UnknownNumber {
     /// "clearance" or "access".
     pub what: &'static str,
@@ -98,7 +98,16 @@ impl Access {
         }
     }
 
-    /// Returns the display name, as in `Database.access`.
+    /// Returns the name for messages, such as "Read/Write".
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::ReadWrite => "Read/Write",
+            Self::Read | Self::Admin => self.title(),
+        }
+    }
+
+    /// Returns the name in `Database.access` and in audit records.
     #[must_use]
     pub fn title(self) -> &'static str {
         match self {
@@ -224,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_agree_with_the_contract_and_come_back() {
+    fn numbers_match_the_contract_and_round_trip() {
         for clearance in Clearance::ALL {
             assert_eq!(i32::from(clearance), i32::try_from(clearance.number()).unwrap());
             assert_eq!(Clearance::try_from(i32::from(clearance)), Ok(clearance));
@@ -252,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_node_is_cluster_admin_in_power() {
+    fn cluster_node_has_the_permissions_of_cluster_admin() {
         use Clearance::{ClusterAdmin, ClusterNode, Operator, User};
         assert!(ClusterAdmin.covers(ClusterNode) && ClusterNode.covers(ClusterAdmin));
         assert!(ClusterAdmin.covers(Operator) && !Operator.covers(ClusterAdmin));

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_never_fail() {
+    fn formatting_a_timestamp_never_fails() {
         assert_eq!(moment(Timestamp(0)), "1970-01-01 00:00 UTC");
         assert!(moment(Timestamp(i64::MAX)).contains("1970"));
         assert!(moment(Timestamp(i64::MIN)).contains("1970"));

@@ -51,20 +51,20 @@ impl Remedy {
             Self::Present => "connect with a client certificate".to_owned(),
             Self::Register => "register the certificate".to_owned(),
             Self::Enable => format!("enable the certificate {who}"),
-            Self::Wait(from) => format!("wait: it is valid from {} on", moment(*from)),
-            Self::Renew(at) => {
-                format!("renew: it expired at {}; register a new certificate", moment(*at))
+            Self::Wait(from) => {
+                format!("wait until the certificate becomes valid at {}", moment(*from))
             }
-            Self::Clear(Clearance::Operator) => format!("give {who} an Operator clearance"),
-            Self::Clear(clearance) => format!("give {who} a {clearance} clearance"),
-            Self::Grant(access) => format!("grant {access} on {database} to {who}"),
-            Self::Join => "join as a node: only node certificates of current members".to_owned(),
-            Self::ShowToken => "show a valid join token besides".to_owned(),
-            Self::Enrol => format!("make a second factor for {who} and confirm it with a code"),
+            Self::Renew(at) => {
+                format!("register a new certificate (this one expired at {})", moment(*at))
+            }
+            Self::Clear(Clearance::Operator) => format!("grant Operator clearance to {who}"),
+            Self::Clear(clearance) => format!("grant {clearance} clearance to {who}"),
+            Self::Grant(access) => format!("grant {} on {database} to {who}", access.label()),
+            Self::Join => "join the cluster as a node and use the node certificate".to_owned(),
+            Self::ShowToken => "present a valid join token".to_owned(),
+            Self::Enrol => format!("set up a second factor for {who} and confirm it with a code"),
             Self::LogIn => {
-                format!(
-                    "log in with a code of the second factor of {who}, and send the session's token"
-                )
+                format!("log in as {who} with a one-time code and send the session token")
             }
         }
     }
@@ -136,7 +136,7 @@ pub fn explain_database(
     let access = database.and_then(|id| registered(caller)?.access(id));
     let have = match (&denied, access) {
         (Some(Denied { have, .. }), _) => have.clone(),
-        (None, Some(access)) => format!("{access} access"),
+        (None, Some(access)) => format!("{} access", access.label()),
         (None, None) => nothing(caller),
     };
     let rule: DatabaseRule = operation.rule();
@@ -162,7 +162,7 @@ fn registered(caller: Caller<'_>) -> Option<&Registration> {
 fn nothing(caller: Caller<'_>) -> String {
     match caller {
         Caller::Anonymous => "no certificate".to_owned(),
-        Caller::Unknown(_) => "a certificate that is not registered".to_owned(),
+        Caller::Unknown(_) => "an unregistered certificate".to_owned(),
         Caller::Registered(who) | Caller::Unproven(who, _) => {
             format!("{} clearance", who.clearance)
         }
@@ -385,9 +385,9 @@ mod tests {
     }
 
     #[test]
-    fn an_explanation_is_the_decision_and_its_remedies_turn_it() {
+    fn explanation_matches_the_decision_and_its_remedies_allow_the_call() {
         let mut checked = 0;
-        for caller in [Caller::Anonymous, Caller::Unknown(Thumbprint::of(b"nobody"))] {
+        for caller in [Caller::Anonymous, Caller::Unknown(Thumbprint::of(b"unregistered"))] {
             checked += check_server(caller, None) + check_database(caller, None);
         }
         for who in everybody() {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_database_is_explained_like_one_that_is_not_granted() {
+    fn missing_database_is_explained_like_one_without_a_grant() {
         let who =
             Registration { grants: BTreeMap::new(), ..registration(Clearance::User, None, false) };
         for operation in DatabaseOperation::ALL.iter().copied() {
@@ -430,14 +430,14 @@ mod tests {
             words,
             [
                 "enable the certificate alice",
-                "renew: it expired at 1970-01-01 00:00 UTC; register a new certificate",
-                "grant ReadWrite on sales to alice",
+                "register a new certificate (this one expired at 1970-01-01 00:00 UTC)",
+                "grant Read/Write on sales to alice",
             ]
         );
         let user = registration(Clearance::User, None, false);
         let told = explain_server(Caller::Registered(&user), ServerOperation::CreateDatabase, NOW);
         let words = told.remedies[0].words("alice", "");
-        assert_eq!(words, "give alice an Operator clearance");
+        assert_eq!(words, "grant Operator clearance to alice");
 
         let admin = registration(Clearance::ClusterAdmin, None, false);
         let closed =
@@ -446,12 +446,12 @@ mod tests {
             (
                 Caller::Registered(&closed),
                 DeniedReason::SecondFactorRequired,
-                "log in with a code of the second factor of alice, and send the session's token",
+                "log in as alice with a one-time code and send the session token",
             ),
             (
                 Caller::Unproven(&admin, Gap::NotEnrolled),
                 DeniedReason::SecondFactorNotEnrolled,
-                "make a second factor for alice and confirm it with a code",
+                "set up a second factor for alice and confirm it with a code",
             ),
         ] {
             let told = explain_server(caller, ServerOperation::CreateDatabase, NOW);

@@ -143,7 +143,7 @@ impl Operation {
     /// Returns the letter for all other callers. "T": an unregistered certificate and a join token are sufficient.
     fn unregistered(self) -> &'static str {
         let anonymous = self.decide(Caller::Anonymous).is_ok();
-        let unknown = self.decide(Caller::Unknown(Thumbprint::of(b"nobody"))).is_ok();
+        let unknown = self.decide(Caller::Unknown(Thumbprint::of(b"unregistered"))).is_ok();
         for (what, who) in refused_principals() {
             let allowed = self.decide(Caller::Registered(&who)).is_ok();
             assert_eq!(allowed, anonymous, "{} {what}", self.name());
@@ -152,7 +152,7 @@ impl Operation {
             (true, true) => "Y",
             (false, true) => "T",
             (false, false) => "-",
-            (true, false) => panic!("{}: a certificate makes it worse", self.name()),
+            (true, false) => panic!("{}: presenting a certificate reduces access", self.name()),
         }
     }
 
@@ -166,10 +166,10 @@ impl Operation {
 fn render() -> String {
     let mut text = String::from(
         "# Clearance x operation, as decided by the code. Rewrite with UPDATE_GOLDEN=1.\n\
-         # CN Cluster Node of a member, CA Cluster Admin, OP Operator; Users with DA Admin, RW ReadWrite, RO Read,\n\
+         # CN Cluster Node of a member, CA Cluster Admin, OP Operator; Users with DA Admin, RW Read/Write, RO Read,\n\
          # NU no access to the database; UR no certificate, an unknown, disabled, expired or not yet valid one.\n\
-         # Y allowed, Y* allowed and the answer cut to what the caller may see or manage, - denied,\n\
-         # T allowed to whoever presents an unregistered certificate and holds a valid join token.\n",
+         # Y allowed, Y* allowed with the response filtered to what the caller may see or manage, - denied,\n\
+         # T allowed with an unregistered certificate and a valid join token.\n",
     );
     let header =
         ["CN", "CA", "OP", "DA", "RW", "RO", "NU", "UR"].map(|c| format!("{c:<3}")).concat();
@@ -193,7 +193,7 @@ fn row_order(id: &str) -> (u32, u32, String) {
 }
 
 #[test]
-fn the_whole_matrix_is_as_reviewed() {
+fn permission_matrix_matches_the_golden_file() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/authz/matrix.golden.txt");
     let matrix = render();
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
@@ -203,7 +203,7 @@ fn the_whole_matrix_is_as_reviewed() {
     for (line, (is, was)) in matrix.lines().zip(golden.lines()).enumerate() {
         assert_eq!(is, was, "line {}; rewrite the golden file with UPDATE_GOLDEN=1", line + 1);
     }
-    assert_eq!(matrix, golden, "lines were added or taken away");
+    assert_eq!(matrix, golden, "lines were added or removed");
 }
 
 #[test]
@@ -211,8 +211,8 @@ fn every_operation_has_its_own_rule_id_and_name() {
     let operations = Operation::all();
     let ids: BTreeSet<_> = operations.iter().map(|operation| operation.rule_id()).collect();
     let names: BTreeSet<_> = operations.iter().map(|operation| operation.name()).collect();
-    assert_eq!(ids.len(), operations.len(), "a rule id stands twice");
-    assert_eq!(names.len(), operations.len(), "a name stands twice");
+    assert_eq!(ids.len(), operations.len(), "duplicate rule id");
+    assert_eq!(names.len(), operations.len(), "duplicate name");
     for name in names {
         let kebab = |b: u8| b.is_ascii_lowercase() || b == b'-';
         assert!(name.bytes().all(kebab) && !name.contains("--"), "{name}");
@@ -345,7 +345,7 @@ const B2: &[Row] = &[
     ("test connection, folder browse for paths", "Y Y Y - - - - -", &["test-connection", "browse-folders"]),
     ("accept EULA", "Y Y Y - - - - -", &["accept-terms"]),
     ("/setup/alive, favicon, wizard statics, auth-error page", "Y Y Y Y Y Y Y Y", &["view-public-page"]),
-    ("/setup/* mutations: only in setup mode, afterwards nobody", "- - - - - - - -", &["set-up"]),
+    ("/setup/* mutations: only in setup mode", "- - - - - - - -", &["set-up"]),
     ("/studio index", "Y Y Y Y Y Y Y -", &["view-studio"]),
 ];
 
@@ -358,15 +358,15 @@ const ABSENT: &[(u32, u32)] = &[(2, 26), (2, 27), (2, 52), (2, 53), (2, 55)];
 const BESIDES: &[Row] = &[
     ("join as a node, with a token", "Y Y Y Y Y Y Y T", &["join-cluster"]),
     (
-        "audit log, which is to Operators what admin logs are",
+        "audit log (same rule as admin logs)",
         "Y Y Y - - - - -",
         &["view-audit", "verify-audit", "export-audit"],
     ),
-    ("open connections, which are to Operators what traffic is", "Y Y Y - - - - -", &["view-connections"]),
-    ("cut connections: by the rules about certificates", "Y Y Y* - - - - -", &["close-connections"]),
+    ("open connections (same rule as traffic watch)", "Y Y Y - - - - -", &["view-connections"]),
+    ("close connections (certificate rules apply)", "Y Y Y* - - - - -", &["close-connections"]),
     ("security policy", "Y Y - - - - - -", &["set-security-policy", "view-security-policy"]),
-    ("explain a decision: below Operator one's own", "Y Y Y Y* Y* Y* Y* -", &["explain-access"]),
-    ("2FA enrol, confirm, remove: one's own; of others by the rules about certificates", "Y Y Y Y Y Y Y -", &["enrol-two-factor", "confirm-two-factor", "remove-two-factor"]),
+    ("explain a decision (Users: own certificate only)", "Y Y Y Y* Y* Y* Y* -", &["explain-access"]),
+    ("2FA enrol, confirm, remove (certificate rules apply to other certificates)", "Y Y Y Y Y Y Y -", &["enrol-two-factor", "confirm-two-factor", "remove-two-factor"]),
 ];
 
 #[test]
@@ -386,11 +386,11 @@ fn decisions_agree_with_the_specifications_tables() {
 }
 
 #[test]
-fn every_operation_stands_in_one_row_of_the_specification() {
+fn every_operation_appears_in_one_row_of_the_specification() {
     let rows = [B1, B2, BESIDES].concat();
     let names: Vec<_> = rows.iter().flat_map(|(_, _, names)| names.iter().copied()).collect();
     let once: BTreeSet<_> = names.iter().copied().collect();
-    assert_eq!(once.len(), names.len(), "an operation stands in two rows");
+    assert_eq!(once.len(), names.len(), "an operation appears in two rows");
     assert!(rows.iter().all(|(_, _, names)| !names.is_empty()), "a row has no operation");
     let all: BTreeSet<_> = Operation::all().into_iter().map(Operation::name).collect();
     assert_eq!(all, once);
@@ -406,7 +406,7 @@ fn every_operation_stands_in_one_row_of_the_specification() {
 }
 
 #[test]
-fn a_user_may_never_do_what_an_operator_may_not() {
+fn users_never_have_more_permissions_than_operators() {
     for operation in Operation::all().into_iter().filter(|o| o.name() != "join-cluster") {
         let power = ["NU", "RO", "RW", "DA", "OP", "CA"].map(|c| operation.letter(c) != "-");
         let allowed_from = power.iter().position(|allowed| *allowed).unwrap_or(power.len());
@@ -430,7 +430,7 @@ fn only_the_node_certificate_of_a_member_is_a_peer() {
 }
 
 #[test]
-fn a_member_is_heard_as_a_peer_beyond_the_dates_of_its_certificate_and_as_nothing_else() {
+fn member_certificate_outside_its_validity_is_accepted_only_as_a_peer() {
     let mut expired = principal("CN");
     expired.not_after = Timestamp(NOW.0 - 1);
     let mut early = principal("CN");
@@ -447,9 +447,9 @@ fn a_member_is_heard_as_a_peer_beyond_the_dates_of_its_certificate_and_as_nothin
 }
 
 #[test]
-fn the_certificate_is_judged_before_the_rule_and_in_order() {
+fn certificate_checks_run_in_order_before_the_rule() {
     use DeniedReason as R;
-    let nobody = Thumbprint::of(b"nobody");
+    let unregistered = Thumbprint::of(b"unregistered");
     let base = || principal("NU");
     let past = Timestamp(NOW.0 - 1);
     let future = Timestamp(NOW.0 + SKEW_MS + 1);
@@ -464,7 +464,7 @@ fn the_certificate_is_judged_before_the_rule_and_in_order() {
     ];
     let mut cases = vec![
         (Caller::Anonymous, R::CertificateRequired),
-        (Caller::Unknown(nobody), R::CertificateUnknown),
+        (Caller::Unknown(unregistered), R::CertificateUnknown),
     ];
     cases.extend(records.iter().map(|(who, why)| (Caller::Registered(who), *why)));
     for (caller, reason) in cases {
@@ -477,7 +477,7 @@ fn the_certificate_is_judged_before_the_rule_and_in_order() {
 }
 
 #[test]
-fn dates_bite_to_the_millisecond_with_sixty_seconds_before_the_first() {
+fn validity_is_exact_to_the_millisecond_with_sixty_seconds_of_skew_at_the_start() {
     let who = |from: i64, to: i64| Registration {
         not_before: Timestamp(from),
         not_after: Timestamp(to),
@@ -515,7 +515,7 @@ fn a_user_cannot_tell_a_missing_database_from_one_not_granted() {
         let operation = DatabaseOperation::ReadDocument;
         assert_eq!(decide_missing_database(Caller::Registered(&who), operation, NOW, 1), Ok(()));
     }
-    for caller in [Caller::Anonymous, Caller::Unknown(Thumbprint::of(b"nobody"))] {
+    for caller in [Caller::Anonymous, Caller::Unknown(Thumbprint::of(b"unregistered"))] {
         let operation = DatabaseOperation::ReadDocument;
         let missing = decide_missing_database(caller, operation, NOW, REVISION).unwrap_err();
         let there = decide_database(caller, operation, DATABASE, NOW, REVISION).unwrap_err();
@@ -525,7 +525,7 @@ fn a_user_cannot_tell_a_missing_database_from_one_not_granted() {
 }
 
 #[test]
-fn a_grant_opens_its_own_database_and_no_other() {
+fn grant_applies_only_to_its_database() {
     let who = principal("DA");
     let decide = |database| {
         decide_database(Caller::Registered(&who), DatabaseOperation::PutIndex, database, NOW, 1)
@@ -537,18 +537,18 @@ fn a_grant_opens_its_own_database_and_no_other() {
 }
 
 #[test]
-fn too_weak_a_grant_is_told_what_it_has_and_needs() {
+fn denial_reports_current_and_required_access() {
     let who = principal("RO");
     let operation = DatabaseOperation::PutDocument;
     let denied =
         decide_database(Caller::Registered(&who), operation, DATABASE, NOW, 3).unwrap_err();
     assert_eq!(denied.reason.code(), "DATABASE_ACCESS_DENIED");
     assert_eq!((denied.rule, denied.have.as_str()), ("B2.4a", "Read access"));
-    assert_eq!(denied.required, "ReadWrite access to the database");
+    assert_eq!(denied.required, "Read/Write access to the database");
 }
 
 #[test]
-fn the_nodes_own_permit_says_why() {
+fn internal_permit_records_its_reason() {
     let permit = Permit::internal(ServerOperation::PurgeCertificates, "expired certificates");
     assert_eq!(permit.author(), Author::Internal("expired certificates"));
     assert_eq!((permit.author().thumbprint(), permit.revision()), (None, 0));
@@ -559,7 +559,7 @@ fn the_nodes_own_permit_says_why() {
 }
 
 #[test]
-fn a_decision_takes_less_than_a_microsecond_where_it_is_allowed() {
+fn allowing_a_call_takes_less_than_a_microsecond() {
     let mut who = registration(Clearance::User, None);
     who.grants = (0..1_000).map(|id| (DatabaseId(id), Access::ReadWrite)).collect();
     let caller = Caller::Registered(&who);

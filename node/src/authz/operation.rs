@@ -80,7 +80,7 @@ pub enum DatabaseRule {
     Read,
     /// Read access. Below Admin, the response contains only what the caller may see.
     ReadFiltered,
-    /// ReadWrite access.
+    /// Read/Write access.
     ReadWrite,
     /// Admin access.
     Admin,
@@ -111,7 +111,7 @@ impl DatabaseRule {
     pub fn words(self) -> &'static str {
         match self {
             Self::Read | Self::ReadFiltered => "Read access to the database",
-            Self::ReadWrite => "ReadWrite access to the database",
+            Self::ReadWrite => "Read/Write access to the database",
             Self::Admin => "Admin access to the database",
         }
     }
@@ -180,20 +180,20 @@ operations! {
     /// The operations on the server or the cluster. Their rules cannot require access to a database.
     ServerOperation: ServerRule {
         // The cluster itself.
-        "B1.1" FormCluster "form-cluster" ClusterAdmin "Forms a cluster and registers its first Cluster Admin.";
-        "B1.2b" CreateJoinToken "create-join-token" ClusterAdmin "Makes a token that lets one node join.";
-        "B1.2c" ListJoinTokens "list-join-tokens" ClusterAdmin "Lists the open join tokens, without secrets.";
+        "B1.1" FormCluster "form-cluster" ClusterAdmin "Creates a cluster and registers its first Cluster Admin.";
+        "B1.2b" CreateJoinToken "create-join-token" ClusterAdmin "Creates a join token for one node.";
+        "B1.2c" ListJoinTokens "list-join-tokens" ClusterAdmin "Lists unused join tokens, without their secrets.";
         "B1.2d" RevokeJoinToken "revoke-join-token" ClusterAdmin "Revokes a join token.";
-        "B1.2e" JoinCluster "join-cluster" JoinToken "Joins as a node, with a join token.";
+        "B1.2e" JoinCluster "join-cluster" JoinToken "Joins a node to the cluster with a join token.";
         "B1.3" RemoveNode "remove-node" ClusterAdmin "Removes a node and revokes its certificate.";
-        "B1.4a" PromoteNode "promote-node" ClusterAdmin "Makes a learner a voter.";
-        "B1.4b" DemoteNode "demote-node" ClusterAdmin "Makes a voter a learner.";
+        "B1.4a" PromoteNode "promote-node" ClusterAdmin "Promotes a learner to voter.";
+        "B1.4b" DemoteNode "demote-node" ClusterAdmin "Demotes a voter to learner.";
         "B1.5a" ForceElection "force-election" ClusterAdmin "Forces a new election.";
         "B1.5b" SetElectionTimeout "set-election-timeout" ClusterAdmin "Changes the election timeout.";
-        "B1.5c" TransferLeader "transfer-leader" ClusterAdmin "Hands leadership of a group to a node.";
-        "B1.5d" TriggerSnapshot "trigger-snapshot" ClusterAdmin "Builds a snapshot of a group now.";
-        "B1.6a" SuspendObserver "suspend-observer" ClusterAdmin "Stops the cluster observer.";
-        "B1.6b" ResumeObserver "resume-observer" ClusterAdmin "Lets the cluster observer go on.";
+        "B1.5c" TransferLeader "transfer-leader" ClusterAdmin "Transfers leadership of a Raft group to a node.";
+        "B1.5d" TriggerSnapshot "trigger-snapshot" ClusterAdmin "Creates a snapshot of a Raft group.";
+        "B1.6a" SuspendObserver "suspend-observer" ClusterAdmin "Suspends the cluster observer.";
+        "B1.6b" ResumeObserver "resume-observer" ClusterAdmin "Resumes the cluster observer.";
         // Certificates. `certificates_rules` also decides which ones the caller may manage.
         "B1.7a" ListCertificates "list-certificates" Operator "Lists registered certificates.";
         "B1.7b" ViewCertificate "view-certificate" Operator "Shows one registered certificate.";
@@ -202,7 +202,7 @@ operations! {
         "B1.8c" EditAdminCertificate "edit-admin-certificate" ClusterAdmin "Edits a Cluster Admin or Cluster Node certificate.";
         "B1.8d" DeleteAdminCertificate "delete-admin-certificate" ClusterAdmin "Deletes a Cluster Admin or Cluster Node certificate.";
         "B1.8e" DisableAdminCertificate "disable-admin-certificate" ClusterAdmin "Disables or enables a Cluster Admin certificate.";
-        "B1.8f" SetSecurityPolicy "set-security-policy" ClusterAdmin "Sets the security policy: renewal, second factors.";
+        "B1.8f" SetSecurityPolicy "set-security-policy" ClusterAdmin "Sets the security policy for renewal and second factors.";
         "B1.8g" ViewSecurityPolicy "view-security-policy" ClusterAdmin "Shows the security policy.";
         "B1.9a" GenerateCertificate "generate-certificate" Operator "Generates an Operator or User certificate.";
         "B1.9b" UploadCertificate "upload-certificate" Operator "Registers an Operator or User certificate.";
@@ -210,10 +210,10 @@ operations! {
         "B1.9d" DeleteCertificate "delete-certificate" Operator "Deletes an Operator or User certificate.";
         "B1.9e" DisableCertificate "disable-certificate" Operator "Disables or enables an Operator or User certificate.";
         "B1.10a" ReplaceServerCertificate "replace-server-certificate" ClusterAdmin "Replaces the server certificates.";
-        "B1.10b" ViewServerCertificateReplacement "view-server-certificate-replacement" ClusterAdmin "Shows how far a replacement is.";
-        "B1.10c" ResetServerCertificateReplacement "reset-server-certificate-replacement" ClusterAdmin "Aborts a replacement.";
-        "B1.11a" RenewServerCertificate "renew-server-certificate" ClusterAdmin "Renews the server certificate, forced or when due.";
-        "B1.11b" ReloadServerCertificate "reload-server-certificate" ClusterAdmin "Loads the server certificate from its file again.";
+        "B1.10b" ViewServerCertificateReplacement "view-server-certificate-replacement" ClusterAdmin "Shows the progress of a server certificate replacement.";
+        "B1.10c" ResetServerCertificateReplacement "reset-server-certificate-replacement" ClusterAdmin "Aborts a server certificate replacement.";
+        "B1.11a" RenewServerCertificate "renew-server-certificate" ClusterAdmin "Renews the server certificate, on demand or when due.";
+        "B1.11b" ReloadServerCertificate "reload-server-certificate" ClusterAdmin "Reloads the server certificate from its file.";
         "B1.11c" ViewServerCertificateRenewal "view-server-certificate-renewal" ClusterAdmin "Shows renewal date and mode.";
         "B1.11d" ViewClusterDomains "view-cluster-domains" ClusterAdmin "Lists the host names a server certificate must cover.";
         "B1.12" ExportServerCertificates "export-server-certificates" Operator "Exports the public server certificates.";
@@ -225,83 +225,83 @@ operations! {
         // Databases as a whole.
         "B1.16a" CreateDatabase "create-database" Operator "Creates a database.";
         "B1.16b" DeleteDatabase "delete-database" Operator "Deletes a database and every grant on it.";
-        "B1.16c" EnableDatabase "enable-database" Operator "Lets a database answer calls again.";
-        "B1.16d" DisableDatabase "disable-database" Operator "Stops a database from answering calls.";
+        "B1.16c" EnableDatabase "enable-database" Operator "Enables a database.";
+        "B1.16d" DisableDatabase "disable-database" Operator "Disables a database.";
         "B1.16f" SetDatabaseLimit "set-database-limit" Operator "Sets the size limit of a database.";
         "B1.17" SetTaskState "set-task-state" Operator "Enables or disables an ongoing task.";
         "B1.18a" DefineExternalReplication "define-external-replication" Operator "Defines an external replication.";
         "B1.18b" DeleteExternalReplication "delete-external-replication" Operator "Deletes an external replication.";
         "B1.19a" CreateEtl "create-etl" Operator "Creates or changes an ETL task.";
         "B1.19b" DeleteEtl "delete-etl" Operator "Deletes an ETL task.";
-        "B1.19c" ResetEtl "reset-etl" Operator "Starts an ETL task from the beginning.";
+        "B1.19c" ResetEtl "reset-etl" Operator "Resets an ETL task.";
         "B1.20" MigrateDatabases "migrate-databases" Operator "Migrates databases from another server.";
-        "B1.21" ViewObserverDecisions "view-observer-decisions" Operator "Shows what the cluster observer decided.";
+        "B1.21" ViewObserverDecisions "view-observer-decisions" Operator "Shows the decisions of the cluster observer.";
         "B1.22a" WatchAdminLogs "watch-admin-logs" Operator "Streams the server's log.";
-        "B1.22b" ConfigureAdminLogs "configure-admin-logs" Operator "Changes what the server logs.";
-        "B1.22c" ViewAudit "view-audit" Operator "Lists the audit log, or follows it.";
-        "B1.22d" VerifyAudit "verify-audit" Operator "Verifies the chain of the audit log.";
+        "B1.22b" ConfigureAdminLogs "configure-admin-logs" Operator "Changes the logging configuration.";
+        "B1.22c" ViewAudit "view-audit" Operator "Lists or follows audit records.";
+        "B1.22d" VerifyAudit "verify-audit" Operator "Verifies the hash chain of the audit log.";
         "B1.22e" ExportAudit "export-audit" Operator "Exports the audit log.";
-        "B1.23a" DebugPackage "debug-package" Operator "Makes the debug package of one node.";
-        "B1.23b" ClusterDebugPackage "cluster-debug-package" Operator "Makes the debug package of all nodes.";
+        "B1.23a" DebugPackage "debug-package" Operator "Creates a debug package for one node.";
+        "B1.23b" ClusterDebugPackage "cluster-debug-package" Operator "Creates a debug package for all nodes.";
         "B1.24" ViewProcess "view-process" Operator "Shows process, memory, CPU and threads.";
         "B1.25" ExportDatabase "export-database" Operator "Exports a whole database.";
-        "B1.26" ImportDatabase "import-database" Operator "Imports documents that the caller sends.";
+        "B1.26" ImportDatabase "import-database" Operator "Imports uploaded documents.";
         "B1.27" ImportFromElsewhere "import-from-elsewhere" Operator "Imports from a folder, a bucket or another server.";
-        "B1.28a" WatchTraffic "watch-traffic" Operator "Watches calls as they arrive.";
+        "B1.28a" WatchTraffic "watch-traffic" Operator "Watches incoming requests.";
         "B1.28b" ViewConnections "view-connections" Operator "Lists open connections.";
-        "B1.28c" CloseConnections "close-connections" OperatorFiltered "Cuts open connections of a certificate.";
+        "B1.28c" CloseConnections "close-connections" OperatorFiltered "Closes the connections of a certificate.";
         "B1.29" PutClusterClientConfiguration "put-cluster-client-configuration" Operator "Sets the configuration of all clients.";
-        "B1.30" ViewDatabaseRecord "view-database-record" Operator "Shows the whole record of a database.";
+        "B1.30" ViewDatabaseRecord "view-database-record" Operator "Shows the full database record.";
         "B1.31a" AddDatabaseNode "add-database-node" Operator "Adds a node to a database's group.";
         "B1.31b" RemoveDatabaseNode "remove-database-node" Operator "Removes a node from a database's group.";
         "B1.31c" ReorderDatabaseNodes "reorder-database-nodes" Operator "Reorders or promotes the nodes of a database's group.";
         "B1.31d" SetDatabaseDistribution "set-database-distribution" Operator "Changes how a database is distributed.";
-        "B1.32a" ListRestorePoints "list-restore-points" Operator "Lists the points a database can be restored to.";
+        "B1.32a" ListRestorePoints "list-restore-points" Operator "Lists the restore points of a database.";
         "B1.32b" RestoreDatabase "restore-database" Operator "Restores a database from a backup.";
         "B1.33a" CompactDatabase "compact-database" Operator "Compacts a database's files.";
         "B1.33b" CompactIndexes "compact-indexes" Operator "Compacts a database's index files.";
         "B1.34" ViewMetrics "view-metrics" Operator "Shows the server's metrics.";
-        "B1.35" ViewRemoteBuild "view-remote-build" Operator "Shows the build of another server.";
+        "B1.35" ViewRemoteBuild "view-remote-build" Operator "Shows build information of another server.";
         // Part B.2 of the matrix.
         "B2.33a" StartTransactionRecording "start-transaction-recording" ClusterAdmin "Starts recording a database's transactions.";
         "B2.33b" StopTransactionRecording "stop-transaction-recording" ClusterAdmin "Stops recording a database's transactions.";
         "B2.35" ListDatabases "list-databases" RegisteredFiltered "Lists databases.";
         "B2.36a" ViewTopology "view-topology" Registered "Shows the nodes and their addresses.";
-        "B2.36b" ViewNode "view-node" Registered "Shows the answering node.";
+        "B2.36b" ViewNode "view-node" Registered "Shows the connected node.";
         "B2.38a" ViewBuild "view-build" Registered "Shows the server's version.";
         "B2.38b" ViewLicence "view-licence" Registered "Shows the licence and its terms.";
         "B2.39" WatchNotifications "watch-notifications" RegisteredFiltered "Streams the server's notifications.";
-        "B2.41" WhoAmI "who-am-i" Public "Tells callers who they are.";
-        "B2.41b" ExplainAccess "explain-access" RegisteredFiltered "Says what a certificate may do, and why.";
-        "B2.42a" TwoFactorLogIn "two-factor-log-in" Registered "Opens a two-factor session.";
-        "B2.42b" TwoFactorLogOut "two-factor-log-out" Registered "Ends a two-factor session.";
-        "B2.42c" ViewTwoFactor "view-two-factor" Public "Shows how two-factor sessions are set up.";
+        "B2.41" WhoAmI "who-am-i" Public "Shows the caller's identity, clearance and database access.";
+        "B2.41b" ExplainAccess "explain-access" RegisteredFiltered "Explains the effective permissions of a certificate.";
+        "B2.42a" TwoFactorLogIn "two-factor-log-in" Registered "Opens a second-factor session.";
+        "B2.42b" TwoFactorLogOut "two-factor-log-out" Registered "Ends a second-factor session.";
+        "B2.42c" ViewTwoFactor "view-two-factor" Public "Shows the second-factor settings.";
         // To change the second factor of another certificate, the caller must also be allowed to edit that certificate.
-        "B2.42d" EnrolTwoFactor "enrol-two-factor" Registered "Makes a second factor for a certificate.";
-        "B2.42e" ConfirmTwoFactor "confirm-two-factor" Registered "Makes one's own second factor count, with a first code.";
-        "B2.42f" RemoveTwoFactor "remove-two-factor" Registered "Takes the second factor off a certificate.";
+        "B2.42d" EnrolTwoFactor "enrol-two-factor" Registered "Sets up a second factor for a certificate.";
+        "B2.42e" ConfirmTwoFactor "confirm-two-factor" Registered "Activates the caller's second factor with a first code.";
+        "B2.42f" RemoveTwoFactor "remove-two-factor" Registered "Removes the second factor from a certificate.";
         "B2.43" PurgeCertificates "purge-certificates" OperatorFiltered "Deletes expired certificates that the caller may manage.";
-        "B2.44" ListLocalCertificates "list-local-certificates" Operator "Lists certificates trusted by this node alone.";
-        "B2.45a" DeleteLocalCertificate "delete-local-certificate" ClusterAdmin "Deletes a certificate trusted by this node alone.";
+        "B2.44" ListLocalCertificates "list-local-certificates" Operator "Lists certificates trusted only by this node.";
+        "B2.45a" DeleteLocalCertificate "delete-local-certificate" ClusterAdmin "Deletes a certificate trusted only by this node.";
         "B2.45b" ApplyLocalCertificates "apply-local-certificates" ClusterAdmin "Registers this node's own certificates in the cluster.";
-        "B2.46" GenerateSecretKey "generate-secret-key" Registered "Makes a random secret key.";
+        "B2.46" GenerateSecretKey "generate-secret-key" Registered "Generates a random secret key.";
         "B2.47a" ListSecretKeys "list-secret-keys" Operator "Lists the names of secret keys.";
         "B2.47b" PutSecretKey "put-secret-key" Operator "Stores a new secret key.";
         "B2.47c" DistributeSecretKey "distribute-secret-key" Operator "Sends a secret key to nodes.";
         "B2.48" RotateKey "rotate-key" ClusterAdmin "Replaces a stored secret key.";
         "B2.49" CreateEncryptedDatabase "create-encrypted-database" Operator "Creates a database with its own secret key.";
         "B2.50" ConfigureServerWideTasks "configure-server-wide-tasks" ClusterAdmin "Configures backups, replication and tasks of all databases.";
-        "B2.51" ViewServerConfiguration "view-server-configuration" ClusterAdmin "Shows the server's configuration, secrets masked.";
+        "B2.51" ViewServerConfiguration "view-server-configuration" ClusterAdmin "Shows the server configuration with secrets masked.";
         "B2.54a" ViewClusterStatus "view-cluster-status" Operator "Shows every group's leader, term, log and state hash.";
         "B2.54b" ViewRaftLog "view-raft-log" Operator "Shows the Raft log and its history.";
-        "B2.56" PeerCall "peer-call" Member "Speaks as a peer: Raft, heartbeats, forwarded calls.";
+        "B2.56" PeerCall "peer-call" Member "Uses the peer protocol: Raft, heartbeats and forwarded calls.";
         "B2.57" ViewMonitoring "view-monitoring" Operator "Reads the monitoring endpoints.";
         "B2.58a" TestConnection "test-connection" Operator "Tests a connection to another server.";
-        "B2.58b" BrowseFolders "browse-folders" Operator "Lists folders of the server for a path field.";
+        "B2.58b" BrowseFolders "browse-folders" Operator "Browses folders on the server.";
         "B2.59" AcceptTerms "accept-terms" Operator "Accepts the terms of use.";
-        "B2.60" ViewPublicPage "view-public-page" Public "Shows health, icons and the page that explains a refused certificate.";
+        "B2.60" ViewPublicPage "view-public-page" Public "Shows health status, icons and the certificate error page.";
         "B2.61" SetUp "set-up" SetupOnly "Sets up a server that has no cluster yet.";
-        "B2.62" ViewStudio "view-studio" Registered "Opens the studio.";
+        "B2.62" ViewStudio "view-studio" Registered "Opens the Studio.";
     }
 }
 
@@ -312,11 +312,11 @@ operations! {
         "B1.37" PutScriptIndex "put-script-index" Admin "Stores an index that runs a script.";
         "B1.38" DeleteIndex "delete-index" Admin "Deletes an index.";
         "B1.39" SetIndexState "set-index-state" Admin "Starts, stops, enables or disables an index, or indexing.";
-        "B1.40" ConfigureConflicts "configure-conflicts" Admin "Solves replication conflicts and configures how.";
+        "B1.40" ConfigureConflicts "configure-conflicts" Admin "Resolves replication conflicts and configures conflict resolution.";
         "B1.41a" ConfigureRevisions "configure-revisions" Admin "Configures and enforces revisions.";
         "B1.41b" DeleteRevisions "delete-revisions" Admin "Deletes revisions of documents.";
-        "B1.42" ConfigureExpiration "configure-expiration" Admin "Defines expiration.";
-        "B1.43a" BackUp "back-up" Admin "Makes a backup now.";
+        "B1.42" ConfigureExpiration "configure-expiration" Admin "Configures document expiration.";
+        "B1.43a" BackUp "back-up" Admin "Creates a one-time backup.";
         "B1.43b" ConfigureBackup "configure-backup" Admin "Defines or deletes a periodic backup.";
         "B1.43c" ViewBackup "view-backup" Admin "Shows a periodic backup.";
         "B1.44a" PutConnectionString "put-connection-string" Admin "Stores a connection string.";
@@ -325,21 +325,21 @@ operations! {
         "B1.45" PutClientConfiguration "put-client-configuration" Admin "Sets the configuration of the database's clients.";
         "B1.46" ViewTransactions "view-transactions" Admin "Shows the storage transactions.";
         "B1.47" MigrateSql "migrate-sql" Admin "Reads a SQL schema and imports from it.";
-        "B1.48a" ReadOther "read-other" Read "Reads whatever has no row of its own.";
-        "B1.48b" WriteOther "write-other" ReadWrite "Writes whatever has no row of its own.";
+        "B1.48a" ReadOther "read-other" Read "Performs reads that no other operation covers.";
+        "B1.48b" WriteOther "write-other" ReadWrite "Performs writes that no other operation covers.";
         "B2.1a" ReadDocument "read-document" Read "Reads a document or its metadata.";
         "B2.1b" ListDocuments "list-documents" Read "Lists or streams documents.";
         "B2.2" QueryDocuments "query-documents" Read "Queries documents.";
-        "B2.3" QueryWithNewIndex "query-with-new-index" Read "Queries in a way that makes an automatic index.";
+        "B2.3" QueryWithNewIndex "query-with-new-index" Read "Runs a query that creates an automatic index.";
         "B2.4a" PutDocument "put-document" ReadWrite "Stores a document.";
-        "B2.4b" PatchDocument "patch-document" ReadWrite "Changes a part of a document.";
+        "B2.4b" PatchDocument "patch-document" ReadWrite "Patches a document.";
         "B2.4c" DeleteDocument "delete-document" ReadWrite "Deletes a document.";
-        "B2.4d" BatchWrite "batch-write" ReadWrite "Writes several documents at once.";
-        "B2.5a" DeleteByQuery "delete-by-query" ReadWrite "Deletes all documents that a query finds.";
-        "B2.5b" PatchByQuery "patch-by-query" ReadWrite "Changes all documents that a query finds.";
+        "B2.4d" BatchWrite "batch-write" ReadWrite "Writes a batch of documents.";
+        "B2.5a" DeleteByQuery "delete-by-query" ReadWrite "Deletes all documents that match a query.";
+        "B2.5b" PatchByQuery "patch-by-query" ReadWrite "Patches all documents that match a query.";
         "B2.6" WriteCompareExchange "write-compare-exchange" ReadWrite "Writes compare-exchange values and cluster-wide transactions.";
         "B2.7" ReadCompareExchange "read-compare-exchange" Read "Reads compare-exchange values.";
-        "B2.8" TakeIdentity "take-identity" ReadWrite "Takes or returns numbers for document ids.";
+        "B2.8" TakeIdentity "take-identity" ReadWrite "Reserves or releases ranges of document IDs.";
         "B2.9" ReadAttachment "read-attachment" Read "Reads attachments.";
         "B2.10" WriteAttachment "write-attachment" ReadWrite "Stores or deletes attachments.";
         "B2.11" ReadSeries "read-series" Read "Reads counters and time series.";
@@ -351,17 +351,17 @@ operations! {
         "B2.17" TuneIndex "tune-index" ReadWrite "Resets, locks or prioritises an index; clears its errors.";
         "B2.18" ManageSubscription "manage-subscription" ReadWrite "Creates, changes or deletes a subscription.";
         "B2.19" ConsumeSubscription "consume-subscription" Read "Receives a subscription's documents.";
-        "B2.20" WatchChanges "watch-changes" Read "Watches changes of documents.";
+        "B2.20" WatchChanges "watch-changes" Read "Watches document changes.";
         "B2.21" ListTasks "list-tasks" Read "Lists ongoing tasks and their state.";
         "B2.22" ManageAnalyzers "manage-analyzers" Admin "Stores or deletes sorters and analyzers.";
         "B2.23" ConfigureStorage "configure-storage" Admin "Configures compression and refresh.";
         "B2.24" ConfigureDatabase "configure-database" Admin "Reads and writes the database's settings.";
-        "B2.25" ViewConfiguration "view-configuration" Read "Shows what clients need of the configuration.";
+        "B2.25" ViewConfiguration "view-configuration" Read "Shows the client configuration.";
         // Rows 26 and 27 (replication through a hub) have no operation: a hub accepts the certificates on its own list,
         // without a grant.
         "B2.28" KillOperation "kill-operation" ReadWrite "Stops a running query or operation.";
         "B2.29" ViewOperations "view-operations" Read "Shows running operations.";
-        "B2.30" DatabaseDebugPackage "database-debug-package" ReadFiltered "Makes the database's debug package.";
+        "B2.30" DatabaseDebugPackage "database-debug-package" ReadFiltered "Creates a debug package for the database.";
         "B2.31" ViewStatistics "view-statistics" Read "Shows statistics, health and storage.";
         "B2.32" ReplayTransactions "replay-transactions" ReadWrite "Replays recorded transactions.";
         "B2.34" CreateSampleData "create-sample-data" ReadWrite "Creates sample data.";

@@ -86,7 +86,7 @@ pub fn decide_database(
     let who = proven(&Asking::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
     let have = who.0.access(database);
     if have.is_none_or(|have| have < operation.required()) {
-        return Err(asked.access_denied(have.map(|have| have.title())));
+        return Err(asked.access_denied(have.map(|have| have.label())));
     }
     Ok(DatabasePermit::new(operation, database, who.author(), revision))
 }
@@ -319,16 +319,17 @@ impl Requirement {
                 DeniedReason::CertificateRequired,
                 "no certificate".to_owned(),
                 format!(
-                    "No client certificate was presented, and this call requires {required}. \
-                     Connect with a certificate that an administrator of this cluster registered."
+                    "No client certificate was presented. This call requires {required}. Connect with a certificate \
+                     that is registered in this cluster."
                 ),
             ),
             Refused::Unknown(thumbprint) => (
                 DeniedReason::CertificateUnknown,
-                "a certificate that is not registered".to_owned(),
+                "an unregistered certificate".to_owned(),
                 format!(
-                    "The certificate {thumbprint} is not registered in this cluster; who issued it does not \
-                     matter. Ask an administrator to register it, or connect with one that is registered."
+                    "The certificate {thumbprint} is not registered in this cluster. Certificates must be registered \
+                     regardless of their issuer. Ask an administrator to register it, or use a registered \
+                     certificate."
                 ),
             ),
             Refused::Disabled => (
@@ -342,8 +343,8 @@ impl Requirement {
                 DeniedReason::CertificateNotYetValid,
                 "a certificate that is not yet valid".to_owned(),
                 format!(
-                    "This certificate is valid from {} on, which has not come yet. Wait, check the clocks, or \
-                     ask an administrator for another one.",
+                    "This certificate is not valid until {}. Wait until then, check the system clocks, or ask an \
+                     administrator for another certificate.",
                     moment(who.not_before)
                 ),
             ),
@@ -357,16 +358,16 @@ impl Requirement {
             ),
             Refused::NoSession => (
                 DeniedReason::SecondFactorRequired,
-                "a certificate without a live session".to_owned(),
-                "This certificate has a second factor, and this call belongs to no live session of it. Log in with a \
-                 code (`rookery second-factor login`) and send the session's token with each call."
+                "a certificate without an active session".to_owned(),
+                "This certificate requires a second factor, and the call has no active session. Log in with a code \
+                 (`rookery second-factor login`) and send the session token with each call."
                     .to_owned(),
             ),
             Refused::NotEnrolled => (
                 DeniedReason::SecondFactorNotEnrolled,
                 "a certificate without a second factor".to_owned(),
-                "This cluster demands a second factor of this clearance, and this certificate has none. Make one \
-                 (`rookery second-factor enrol`) and confirm it with a code."
+                "The security policy requires a second factor for this clearance, but this certificate does not have \
+                 one. Set one up (`rookery second-factor enrol`) and confirm it with a code."
                     .to_owned(),
             ),
         };
@@ -375,8 +376,8 @@ impl Requirement {
 
     fn clearance_too_low(&self, have: Clearance) -> Denied {
         let message = format!(
-            "The operation {} requires {}, and this certificate has {have} clearance. Use a certificate with the \
-             clearance, or ask an administrator to do it.",
+            "The operation {} requires {}, but this certificate has {have} clearance. Use a certificate with the \
+             required clearance, or ask an administrator.",
             self.operation, self.required
         );
         self.denied(DeniedReason::ClearanceTooLow, format!("{have} clearance"), message)
@@ -386,24 +387,24 @@ impl Requirement {
     fn access_denied(&self, have: Option<&str>) -> Denied {
         let have = have.map_or_else(|| "no access".to_owned(), |have| format!("{have} access"));
         let message = format!(
-            "The operation {} requires {}, and this certificate has {have} to a database of that name. Ask an \
-             administrator for the access, or check the name.",
+            "The operation {} requires {}, but this certificate has {have}. Check the database name, or ask an \
+             administrator for access.",
             self.operation, self.required
         );
         self.denied(DeniedReason::DatabaseAccessDenied, have, message)
     }
 
     fn not_a_member(&self, have: Clearance) -> Denied {
-        let message = "Only current members of the cluster are heard here, each with its own node certificate. Join \
-                       the node first; clients use the client listener."
+        let message = "The peer listener accepts only the node certificates of current cluster members. Join the node \
+             to the cluster first. Clients must use the client listener."
             .to_owned();
-        let have = format!("a {have} certificate that belongs to no member");
+        let have = format!("a {have} certificate that does not belong to a member");
         self.denied(DeniedReason::NotAMember, have, message)
     }
 
     fn setup_over(&self) -> Denied {
-        let message = "A server is set up by whoever owns its files, before it belongs to a cluster; no certificate \
-                       can do it. Use the admin socket on the machine itself."
+        let message = "A server can be set up only locally, before it joins a cluster. Use the admin socket on the \
+             server, as the owner of the data folder."
             .to_owned();
         self.denied(DeniedReason::SetupOver, "a certificate".to_owned(), message)
     }

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_of_all_rpcs_are_reviewed() {
+    fn rpc_rules_match_the_golden_file() {
         let mut printed = "# Each RPC, the operation that it needs, and the largest request in KiB. Rewrite with UPDATE_GOLDEN=1.\n"
             .to_owned();
         let mut sorted: Vec<_> = rpcs().collect();

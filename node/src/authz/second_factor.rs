@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_session_a_certificate_opens_what_leads_to_one_and_nothing_else() {
+    fn without_a_session_only_login_operations_are_allowed() {
         let open = ["two-factor-log-in", "two-factor-log-out"];
         for clearance in [Clearance::User, Clearance::Operator, Clearance::ClusterAdmin] {
             let none = who(clearance, WITHOUT_SESSION);
@@ -150,7 +150,7 @@ mod tests {
             }
             let without_token = Caller::Unproven(&live, Gap::Token);
             let refused_without = refused(without_token, DeniedReason::SecondFactorRequired);
-            assert_eq!(refused_without, all_but(&open[..1]), "a session ends with its token alone");
+            assert_eq!(refused_without, all_but(&open[..1]), "ending a session requires its token");
             let nothing = BTreeSet::new();
             let open = Caller::Registered(&live);
             assert_eq!(refused(open, DeniedReason::SecondFactorRequired), nothing);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn who_must_get_a_second_factor_first_may_get_it_and_nothing_else() {
+    fn caller_without_a_required_second_factor_can_only_enrol() {
         let open =
             ["two-factor-log-in", "two-factor-log-out", "enrol-two-factor", "confirm-two-factor"];
         let bare = who(Clearance::ClusterAdmin, None);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_known_by_its_certificate_alone() {
+    fn members_need_no_second_factor() {
         let mut node = who(Clearance::ClusterNode, WITHOUT_SESSION);
         let count = all_but(&["two-factor-log-in", "two-factor-log-out"]).len();
         let reason = DeniedReason::SecondFactorRequired;
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_session_nobody_learns_which_databases_there_are() {
+    fn databases_are_not_revealed_without_a_session() {
         let none = who(Clearance::Operator, WITHOUT_SESSION);
         let (caller, operation) = (Caller::Registered(&none), DatabaseOperation::ReadDocument);
         let missing = decide_missing_database(caller, operation, NOW, 1).unwrap_err();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_prints_no_digest() {
+    fn debug_output_of_a_session_omits_the_digest() {
         let session = Session { expires: NOW, token_digest: Some([0xab; 32]) };
         assert!(!format!("{session:?}").contains("171"));
     }

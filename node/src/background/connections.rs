@@ -1,4 +1,4 @@
-//! Closes connections after a revocation or expiry, and reserves places for members on the peer listener.
+//! Closes connections after a revocation or expiry, and reserves slots for members on the peer listener.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ pub async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
         let after = consensus.registry();
         let lost = cluster::lost_rights(&before, &after);
         if !lost.is_empty() {
-            tracing::info!(certificates = ?lost, revision = after.revision, "rights were taken away");
+            tracing::info!(certificates = ?lost, revision = after.revision, "permissions were revoked");
             connections.iter().for_each(|connections| connections.revoke(&lost));
         }
         before = after;
@@ -52,14 +52,14 @@ pub async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
         let now = consensus.leader_time();
         let ended: Vec<_> = consensus.registry().sessions_ended(looked, now).collect();
         if !ended.is_empty() {
-            tracing::info!(certificates = ?ended, "sessions are over");
+            tracing::info!(certificates = ?ended, "sessions have expired");
             connections.revoke(&ended);
         }
         looked = now;
     }
 }
 
-/// Reserves places on the peer listener for the addresses of members, so that a flood of handshakes from other
+/// Reserves slots on the peer listener for the addresses of members, so that a flood of handshakes from other
 /// addresses cannot lock members out.
 pub async fn prefer_members(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.peer);

@@ -65,9 +65,9 @@ fn tell(registration: &Registration, threshold: u32, at: Timestamp) {
     let Registration { thumbprint, name, clearance, not_after, .. } = registration;
     let days_left = not_after.0.saturating_sub(at.0).div_euclid(DAY_MS);
     if *clearance == Clearance::ClusterNode {
-        tracing::warn!(%thumbprint, name, threshold, days_left, "the certificate of a node expires");
+        tracing::warn!(%thumbprint, name, threshold, days_left, "node certificate is expiring or has expired");
     } else {
-        tracing::info!(%thumbprint, %clearance, threshold, days_left, "a certificate expires");
+        tracing::info!(%thumbprint, %clearance, threshold, days_left, "certificate is expiring or has expired");
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thresholds_are_passed_one_after_the_other() {
+    fn expiry_thresholds_are_reached_in_order() {
         let at = Timestamp(1_000 * DAY_MS);
         let check = |left_ms: i64, expected| {
             let not_after = Timestamp(at.0 + left_ms);

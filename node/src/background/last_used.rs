@@ -53,7 +53,7 @@ async fn record(edge: &Edge, within: Duration) {
         let command = ClusterCommand { command: Some(Command::RecordUse(record)) };
         let told = edge.engine.propose_as_member(command, Instant::now() + within).await;
         if let Err(error) = told {
-            tracing::debug!(%error, "the uses of certificates are not recorded yet");
+            tracing::debug!(%error, "could not record certificate usage");
             edge.recognition.uses.put_back(chunk.iter().copied());
             chunks.for_each(|rest| edge.recognition.uses.put_back(rest.iter().copied()));
             return;

@@ -45,11 +45,11 @@ jobs! {
     "revoked connections" "after a change of the registry" Drop connections::close_revoked;
     "expired connections" "every 250 ms" Drop connections::close_expired;
     "ended sessions" "every 500 ms" Drop connections::end_sessions;
-    "places for members" "every 30 seconds" Drop connections::prefer_members;
+    "connection slots for members" "every 30 seconds" Drop connections::prefer_members;
     "cluster secret" "every second" Drop cluster_secret::keep;
     "sealing key" "after a change of the registry" Drop sealing_key::keep_registered;
     "well-known admins" "once" Drop well_known_admins::declare;
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
-    "last use of certificates" "every minute, and at the end" Finish last_used::record_regularly;
-    "samples of metrics" "every 10 seconds" Drop metrics::sample_regularly;
+    "last use of certificates" "every minute, and at shutdown" Finish last_used::record_regularly;
+    "metrics sampling" "every 10 seconds" Drop metrics::sample_regularly;
 }

@@ -30,7 +30,7 @@ pub async fn keep_registered(node: Arc<Background>, _: CancellationToken) {
                     if error.is_unavailable() {
                         tracing::debug!(%error, "the sealing key is not registered yet");
                     } else {
-                        tracing::warn!(%error, "the sealing key cannot be registered; it is tried again");
+                        tracing::warn!(%error, "cannot register the sealing key; retrying");
                     }
                     tokio::time::sleep(TELL_AGAIN).await;
                     continue;

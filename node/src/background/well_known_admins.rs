@@ -32,7 +32,7 @@ pub async fn declare(node: Arc<Background>, _: CancellationToken) {
         match try_declare(consensus, wanted).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::debug!(%error, "the well-known admins are not declared yet");
+                tracing::debug!(%error, "cannot declare the well-known admins; retrying");
                 tokio::time::sleep(AGAIN).await;
             }
         }

@@ -23,7 +23,7 @@ pub(super) fn check(bytes: &[u8]) -> Result<(), Refused> {
 /// Validates the first value of `bytes`. Returns its tag and the bytes that follow.
 fn value(bytes: &[u8], depth: usize) -> Result<(u8, &[u8]), Refused> {
     if depth > DEPTH_MAX {
-        return Err(Refused::Malformed("it is nested too deep"));
+        return Err(Refused::Malformed("it is nested too deeply"));
     }
     let (tag, content, rest) = split_value(bytes)?;
     if tag & 0x20 != 0 {
@@ -42,17 +42,17 @@ pub(super) fn split_value(bytes: &[u8]) -> Result<(u8, &[u8], &[u8]), Refused> {
     let (tag, bytes) = split(bytes)?;
     if tag & 0x1f == 0x1f {
         // X.509 and related formats have no tags above 30, so the long form is never canonical.
-        return Err(Refused::NotCanonical("a tag in long form"));
+        return Err(Refused::NotCanonical("a long-form tag"));
     }
     let (length, bytes) = length(bytes)?;
     let Some((content, rest)) = bytes.split_at_checked(length) else {
-        return Err(Refused::Malformed("it is cut off"));
+        return Err(Refused::Malformed("it is truncated"));
     };
     Ok((tag, content, rest))
 }
 
 fn split(bytes: &[u8]) -> Result<(u8, &[u8]), Refused> {
-    let (first, rest) = bytes.split_first().ok_or(Refused::Malformed("it is cut off"))?;
+    let (first, rest) = bytes.split_first().ok_or(Refused::Malformed("it is truncated"))?;
     Ok((*first, rest))
 }
 
@@ -68,13 +68,13 @@ fn length(bytes: &[u8]) -> Result<(usize, &[u8]), Refused> {
     for place in 0..first & 0x7f {
         let (byte, behind) = split(rest)?;
         if place == 0 && byte == 0 || place >= 4 {
-            return Err(Refused::NotCanonical("a length that is longer than need be"));
+            return Err(Refused::NotCanonical("a non-minimal length encoding"));
         }
         length = length << 8 | usize::from(byte);
         rest = behind;
     }
     if length < 0x80 {
-        return Err(Refused::NotCanonical("a length that is longer than need be"));
+        return Err(Refused::NotCanonical("a non-minimal length encoding"));
     }
     Ok((length, rest))
 }
@@ -82,7 +82,7 @@ fn length(bytes: &[u8]) -> Result<(usize, &[u8]), Refused> {
 fn constructed(tag: u8, mut content: &[u8], depth: usize) -> Result<(), Refused> {
     let universal = tag & 0xc0 == 0;
     if universal && tag != 0x30 && tag != 0x31 {
-        return Err(Refused::NotCanonical("a string in pieces"));
+        return Err(Refused::NotCanonical("a constructed string"));
     }
     while !content.is_empty() {
         (_, content) = value(content, depth + 1)?;
@@ -93,13 +93,13 @@ fn constructed(tag: u8, mut content: &[u8], depth: usize) -> Result<(), Refused>
 fn primitive(tag: u8, content: &[u8]) -> Result<(), Refused> {
     match (tag, content) {
         (0x01, [0x00 | 0xff]) => Ok(()),
-        (0x01, _) => Err(Refused::NotCanonical("a boolean other than 00 and FF")),
-        (0x02 | 0x0a, []) => Err(Refused::Malformed("a number without digits")),
+        (0x01, _) => Err(Refused::NotCanonical("a boolean other than 00 or FF")),
+        (0x02 | 0x0a, []) => Err(Refused::Malformed("an empty integer")),
         (0x02 | 0x0a, [0x00, 0x00..=0x7f, ..] | [0xff, 0x80..=0xff, ..]) => {
-            Err(Refused::NotCanonical("a number that is longer than need be"))
+            Err(Refused::NotCanonical("a non-minimal integer encoding"))
         }
         (0x03, content) => bit_string(content),
-        (0x05, [_, ..]) => Err(Refused::Malformed("a null with content")),
+        (0x05, [_, ..]) => Err(Refused::Malformed("a non-empty NULL")),
         (0x06, []) => Err(Refused::Malformed("an empty object identifier")),
         (0x30 | 0x31 | 0x10 | 0x11, _) => Err(Refused::NotCanonical("a primitive sequence")),
         _ => Ok(()),
@@ -116,7 +116,7 @@ fn bit_string(content: &[u8]) -> Result<(), Refused> {
     };
     let padding = content.last().copied().unwrap_or_default() & ((1_u8 << unused) - 1);
     if unused > 0 && padding != 0 {
-        return Err(Refused::NotCanonical("a bit string with set padding"));
+        return Err(Refused::NotCanonical("a bit string with non-zero padding"));
     }
     Ok(())
 }

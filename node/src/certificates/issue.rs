@@ -92,7 +92,7 @@ pub fn issue_node(
 ) -> Result<Issued, Error> {
     if names.is_empty() || names.len() > limits::NODE_CERTIFICATE_NAMES_MAX {
         let max = limits::NODE_CERTIFICATE_NAMES_MAX;
-        return Err(Error::Request(format!("a node certificate takes 1 to {max} host names")));
+        return Err(Error::Request(format!("a node certificate must have 1 to {max} host names")));
     }
     names.iter().try_for_each(|name| host(name))?;
     let mut params = params(request, names.to_vec())?;
@@ -122,7 +122,7 @@ fn params(request: &IssueRequest, names: Vec<String>) -> Result<CertificateParam
     let mut params = CertificateParams::new(names).map_err(request_error)?;
     params.distinguished_name = common_name(&request.common_name)?;
     if request.not_after <= request.not_before {
-        return Err(Error::Request("it would end before it begins".to_owned()));
+        return Err(Error::Request("it would expire before it becomes valid".to_owned()));
     }
     // rcgen's date type comes from a crate that is not a dependency here, so dates are durations since 1970.
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -140,14 +140,16 @@ fn host(name: &str) -> Result<(), Error> {
     let plain = name.strip_prefix("*.").unwrap_or(name);
     match ServerName::try_from(plain) {
         Ok(_) => Ok(()),
-        Err(_) => Err(Error::Request(format!("{name:?} is neither a host name nor an address"))),
+        Err(_) => Err(Error::Request(format!("{name:?} is not a valid host name or IP address"))),
     }
 }
 
 fn common_name(name: &str) -> Result<DistinguishedName, Error> {
     let name: String = name.trim().chars().take(COMMON_NAME_CHARS_MAX).collect();
     if name.is_empty() || name.chars().any(char::is_control) {
-        return Err(Error::Request("a common name must have visible characters only".to_owned()));
+        return Err(Error::Request(
+            "the common name must contain only visible characters".to_owned(),
+        ));
     }
     let mut distinguished = DistinguishedName::new();
     distinguished.push(DnType::CommonName, name);
@@ -157,7 +159,9 @@ fn common_name(name: &str) -> Result<DistinguishedName, Error> {
 fn since_1970(at: Timestamp) -> Result<Duration, Error> {
     let seconds = at.0.div_euclid(1_000);
     if !(0..=LAST_SECOND).contains(&seconds) {
-        return Err(Error::Request("its dates must lie between 1970 and 9999".to_owned()));
+        return Err(Error::Request(
+            "the validity period must be between the years 1970 and 9999".to_owned(),
+        ));
     }
     Ok(Duration::from_secs(seconds.unsigned_abs()))
 }
@@ -188,12 +192,12 @@ fn signed(params: CertificateParams, issuer: &Issuer<'_, KeyPair>) -> Result<Iss
 fn issuer(der: &[u8], key_pem: &str) -> Result<Issuer<'static, KeyPair>, Error> {
     let because = |why: &str| Error::Issuer(why.to_owned());
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
-        .map_err(|_| because("its private key is not in PEM, or is encrypted"))?;
+        .map_err(|_| because("its private key is encrypted or not in PEM format"))?;
     let key = KeyPair::try_from(&key)
-        .map_err(|_| because("its private key is damaged or of an unsupported kind"))?;
+        .map_err(|_| because("its private key is malformed or of an unsupported type"))?;
     let certificate = x509(der).map_err(|why| Error::Issuer(why.to_string()))?;
     if certificate.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-        return Err(because("its certificate and its private key do not belong together"));
+        return Err(because("its certificate and private key do not match"));
     }
     Issuer::from_ca_cert_der(&CertificateDer::from(der), key)
         .map_err(|why| Error::Issuer(why.to_string()))

@@ -57,152 +57,174 @@ pub enum Refused {
     #[error("the certificate is empty")]
     Empty,
     /// The input is too large.
-    #[error("the certificate is too large: {bytes} bytes, at most {bytes_max} are taken")]
+    #[error("the certificate is too large: {bytes} bytes (maximum {bytes_max})")]
     TooLarge {
         /// Size of the input.
         bytes: usize,
         /// Largest accepted size.
         bytes_max: usize,
     },
-    /// The input is not an X.509 certificate. Also used if a node's identity lacks a usable private key.
+    /// The input is not an X.509 certificate.
     #[error("this is not an X.509 certificate: {0}")]
     Malformed(&'static str),
     /// The certificate is not encoded in DER. Another encoding of the same certificate would have another thumbprint.
-    #[error("the certificate is not in DER, the one exact encoding: {0}; export it again")]
+    #[error("the certificate is not valid DER: it contains {0}; export it again")]
     NotCanonical(&'static str),
     /// The certificate is followed by more bytes.
-    #[error("{0} bytes follow the certificate; give the certificate alone")]
+    #[error("the certificate is followed by {0} extra bytes; provide only the certificate")]
     TrailingBytes(usize),
     /// The text contains no certificate.
-    #[error("no certificate was found; give one as PEM (-----BEGIN CERTIFICATE-----) or as DER")]
+    #[error(
+        "no certificate was found; provide one in PEM (-----BEGIN CERTIFICATE-----) or DER format"
+    )]
     NoCertificate,
     /// The text contains more certificates than are accepted.
-    #[error("{0} certificates were found, and one is expected; give the holder's alone")]
+    #[error("expected one certificate but found {0}; provide only the leaf certificate")]
     SeveralCertificates(usize),
+    /// A node's certificate chain has more than [`limits::CERTIFICATE_CHAIN_MAX`] certificates.
+    #[error(
+        "the certificate chain is too long: {count} certificates (maximum {count_max}); omit the root CA or use a \
+         shorter chain"
+    )]
+    ChainTooLong {
+        /// Number of certificates in the chain.
+        count: usize,
+        /// Largest accepted number.
+        count_max: usize,
+    },
+    /// A node's certificate has no private key, or only an encrypted PEM key.
+    #[error(
+        "no usable private key was found; include the certificate's key, as unencrypted PEM or in a PKCS#12 file"
+    )]
+    NoPrivateKey,
+    /// A node's PEM file contains more than one private key.
+    #[error("more than one private key was found; include only the certificate's key")]
+    SeveralPrivateKeys,
+    /// No certificate in a node's PKCS#12 file matches its private key.
+    #[error("no certificate in the PKCS#12 file matches its private key; export them together")]
+    KeyMismatch,
     /// The upload contains more certificates than a registry entry can hold.
-    #[error("there are more than {0} certificates in it; give those of one holder alone")]
+    #[error("the file contains more than {0} certificates; include only one holder's certificates")]
     TooManyCertificates(usize),
     /// The upload contains the same certificate more than once.
-    #[error("a certificate stands in it twice; give each once")]
+    #[error("the file contains the same certificate twice; remove the duplicate")]
     Duplicate,
-    /// The certificates issue one another in a circle, so there is no leaf.
-    #[error("its certificates issue one another in a circle, so none is the holder's")]
+    /// The certificate chain is circular, so there is no leaf.
+    #[error("the certificate chain is circular and has no leaf certificate")]
     Circle,
     /// The PKCS#12 file is damaged.
     #[error("the PKCS#12 file (.pfx, .p12) is damaged: {0}; export it again")]
     Pkcs12(&'static str),
     /// The PKCS#12 file is encoded in BER, as NSS exports it. Only DER is supported.
     #[error(
-        "the PKCS#12 file is in BER, as Firefox and NSS (pk12util) export them, and only DER is read here; take the \
-         certificate out of it with `openssl pkcs12 -in FILE -nokeys -out certificate.pem` and give that"
+        "the PKCS#12 file is BER-encoded, as exported by Firefox and NSS (pk12util), but only DER is supported; \
+         extract the certificate with `openssl pkcs12 -in FILE -nokeys -out certificate.pem` and use that file \
+         instead"
     )]
     Pkcs12Ber,
     /// The PKCS#12 file uses an unsupported feature, such as an unknown cipher.
     #[error(
-        "the PKCS#12 file cannot be read here: {0}; take the certificate out of it with `openssl pkcs12 -in FILE \
-         -nokeys -out certificate.pem` and give that"
+        "cannot read the PKCS#12 file: {0}; extract the certificate with `openssl pkcs12 -in FILE -nokeys -out \
+         certificate.pem` and use that file instead"
     )]
     Pkcs12Unsupported(&'static str),
     /// The PKCS#12 file has no MAC, so its integrity cannot be checked.
     #[error(
-        "the PKCS#12 file has no MAC, so nothing tells whether it is whole; export it with one"
+        "the PKCS#12 file has no MAC, so its integrity cannot be verified; export it again with a MAC"
     )]
     Pkcs12WithoutMac,
     /// The key derivation of the PKCS#12 file would take too long.
     #[error(
-        "the PKCS#12 file demands {rounds} rounds of key derivation, at most {rounds_max} are done; export it again \
-         with fewer"
+        "the PKCS#12 file requires {rounds} key derivation iterations (maximum {rounds_max}); export it again \
+         with a lower iteration count"
     )]
     Pkcs12Rounds {
-        /// Rounds that the file demands.
+        /// Rounds that the file requires.
         rounds: u64,
         /// Maximum number of rounds.
         rounds_max: u64,
     },
     /// The PKCS#12 file contains too many elements, such as bags.
     #[error(
-        "the PKCS#12 file holds more than {1} {0}; give a file with the certificates of one holder"
+        "the PKCS#12 file contains too many {0} (maximum {1}); include only one holder's certificates"
     )]
     Pkcs12TooMany(&'static str, usize),
     /// The PKCS#12 file needs a password, and none was given.
-    #[error("the PKCS#12 file is password-protected; its password is required")]
+    #[error("the PKCS#12 file is password-protected; provide its password")]
     PasswordRequired,
     /// The password is wrong, or the PKCS#12 file is damaged.
-    #[error("this is not the password of the PKCS#12 file, or the file is damaged")]
+    #[error("the password is incorrect, or the PKCS#12 file is damaged")]
     WrongPassword,
     /// The input contains no certificate request.
     #[error(
-        "no certificate request was found; give one (PKCS#10) as PEM (-----BEGIN CERTIFICATE REQUEST-----) or as DER"
+        "no certificate request was found; provide a PKCS#10 request in PEM (-----BEGIN CERTIFICATE REQUEST-----) \
+         or DER format"
     )]
     NoRequest,
     /// The certificate request is malformed.
-    #[error("the certificate request is damaged: {0}")]
+    #[error("the certificate request is malformed: {0}")]
     Request(&'static str),
     /// The certificate request is not signed by its own key, so it does not prove possession of that key.
-    #[error("the certificate request is not signed by the key that stands in it")]
+    #[error("the signature of the certificate request does not match its public key")]
     RequestSignature,
     /// The certificate request is signed with an unsupported algorithm.
     #[error(
-        "the certificate request is signed with an algorithm that cannot be checked here; sign it with SHA-256 and the \
-         key's own scheme"
+        "the certificate request uses an unsupported signature algorithm; sign it with SHA-256 and the default \
+         scheme for its key type"
     )]
     RequestAlgorithm,
     /// The input is a private key instead of a certificate or a request.
     #[error(
-        "this is a private key; give the certificate or the request, and keep the key to yourself"
+        "this is a private key; keep it secret and provide the certificate or certificate request instead"
     )]
     PrivateKey,
     /// The certificate is not X.509 version 3.
-    #[error(
-        "the certificate is X.509 version {0}; version 3 is required, and TLS would refuse it too"
-    )]
+    #[error("the certificate is X.509 version {0}, but TLS requires version 3")]
     Version(u32),
     /// The TLS configuration of the nodes does not support this kind of key.
     #[error(
-        "{0} keys cannot be used for TLS here; use ECDSA P-256 or P-384, Ed25519, or RSA of at least 2048 bits"
+        "{0} keys are not supported; use ECDSA P-256 or P-384, Ed25519, or RSA with at least 2048 bits"
     )]
     UnsupportedKey(String),
     /// The key is too weak.
     #[error(
-        "the key is too weak: {0}; use ECDSA P-256, Ed25519, or RSA of at least 2048 bits with exponent 65537"
+        "the key is too weak: {0}; use ECDSA P-256, Ed25519, or RSA with at least 2048 bits and exponent 65537"
     )]
     WeakKey(String),
     /// The public key is malformed.
     #[error("the public key is malformed: {0}")]
     MalformedKey(&'static str),
     /// The certificate has expired.
-    #[error("the certificate expired at {}; make a new one", moment(*.0))]
+    #[error("the certificate expired at {}; create a new one", moment(*.0))]
     Expired(Timestamp),
     /// The certificate's validity ends before it begins.
-    #[error("the certificate ends before it begins")]
+    #[error("the certificate expires before it becomes valid")]
     Dates,
     /// The certificate is a CA certificate.
     #[error(
-        "this is a CA certificate (basicConstraints CA:TRUE); register the certificate of the holder. To make a \
-         self-signed one, add `-addext basicConstraints=critical,CA:FALSE` to `openssl req`"
+        "this is a CA certificate (basicConstraints CA:TRUE); register the leaf certificate instead. For a \
+         self-signed certificate, add `-addext basicConstraints=critical,CA:FALSE` to `openssl req`"
     )]
     Authority,
     /// The key usage lacks digitalSignature.
-    #[error("the certificate's key usage lacks digitalSignature, without which TLS cannot use it")]
+    #[error("the certificate's key usage lacks digitalSignature, which TLS requires")]
     KeyUsage,
     /// The extended key usage lacks the required purpose.
-    #[error(
-        "the certificate's extended key usage lacks {0}; leave the extension out, or name the purpose in it"
-    )]
+    #[error("the certificate's extended key usage lacks {0}; add it, or omit the extension")]
     ExtendedKeyUsage(&'static str),
     /// The certificate has an unknown critical extension.
-    #[error("the certificate has a critical extension that is not understood: {0}")]
+    #[error("the certificate has an unsupported critical extension: {0}")]
     CriticalExtension(String),
     /// An extension is malformed or appears twice.
-    #[error("the certificate's extension {0} is malformed or stands twice")]
+    #[error("certificate extension {0} is malformed or duplicated")]
     Extension(String),
     /// The certificate claims to be self-signed, but its own key did not sign it.
     #[error(
-        "the certificate says that it signed itself, but the signature does not hold: the file is damaged"
+        "the certificate is self-signed, but its signature is invalid; the file may be damaged"
     )]
     SelfSignature,
     /// The TLS library rejects the certificate for another reason.
-    #[error("TLS cannot use the certificate: {0}")]
+    #[error("the certificate cannot be used for TLS: {0}")]
     Tls(String),
 }
 
@@ -219,16 +241,16 @@ pub enum Error {
     #[error("could not issue the certificate")]
     Issue(#[source] rcgen::Error),
     /// The operating system returned no random bytes.
-    #[error("no randomness")]
+    #[error("could not generate random bytes")]
     Random(#[source] getrandom::Error),
     /// The address is not `host:port`.
-    #[error("address {0:?} is not host:port")]
+    #[error("invalid address {0:?}: expected host:port")]
     Address(String),
     /// The PFX could not be created.
-    #[error("could not make the PFX: {0}")]
+    #[error("could not create the PFX file: {0}")]
     Pfx(#[source] p12_keystore::error::Error),
     /// The archive could not be created.
-    #[error("could not make the archive")]
+    #[error("could not create the archive")]
     Archive(#[source] zip::result::ZipError),
     /// The archive could not be written.
     #[error("could not write the archive")]

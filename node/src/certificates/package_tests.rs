@@ -45,7 +45,7 @@ fn package_of(issued: &Issued, name: &str, password: &Secret) -> BTreeMap<String
 }
 
 #[test]
-fn a_package_holds_all_that_its_holder_needs_for_their_eyes_only() {
+fn a_package_contains_all_files_with_private_permissions() {
     let ca = authority();
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
     let secret = password().unwrap();
@@ -72,16 +72,16 @@ fn a_package_holds_all_that_its_holder_needs_for_their_eyes_only() {
         Some(Thumbprint::of(&client.der).to_string().as_str())
     );
     assert_eq!(context["addresses"].as_array().unwrap().len(), 2);
-    assert_eq!(context.len(), 7, "nothing else stands in it");
+    assert_eq!(context.len(), 7, "it contains nothing else");
     let readme = text("README.md");
     for part in ["## Browser", "## curl", "## Python", "## Rust", "n1.example:7443", "alice.pfx"] {
         assert!(readme.contains(part), "{part}");
     }
-    assert!(!readme.contains(secret.expose()), "the password travels apart");
+    assert!(!readme.contains(secret.expose()), "the password is delivered separately");
 }
 
 #[test]
-fn the_pfx_opens_with_its_password_alone_and_holds_leaf_and_key() {
+fn the_pfx_requires_its_password_and_contains_leaf_and_key() {
     use p12_keystore::{KeyStore, Pkcs12ImportPolicy::Strict};
     let ca = authority();
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
@@ -92,7 +92,7 @@ fn the_pfx_opens_with_its_password_alone_and_holds_leaf_and_key() {
     let store = KeyStore::from_pkcs12(&pfx, secret.expose(), Strict).unwrap();
     let (alias, chain) = store.private_key_chain().unwrap();
     assert_eq!(alias, "alice");
-    assert_eq!(chain.certs().len(), 1, "no chain means anything here");
+    assert_eq!(chain.certs().len(), 1, "no chain is included");
     assert_eq!(chain.certs()[0].as_der(), client.der);
     let key = KeyPair::from_pem(client.key_pem.expose()).unwrap();
     assert_eq!(chain.key().as_der(), key.serialized_der());
@@ -136,7 +136,7 @@ fn no_name_becomes_a_path_a_device_or_another_file_of_the_package() {
 }
 
 #[test]
-fn an_address_that_a_shell_would_read_is_refused() {
+fn an_address_with_shell_metacharacters_is_refused() {
     let ca = authority();
     for address in
         ["n1.example", "n1:x", ":7443", "a b:1", "$(id):1", "a`b:1", "-o:1", "n1:70000", "a\nb:1"]
@@ -170,7 +170,7 @@ fn passwords_are_random_and_readable() {
 }
 
 #[test]
-fn a_package_for_a_request_holds_no_key_and_says_where_it_belongs() {
+fn a_package_for_a_request_has_no_key_and_explains_where_to_put_it() {
     let ca = authority();
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
     let entries = entries(&client.der, "alice", HolderKey::WithHolder);
@@ -192,7 +192,7 @@ fn a_package_for_a_request_holds_no_key_and_says_where_it_belongs() {
 }
 
 #[test]
-fn an_old_windows_gets_3des_and_a_warning() {
+fn legacy_protection_uses_3des_and_adds_a_warning() {
     let ca = authority();
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
     let password = Secret::new("p".to_owned());
@@ -223,7 +223,7 @@ fn an_old_windows_gets_3des_and_a_warning() {
 }
 
 #[test]
-fn a_collection_is_public_certificates_and_nothing_else() {
+fn a_collection_contains_only_public_certificates() {
     let ca = authority();
     let key = ca.key_pem.expose();
     let names = ["127.0.0.1".to_owned()];
@@ -262,8 +262,19 @@ fn a_node_certificate_comes_with_its_key_from_pem_or_pkcs12() {
     assert!(server_identity(&pfx, "another").is_err());
     let certificate = certificate_pem(&node.der);
     let twice = format!("{both}{}", node.key_pem.expose());
-    for wrong in [certificate.as_str(), node.key_pem.expose(), &twice, "", "nothing"] {
-        assert!(server_identity(wrong.as_bytes(), "").is_err(), "{wrong}");
+    let count_max = crate::limits::CERTIFICATE_CHAIN_MAX;
+    let longest = format!("{both}{}", certificate.repeat(count_max - 1));
+    assert_eq!(server_identity(longest.as_bytes(), "").unwrap().chain.len(), count_max);
+    let too_long = format!("{longest}{certificate}");
+    for (wrong, expected) in [
+        (certificate.as_str(), Refused::NoPrivateKey),
+        (node.key_pem.expose(), Refused::NoCertificate),
+        (twice.as_str(), Refused::SeveralPrivateKeys),
+        (too_long.as_str(), Refused::ChainTooLong { count: count_max + 1, count_max }),
+        ("", Refused::Empty),
+        ("nothing", Refused::NoCertificate),
+    ] {
+        assert_eq!(server_identity(wrong.as_bytes(), "").err(), Some(expected), "{wrong}");
     }
     for (host, covered) in [
         ("n1.example", true),

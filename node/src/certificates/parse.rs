@@ -71,7 +71,7 @@ pub(super) fn x509(bytes: &[u8]) -> Result<X509Certificate<'_>, Refused> {
     bounded_certificate(bytes)?;
     der::check(bytes)?;
     let (rest, x509) = X509Certificate::from_der(bytes)
-        .map_err(|_| Refused::Malformed("its fields are not those of a certificate"))?;
+        .map_err(|_| Refused::Malformed("its ASN.1 structure is invalid"))?;
     if rest.is_empty() { Ok(x509) } else { Err(Refused::TrailingBytes(rest.len())) }
 }
 
@@ -225,7 +225,9 @@ impl Key {
             "1.2.840.113549.1.1.1" => rsa(spki),
             "1.2.840.10045.2.1" => elliptic(spki),
             "1.3.101.112" if spki.subject_public_key.data.len() == 32 => Self::Ed25519,
-            "1.3.101.112" => Self::Malformed { algorithm: "Ed25519", why: "it must have 32 bytes" },
+            "1.3.101.112" => {
+                Self::Malformed { algorithm: "Ed25519", why: "it must be 32 bytes long" }
+            }
             "1.3.101.113" => Self::Other("Ed448".to_owned()),
             "1.2.840.113549.1.1.10" => Self::Other("RSASSA-PSS".to_owned()),
             "1.2.840.10040.4.1" => Self::Other("DSA".to_owned()),
@@ -250,13 +252,16 @@ fn elliptic(spki: &SubjectPublicKeyInfo<'_>) -> Key {
     if point.len() == bytes && point.first() == Some(&4) {
         key
     } else {
-        Key::Malformed { algorithm, why: "it must be an uncompressed point of its curve" }
+        Key::Malformed { algorithm, why: "it must be an uncompressed curve point" }
     }
 }
 
 fn rsa(spki: &SubjectPublicKeyInfo<'_>) -> Key {
     let Ok(x509_parser::public_key::PublicKey::RSA(key)) = spki.parsed() else {
-        return Key::Malformed { algorithm: "RSA", why: "it must be modulus and exponent" };
+        return Key::Malformed {
+            algorithm: "RSA",
+            why: "it must consist of a modulus and an exponent",
+        };
     };
     let modulus = key.modulus;
     let zeros = modulus.iter().take_while(|byte| **byte == 0).count();

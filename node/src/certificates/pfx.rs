@@ -47,7 +47,7 @@ pub(super) fn with_key(
     protection: Protection,
 ) -> Result<Vec<u8>, Error> {
     let key = PrivatePkcs8KeyDer::from_pem_slice(key_pem.expose().as_bytes())
-        .map_err(|_| Error::Issuer("the private key is not PKCS#8 in PEM".to_owned()))?;
+        .map_err(|_| Error::Issuer("the private key is not PEM-encoded PKCS#8".to_owned()))?;
     let key = PrivateKey::from_der(key.secret_pkcs8_der()).map_err(Error::Pfx)?;
     let leaf = Certificate::from_der(der).map_err(Error::Pfx)?;
     let id = Thumbprint::of(der).as_bytes()[..20].to_vec();

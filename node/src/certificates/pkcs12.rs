@@ -44,8 +44,6 @@ const SHA1: &[u8] = &[0x2b, 0x0e, 0x03, 0x02, 0x1a];
 /// Common prefix of the SHA-2 identifiers; the last byte selects the hash.
 const SHA2: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02];
 
-const NO_KEY: &str = "the PKCS#12 file holds no private key with its certificate";
-
 /// Contents of a PKCS#12 file.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
@@ -96,7 +94,7 @@ pub(super) fn read_with_key(
     let wanted = Contents { key_wanted: true, ..Contents::default() };
     let Opened { mut contents, password, rounds_total } = open(bytes, password, wanted)?;
     let key = match contents.key.take() {
-        None => return Err(Refused::Malformed(NO_KEY)),
+        None => return Err(Refused::NoPrivateKey),
         Some(Key::Plain(key)) => key,
         Some(Key::Shrouded(scheme, ciphertext)) => {
             let rounds_total = rounds_total.saturating_add(scheme.cost());
@@ -131,7 +129,7 @@ fn open(bytes: &[u8], password: Option<&str>, mut contents: Contents) -> Result<
             Part::Encrypted(scheme, ciphertext) => {
                 let plain: Zeroizing<Vec<u8>> = scheme
                     .decrypt(&password, ciphertext)
-                    .ok_or(Refused::Pkcs12("a part of it cannot be decrypted"))?;
+                    .ok_or(Refused::Pkcs12("part of it cannot be decrypted"))?;
                 contents.take(&plain)?;
             }
         }
@@ -163,10 +161,10 @@ impl<'a> Outside<'a> {
     fn read(bytes: &'a [u8]) -> Result<Self, Refused> {
         let (mut pfx, rest) = Fields::open(bytes, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(Refused::Pkcs12("bytes follow it"));
+            return Err(Refused::Pkcs12("it has trailing data"));
         }
         if pfx.number()? != 3 {
-            return Err(Refused::Pkcs12Unsupported("its version is not 3"));
+            return Err(Refused::Pkcs12Unsupported("only version 3 is supported"));
         }
         let mut safe = pfx.group(SEQUENCE)?;
         let kind = safe.take(OID)?;
@@ -221,7 +219,7 @@ fn mac(mut fields: Fields<'_>) -> Result<Mac, Refused> {
             Some([2]) => Hash::Sha384,
             Some([3]) => Hash::Sha512,
             Some([4]) => Hash::Sha224,
-            _ => return Err(Refused::Pkcs12Unsupported("its MAC is of a kind unknown here")),
+            _ => return Err(Refused::Pkcs12Unsupported("its MAC algorithm is not supported")),
         },
     };
     let expected = digest.take(OCTETS)?.to_vec();
@@ -233,7 +231,7 @@ fn mac(mut fields: Fields<'_>) -> Result<Mac, Refused> {
 fn parts(authenticated: &[u8]) -> Result<Vec<Part<'_>>, Refused> {
     let (mut safes, rest) = Fields::open(authenticated, SEQUENCE)?;
     if !rest.is_empty() {
-        return Err(Refused::Pkcs12("bytes follow its parts"));
+        return Err(Refused::Pkcs12("it has trailing data after the last part"));
     }
     let mut parts = Vec::new();
     while !safes.is_empty() {
@@ -252,28 +250,28 @@ fn part(mut fields: Fields<'_>) -> Result<Part<'_>, Refused> {
         return Ok(Part::Plain(content.take(OCTETS)?));
     }
     if kind != ENCRYPTED_DATA {
-        let why = "a part of it is encrypted for a certificate instead of a password";
+        let why = "part of it is encrypted with a public key instead of a password";
         return Err(Refused::Pkcs12Unsupported(why));
     }
     let mut encrypted = content.group(SEQUENCE)?;
     if encrypted.number()? != 0 {
-        return Err(Refused::Pkcs12Unsupported("an encrypted part of it has an unknown version"));
+        return Err(Refused::Pkcs12Unsupported("an encrypted part has an unsupported version"));
     }
     let mut inner = encrypted.group(SEQUENCE)?;
     if inner.take(OID)? != DATA {
-        return Err(Refused::Pkcs12("an encrypted part of it does not hold data"));
+        return Err(Refused::Pkcs12("an encrypted part has an unexpected content type"));
     }
     let scheme = scheme(inner.whole(SEQUENCE)?)?;
     let ciphertext = match inner.next()? {
         (CONTEXT_0_OCTETS, ciphertext) => ciphertext,
         (CONTEXT_0, _) => return Err(Refused::Pkcs12Ber),
-        _ => return Err(Refused::Pkcs12("an encrypted part of it is empty")),
+        _ => return Err(Refused::Pkcs12("an encrypted part is empty")),
     };
     Ok(Part::Encrypted(scheme, ciphertext))
 }
 
 fn scheme(algorithm: &[u8]) -> Result<Scheme, Refused> {
-    let unsupported = Refused::Pkcs12Unsupported("its encryption is of a kind unknown here");
+    let unsupported = Refused::Pkcs12Unsupported("its encryption algorithm is not supported");
     let (mut fields, _) = Fields::open(algorithm, SEQUENCE)?;
     let cipher = match fields.take(OID)? {
         PBES2 => return Scheme::modern(algorithm).ok_or(unsupported),
@@ -291,14 +289,14 @@ impl Contents {
     fn take(&mut self, part: &[u8]) -> Result<(), Refused> {
         let (bags, rest) = Fields::open(part, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(Refused::Pkcs12("bytes follow the bags of a part"));
+            return Err(Refused::Pkcs12("it has trailing data after a list of bags"));
         }
         self.bags(bags, 0)
     }
 
     fn bags(&mut self, mut bags: Fields<'_>, depth: usize) -> Result<(), Refused> {
         if depth > limits::PKCS12_DEPTH_MAX {
-            return Err(Refused::Pkcs12TooMany("levels of bags", limits::PKCS12_DEPTH_MAX));
+            return Err(Refused::Pkcs12TooMany("nesting levels", limits::PKCS12_DEPTH_MAX));
         }
         while !bags.is_empty() {
             if self.bags == limits::PKCS12_BAGS_MAX {
@@ -339,7 +337,7 @@ impl Contents {
 
     fn certificate(&mut self, mut bag: Fields<'_>) -> Result<(), Refused> {
         if bag.take(OID)? != X509 {
-            return Err(Refused::Pkcs12Unsupported("a certificate in it is not X.509"));
+            return Err(Refused::Pkcs12Unsupported("it contains a non-X.509 certificate"));
         }
         let der = bag.group(CONTEXT_0)?.take(OCTETS)?;
         if self.certificates.len() == limits::UPLOAD_CERTIFICATES_MAX {
@@ -369,7 +367,7 @@ impl<'a> Fields<'a> {
     fn next(&mut self) -> Result<(u8, &'a [u8]), Refused> {
         let (tag, content, rest) = der::split_value(self.0).map_err(|refused| {
             let ber = matches!(refused, Refused::NotCanonical(_));
-            if ber { Refused::Pkcs12Ber } else { Refused::Pkcs12("it is cut off") }
+            if ber { Refused::Pkcs12Ber } else { Refused::Pkcs12("it is truncated") }
         })?;
         self.0 = rest;
         Ok((tag, content))
@@ -381,7 +379,7 @@ impl<'a> Fields<'a> {
             (found, content) if found == tag => Ok(content),
             // A constructed string, which DER forbids.
             (found, _) if found == tag | 0x20 => Err(Refused::Pkcs12Ber),
-            _ => Err(Refused::Pkcs12("a field of it is not what it should be")),
+            _ => Err(Refused::Pkcs12("a field has an unexpected type")),
         }
     }
 
@@ -395,7 +393,7 @@ impl<'a> Fields<'a> {
         let before = self.0;
         self.take(tag)?;
         let bytes = before.len() - self.0.len();
-        before.get(..bytes).ok_or(Refused::Pkcs12("it is cut off"))
+        before.get(..bytes).ok_or(Refused::Pkcs12("it is truncated"))
     }
 
     /// Reads the next field as an unsigned number; returns `u64::MAX` if it does not fit.
@@ -413,7 +411,7 @@ impl<'a> Fields<'a> {
         let rounds = self.number()?;
         let rounds_max = limits::PKCS12_ROUNDS_MAX;
         match u32::try_from(rounds) {
-            Ok(0) => Err(Refused::Pkcs12("a number of rounds in it is 0")),
+            Ok(0) => Err(Refused::Pkcs12("an iteration count is 0")),
             Ok(rounds) => Ok(rounds),
             Err(_) => Err(Refused::Pkcs12Rounds { rounds, rounds_max }),
         }

@@ -24,26 +24,26 @@ pub(super) fn readme(contents: &PackageContents<'_>, stem: &str) -> String {
 fn with_key(stem: &str, protection: Protection) -> String {
     let pfx = match protection {
         Protection::Modern => {
-            "certificate and key in one file with a password, for browsers and operating systems"
+            "password-protected certificate and key, for browsers and operating systems"
         }
         Protection::Compatible => {
-            "certificate and key in one file with a password, for browsers and old operating systems; its protection \
-             (3DES, SHA-1) is weak, so delete the file once it is imported"
+            "password-protected certificate and key, for browsers and legacy operating systems; its protection \
+             (3DES, SHA-1) is weak, so delete the file after importing it"
         }
     };
     format!(
         "# Client certificate `{stem}`
 
-Whoever holds `{stem}.key` or `{stem}.pfx` with its password is you. Keep them like a password. The server kept no
-copy of the key: if these files are lost or seen by others, ask an administrator to delete the certificate and to
-generate another one.
+Keep these files secret: anyone with `{stem}.key`, or with `{stem}.pfx` and its password, can authenticate as you.
+The server does not store the private key. If the files are lost or exposed, ask an administrator to delete the
+certificate and generate a new one.
 
-| file | what it is |
+| File | Description |
 | --- | --- |
 | `{stem}.pfx` | {pfx} |
 | `{stem}.crt` | the certificate, PEM |
 | `{stem}.key` | the private key, PEM, without a password |
-| `ca.crt` | what the servers are verified with, PEM |
+| `ca.crt` | the CA certificate for verifying the servers, PEM |
 | `context.toml` | addresses and file names, for the command line and client libraries |
 "
     )
@@ -53,17 +53,17 @@ fn without_key(stem: &str) -> String {
     format!(
         "# Client certificate `{stem}`
 
-This certificate belongs to the private key that made its request. The key never left its owner and is not in this
-package: copy it here as `{stem}.key` (PEM, readable by you alone). Whoever holds it is you. If it is lost or seen by
-others, ask an administrator to delete the certificate, and make a new key and request.
+This certificate was issued from a certificate request. The private key that signed the request is not in this
+package: copy it here as `{stem}.key` (PEM, readable only by you). Anyone with the key can authenticate as you.
+If it is lost or exposed, ask an administrator to delete the certificate, then create a new key and request.
 
-| file | what it is |
+| File | Description |
 | --- | --- |
 | `{stem}.crt` | the certificate, PEM |
-| `ca.crt` | what the servers are verified with, PEM |
+| `ca.crt` | the CA certificate for verifying the servers, PEM |
 | `context.toml` | addresses and file names, for the command line and client libraries |
 
-A PFX for browsers is made of both, with a password that you choose:
+To use the certificate in a browser, create a password-protected PFX file:
 
 ```
 openssl pkcs12 -export -in {stem}.crt -inkey {stem}.key -name {stem} -out {stem}.pfx
@@ -86,7 +86,7 @@ Thumbprint (SHA-256): `{thumbprint}`
 Servers:
 
 {servers}
-Thumbprints of their certificates:
+Server certificate thumbprints:
 
 {nodes}"
     )
@@ -104,7 +104,7 @@ rookery whoami
 const COMMAND_LINE_WITHOUT_KEY: &str = "
 ## Command line
 
-In the folder of these files:
+Run this in the folder that contains these files:
 
 ```
 rookery --context-file context.toml whoami
@@ -118,8 +118,8 @@ const USES: &str = r#"
 1. Import `{stem}.pfx` with its password. Firefox: Settings, Privacy & Security, View Certificates, Your Certificates,
    Import. Chrome and Edge on Linux: Settings, Privacy and security, Security, Manage certificates. Windows: open the
    file. macOS: open the file, add it to the login keychain.
-2. If the browser warns of an unknown issuer, import `ca.crt` as an authority, for this purpose alone.
-3. Open <https://{address}/> and choose the certificate. If none is asked for, use a new private window.
+2. If the browser warns of an unknown issuer, import `ca.crt` as a certificate authority, for websites only.
+3. Open <https://{address}/> and choose the certificate. If you are not prompted, use a new private window.
 
 ## curl
 

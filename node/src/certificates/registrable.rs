@@ -57,9 +57,7 @@ pub fn check_registrable(parsed: &Parsed, usage: Usage, at: Timestamp) -> Result
 pub(super) fn check_key(key: &Key) -> Result<(), Refused> {
     match key {
         Key::P256 | Key::P384 | Key::Ed25519 => Ok(()),
-        Key::Rsa { bits, .. } if *bits < 2_048 => {
-            Err(Refused::WeakKey(format!("RSA of {bits} bits")))
-        }
+        Key::Rsa { bits, .. } if *bits < 2_048 => Err(Refused::WeakKey(format!("{bits}-bit RSA"))),
         Key::Rsa { bits, .. } if *bits > RSA_BITS_MAX => {
             Err(Refused::UnsupportedKey(format!("RSA {bits}")))
         }
@@ -137,9 +135,9 @@ fn self_signature(x509: &X509Certificate<'_>) -> Result<(), Refused> {
     }
     match x509.verify_signature(None) {
         Ok(()) => Ok(()),
-        Err(X509Error::SignatureUnsupportedAlgorithm) => Err(Refused::Tls(
-            "it is self-signed with an algorithm that is not supported".to_owned(),
-        )),
+        Err(X509Error::SignatureUnsupportedAlgorithm) => {
+            Err(Refused::Tls("it is self-signed with an unsupported algorithm".to_owned()))
+        }
         Err(_) => Err(Refused::SelfSignature),
     }
 }

@@ -42,9 +42,9 @@ impl SigningRequest {
         if is_private_key(bytes) && !is_request(bytes) {
             return Err(Refused::PrivateKey);
         }
-        der::check(bytes).map_err(|_| Refused::Request("it is not one whole value in DER"))?;
+        der::check(bytes).map_err(|_| Refused::Request("it is not a single complete DER value"))?;
         let (_, request) = X509CertificationRequest::from_der(bytes)
-            .map_err(|_| Refused::Request("its fields are not those of a request"))?;
+            .map_err(|_| Refused::Request("its ASN.1 structure is not PKCS#10"))?;
         let public_key = &request.certification_request_info.subject_pki;
         let key = Key::of(public_key);
         check_key(&key)?;
@@ -74,7 +74,7 @@ fn from_pem(bytes: &[u8]) -> Result<Vec<u8>, Refused> {
         private_key |= section.label.ends_with(b"PRIVATE KEY");
         // Windows uses the second label.
         if [&b"CERTIFICATE REQUEST"[..], b"NEW CERTIFICATE REQUEST"].contains(&section.label) {
-            return section.decode().ok_or(Refused::Request("its PEM is damaged"));
+            return section.decode().ok_or(Refused::Request("its PEM encoding is invalid"));
         }
     }
     Err(if private_key { Refused::PrivateKey } else { Refused::NoRequest })

@@ -68,7 +68,7 @@ fn issued(csr: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_request_gives_its_key_and_nothing_else() {
+fn only_the_key_of_a_request_is_used() {
     let rsa = rsa_csr("2048", "65537", &[]);
     let table: [(&str, Vec<u8>); 6] = [
         ("ECDSA P-256", csr(&PKCS_ECDSA_P256_SHA256).1),
@@ -100,7 +100,7 @@ fn a_request_gives_its_key_and_nothing_else() {
 }
 
 #[test]
-fn every_row_of_requests_that_are_refused() {
+fn invalid_requests_are_refused() {
     let (key, good) = csr(&PKCS_ECDSA_P256_SHA256);
     let (_, other) = csr(&PKCS_ECDSA_P256_SHA256);
     let pem = pem("CERTIFICATE REQUEST", &good).expose().to_owned();
@@ -140,10 +140,10 @@ fn every_row_of_requests_that_are_refused() {
     );
     let table: Vec<(&str, Vec<u8>, Refused)> = vec![
         ("nothing", Vec::new(), Refused::Empty),
-        ("a byte", b"0".to_vec(), Refused::Request("it is not one whole value in DER")),
+        ("a byte", b"0".to_vec(), Refused::Request("it is not a single complete DER value")),
         ("a word", b"request".to_vec(), Refused::NoRequest),
         (
-            "too much",
+            "too large",
             vec![0x30; bytes_max + 1],
             Refused::TooLarge { bytes: bytes_max + 1, bytes_max },
         ),
@@ -151,43 +151,43 @@ fn every_row_of_requests_that_are_refused() {
         (
             "a certificate in DER",
             authority().der,
-            Refused::Request("its fields are not those of a request"),
+            Refused::Request("its ASN.1 structure is not PKCS#10"),
         ),
         ("a private key", key.serialize_pem().into_bytes(), Refused::PrivateKey),
         ("a private key in DER", key.serialize_der(), Refused::PrivateKey),
         (
-            "bytes behind",
+            "trailing bytes",
             [good.as_slice(), &[0]].concat(),
-            Refused::Request("it is not one whole value in DER"),
+            Refused::Request("it is not a single complete DER value"),
         ),
         (
             "damaged PEM",
             pem.replacen("MI", "M!", 1).into_bytes(),
-            Refused::Request("its PEM is damaged"),
+            Refused::Request("its PEM encoding is invalid"),
         ),
         (
             "PEM without end",
             pem.as_bytes()[..pem.len() - 10].to_vec(),
-            Refused::Request("its PEM is damaged"),
+            Refused::Request("its PEM encoding is invalid"),
         ),
-        ("another's key", stolen, Refused::RequestSignature),
+        ("a different key", stolen, Refused::RequestSignature),
         ("a damaged signature", unsigned, Refused::RequestSignature),
-        ("RSA 1024", rsa_csr("1024", "65537", &[]), weak("RSA of 1024 bits")),
+        ("RSA 1024", rsa_csr("1024", "65537", &[]), weak("1024-bit RSA")),
         ("RSA with exponent 3", rsa_csr("2048", "3", &[]), weak("RSA with exponent 3")),
         ("P-521", p521, Refused::UnsupportedKey("ECDSA P-521".to_owned())),
     ];
     for (words, bytes, expected) in table {
         assert_eq!(SigningRequest::parse(&bytes), Err(expected), "{words}");
     }
-    assert!(SigningRequest::parse(&pss).is_ok(), "RSA-PSS is a signature like another");
+    assert!(SigningRequest::parse(&pss).is_ok(), "RSA-PSS signatures are accepted");
     let windows = pem.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST");
     assert!(SigningRequest::parse(windows.as_bytes()).is_ok(), "as Windows writes it");
     let both = format!("{}{pem}", key.serialize_pem());
-    assert!(SigningRequest::parse(both.as_bytes()).is_ok(), "a key beside it is passed over");
+    assert!(SigningRequest::parse(both.as_bytes()).is_ok(), "an accompanying key is ignored");
 }
 
 #[test]
-fn a_name_is_one_attribute_whatever_it_looks_like() {
+fn a_name_is_always_a_single_attribute() {
     let (_, csr) = csr(&PKCS_ECDSA_P256_SHA256);
     let signing_request = SigningRequest::parse(&csr).unwrap();
     let ca = authority();
@@ -222,7 +222,7 @@ proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(256))]
 
     #[test]
-    fn no_damage_to_a_request_is_a_panic_or_a_certificate_for_another_key(
+    fn a_corrupt_request_never_panics_or_certifies_another_key(
         changes in proptest::collection::vec((0_usize..600, 1_u8..), 1..4),
     ) {
         let (_, good) = csr(&PKCS_ECDSA_P256_SHA256);

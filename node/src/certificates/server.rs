@@ -32,9 +32,10 @@ pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity,
         Some(0x30) => from_pkcs12(content, password)?,
         Some(_) | None => from_pem(content)?,
     };
+    let count_max = limits::CERTIFICATE_CHAIN_MAX;
     match identity.chain.len() {
         0 => Err(Refused::NoCertificate),
-        count if count > limits::CERTIFICATE_CHAIN_MAX => Err(Refused::SeveralCertificates(count)),
+        count if count > count_max => Err(Refused::ChainTooLong { count, count_max }),
         _ => Ok(identity),
     }
 }
@@ -43,7 +44,8 @@ fn from_pem(content: &[u8]) -> Result<ServerIdentity, Refused> {
     let mut chain = Vec::new();
     let mut keys: Vec<Zeroizing<Vec<u8>>> = Vec::new();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(content) {
-        let (kind, mut body) = section.map_err(|_| Refused::Malformed("its PEM is damaged"))?;
+        let (kind, mut body) =
+            section.map_err(|_| Refused::Malformed("its PEM encoding is invalid"))?;
         let is_key =
             [SectionKind::PrivateKey, SectionKind::RsaPrivateKey, SectionKind::EcPrivateKey]
                 .contains(&kind);
@@ -57,8 +59,9 @@ fn from_pem(content: &[u8]) -> Result<ServerIdentity, Refused> {
     }
     match (keys.pop(), keys.is_empty()) {
         (Some(key), true) => Ok(ServerIdentity { chain, key }),
-        (Some(_), false) => Err(Refused::Malformed("it holds more than one private key")),
-        (None, _) => Err(Refused::Malformed("it holds no unencrypted private key")),
+        (Some(_), false) => Err(Refused::SeveralPrivateKeys),
+        (None, _) if chain.is_empty() => Err(Refused::NoCertificate),
+        (None, _) => Err(Refused::NoPrivateKey),
     }
 }
 
@@ -69,7 +72,7 @@ fn from_pkcs12(content: &[u8], password: &str) -> Result<ServerIdentity, Refused
     let public = rustls::crypto::aws_lc_rs::sign::any_supported_type(&der)
         .ok()
         .and_then(|key| key.public_key().map(|public| public.to_vec()))
-        .ok_or(Refused::Pkcs12("its private key is of a kind that TLS has no use for"))?;
+        .ok_or(Refused::Pkcs12("its private key type is not supported for TLS"))?;
     Ok(ServerIdentity { chain: chain_of(&public, contents.certificates)?, key })
 }
 
@@ -82,8 +85,7 @@ fn chain_of(public: &[u8], mut certificates: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>
             own = own.or(Some(place));
         }
     }
-    let none = Refused::Malformed("the PKCS#12 file holds no certificate of its private key");
-    let mut chain = vec![certificates.swap_remove(own.ok_or(none)?)];
+    let mut chain = vec![certificates.swap_remove(own.ok_or(Refused::KeyMismatch)?)];
     while let Some(last) = chain.last() {
         let last = x509(last)?;
         if last.subject().as_raw() == last.issuer().as_raw() {
@@ -93,8 +95,7 @@ fn chain_of(public: &[u8], mut certificates: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>
         let is_issuer =
             |der: &Vec<u8>| x509(der).is_ok_and(|other| other.subject().as_raw() == issuer);
         let Some(place) = certificates.iter().position(is_issuer) else { break };
-        // Each issuer is removed from the list, so this loop ends even if the certificates issue one another in a
-        // circle.
+        // Each issuer is removed from the list, so this loop ends even if the chain is circular.
         chain.push(certificates.swap_remove(place));
     }
     Ok(chain)

@@ -125,7 +125,7 @@ const SIGNATURE: &[usize] = &[2];
 
 fn changed(der: &[u8], path: &[usize], change: impl FnOnce(&mut Node)) -> Vec<u8> {
     let mut node = Node::read(der);
-    assert_eq!(node.write(), der, "taken apart and put together it is the same");
+    assert_eq!(node.write(), der, "decoding and encoding round-trips");
     change(node.at(path));
     node.write()
 }
@@ -146,7 +146,7 @@ fn critical(oid: &[u64]) -> CustomExtension {
 }
 
 #[test]
-fn keys_that_tls_can_use_are_taken_and_others_refused_by_name() {
+fn supported_keys_are_accepted_and_others_refused_by_name() {
     let unsupported = |name: &str| Err(Refused::UnsupportedKey(name.to_owned()));
     let weak = |why: &str| Err(Refused::WeakKey(why.to_owned()));
     let table = [
@@ -155,7 +155,7 @@ fn keys_that_tls_can_use_are_taken_and_others_refused_by_name() {
         (with_key(&PKCS_ED25519, |_| ()), "Ed25519", Ok(())),
         (fixture("rsa2048"), "RSA 2048", Ok(())),
         (fixture("rsa4096"), "RSA 4096", Ok(())),
-        (fixture("rsa1024"), "RSA 1024", weak("RSA of 1024 bits")),
+        (fixture("rsa1024"), "RSA 1024", weak("1024-bit RSA")),
         (fixture("rsa2048-e3"), "RSA 2048", weak("RSA with exponent 3")),
         (fixture("rsa-pss"), "RSASSA-PSS", unsupported("RSASSA-PSS")),
         (fixture("p521"), "ECDSA P-521", unsupported("ECDSA P-521")),
@@ -172,13 +172,13 @@ fn keys_that_tls_can_use_are_taken_and_others_refused_by_name() {
         assert_eq!(judge(&der, Usage::Client), expected, "{algorithm}");
     }
     let expired = Refused::Expired(Timestamp(1_798_761_600_000)).to_string();
-    assert_eq!(expired, "the certificate expired at 2027-01-01T00:00:00Z; make a new one");
+    assert_eq!(expired, "the certificate expired at 2027-01-01T00:00:00Z; create a new one");
     let message = judge(&fixture("p521"), Usage::Client).unwrap_err().to_string();
-    assert!(message.starts_with("ECDSA P-521 keys cannot be used for TLS here; use"), "{message}");
+    assert!(message.starts_with("ECDSA P-521 keys are not supported; use"), "{message}");
 }
 
 #[test]
-fn every_row_on_dates_usages_and_extensions() {
+fn dates_usages_and_extensions_are_validated() {
     use Usage::{Client, Node};
     let eku = |word| Err(Refused::ExtendedKeyUsage(word));
     let table: Vec<(&str, Edit, Usage, Result<(), Refused>)> = vec![
@@ -204,7 +204,7 @@ fn every_row_on_dates_usages_and_extensions() {
             Client,
             Err(Refused::Authority),
         ),
-        ("expressly no CA's", |p| p.is_ca = IsCa::ExplicitNoCa, Client, Ok(())),
+        ("explicit CA:FALSE", |p| p.is_ca = IsCa::ExplicitNoCa, Client, Ok(())),
         (
             "key usage certSign only",
             |p| p.key_usages = vec![KeyUsagePurpose::KeyCertSign],
@@ -297,7 +297,7 @@ fn every_row_on_dates_usages_and_extensions() {
 }
 
 #[test]
-fn a_negative_serial_number_and_the_wrong_kind_of_time_are_taken_as_they_come() {
+fn negative_serial_numbers_and_wrong_time_types_are_tolerated() {
     let der =
         by_another(|params| params.serial_number = Some(SerialNumber::from_slice(&[0x45; 16])));
     let negative = changed(&der, SERIAL, |serial| serial.bytes()[0] |= 0x80);
@@ -310,7 +310,7 @@ fn a_negative_serial_number_and_the_wrong_kind_of_time_are_taken_as_they_come() 
 }
 
 #[test]
-fn a_signature_that_does_not_hold_is_refused_where_it_is_the_certificates_own() {
+fn an_invalid_self_signature_is_refused() {
     let damage = |der: &[u8]| {
         changed(der, SIGNATURE, |bits| {
             let last = bits.bytes().len() - 1;
@@ -352,12 +352,12 @@ fn the_malleated_twin_of_a_certificate_has_another_thumbprint() {
         }
         *bits = Node::Piece(0x03, [vec![0], signature.write()].concat());
     });
-    assert_eq!(judge(&twin, Usage::Client), Ok(()), "the signature of the twin holds");
+    assert_eq!(judge(&twin, Usage::Client), Ok(()), "the signature of the twin is valid");
     assert_ne!(Thumbprint::of(&twin), Thumbprint::of(&der));
 }
 
 #[test]
-fn only_the_one_exact_encoding_is_taken() {
+fn only_canonical_der_is_accepted() {
     let der = own(|_| ());
     assert_eq!(der[..2], [0x30, 0x82]);
     let with = |head: &[u8], tail: &[u8]| [head, &der[4..], tail].concat();
@@ -367,20 +367,20 @@ fn only_the_one_exact_encoding_is_taken() {
         other => panic!("{other:?}"),
     };
     let long = canonical(parse(&with(&[0x30, 0x83, 0, outer[0], outer[1]], &[])));
-    assert_eq!(long, "a length that is longer than need be");
+    assert_eq!(long, "a non-minimal length encoding");
     assert_eq!(canonical(parse(&with(&[0x30, 0x80], &[0, 0]))), "an indefinite length");
     assert_eq!(parse(&[der.as_slice(), &[0]].concat()), Err(Refused::TrailingBytes(1)));
     assert_eq!(parse(&[der.as_slice(), &der].concat()), Err(Refused::TrailingBytes(der.len())));
     let padded = changed(&der, SERIAL, |serial| serial.bytes().insert(0, 0));
     let padded = changed(&padded, SERIAL, |serial| serial.bytes().insert(0, 0));
-    assert_eq!(canonical(parse(&padded)), "a number that is longer than need be");
+    assert_eq!(canonical(parse(&padded)), "a non-minimal integer encoding");
     let critical = [EXTENSIONS, &[0, 1]].concat();
     let truth = changed(&der, &critical, |flag| *flag.bytes() = vec![1]);
-    assert_eq!(canonical(parse(&truth)), "a boolean other than 00 and FF");
+    assert_eq!(canonical(parse(&truth)), "a boolean other than 00 or FF");
     let disguised = changed(&der, SERIAL, |serial| *serial = Node::Piece(0x1f, vec![2, 1]));
-    assert_eq!(canonical(parse(&disguised)), "a tag in long form");
+    assert_eq!(canonical(parse(&disguised)), "a long-form tag");
     let pieces = changed(&der, SIGNATURE, |bits| *bits = Node::Group(0x23, vec![bits.clone()]));
-    assert_eq!(canonical(parse(&pieces)), "a string in pieces");
+    assert_eq!(canonical(parse(&pieces)), "a constructed string");
 }
 
 #[test]
@@ -393,14 +393,14 @@ fn sizes_and_depths_are_bounded() {
     for _ in 0..60 {
         deep = [vec![0x30, u8::try_from(deep.len()).unwrap()], deep].concat();
     }
-    assert_eq!(parse(&deep), Err(Refused::Malformed("it is nested too deep")));
+    assert_eq!(parse(&deep), Err(Refused::Malformed("it is nested too deeply")));
     let huge = [0x30, 0x84, 0xff, 0xff, 0xff, 0xff, 0x00];
-    assert_eq!(parse(&huge), Err(Refused::Malformed("it is cut off")));
+    assert_eq!(parse(&huge), Err(Refused::Malformed("it is truncated")));
     assert!(parse(&[0x30, 0x89, 1, 1, 1, 1, 1, 1, 1, 1, 1]).is_err());
 }
 
 #[test]
-fn no_damage_to_a_certificate_is_a_panic() {
+fn a_corrupt_certificate_never_panics() {
     for der in [own(|_| ()), fixture("rsa2048"), fixture("ed448"), fixture("v1")] {
         for length in 0..der.len() {
             assert!(parse(&der[..length]).is_err(), "cut at {length}");
@@ -420,7 +420,7 @@ fn no_damage_to_a_certificate_is_a_panic() {
 
 proptest::proptest! {
     #[test]
-    fn no_bytes_are_a_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..600)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..600)) {
         let _ = parse(&bytes);
         let _ = from_upload(&bytes, None);
         let certificate = [vec![0x30, 0x82, 2, 0], bytes].concat();
@@ -429,7 +429,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn names_are_shown_escaped_and_never_more() {
+fn names_are_escaped_for_display() {
     let der = own(|params| {
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "a\0b\u{1b}[31mc\u{202e}d\\e,f\n");
@@ -445,7 +445,7 @@ fn names_are_shown_escaped_and_never_more() {
 }
 
 #[test]
-fn the_sha1_thumbprint_is_that_of_other_tools() {
+fn the_sha1_thumbprint_matches_other_tools() {
     // The expected values are the output of `openssl x509 -inform DER -in rsa2048.der -noout -fingerprint -sha1`.
     let parsed = parse(&fixture("rsa2048")).unwrap();
     let other = std::fs::read_to_string(concat!(
@@ -460,7 +460,7 @@ fn the_sha1_thumbprint_is_that_of_other_tools() {
 }
 
 #[test]
-fn text_from_outside_cannot_move_colour_hide_or_turn() {
+fn control_and_invisible_characters_are_escaped() {
     let table = [
         ("plain ünïcödé 日本語", "plain ünïcödé 日本語"),
         ("a\tb\r\nc", r"a\u{9}b\u{d}\u{a}c"),
@@ -490,7 +490,7 @@ pub(super) fn authority() -> Issued {
 }
 
 #[test]
-fn issued_certificates_may_be_registered_and_say_what_was_asked() {
+fn issued_certificates_are_registrable_and_match_the_request() {
     let ca = authority();
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
     let parsed = parse(&client.der).unwrap();
@@ -510,7 +510,7 @@ fn issued_certificates_may_be_registered_and_say_what_was_asked() {
 }
 
 #[test]
-fn a_node_certificate_holds_against_its_authority_by_name_and_address() {
+fn a_node_certificate_verifies_against_its_ca_by_name_and_address() {
     let ca = authority();
     let names = ["n1.example", "127.0.0.1", "::1"].map(str::to_owned);
     let node = issue_node(&request("n1"), &names, &ca.der, ca.key_pem.expose()).unwrap();
@@ -545,7 +545,7 @@ fn a_node_certificate_holds_against_its_authority_by_name_and_address() {
 }
 
 #[test]
-fn serial_numbers_are_long_positive_and_never_the_same() {
+fn serial_numbers_are_long_positive_and_unique() {
     let ca = authority();
     let mut seen = BTreeSet::new();
     for _ in 0..50 {
@@ -558,7 +558,7 @@ fn serial_numbers_are_long_positive_and_never_the_same() {
 }
 
 #[test]
-fn a_client_named_like_its_issuer_is_not_taken_for_self_signed() {
+fn a_client_named_like_its_issuer_is_not_treated_as_self_signed() {
     let ca = authority();
     let namesake = issue_client(&request("Test CA"), &ca.der, ca.key_pem.expose()).unwrap();
     assert_eq!(judge(&namesake.der, Usage::Client), Ok(()));
@@ -571,7 +571,7 @@ fn a_client_named_like_its_issuer_is_not_taken_for_self_signed() {
 }
 
 #[test]
-fn what_cannot_be_issued_is_refused_with_the_reason() {
+fn invalid_issue_requests_are_refused_with_a_reason() {
     let ca = authority();
     let other = authority();
     let issue = |request: IssueRequest, key: &str| {
@@ -581,13 +581,13 @@ fn what_cannot_be_issued_is_refused_with_the_reason() {
     let table = [
         (issue(request(" "), key), "visible characters"),
         (issue(request("a\nb"), key), "visible characters"),
-        (issue(IssueRequest { not_after: Timestamp(0), ..request("a") }, key), "end before"),
+        (issue(IssueRequest { not_after: Timestamp(0), ..request("a") }, key), "expire before"),
         (issue(IssueRequest { not_before: Timestamp(-DAY), ..request("a") }, key), "1970 and 9999"),
         (
             issue(IssueRequest { not_after: Timestamp(i64::MAX), ..request("a") }, key),
             "1970 and 9999",
         ),
-        (issue(request("a"), other.key_pem.expose()), "do not belong together"),
+        (issue(request("a"), other.key_pem.expose()), "do not match"),
         (issue(request("a"), "no key"), "not in PEM"),
         (issue(request("a"), &certificate_pem(&ca.der)), "not in PEM"),
     ];

@@ -83,7 +83,8 @@ fn from_pem(bytes: &[u8]) -> Result<Found, Refused> {
             if certificates.len() == limits::UPLOAD_CERTIFICATES_MAX {
                 return Err(Refused::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
             }
-            certificates.push(section.decode().ok_or(Refused::Malformed("its PEM is damaged"))?);
+            certificates
+                .push(section.decode().ok_or(Refused::Malformed("its PEM encoding is invalid"))?);
         }
     }
     match certificates.is_empty() {

@@ -192,12 +192,12 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
         ),
         ("two holders", pems(&[&other, &der]), found(&[&other, &der], 0, false)),
         ("a chain", pems(&[&leaf, &middle, &root]), found(&[&leaf], 2, false)),
-        ("a chain upside down", pems(&[&root, &middle, &leaf]), found(&[&leaf], 2, false)),
+        ("a reversed chain", pems(&[&root, &middle, &leaf]), found(&[&leaf], 2, false)),
         ("a chain and another", pems(&[&leaf, &der, &middle]), found(&[&leaf, &der], 1, false)),
         ("an authority alone", pems(&[&root]), found(&[&root], 0, false)),
         ("authorities alone", pems(&[&root, &middle]), found(&[&middle], 1, false)),
         (
-            "namesakes that signed themselves",
+            "self-signed certificates with the same name",
             pems(&[&der, &other]),
             found(&[&der, &other], 0, false),
         ),
@@ -205,35 +205,35 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
             found(&seventeen[..16].iter().collect::<Vec<_>>(), 0, false)
         }),
         ("17", pems(&seventeen.iter().collect::<Vec<_>>()), Err(Refused::TooManyCertificates(16))),
-        ("one twice", pems(&[&der, &other, &der]), Err(Refused::Duplicate)),
-        ("a circle", pems(&[&left, &right]), Err(Refused::Circle)),
+        ("a duplicate", pems(&[&der, &other, &der]), Err(Refused::Duplicate)),
+        ("a circular chain", pems(&[&left, &right]), Err(Refused::Circle)),
         ("key alone", plain_key.clone().into_bytes(), Err(Refused::PrivateKey)),
         ("encrypted key alone", encrypted.as_bytes().to_vec(), Err(Refused::PrivateKey)),
         ("key in DER", key.serialize_der(), Err(Refused::PrivateKey)),
         ("nothing", Vec::new(), Err(Refused::Empty)),
         ("a byte", b"x".to_vec(), Err(Refused::NoCertificate)),
-        ("a byte of DER", vec![0x30], Err(Refused::Malformed("it is cut off"))),
+        ("a byte of DER", vec![0x30], Err(Refused::Malformed("it is truncated"))),
         ("a word", b"certificate".to_vec(), Err(Refused::NoCertificate)),
         ("two in DER", [der.clone(), other.clone()].concat(), {
             Err(Refused::TrailingBytes(other.len()))
         }),
-        ("too much", vec![b'x'; bytes_max + 1], too_large(bytes_max + 1)),
+        ("too large", vec![b'x'; bytes_max + 1], too_large(bytes_max + 1)),
         ("100 MB", vec![0x30; 100_000_000], too_large(100_000_000)),
         ("10,000 in PEM", pem.repeat(10_000).into_bytes(), too_large(pem.len() * 10_000)),
         (
             "one of two is damaged",
             [pems(&[&der]), pem_of(&[1, 2, 3])].concat(),
-            Err(Refused::Malformed("it is cut off")),
+            Err(Refused::Malformed("it is truncated")),
         ),
         (
             "PEM cut off",
             pem.as_bytes()[..pem.len() - 20].to_vec(),
-            Err(Refused::Malformed("its PEM is damaged")),
+            Err(Refused::Malformed("its PEM encoding is invalid")),
         ),
         (
             "damaged PEM",
             pem.replacen("MII", "M!I", 1).into_bytes(),
-            Err(Refused::Malformed("its PEM is damaged")),
+            Err(Refused::Malformed("its PEM encoding is invalid")),
         ),
     ];
     for (words, bytes, expected) in table {
@@ -241,7 +241,7 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
         assert_eq!(from_upload(&bytes, None), expected, "{words}");
         assert!(before.elapsed() < Duration::from_secs(1), "{words} took {:?}", before.elapsed());
     }
-    assert_eq!(judge(&root, Usage::Client), Err(Refused::Authority), "it is judged, and refused");
+    assert_eq!(judge(&root, Usage::Client), Err(Refused::Authority), "it is validated and refused");
 }
 
 fn pem_of(der: &[u8]) -> Vec<u8> {
@@ -268,7 +268,7 @@ const PROTECTIONS: [(&str, &[&str]); 7] = [
 ];
 
 #[test]
-fn files_of_openssl_are_read_with_every_key_and_protection() {
+fn openssl_files_are_read_with_every_key_type_and_protection() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let ca = authority();
@@ -325,10 +325,10 @@ fn files_of_openssl_are_read_with_every_key_and_protection() {
 }
 
 #[test]
-fn a_server_key_is_taken_within_bounds_and_alone() {
+fn a_server_file_must_contain_exactly_one_key_within_limits() {
     let shrouded = |algorithm: &[u8]| bag(2, &tlv(0x30, &[algorithm, &tlv(0x04, &[&[0; 64]])]));
     let certificate = certificate_bag(&own(|_| ()));
-    let unknown = Refused::Pkcs12Unsupported("its encryption is of a kind unknown here");
+    let unknown = Refused::Pkcs12Unsupported("its encryption algorithm is not supported");
     let too_many = |rounds, rounds_max| Refused::Pkcs12Rounds { rounds, rounds_max };
     let key = KeyPair::generate().unwrap();
     let table: Vec<(&str, Vec<Vec<u8>>, Refused)> = vec![
@@ -343,13 +343,9 @@ fn a_server_key_is_taken_within_bounds_and_alone() {
         ("two, one in the clear", vec![bag(1, &key.serialize_der()), key_bag(2)], {
             Refused::Pkcs12TooMany("private keys", 1)
         }),
-        ("another's", vec![bag(1, &key.serialize_der())], {
-            Refused::Malformed("the PKCS#12 file holds no certificate of its private key")
-        }),
+        ("another's", vec![bag(1, &key.serialize_der())], Refused::KeyMismatch),
         ("garbage", vec![key_bag(2)], Refused::Pkcs12("its private key cannot be decrypted")),
-        ("none", Vec::new(), {
-            Refused::Malformed("the PKCS#12 file holds no private key with its certificate")
-        }),
+        ("none", Vec::new(), Refused::NoPrivateKey),
     ];
     for (words, keys, expected) in table {
         let bags = [std::slice::from_ref(&certificate), keys.as_slice()].concat();
@@ -373,7 +369,7 @@ fn without_mac(pfx: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn files_of_openssl_that_are_refused_say_why() {
+fn unsupported_openssl_files_are_refused_with_a_reason() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let issued = issue_ca(&request("x")).unwrap();
@@ -382,7 +378,7 @@ fn files_of_openssl_that_are_refused_say_why() {
     let many: String =
         (0..16).map(|n| certificate_pem(&named(&format!("c{n}"), "x", false))).collect();
     std::fs::write(folder.join("many.pem"), many).unwrap();
-    let unknown = "its encryption is of a kind unknown here";
+    let unknown = "its encryption algorithm is not supported";
     let table: [(&[&str], Refused); 5] = [
         (&["-in", "cert.pem", "-inkey", "key.pem", "-nomac"], Refused::Pkcs12WithoutMac),
         (&["-nocerts", "-inkey", "key.pem"], Refused::PrivateKey),
@@ -408,14 +404,14 @@ fn files_of_openssl_that_are_refused_say_why() {
 }
 
 #[test]
-fn files_that_were_made_to_hurt_are_refused_before_they_do() {
+fn malicious_files_are_refused_early() {
     let der = own(|_| ());
     let good = certificate_bag(&der);
     let other = |n: u8| certificate_bag(&[0x30, 1, n]);
     let nested = (0..1_000).fold(good.clone(), |bags, _| bag(6, &tlv(0x30, &[&bags])));
     let rounds = |rounds, rounds_max| Refused::Pkcs12Rounds { rounds, rounds_max };
     let one = || part(std::slice::from_ref(&good));
-    let unknown = Refused::Pkcs12Unsupported("its encryption is of a kind unknown here");
+    let unknown = Refused::Pkcs12Unsupported("its encryption algorithm is not supported");
     let good_file = pfx(&[one()], None);
     let sdsi = {
         let sdsi = oid("1.2.840.113549.1.9.22.2");
@@ -424,7 +420,7 @@ fn files_that_were_made_to_hurt_are_refused_before_they_do() {
     let table: Vec<(&str, Vec<u8>, Refused)> = vec![
         ("2^31 rounds of the MAC", pfx(&[one()], Some(1 << 31)), rounds(1 << 31, 1_000_000)),
         ("2^40 rounds of the MAC", pfx(&[one()], Some(1 << 40)), rounds(1 << 40, 1_000_000)),
-        ("0 rounds", pfx(&[one()], Some(0)), Refused::Pkcs12("a number of rounds in it is 0")),
+        ("0 rounds", pfx(&[one()], Some(0)), Refused::Pkcs12("an iteration count is 0")),
         (
             "2^31 rounds of PBKDF2",
             pfx(&[encrypted(&pbes2(&pbkdf2(1 << 31)))], None),
@@ -450,12 +446,12 @@ fn files_that_were_made_to_hurt_are_refused_before_they_do() {
         (
             "garbage in an encrypted part",
             pfx(&[encrypted(&old_algorithm(3, 1))], None),
-            Refused::Pkcs12("a part of it cannot be decrypted"),
+            Refused::Pkcs12("part of it cannot be decrypted"),
         ),
         (
             "1,000 levels",
             pfx(&[part(&[nested])], None),
-            Refused::Pkcs12TooMany("levels of bags", 4),
+            Refused::Pkcs12TooMany("nesting levels", 4),
         ),
         (
             "1,000 bags",
@@ -468,22 +464,28 @@ fn files_that_were_made_to_hurt_are_refused_before_they_do() {
             pfx(&[part(&(0..17).map(other).collect::<Vec<_>>())], None),
             Refused::TooManyCertificates(16),
         ),
-        ("one twice", pfx(&[one(), one()], None), Refused::Duplicate),
+        ("a duplicate", pfx(&[one(), one()], None), Refused::Duplicate),
         (
             "no certificate in a bag",
             pfx(&[part(&[other(0)])], None),
-            Refused::Malformed("it is cut off"),
+            Refused::Malformed("it is truncated"),
         ),
         (
             "another kind of certificate",
             pfx(&[part(&[sdsi])], None),
-            Refused::Pkcs12Unsupported("a certificate in it is not X.509"),
+            Refused::Pkcs12Unsupported("it contains a non-X.509 certificate"),
         ),
         ("nothing in it", pfx(&[], None), Refused::NoCertificate),
         ("indefinite BER", indefinite(&good_file), Refused::Pkcs12Ber),
-        ("bytes behind", [good_file.as_slice(), &[0]].concat(), Refused::Pkcs12("bytes follow it")),
-        ("cut off", good_file[..good_file.len() - 1].to_vec(), Refused::Pkcs12("it is cut off")),
-        ("the head alone", vec![0x30, 5, 2, 1, 3, 0x30, 0], { Refused::Pkcs12("it is cut off") }),
+        (
+            "trailing bytes",
+            [good_file.as_slice(), &[0]].concat(),
+            Refused::Pkcs12("it has trailing data"),
+        ),
+        ("cut off", good_file[..good_file.len() - 1].to_vec(), Refused::Pkcs12("it is truncated")),
+        ("only the header", vec![0x30, 5, 2, 1, 3, 0x30, 0], {
+            Refused::Pkcs12("it is truncated")
+        }),
     ];
     for (words, bytes, expected) in table {
         let before = Instant::now();
@@ -495,7 +497,7 @@ fn files_that_were_made_to_hurt_are_refused_before_they_do() {
 }
 
 #[test]
-fn a_key_bag_is_seen_and_never_opened() {
+fn a_key_bag_is_detected_but_never_decrypted() {
     let der = own(|_| ());
     let file = pfx(&[part(&[key_bag(u64::from(u32::MAX)), certificate_bag(&der)])], None);
     let before = Instant::now();
@@ -509,7 +511,7 @@ proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn no_damage_to_a_container_is_a_panic_or_another_certificate(
+    fn a_corrupt_container_never_panics_or_yields_another_certificate(
         changes in proptest::collection::vec((0_usize..4_096, 1_u8..), 1..5),
         cut in proptest::option::of(0_usize..2_000),
     ) {

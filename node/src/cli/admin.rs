@@ -21,9 +21,9 @@ use crate::names::{CertificateName, Thumbprint, ThumbprintPrefix};
 /// Clearance level. Cluster Node is omitted on purpose: nodes join with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ClearanceArg {
-    /// Access to the databases in --db
+    /// Can access only the databases given with --db
     User,
-    /// Manages databases, and certificates up to Operator
+    /// Can manage databases, and certificates up to Operator clearance
     Operator,
     /// Full access
     ClusterAdmin,
@@ -43,15 +43,15 @@ impl From<ClearanceArg> for security::Clearance {
 pub(super) enum Verb {
     /// Register a certificate through the local node, e.g. if no Cluster Admin is left
     Trust {
-        /// Certificate, PEM or DER
+        /// Certificate file (PEM or DER)
         file: PathBuf,
-        /// Name of the holder
+        /// Name of the certificate holder
         #[arg(long)]
         name: String,
         /// Clearance level
         #[arg(long, value_enum)]
         clearance: ClearanceArg,
-        /// Database access of a user: NAME:r, NAME:rw or NAME:admin
+        /// Database access for User clearance: NAME:r, NAME:rw or NAME:admin
         #[arg(long = "db", value_parser = grant, value_name = "NAME:ACCESS", value_delimiter = ',')]
         databases: Vec<security::Grant>,
         #[command(flatten)]
@@ -59,12 +59,12 @@ pub(super) enum Verb {
     },
     /// Generate a client certificate on this machine and register it through the local node
     Generate {
-        /// Name of the holder
+        /// Name of the certificate holder
         name: String,
         /// Clearance level
         #[arg(long, value_enum)]
         clearance: ClearanceArg,
-        /// Output file, must not exist
+        /// Output file (must not exist)
         #[arg(long, value_name = "ZIP")]
         out: PathBuf,
         #[command(flatten)]
@@ -72,7 +72,7 @@ pub(super) enum Verb {
     },
     /// Delete the registration of a certificate
     Delete {
-        /// SHA-256 thumbprint, or its first 8 or more digits
+        /// SHA-256 thumbprint or thumbprint prefix (at least 8 digits)
         thumbprint: ThumbprintPrefix,
         /// Delete it even if it is the last Cluster Admin
         #[arg(long)]
@@ -156,7 +156,9 @@ async fn generate(
     let trusted = admin.trust_certificate(request).await?;
     let written = place.display();
     place.fill(&package.zip)?;
-    super::message("The password of the PFX in the package is not shown again.");
+    super::message(
+        "Save the password for the PFX file in the package now. It will not be shown again.",
+    );
     let row = trusted_row(&trusted).with("password", package.password.expose());
     session.out.one("thumbprint", &row.with("package", written))
 }

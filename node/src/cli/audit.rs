@@ -37,7 +37,7 @@ pub(super) enum Verb {
     List {
         #[command(flatten)]
         filter: FilterArgs,
-        /// Oldest first
+        /// List the oldest records first
         #[arg(long)]
         oldest_first: bool,
         /// Maximum number of records
@@ -54,7 +54,7 @@ pub(super) enum Verb {
     },
     /// Verify the hash chain of the audit log or of an export (exit 9: damaged)
     Verify {
-        /// Export to verify offline
+        /// Exported file to verify offline
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Node certificates (PEM) to verify the signatures of the export
@@ -63,7 +63,7 @@ pub(super) enum Verb {
     },
     /// Export the audit log as JSON lines, for archiving and offline verification
     Export {
-        /// Output file, must not exist, created with mode 0600 [default: stdout]
+        /// Output file (must not exist), created with mode 0600 [default: stdout]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
@@ -71,13 +71,13 @@ pub(super) enum Verb {
 
 #[derive(Debug, Args)]
 pub(super) struct FilterArgs {
-    /// Only records newer than this, such as 30m or 7d
+    /// Show only records newer than this, such as 30m or 7d
     #[arg(long, value_parser = duration, value_name = "AGE")]
     since: Option<Duration>,
-    /// Only records older than this, such as 1h
+    /// Show only records older than this, such as 1h
     #[arg(long, value_parser = duration, value_name = "AGE")]
     until: Option<Duration>,
-    /// Filter by actor: a part of the name, or the first 8 or more digits of the thumbprint
+    /// Filter by actor: part of the name, or a thumbprint prefix (at least 8 digits)
     #[arg(long, default_value = "", hide_default_value = true)]
     actor: String,
     /// Filter by operation, such as create-database
@@ -240,7 +240,7 @@ async fn verify(session: &mut Session) -> Result<()> {
         .iter()
         .map(|peer| {
             let word = match (peer.reachable, peer.equal) {
-                (false, _) => "does not answer",
+                (false, _) => "unreachable",
                 (true, true) => "equal",
                 (true, false) => "differs",
             };
@@ -306,7 +306,7 @@ fn certificates_in(path: &Path) -> Result<Vec<(Thumbprint, Vec<u8>)>> {
     let bad = |why: String| Failed::usage(format!("{}: {why}", path.display()));
     let found = found.map_err(|error| bad(error.to_string()))?;
     if found.is_empty() {
-        return Err(bad("contains no PEM certificate".to_owned()));
+        return Err(bad("no PEM certificate found".to_owned()));
     }
     Ok(found.into_iter().map(|der| (Thumbprint::of(&der), der.to_vec())).collect())
 }

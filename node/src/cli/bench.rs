@@ -32,16 +32,16 @@ const PRELOAD_BATCH: u64 = 500;
 pub(super) struct Bench {
     /// Existing database to use
     database: String,
-    /// Operation
+    /// Operation to benchmark
     #[arg(long, value_enum, default_value_t = Op::Put)]
     op: Op,
     /// Document size in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(16..=4_000_000))]
     size: u32,
-    /// Concurrent clients
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     clients: u16,
-    /// Connections shared by the clients
+    /// Number of connections shared by the clients
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     connections: u16,
     /// Duration of the test
@@ -53,7 +53,7 @@ pub(super) struct Bench {
     /// Target rate in operations per second (open loop)
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Number of different documents
+    /// Number of distinct documents
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     keys: u64,
     /// Allow stale reads from the connected node
@@ -216,7 +216,8 @@ impl Bench {
             let path = format!("/proc/{pid}/stat");
             let text = std::fs::read_to_string(&path)
                 .map_err(|e| Failed::file(std::path::Path::new(&path), &e))?;
-            sum += ticks(&text).ok_or_else(|| Failed::unexpected(format!("{path} is odd")))?
+            sum += ticks(&text)
+                .ok_or_else(|| Failed::unexpected(format!("cannot parse {path}")))?
                 / TICKS_PER_SECOND;
         }
         Ok(sum)
@@ -259,7 +260,7 @@ fn spread(client: &Client, number: usize) -> Client {
 
 fn seen() -> Result<ClientResults> {
     let latencies = Histogram::new_with_max(LATENCY_US_MAX, 3)
-        .map_err(|e| Failed::unexpected(format!("no histogram: {e}")))?;
+        .map_err(|e| Failed::unexpected(format!("cannot create the latency histogram: {e}")))?;
     Ok(ClientResults { latencies, errors: BTreeMap::new(), ended: Instant::now() })
 }
 
@@ -298,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_ticks_are_read_past_odd_names() {
+    fn cpu_ticks_are_parsed_despite_unusual_process_names() {
         let line = "42 (a b) c) S 1 2 3 4 5 6 7 8 9 10 120 30 0 0 20 0 1 0 1 1 1";
         assert_eq!(ticks(line), Some(150.0));
         assert_eq!(ticks("42"), None);

@@ -24,18 +24,18 @@ use crate::{limits, names::Thumbprint};
 
 pub(super) use list::all;
 
-/// Clearance and database access: kept by the cluster, not in the certificate.
+/// Clearance and database access. They are stored in the cluster, not in the certificate.
 #[derive(Debug, Args)]
 pub(super) struct Rights {
     /// Clearance level
     #[arg(long, value_enum)]
     clearance: ClearanceArg,
-    /// Database access of a user: NAME:r, NAME:rw or NAME:admin
+    /// Database access for User clearance: NAME:r, NAME:rw or NAME:admin
     #[arg(long = "db", value_parser = grant, value_name = "NAME:ACCESS", value_delimiter = ',')]
     databases: Vec<proto::Grant>,
 }
 
-/// Remarks of administrators, without effect on permissions.
+/// Descriptive metadata that does not affect permissions.
 #[derive(Debug, Args)]
 pub(super) struct Remarks {
     /// Note, up to 1,024 characters
@@ -52,44 +52,44 @@ pub(super) enum Verb {
     List(list::List),
     /// Show a certificate and its secondaries
     Show {
-        /// Thumbprint, its first 8 or more digits, or a unique name
+        /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
         certificate: CertificateRef,
     },
     /// Generate and register a client certificate and save it as a .zip (the cluster does not keep the private key)
     Generate(generate::Generate),
     /// Show the certificates in a file without registering them
     Inspect(inspect::Inspect),
-    /// Register existing certificates; those of one file are managed as one entry
+    /// Register existing certificates; all certificates in a file form one entry
     Upload(upload::Upload),
-    /// Generate a certificate with the clearance, database access, note and owner of another one
+    /// Generate a new certificate, copying clearance, database access, note and owner from an existing one
     Clone(generate::Clone),
-    /// Change name, clearance, database access, note or owner
+    /// Change a certificate's name, clearance, database access, note or owner
     Edit(Edit),
     /// Disable a certificate on all nodes until it is enabled again
     Disable {
-        /// Thumbprint, its first 8 or more digits, or a unique name
+        /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
         certificate: CertificateRef,
-        /// Fail if the registration no longer has this etag
+        /// Fail unless the registration's current etag matches this value
         #[arg(long)]
         etag: Option<String>,
     },
     /// Enable a disabled certificate
     Enable {
-        /// Thumbprint, its first 8 or more digits, or a unique name
+        /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
         certificate: CertificateRef,
-        /// Fail if the registration no longer has this etag
+        /// Fail unless the registration's current etag matches this value
         #[arg(long)]
         etag: Option<String>,
     },
-    /// Show and replace the certificates of the nodes
+    /// Show and replace the server certificates
     #[command(subcommand)]
     Server(super::cert_server::Verb),
-    /// Delete the registration of a certificate; all nodes refuse it from then on
+    /// Delete a certificate's registration, revoking its access on all nodes
     Delete {
-        /// Thumbprint, its first 8 or more digits, or a unique name
+        /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
         certificate: CertificateRef,
     },
-    /// Delete the registrations of all expired certificates that you may delete
+    /// Delete the registrations of all expired certificates that you have permission to delete
     Purge,
     /// Export the public certificates of all nodes, to register them in another cluster
     ExportServer(files::ExportServer),
@@ -102,7 +102,7 @@ pub(super) enum Verb {
 /// Changes to a certificate; omitted options leave their values unchanged.
 #[derive(Debug, Args)]
 pub(super) struct Edit {
-    /// Thumbprint, its first 8 or more digits, or a unique name
+    /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
     certificate: CertificateRef,
     /// New name
     #[arg(long)]
@@ -110,7 +110,7 @@ pub(super) struct Edit {
     /// New clearance
     #[arg(long, value_enum)]
     clearance: Option<ClearanceArg>,
-    /// New database access, replaces the current one: NAME:r, NAME:rw or NAME:admin
+    /// Replace the database access: NAME:r, NAME:rw or NAME:admin
     #[arg(long = "db", value_parser = grant, value_name = "NAME:ACCESS", value_delimiter = ',')]
     databases: Vec<proto::Grant>,
     /// Remove all database access
@@ -118,7 +118,7 @@ pub(super) struct Edit {
     no_db: bool,
     #[command(flatten)]
     remarks: Remarks,
-    /// Fail if the registration no longer has this etag
+    /// Fail unless the registration's current etag matches this value
     #[arg(long)]
     etag: Option<String>,
     /// Allow lowering the clearance of your own certificate
@@ -243,7 +243,9 @@ async fn purge(session: &mut Session) -> Result<()> {
         }
     };
     if kept > 0 {
-        super::message(&format!("You may not delete {kept} other expired certificates"));
+        super::message(&format!(
+            "Skipped {kept} expired certificate(s) that you do not have permission to delete"
+        ));
     }
     let row = Row::new()
         .with("purged", thumbprints.len())

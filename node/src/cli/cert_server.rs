@@ -21,20 +21,20 @@ pub(super) enum Verb {
     Replace(Replace),
     /// Show the progress of the replacement, or the result of the last one (exit 9: a node has an error)
     Status {
-        /// Repeat until it has finished
+        /// Refresh until the replacement has finished
         #[arg(long)]
         watch: bool,
         /// Refresh interval
         #[arg(long, value_parser = duration, default_value = "1s")]
         interval: Duration,
     },
-    /// Cancel a replacement before nodes switch
+    /// Cancel a replacement before the nodes switch to the new certificates
     Abort,
     /// Reload the certificate of the connected node from its files or command
     Reload,
 }
 
-/// One certificate for all nodes, one for each node, or one for all but some.
+/// The new certificates: one shared by all nodes, one per node, or a shared one with per-node overrides.
 #[derive(Debug, Args)]
 pub(super) struct Replace {
     /// PEM file with the certificate for all nodes, its chain, and its private key unless --key is given
@@ -46,7 +46,7 @@ pub(super) struct Replace {
     /// PKCS#12 file with the certificate for all nodes and its private key
     #[arg(long, value_name = "FILE")]
     pfx: Option<PathBuf>,
-    /// File with the password of the PKCS#12 files
+    /// File containing the password of the PKCS#12 files
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Certificate and private key of one node: NAME=FILE, as PEM or PKCS#12; repeatable
@@ -58,7 +58,7 @@ pub(super) struct Replace {
     /// Do not wait until all nodes have confirmed
     #[arg(long)]
     immediately: bool,
-    /// Replace a running replacement
+    /// Supersede a replacement that is in progress
     #[arg(long)]
     supersede: bool,
 }
@@ -155,14 +155,16 @@ impl Replace {
             all.push(new(name, &read_bounded(path)?));
         }
         if all.is_empty() {
-            return Err(Failed::usage("use --cert, --pfx or --node NAME=FILE"));
+            return Err(Failed::usage(
+                "no certificate specified: use --cert, --pfx or --node NAME=FILE",
+            ));
         }
         Ok(all)
     }
 }
 
 fn for_node(text: &str) -> std::result::Result<(String, PathBuf), String> {
-    let (name, path) = text.split_once('=').ok_or("use NAME=FILE, such as n1=n1.pem")?;
+    let (name, path) = text.split_once('=').ok_or("expected NAME=FILE, such as n1=n1.pem")?;
     crate::names::NodeName::parse(name).map_err(|e| e.to_string())?;
     Ok((name.to_owned(), PathBuf::from(path)))
 }
@@ -217,7 +219,9 @@ async fn status(session: &mut Session, watch: bool, interval: Duration) -> Resul
         if !watch || !running {
             let failing = replacement.nodes.iter().any(|node| !node.error.is_empty());
             return match running && failing {
-                true => Err(Failed::check("the replacement is blocked by the error of a node")),
+                true => Err(Failed::check(
+                    "the replacement is blocked because a node reported an error",
+                )),
                 false => Ok(()),
             };
         }

@@ -26,11 +26,11 @@ impl FromStr for CertificateRef {
     fn from_str(text: &str) -> std::result::Result<Self, String> {
         let text = text.trim();
         if text.is_empty() {
-            return Err("use a thumbprint or a name".to_owned());
+            return Err("expected a thumbprint or a name".to_owned());
         }
         // This limit covers thumbprints too: they are shorter, even with a colon after each byte.
         if text.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
-            return Err("is longer than any name or thumbprint".to_owned());
+            return Err("too long for a name or thumbprint".to_owned());
         }
         Ok(Self(text.to_owned()))
     }
@@ -81,8 +81,8 @@ impl CertificateRef {
         found.dedup();
         match found.as_slice() {
             [] => Err(Failed::not_found(format!(
-                "there is no certificate {:?}; see `rookery cert list`. A thumbprint needs at least its first \
-                 {} digits",
+                "certificate {:?} not found; see `rookery cert list`. A thumbprint prefix must \
+                 have at least {} digits",
                 self.0,
                 limits::THUMBPRINT_PREFIX_DIGITS_MIN
             ))),

@@ -15,13 +15,13 @@ use super::{
 pub(super) enum Verb {
     /// Show the state of all nodes and Raft groups
     Status {
-        /// Repeat until interrupted
+        /// Refresh until interrupted
         #[arg(long)]
         watch: bool,
         /// Refresh interval
         #[arg(long, value_parser = duration, default_value = "2s")]
         interval: Duration,
-        /// Only the connected node
+        /// Show only the connected node
         #[arg(long)]
         local: bool,
     },
@@ -37,12 +37,12 @@ pub(super) enum Verb {
         /// Name or ID of the node
         node: String,
     },
-    /// Turn a learner of the cluster group into a voter
+    /// Promote a learner to a voter in the cluster group
     Promote {
         /// Name or ID of the node
         node: String,
     },
-    /// Turn a voter of the cluster group into a learner
+    /// Demote a voter to a learner in the cluster group
     Demote {
         /// Name or ID of the node
         node: String,
@@ -65,15 +65,15 @@ pub(super) enum Verb {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum JoinToken {
-    /// Create a token that admits one node; it is shown once
+    /// Create a single-use join token; it is shown only once
     Create {
         /// Lifetime, at most 7d
         #[arg(long, value_parser = duration, default_value = "1h", value_name = "TIME")]
         ttl: Duration,
     },
-    /// List open tokens
+    /// List active join tokens
     List,
-    /// Revoke a token
+    /// Revoke a join token
     Revoke {
         /// ID of the token
         id: String,
@@ -226,7 +226,7 @@ async fn node_of(client: &Client, text: &str) -> Result<(u64, String)> {
         .find(|node| node.name.eq_ignore_ascii_case(text) || Some(node.id) == id)
         .map(|node| (node.id, node.name))
         .ok_or_else(|| {
-            Failed::not_found(format!("there is no node {text}; see `rookery cluster nodes`"))
+            Failed::not_found(format!("node {text} not found; see `rookery cluster nodes`"))
         })
 }
 

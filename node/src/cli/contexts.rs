@@ -30,12 +30,12 @@ const NAME_BYTES_MAX: usize = 100;
 pub(super) enum Verb {
     /// Import a client package (.zip) without switching to it, unless it is the first context
     Import {
-        /// The package (.zip)
+        /// Client package (.zip)
         package: PathBuf,
         /// Name of the context [default: name of the certificate]
         #[arg(long)]
         name: Option<String>,
-        /// Replace an existing context of this name
+        /// Replace an existing context with the same name
         #[arg(long)]
         replace: bool,
         /// Make it the current context
@@ -143,11 +143,13 @@ fn no_context(store: &Store) -> Failed {
     let names = store.names().unwrap_or_default();
     if !names.is_empty() {
         let names = names.join(", ");
-        return Failed::usage(format!("choose a context with `rookery context use NAME`: {names}"));
+        return Failed::usage(format!(
+            "no context is selected; choose one with `rookery context use NAME`. Available contexts: {names}"
+        ));
     }
     Failed::usage(
-        "there is no context yet: import a package with `rookery context import PACKAGE.zip`, name one with \
-         --context-file, or start a playground with `rookery dev`",
+        "no context is configured: import a package with `rookery context import PACKAGE.zip`, \
+         pass --context-file, or start a playground with `rookery dev`",
     )
 }
 
@@ -162,7 +164,10 @@ fn load_file(path: &Path) -> Result<Context> {
 fn read_package(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>> {
     let length = fs::metadata(path).map_err(|e| Failed::file(path, &e))?.len();
     if length > PACKAGE_BYTES_MAX {
-        return Err(Failed::usage(format!("{} is too large for a package", path.display())));
+        return Err(Failed::usage(format!(
+            "{} is too large to be a client package",
+            path.display()
+        )));
     }
     fs::read(path).map(zeroize::Zeroizing::new).map_err(|e| Failed::file(path, &e))
 }
@@ -183,7 +188,7 @@ impl Store {
             PathBuf::from(home).join(".config/rookery")
         } else {
             return Err(Failed::usage(
-                "set ROOKERY_CONFIG to a folder for contexts: HOME is not set",
+                "cannot locate the contexts folder because HOME is not set; set ROOKERY_CONFIG",
             ));
         };
         Ok(Self { folder })
@@ -203,7 +208,7 @@ impl Store {
         if folder.exists() {
             if !replace {
                 return Err(Failed::conflict(format!(
-                    "context {name} exists already; choose another --name, or use --replace"
+                    "context {name} already exists; choose another --name, or use --replace"
                 )));
             }
             fs::remove_dir_all(&folder).map_err(|e| Failed::file(&folder, &e))?;
@@ -284,9 +289,7 @@ impl Store {
         if folder.is_dir() {
             Ok(folder)
         } else {
-            Err(Failed::not_found(format!(
-                "there is no context {name}; see `rookery context list`"
-            )))
+            Err(Failed::not_found(format!("context {name} not found; see `rookery context list`")))
         }
     }
 
@@ -303,7 +306,7 @@ fn checked_name(name: &str) -> Result<&str> {
         && !name.contains(['/', '\\', '\0'])
         && !name.chars().any(char::is_control);
     plain.then_some(name).ok_or_else(|| {
-        Failed::usage(format!("{name:?} cannot be a context's name: choose one with --name"))
+        Failed::usage(format!("invalid context name {name:?}: choose another with --name"))
     })
 }
 
@@ -421,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_proved_before_and_empty_after_a_failure() {
+    fn output_path_is_reserved_first_and_removed_after_a_failure() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.zip");
         drop(Place::take(&path).unwrap());
@@ -433,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn packages_and_names_that_write_elsewhere_are_refused_and_leave_nothing() {
+    fn path_traversal_in_packages_and_names_is_refused_without_leaving_files() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store { folder: folder.path().join("config") };
         for name in ["../evil", "/tmp/evil", "a/b", "..\\evil", ".ssh"] {

@@ -31,7 +31,7 @@ pub(super) enum Verb {
     },
     /// Change the settings of a database
     Set {
-        /// Its name
+        /// Name of the database
         name: String,
         /// Size limit, such as 500MiB or 20GiB, or "none"
         #[arg(long, value_parser = size, value_name = "SIZE")]
@@ -42,9 +42,9 @@ pub(super) enum Verb {
         /// Name of the database
         name: String,
     },
-    /// Count the documents of a database and of its collections
+    /// Show document counts for a database or its collections
     Stats(Stats),
-    /// Show the full record of a database (for operators)
+    /// Show the full record of a database (for Operators)
     Record {
         /// Name of the database
         name: String,
@@ -66,12 +66,12 @@ pub(super) enum Verb {
     },
 }
 
-/// What `rookery db stats` takes.
+/// Arguments of `rookery db stats`.
 #[derive(Debug, Args)]
 pub(super) struct Stats {
     /// Name of the database
     name: String,
-    /// One row per collection instead of totals
+    /// Show one row per collection instead of totals
     #[arg(long)]
     collections: bool,
     /// Allow a stale read from the connected node
@@ -197,7 +197,7 @@ async fn list(session: &mut Session) -> Result<()> {
 
 /// Parses a size limit in bytes; 0 means no limit.
 fn size(text: &str) -> std::result::Result<u64, String> {
-    const BAD: &str = "write a number and a unit, such as 500MiB or 20GiB, or \"none\"";
+    const BAD: &str = "expected a number and a unit, such as 500MiB or 20GiB, or \"none\"";
     if text == "none" {
         return Ok(0);
     }

@@ -45,10 +45,10 @@ pub(super) struct Dev {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Folder for keys and data; an existing playground in it is started again
+    /// Folder for keys and data; an existing playground in it is reused
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Keep the folder and the context when it ends
+    /// Keep the folder and the context on exit
     #[arg(long)]
     keep: bool,
 }
@@ -119,7 +119,8 @@ fn prepared(folder: &Path, count: u8) -> Result<Vec<String>> {
     let mut held = Vec::new();
     let mut port = || -> Result<u16> {
         let listener = TcpListener::bind(("127.0.0.1", 0));
-        let listener = listener.map_err(|e| Failed::unexpected(format!("no free port: {e}")))?;
+        let listener =
+            listener.map_err(|e| Failed::unexpected(format!("cannot find a free port: {e}")))?;
         let address = listener.local_addr().map_err(|e| Failed::unexpected(e.to_string()))?;
         held.push(listener);
         Ok(address.port())
@@ -169,7 +170,7 @@ fn spawn(name: &str, folder: &Path) -> Result<Running> {
         .process_group(0) // Ctrl-C reaches only this process, which then stops the nodes.
         .kill_on_drop(true)
         .spawn()
-        .map_err(|e| Failed::unexpected(format!("starting {name}: {e}")))?;
+        .map_err(|e| Failed::unexpected(format!("cannot start node {name}: {e}")))?;
     Ok(Running { name: name.to_owned(), folder: folder.to_owned(), process })
 }
 
@@ -190,10 +191,10 @@ async fn ready(node: &mut Running) -> Result<()> {
             return Ok(());
         }
         if let Ok(Some(exit)) = node.process.try_wait() {
-            return Err(node.failed(&format!("ended with {exit}")));
+            return Err(node.failed(&format!("exited ({exit})")));
         }
         if Instant::now() >= deadline {
-            return Err(node.failed(&format!("does not serve: {status}")));
+            return Err(node.failed(&format!("is not ready: {status}")));
         }
         tokio::time::sleep(POLL).await;
     }
@@ -203,7 +204,8 @@ impl Running {
     fn failed(&self, what: &str) -> Failed {
         let log = fs::read(self.folder.join("log.txt")).unwrap_or_default();
         let tail = String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]);
-        let message = format!("node {} {what}; its log ends with\n{}", self.name, tail.trim_end());
+        let message =
+            format!("node {} {what}; last lines of its log:\n{}", self.name, tail.trim_end());
         Failed::new(Exit::Unavailable, "unavailable", message)
     }
 }
@@ -232,7 +234,7 @@ fn print(session: &mut Session, running: &[Running], folder: &Path) -> Result<()
     session.out.list(&columns, "name", &rows)?;
     let name = program_name();
     super::message(&format!(
-        "\nThe cluster serves, and the context `{CONTEXT}` is the current one. In another terminal try:\n\n  \
+        "\nThe cluster is ready, and the current context is `{CONTEXT}`. In another terminal try:\n\n  \
          {name} whoami\n  {name} cluster status\n  {name} db create sales\n  \
          {name} doc put sales orders/1 '{{\"total\":12.50}}' --collection Orders\n  \
          {name} doc get sales orders/1\n  \
@@ -261,7 +263,7 @@ async fn until_told(running: &mut [Running]) -> Result<()> {
             () = tokio::time::sleep(Duration::from_millis(500)) => {
                 for node in running.iter_mut() {
                     if let Ok(Some(exit)) = node.process.try_wait() {
-                        return Err(node.failed(&format!("ended with {exit}")));
+                        return Err(node.failed(&format!("exited ({exit})")));
                     }
                 }
             }
@@ -278,7 +280,10 @@ async fn stop(running: &mut [Running]) {
     }
     for node in running.iter_mut() {
         if tokio::time::timeout(STOP_TIMEOUT, node.process.wait()).await.is_err() {
-            super::message(&format!("warning: {} did not stop and is killed", node.name));
+            super::message(&format!(
+                "warning: node {} did not stop in time; killing it",
+                node.name
+            ));
             let _ = node.process.kill().await; // It may have exited in the meantime.
         }
     }

@@ -32,7 +32,7 @@ pub(super) enum Verb {
     Get {
         #[command(flatten)]
         document: DocumentArgs,
-        /// Read the node's own copy, which may be old
+        /// Allow a stale read from the connected node
         #[arg(long)]
         stale: bool,
     },
@@ -42,16 +42,16 @@ pub(super) enum Verb {
         document: DocumentArgs,
         /// JSON object [default: from --file or standard input]
         json: Option<String>,
-        /// File with the JSON object; `-` is standard input
+        /// File containing the JSON object; `-` for stdin
         #[arg(short, long, conflicts_with = "json")]
         file: Option<PathBuf>,
         /// Collection of the document
         #[arg(long, default_value = "")]
         collection: String,
-        /// Fail if the document no longer has this etag
+        /// Fail unless the document's current etag matches this value
         #[arg(long, conflicts_with = "new")]
         etag: Option<String>,
-        /// Fail if the document exists already
+        /// Fail if the document already exists
         #[arg(long)]
         new: bool,
     },
@@ -59,7 +59,7 @@ pub(super) enum Verb {
     Delete {
         #[command(flatten)]
         document: DocumentArgs,
-        /// Fail if the document no longer has this etag
+        /// Fail unless the document's current etag matches this value
         #[arg(long)]
         etag: Option<String>,
     },
@@ -82,11 +82,11 @@ pub(super) enum Verb {
         /// Omit the contents of the documents
         #[arg(long)]
         ids_only: bool,
-        /// Read the node's own copy, which may be old
+        /// Allow a stale read from the connected node
         #[arg(long)]
         stale: bool,
     },
-    /// Store many documents from a file with one JSON object per line, as `doc list -o jsonl` prints them
+    /// Import documents from a JSON Lines file, in the format of `doc list -o jsonl`
     Bulk(Bulk),
 }
 
@@ -103,13 +103,13 @@ pub(super) struct DocumentArgs {
 pub(super) struct Bulk {
     /// Name of the database
     database: String,
-    /// File with lines such as {"id": "orders/1", "collection": "Orders", "document": {…}}; `-` is standard input
+    /// File with lines such as {"id": "orders/1", "collection": "Orders", "document": {…}}; `-` for stdin
     #[arg(short, long)]
     file: PathBuf,
     /// Documents per batch (atomic)
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     batch: u32,
-    /// Concurrent batches
+    /// Number of concurrent batches
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
     parallel: u8,
 }
@@ -181,7 +181,7 @@ async fn get(session: &mut Session, document: DocumentArgs, stale_ok: bool) -> R
     let request = proto::GetDocumentRequest { database, id: id.clone(), stale_ok };
     let answer = session.client()?.get_document(request).await?;
     let Some(document) = answer.document else {
-        return Err(Failed::not_found(format!("there is no document {id:?}")));
+        return Err(Failed::not_found(format!("document {id:?} not found")));
     };
     match session.out.format {
         // Print only the document itself, so that it can be written to a file or passed to another program.
@@ -360,12 +360,13 @@ impl<R: BufRead> Batches<R> {
                 return Ok(None);
             }
             if read > LINE_BYTES_MAX {
-                return Err(at(format!("is longer than {LINE_BYTES_MAX} bytes")));
+                return Err(at(format!("the line is longer than {LINE_BYTES_MAX} bytes")));
             }
             if bytes.trim_ascii().is_empty() {
                 continue;
             }
-            let line: Line<'_> = serde_json::from_slice(&bytes).map_err(|e| at(e.to_string()))?;
+            let line: Line<'_> = serde_json::from_slice(bytes.trim_ascii_end())
+                .map_err(|e| json_error(self.line, &e))?;
             let json = line.document.get().as_bytes().to_vec();
             let size = json.len() + line.id.len() + line.collection.len() + 32;
             let put = proto::PutWrite { collection: line.collection, json };
@@ -377,6 +378,13 @@ impl<R: BufRead> Batches<R> {
             )));
         }
     }
+}
+
+/// Describes a JSON error with its position in the file. The parser sees one line at a time, so it always reports line 1.
+fn json_error(line: u64, error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let problem = text.rsplit_once(" at line ").map_or(text.as_str(), |(problem, _)| problem);
+    format!("line {line}, column {}: {problem}", error.column())
 }
 
 /// Result of a bulk file.
@@ -400,7 +408,7 @@ impl Report {
             }
             Ok(Done { first_line, documents, failure: Some(failure), .. }) => {
                 self.failed_documents += documents;
-                let what = format!("lines from {first_line} ({documents} documents)");
+                let what = format!("batch starting at line {first_line} ({documents} documents)");
                 self.fail(failure.context(&what));
             }
             Err(failed) => self.fail(failed),
@@ -471,7 +479,7 @@ async fn send(
     database: &str,
     batch: std::result::Result<Batch, String>,
 ) -> std::result::Result<Done, Failed> {
-    let batch = batch.map_err(|problem| Failed::usage(format!("the file's {problem}")))?;
+    let batch = batch.map_err(|problem| Failed::usage(format!("invalid input at {problem}")))?;
     let done = Done {
         first_line: batch.first_line,
         documents: batch.writes.len() as u64,
@@ -542,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_cut_by_number_and_by_bytes() {
+    fn batches_are_split_by_count_and_by_size() {
         let line = |n: usize, size: usize| {
             format!("{{\"id\":\"{n}\",\"document\":{{\"x\":\"{}\"}}}}\n\n", "x".repeat(size))
         };
@@ -560,14 +568,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named_and_ends_the_file() {
+    fn malformed_line_is_reported_and_stops_the_import() {
         let check = |text: &str, words: &str| {
             let ended = batches(text, 1).into_iter().last().unwrap();
             let problem = ended.unwrap_err();
             assert!(problem.contains(words), "{words:?} is not in {problem}");
         };
         let good = "{\"id\":\"a\",\"document\":{}}\n";
-        check(&format!("{good}nonsense\n{good}"), "line 2: ");
+        check(&format!("{good}nonsense\n{good}"), "line 2, column 2: ");
         check("{\"id\":\"a\",\"document\":{},\"extra\":1}\n", "unknown field `extra`");
         check("{\"id\":\"a\"}\n", "missing field `document`");
         check(&"x".repeat(LINE_BYTES_MAX + 10), "is longer than");

@@ -18,10 +18,10 @@ const PAGE_SIZE: u32 = 500;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("question").multiple(false))]
 pub(super) struct Effective {
-    /// Thumbprint, its first 8 or more digits, or a unique name [default: your own certificate]
+    /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits) [default: your own certificate]
     #[arg(group = "question")]
     certificate: Option<CertificateRef>,
-    /// Only this operation, such as put-document
+    /// Show only this operation, such as put-document
     #[arg(long)]
     operation: Option<String>,
     /// Include operations on this database
@@ -30,7 +30,7 @@ pub(super) struct Effective {
     /// List the certificates that may perform this operation
     #[arg(long, value_name = "OPERATION", group = "question", conflicts_with = "operation")]
     who_may: Option<String>,
-    /// Only denied operations
+    /// Show only denied operations
     #[arg(long, conflicts_with = "who_may")]
     denied: bool,
 }

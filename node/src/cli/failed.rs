@@ -88,7 +88,7 @@ impl Failed {
         let (exit, message) = if kind == NotFound {
             (Exit::NotFound, format!("{path} does not exist"))
         } else if kind == AlreadyExists {
-            (Exit::Conflict, format!("{path} exists already; choose another --out"))
+            (Exit::Conflict, format!("{path} already exists; choose another --out"))
         } else {
             (Exit::Unexpected, format!("{path}: {error}"))
         };
@@ -98,7 +98,10 @@ impl Failed {
     /// Returns the error for standard output that cannot be written. A reader that closed the pipe early is not an error.
     pub(super) fn stdout(error: &std::io::Error) -> Self {
         let broken_pipe = error.kind() == std::io::ErrorKind::BrokenPipe;
-        Self { broken_pipe, ..Self::unexpected(format!("standard output: {error}")) }
+        Self {
+            broken_pipe,
+            ..Self::unexpected(format!("cannot write to standard output: {error}"))
+        }
     }
 
     pub(super) fn is_broken_pipe(&self) -> bool {
@@ -109,6 +112,14 @@ impl Failed {
     pub(super) fn context(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);
         self
+    }
+
+    /// Combines errors into one, with a line for each. The first determines the exit code and the reason.
+    pub(super) fn combine(errors: Vec<Self>) -> Option<Self> {
+        errors.into_iter().reduce(|mut all, next| {
+            all.message = format!("{}\n  {}", all.message, next.message);
+            all
+        })
     }
 
     /// Returns the message in the requested output format.
@@ -172,7 +183,9 @@ impl From<rookery_client::Error> for Failed {
         };
         let message = match &request_id {
             Some(id) => {
-                format!("{error}. Retry with --request-id {id}: the change is applied only once")
+                format!(
+                    "{error}. Retry with --request-id {id}: the change will be applied only once"
+                )
             }
             None => error.to_string(),
         };

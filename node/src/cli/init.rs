@@ -113,7 +113,7 @@ impl Init {
         };
         if all.is_empty() {
             return Err(Failed::usage(
-                "use --nodes for a new cluster, or --name for an additional node",
+                "no nodes specified: use --nodes for a new cluster, or --name for an additional node",
             ));
         }
         let plan = Plan {
@@ -148,9 +148,10 @@ impl Init {
         // If `init --nodes` has written to this folder before, its CA is the CA of the cluster.
         if self.ca.is_none() && !self.out.join("ca/ca.key").exists() {
             return Err(Failed::usage(
-                "a node that joins a cluster needs a certificate of that cluster's CA, or clients refuse it: \
-                 add --ca DIR with the folder that holds ca.crt and ca.key (`rookery init --nodes` wrote it to \
-                 OUT/ca). For the first node of a new cluster, use --nodes instead of --name",
+                "an additional node needs a certificate signed by the cluster's CA, or clients \
+                 will refuse it: add --ca DIR, the folder containing ca.crt and ca.key (OUT/ca \
+                 from `rookery init --nodes`). To create a new cluster, use --nodes instead of \
+                 --name",
             ));
         }
         new_node(name, client, peer, OPS_PORT).map(Some).map_err(Failed::usage)
@@ -169,7 +170,7 @@ impl Plan<'_> {
         match keys.chain(package).find(|path| path.exists()) {
             None => Ok(()),
             Some(path) => Err(Failed::conflict(format!(
-                "{} exists already; choose another --out, or keep what is there with --if-missing",
+                "{} already exists; choose another --out, or use --if-missing to keep the existing files",
                 path.display()
             ))),
         }
@@ -179,7 +180,10 @@ impl Plan<'_> {
     pub(super) fn cluster(&self) -> Result<Vec<Row>> {
         CertificateName::parse(self.admin).map_err(|e| Failed::usage(e.to_string()))?;
         if self.nodes.len() > limits::NODES_MAX {
-            return Err(Failed::usage(format!("at most {} nodes", limits::NODES_MAX)));
+            return Err(Failed::usage(format!(
+                "too many nodes: the limit is {}",
+                limits::NODES_MAX
+            )));
         }
         let ca = self.authority()?;
         let admin = pki::client(self.admin, &ca)?;
@@ -274,7 +278,7 @@ impl Plan<'_> {
         if !master_key.exists() {
             let mut key = zeroize::Zeroizing::new([0_u8; 32]);
             getrandom::fill(key.as_mut_slice())
-                .map_err(|e| Failed::unexpected(format!("no randomness: {e}")))?;
+                .map_err(|e| Failed::unexpected(format!("cannot generate random bytes: {e}")))?;
             write_private(&master_key, key.as_slice())?;
         }
         write_private(&folder.join("rookery.toml"), self.configuration(node, forms)?.as_bytes())?;
@@ -331,7 +335,7 @@ impl Plan<'_> {
         write_private(&password, format!("{}\n", package.password.expose()).as_bytes())?;
         write_private(&self.package(), &package.zip)?;
         super::message(&format!(
-            "The package of the first Cluster Admin is {}; the password of its PFX is in {}.",
+            "Saved the first Cluster Admin's package to {} and its PFX password to {}.",
             self.package().display(),
             password.display()
         ));
@@ -362,7 +366,7 @@ fn loopback(host: &str) -> Option<IpAddr> {
 
 /// Parses `n1=host:7443:7444` or `n1=host:7443:7444:7445`.
 fn short_node(text: &str) -> std::result::Result<NewNode, String> {
-    const FORM: &str = "use NAME=HOST:CLIENTPORT:PEERPORT, such as n1=10.0.0.1:7443:7444";
+    const FORM: &str = "expected NAME=HOST:CLIENTPORT:PEERPORT, such as n1=10.0.0.1:7443:7444";
     let (name, rest) = text.split_once('=').ok_or(FORM)?;
     let (host, ports) = match rest.strip_prefix('[').and_then(|rest| rest.split_once("]:")) {
         Some((v6, ports)) => (format!("[{v6}]"), ports),
@@ -380,7 +384,7 @@ fn short_node(text: &str) -> std::result::Result<NewNode, String> {
 
 /// Parses `n1=host:7443,host:7444`, optionally followed by the ops address.
 fn long_node(text: &str) -> std::result::Result<NewNode, String> {
-    const FORM: &str = "use NAME=HOST:PORT,HOST:PORT: the client address, then the peer address";
+    const FORM: &str = "expected NAME=HOST:PORT,HOST:PORT (client address, then peer address)";
     let (name, rest) = text.split_once('=').ok_or(FORM)?;
     let parts: Vec<&str> = rest.split(',').collect();
     let (client, peer, ops) = match parts[..] {
@@ -401,7 +405,9 @@ fn new_node(
 ) -> std::result::Result<NewNode, String> {
     NodeName::parse(name).map_err(|e| e.to_string())?;
     if matches!(name.to_ascii_lowercase().as_str(), "ca" | "admin") {
-        return Err(format!("the node name {name} is the name of a folder that init writes"));
+        return Err(format!(
+            "the node name {name} is reserved: init creates a folder with that name"
+        ));
     }
     for (what, address) in [("client", client), ("peer", peer)] {
         host_and_port(address).map_err(|why| format!("the {what} address {address} {why}"))?;
@@ -429,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_was_made_can_be_started_and_called() {
+    fn init_writes_usable_node_configurations_and_admin_context() {
         let folder = tempfile::tempdir().unwrap();
         let out = folder.path().join("pki");
         let nodes = ["n1=localhost:7101:7201:7301", "n2=localhost:7102:7202", "n3=[::1]:7103:7203"]
@@ -459,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn one_more_node_uses_the_ca_and_forms_nothing() {
+    fn additional_node_uses_the_existing_ca_and_has_no_formation_file() {
         let folder = tempfile::tempdir().unwrap();
         let out = folder.path();
         let nodes = [short_node("n1=localhost:7101:7201").unwrap()];
@@ -480,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_to_join_gets_no_ca_of_its_own() {
+    fn additional_node_requires_the_cluster_ca() {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]
@@ -502,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_on_loopback_are_not_reached_from_elsewhere() {
+    fn loopback_nodes_listen_only_on_loopback() {
         let folder = tempfile::tempdir().unwrap();
         let check = |node: &str, listen: Option<IpAddr>, expected: [&str; 2]| {
             let node = long_node(node).unwrap();

@@ -19,9 +19,9 @@ use super::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Show encryption keys, running rotations and memory protection of the nodes
+    /// Show each node's encryption keys, rotations in progress and memory protection
     Status {
-        /// Only this node (name or ID)
+        /// Show only this node (name or ID)
         #[arg(long)]
         node: Option<String>,
     },
@@ -33,22 +33,22 @@ pub(super) enum Verb {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("subject").required(true), group = ArgGroup::new("place").required(true))]
 pub(super) struct Rotate {
-    /// Master key; the new one is configured in [encryption.next] of the node
+    /// Rotate the master key to the one configured in the node's [encryption.next]
     #[arg(long, group = "subject")]
     master: bool,
-    /// Data key of a database; existing data is re-encrypted in the background
+    /// Rotate the data key of a database; existing data is re-encrypted in the background
     #[arg(long, value_name = "NAME", group = "subject")]
     database: Option<String>,
-    /// Data key of the cluster state
+    /// Rotate the data key of the cluster state
     #[arg(long, group = "subject")]
     cluster: bool,
-    /// Storage file key; the rotation completes at the next restart
+    /// Rotate the storage file key; the rotation completes at the next restart
     #[arg(long, group = "subject")]
     files: bool,
-    /// Only on this node (name or ID)
+    /// Rotate only on this node (name or ID)
     #[arg(long, group = "place")]
     node: Option<String>,
-    /// On all nodes, one after the other
+    /// Rotate on all nodes, one at a time
     #[arg(long, group = "place")]
     all: bool,
 }
@@ -89,7 +89,7 @@ async fn nodes(client: &Client, named: Option<&str>) -> Result<Vec<(Node, Client
         })
         .collect();
     if nodes.is_empty() {
-        let message = format!("there is no node {}", named.unwrap_or_default());
+        let message = format!("node {} not found", named.unwrap_or_default());
         return Err(Failed::not_found(message));
     }
     Ok(nodes)
@@ -97,18 +97,15 @@ async fn nodes(client: &Client, named: Option<&str>) -> Result<Vec<(Node, Client
 
 async fn status(session: &mut Session, named: Option<&str>) -> Result<()> {
     let client = session.client()?;
-    let (mut rows, mut silent) = (Vec::new(), None);
+    let (mut rows, mut errors) = (Vec::new(), Vec::new());
     for (node, pinned) in nodes(&client, named).await? {
         match pinned.get_key_status(proto::GetKeyStatusRequest {}).await {
             Ok(status) => rows.extend(rows_of(&node.name, status)),
-            Err(error) => {
-                super::message(&format!("{}: {error}", node.name));
-                silent.get_or_insert(error);
-            }
+            Err(error) => errors.push(Failed::from(error).context(&node.name)),
         }
     }
     session.out.list(STATUS, "key", &rows)?;
-    silent.map_or(Ok(()), |error| Err(error.into()))
+    Failed::combine(errors).map_or(Ok(()), Err)
 }
 
 fn rows_of(node: &str, status: proto::GetKeyStatusResponse) -> Vec<Row> {
@@ -132,7 +129,8 @@ fn rows_of(node: &str, status: proto::GetKeyStatusResponse) -> Vec<Row> {
     if let Some(files) = status.file_key {
         let row =
             begin("files").with("id", files.version).with("older", list(&files.older_versions));
-        let counted = format!("{} of {} files name an older key", files.older_files, files.files);
+        let counted =
+            format!("{} of {} files still use an older key", files.older_files, files.files);
         rows.push(rotation(row, files.rotation.unwrap_or_default(), &counted));
     }
     if let Some(memory) = status.memory {
@@ -182,20 +180,17 @@ fn list(versions: &[u32]) -> String {
 impl Rotate {
     async fn run(self, session: &mut Session) -> Result<()> {
         let client = session.client()?;
-        let (mut rows, mut failed) = (Vec::new(), None);
+        let (mut rows, mut errors) = (Vec::new(), Vec::new());
         for (node, pinned) in nodes(&client, self.node.as_deref()).await? {
             match self.on(&node.name, &pinned).await {
                 Ok(row) => rows.push(row),
                 // Ignore nodes without a replica of the database.
                 Err(error) if self.all && error.reason() == "NOT_HELD_HERE" => {}
-                Err(error) => {
-                    super::message(&format!("{}: {error}", node.name));
-                    failed.get_or_insert(error);
-                }
+                Err(error) => errors.push(Failed::from(error).context(&node.name)),
             }
         }
         session.out.list(ROTATED, "node", &rows)?;
-        failed.map_or(Ok(()), |error| Err(error.into()))
+        Failed::combine(errors).map_or(Ok(()), Err)
     }
 
     async fn on(
@@ -227,10 +222,10 @@ impl Rotate {
 /// `rookery recovery-export`
 #[derive(Debug, Args)]
 pub(super) struct RecoveryExport {
-    /// Output file, must not exist
+    /// Output file (must not exist)
     #[arg(long, value_name = "FILE")]
     out: std::path::PathBuf,
-    /// Create another export if there is one already
+    /// Create a new export even if one already exists
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -244,7 +239,9 @@ impl RecoveryExport {
         let recovery_key = zeroize::Zeroizing::new(exported.recovery_key);
         let written = place.display();
         place.fill(&exported.content)?;
-        super::message("The recovery key is not shown again. Store it separately from the file.");
+        super::message(
+            "The recovery key will not be shown again. Store it separately from the file.",
+        );
         let row = Row::new()
             .with("file", written)
             .with("recovery_key", recovery_key.as_str())

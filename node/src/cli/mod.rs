@@ -89,7 +89,7 @@ struct Global {
     /// Output format
     #[arg(short, long, global = true, value_enum, env = "ROOKERY_OUTPUT", default_value_t)]
     output: Format,
-    /// Maximum time for a call, such as 500ms, 30s or 2m
+    /// Request timeout, such as 500ms, 30s or 2m
     #[arg(long, global = true, value_parser = duration, env = "ROOKERY_TIMEOUT", default_value = "30s")]
     timeout: Duration,
     /// Idempotency key (UUID). Retrying a change with the same ID applies it only once
@@ -128,7 +128,7 @@ enum Command {
     /// Manage certificates and their permissions
     #[command(subcommand)]
     Cert(cert::Verb),
-    /// Local administration of a node on this machine, without a certificate (lost-access recovery)
+    /// Administer a local node without a certificate, e.g. to recover lost access
     #[command(subcommand)]
     Admin(admin::Verb),
     /// Manage second factors (authenticator codes) and log in with them
@@ -143,21 +143,21 @@ enum Command {
     /// Read, verify and export the audit log
     #[command(subcommand)]
     Audit(audit::Verb),
-    /// Show request rates and latencies of each node (exit 8: a node did not answer)
+    /// Show request rates and latencies per node (exit 8: a node did not respond)
     Metrics(monitoring::Metrics),
     /// Show and rotate the encryption keys of the nodes
     #[command(subcommand)]
     Keys(keys::Verb),
     /// Export a recovery file that unlocks this node's data if the master key is lost
     RecoveryExport(keys::RecoveryExport),
-    /// Offline tools for a stopped node's data folder: verify it, or change its master key
+    /// Verify a stopped node's data folder, or change its master key
     #[command(subcommand)]
     Recover(recover::Verb),
     /// Run a load test
     Bench(bench::Bench),
     /// Print a completion script for a shell
     Completion {
-        /// The shell
+        /// Shell to generate completions for
         shell: clap_complete::Shell,
     },
 }
@@ -178,7 +178,12 @@ pub fn main() -> ExitCode {
     let format = cli.global.output;
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(e) => return report(format, &Failed::unexpected(format!("no runtime: {e}"))),
+        Err(e) => {
+            return report(
+                format,
+                &Failed::unexpected(format!("cannot start the async runtime: {e}")),
+            );
+        }
     };
     let ended = runtime.block_on(run(cli));
     // A task that is still running panics if it sets a timer now. This does not matter, because the command has ended.
@@ -206,7 +211,7 @@ fn report(format: Format, failed: &Failed) -> ExitCode {
     failed.exit.into()
 }
 
-/// Writes a message for people to standard error.
+/// Writes a human-readable message to standard error.
 fn message(text: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{text}"); // There is nowhere else to report it.
 }
@@ -341,9 +346,9 @@ fn whoami_row(me: security::WhoAmIResponse) -> Row {
 /// The clearance of a certificate; it has no default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum ClearanceArg {
-    /// Access to the databases in --db
+    /// Can access only the databases given with --db
     User,
-    /// Manages databases, and certificates up to Operator
+    /// Can manage databases, and certificates up to Operator clearance
     Operator,
     /// Full access
     ClusterAdmin,
@@ -393,12 +398,12 @@ fn grants(grants: &[security::Grant]) -> serde_json::Value {
 /// Parses a grant such as `sales:rw`.
 fn grant(text: &str) -> std::result::Result<security::Grant, String> {
     let (database, access) =
-        text.rsplit_once(':').ok_or("use DATABASE:ACCESS, such as sales:rw")?;
+        text.rsplit_once(':').ok_or("expected DATABASE:ACCESS, such as sales:rw")?;
     let access = match access {
         "r" => security::Access::Read,
         "rw" => security::Access::ReadWrite,
         "admin" => security::Access::Admin,
-        other => return Err(format!("unknown access {other:?}: use r, rw or admin")),
+        other => return Err(format!("unknown access level {other:?}: use r, rw or admin")),
     };
     crate::names::DatabaseName::parse(database).map_err(|e| e.to_string())?;
     Ok(security::Grant { database: database.to_owned(), access: access.into() })
@@ -406,7 +411,7 @@ fn grant(text: &str) -> std::result::Result<security::Grant, String> {
 
 /// Parses a duration such as `250ms`, `30s`, `5m`, `12h` or `7d`. A number without a unit means seconds.
 fn duration(text: &str) -> std::result::Result<Duration, String> {
-    const BAD: &str = "use a number and a unit, such as 500ms, 30s, 5m, 12h or 7d";
+    const BAD: &str = "expected a number and a unit, such as 500ms, 30s, 5m, 12h or 7d";
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let number: u64 = number.parse().map_err(|_| BAD)?;

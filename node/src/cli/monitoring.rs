@@ -18,29 +18,29 @@ const PAGE_SIZE: u32 = 500;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// List open connections on all nodes (exit 8: a node did not answer)
+    /// List open connections on all nodes (exit 8: a node did not respond)
     Connections(Connections),
-    /// Close connections of a certificate; its holder can reconnect unless it is disabled
+    /// Close a certificate's connections; clients can reconnect unless the certificate is disabled
     Cut(Cut),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Connections {
-    /// Only of this certificate: thumbprint, its first 8 or more digits, or a unique name
+    /// Filter by certificate: name, thumbprint or thumbprint prefix (at least 8 digits)
     certificate: Option<CertificateRef>,
-    /// Only of the connected node
+    /// List only connections to the connected node
     #[arg(long)]
     local: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Cut {
-    /// Thumbprint, its first 8 or more digits, or a unique name
+    /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
     certificate: CertificateRef,
-    /// Only on this node
+    /// Close connections only on this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Only the connection with this ID on that node
+    /// Close only the connection with this ID (requires --node)
     #[arg(long, requires = "node", value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
 }
@@ -51,7 +51,7 @@ pub(super) struct Metrics {
     /// Time range, at most 1h
     #[arg(long, value_parser = duration, default_value = "1m", value_name = "TIME")]
     last: Duration,
-    /// Only the connected node
+    /// Show only the connected node
     #[arg(long)]
     local: bool,
 }
@@ -218,6 +218,9 @@ fn all_answered(nodes: &[proto::NodeAnswer]) -> Result<()> {
     if silent.is_empty() {
         return Ok(());
     }
-    let message = format!("incomplete: some nodes did not answer: {}", silent.join("; "));
+    let message = format!(
+        "the output is incomplete because some nodes did not respond: {}",
+        silent.join("; ")
+    );
     Err(Failed::new(Exit::Unavailable, "silent-nodes", message))
 }

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn every_format_of_a_list() {
+    fn lists_are_printed_in_every_format() {
         let columns = [column("name"), column("count"), wide("grants")];
         let check = |format, expected: &str| {
             assert_eq!(written(format, |out| out.list(&columns, "name", &rows())), expected);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn one_thing_is_an_object_and_documents_keep_their_bytes() {
+    fn single_result_is_an_object_and_documents_keep_their_bytes() {
         let row = &rows()[1];
         let json = written(Format::Json, |out| out.one("name", row));
         assert!(json.contains("{\"n\":12345678901234567890123,\"b\":1.10}"), "{json}");

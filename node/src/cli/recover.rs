@@ -44,22 +44,22 @@ pub(super) enum Verb {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, id = "with")]
 pub(super) struct With {
-    /// File with the master key
+    /// File containing the master key
     #[arg(long, value_name = "FILE")]
     master_key: Option<PathBuf>,
-    /// Environment variable with the master key
+    /// Environment variable containing the master key
     #[arg(long, value_name = "NAME")]
     master_key_env: Option<String>,
     /// Command that prints the master key, with comma-separated arguments
     #[arg(long, value_name = "COMMAND", value_delimiter = ',')]
     master_key_exec: Option<Vec<String>>,
-    /// File with the passphrase
+    /// File containing the passphrase
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
     /// Prompt for the passphrase
     #[arg(long)]
     passphrase: bool,
-    /// Recovery export of the node; prompts for its recovery key unless ROOKERY_RECOVERY_KEY_FILE names a file with it
+    /// Recovery export of the node; prompts for the recovery key unless ROOKERY_RECOVERY_KEY_FILE is set
     #[arg(long, value_name = "FILE")]
     recovery: Option<PathBuf>,
 }
@@ -68,16 +68,16 @@ pub(super) struct With {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, id = "new")]
 pub(super) struct New {
-    /// File with the new master key
+    /// File containing the new master key
     #[arg(long, value_name = "FILE")]
     new_master_key: Option<PathBuf>,
-    /// Environment variable with the new master key
+    /// Environment variable containing the new master key
     #[arg(long, value_name = "NAME")]
     new_master_key_env: Option<String>,
     /// Command that prints the new master key, with comma-separated arguments
     #[arg(long, value_name = "COMMAND", value_delimiter = ',')]
     new_master_key_exec: Option<Vec<String>>,
-    /// File with the new passphrase
+    /// File containing the new passphrase
     #[arg(long, value_name = "FILE")]
     new_passphrase_file: Option<PathBuf>,
     /// Prompt for the new passphrase
@@ -95,7 +95,7 @@ const RECORDS: &[Column] = &[column("table"), column("group"), column("records")
 impl Verb {
     pub(super) fn run(self, session: &mut Session) -> Result<()> {
         if let Err(error) = crypto::memory::harden() {
-            super::message(&format!("core dumps cannot be switched off: {error}"));
+            super::message(&format!("cannot disable core dumps: {error}"));
         }
         match self {
             Self::VerifyStore { data, with } => verify_store(session, &data, &with),
@@ -120,14 +120,14 @@ fn verify_store(session: &mut Session, data: &Path, with: &With) -> Result<()> {
         super::message(&format!("{}: {}", failure.place, failure.why));
     }
     let records: u64 = found.records.values().sum();
-    let looked = format!("{} files and {records} records are authentic", found.files);
+    let looked = format!("{} files and {records} records passed verification", found.files);
     if found.failures == 0 {
         super::message(&looked);
         return Ok(());
     }
     let more = found.failures - found.listed.len() as u64;
     let message = format!(
-        "{} failures ({more} of them not listed); {records} records are authentic",
+        "{} failures ({more} of them not listed); {records} records passed verification",
         found.failures
     );
     Err(Failed::check(message))
@@ -251,10 +251,10 @@ fn read_export(path: &Path) -> Result<RecoveryExport> {
             zeroize::Zeroizing::new(std::fs::read(&file).map_err(|e| Failed::file(&file, &e))?)
         }
         None => os::terminal::secret("Recovery key", RECOVERY_KEY_BYTES_MAX)
-            .map_err(|e| Failed::usage(format!("cannot ask for the recovery key: {e}")))?,
+            .map_err(|e| Failed::usage(format!("cannot prompt for the recovery key: {e}")))?,
     };
     let text = std::str::from_utf8(&text)
-        .map_err(|_| Failed::usage("a recovery key consists of letters and digits"))?;
+        .map_err(|_| Failed::usage("invalid recovery key: expected letters and digits"))?;
     let key = RecoveryKey::parse(text).map_err(|e| check(&e))?;
     RecoveryExport::open(path, &content, &key).map_err(|e| check(&e))
 }

@@ -26,12 +26,12 @@ const CODE_BYTES_MAX: u64 = 256;
 pub(super) enum Verb {
     /// Create a second factor for a certificate; its secret is shown once
     Enrol {
-        /// Thumbprint, its first 8 or more digits, or a unique name [default: your own certificate]
+        /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits) [default: your own certificate]
         certificate: Option<CertificateRef>,
     },
-    /// Activate your second factor with a first code and log in
+    /// Activate your second factor with an authenticator code and log in
     Confirm {
-        /// Current code of the authenticator
+        /// Current code from your authenticator app
         code: String,
         #[command(flatten)]
         limits: Limits,
@@ -41,7 +41,7 @@ pub(super) enum Verb {
         /// Read the code from standard input
         #[arg(long)]
         code_stdin: bool,
-        /// The code is a recovery code
+        /// Use a recovery code instead of an authenticator code
         #[arg(long)]
         recovery: bool,
         #[command(flatten)]
@@ -53,7 +53,7 @@ pub(super) enum Verb {
     Status,
     /// Remove the second factor of a certificate
     Remove {
-        /// Thumbprint, its first 8 or more digits, or a unique name [default: your own certificate]
+        /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits) [default: your own certificate]
         certificate: Option<CertificateRef>,
     },
 }
@@ -64,7 +64,7 @@ pub(super) struct Limits {
     /// Duration of the session, at most 24h [default: 2h]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     duration: Option<Duration>,
-    /// Accept all connections of the certificate during the session, without a session token
+    /// Accept all connections with this certificate during the session, even without a session token
     #[arg(long)]
     no_limits: bool,
 }
@@ -120,8 +120,9 @@ async fn enrol(session: &mut Session, certificate: Option<CertificateRef>) -> Re
     };
     session.out.one("secret", &row)?;
     super::message(
-        "Scan the QR code or enter the secret, and save the recovery codes: they are not shown again. To activate the \
-         second factor, the holder runs: rookery second-factor confirm CODE",
+        "Scan the QR code or enter the secret, and save the recovery codes: they will not be \
+         shown again. To activate the second factor, the certificate holder must run: rookery \
+         second-factor confirm CODE",
     );
     Ok(())
 }
@@ -221,11 +222,11 @@ fn read_code(from_stdin: bool, recovery: bool) -> Result<Zeroizing<String>> {
     if from_stdin {
         let mut text = Zeroizing::new(String::new());
         let read = std::io::stdin().take(CODE_BYTES_MAX).read_to_string(&mut text);
-        read.map_err(|e| Failed::usage(format!("standard input: {e}")))?;
+        read.map_err(|e| Failed::usage(format!("cannot read standard input: {e}")))?;
         return Ok(Zeroizing::new(text.trim().to_owned()));
     }
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Err(Failed::usage("no terminal to ask for a code on. Use --code-stdin"));
+        return Err(Failed::usage("cannot prompt for a code without a terminal. Use --code-stdin"));
     }
     let prompt = if recovery { "Recovery code" } else { "Authenticator code" };
     let typed: String = dialoguer::Input::new()

@@ -32,13 +32,13 @@ pub(super) const DAY_MS: i64 = 24 * 3600 * 1000;
 /// A warning is shown if a node's certificate expires in fewer days than this.
 const WARNED_DAYS: i64 = 30;
 
-/// Where a node's configuration is.
+/// The location of a node's configuration.
 #[derive(Debug, Args)]
 pub(super) struct ConfigFile {
     /// Configuration file
     #[arg(long, value_name = "FILE", env = "ROOKERY_CONFIG_FILE", default_value = "rookery.toml")]
     config: PathBuf,
-    /// Override one setting (wins over file and environment)
+    /// Override a setting (takes precedence over the file and the environment)
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
 }
@@ -111,7 +111,7 @@ pub(super) struct Bootstrap {
     /// Name of the first Cluster Admin, with --admin-certificate
     #[arg(long, value_name = "NAME", default_value = "admin")]
     admin_name: String,
-    /// Output file for the package of the generated certificate, must not exist
+    /// Output file for the generated client package (must not exist)
     #[arg(long, value_name = "ZIP")]
     out: Option<PathBuf>,
 }
@@ -125,11 +125,13 @@ impl Bootstrap {
             return session.out.one("cluster_id", &formed_row(&formed));
         }
         let (Some(name), Some(out)) = (&self.generate_admin, &self.out) else {
-            return Err(Failed::usage("use --admin-certificate, or --generate-admin with --out"));
+            return Err(Failed::usage(
+                "no Cluster Admin specified: use --admin-certificate, or --generate-admin with --out",
+            ));
         };
         CertificateName::parse(name).map_err(|e| Failed::usage(e.to_string()))?;
         let config = self.socket.file.load()?.config;
-        // Check that the package can be written before the cluster is created. Without the package, nobody could access
+        // Check that the package can be written before the cluster is created. Without the package, no client could access
         // the new cluster, and it cannot be created a second time.
         let place = Place::take(out)?;
         let made = pki::administrator(name)?;
@@ -145,7 +147,9 @@ impl Bootstrap {
         let package = pki::package(name, &made, &about)?;
         let written = place.display();
         place.fill(&package.zip)?;
-        super::message("The password of the PFX in the package is not shown again.");
+        super::message(
+            "Save the password for the PFX file in the package now. It will not be shown again.",
+        );
         let row = formed_row(&formed).with("password", package.password.expose());
         let row = row.with("package", written);
         session.out.one("cluster_id", &row)
@@ -194,7 +198,7 @@ fn read_line() -> Result<String> {
     let mut line = String::new();
     std::io::stdin()
         .read_line(&mut line)
-        .map_err(|e| Failed::unexpected(format!("standard input: {e}")))?;
+        .map_err(|e| Failed::unexpected(format!("cannot read standard input: {e}")))?;
     Ok(line)
 }
 
@@ -276,7 +280,7 @@ pub(super) async fn serving(
             (status == ServingStatus::Serving, status.as_str_name().to_owned())
         }
         Ok(Err(status)) => (false, rookery_client::Error::from_status(&status).to_string()),
-        Err(_) => (false, format!("no answer within {:.1} s", limit.as_secs_f64())),
+        Err(_) => (false, format!("no response within {:.1} s", limit.as_secs_f64())),
     })
 }
 
@@ -284,7 +288,7 @@ pub(super) async fn serving(
 /// of the node's certificate. The host name is not checked: the expected name is taken from the certificate itself.
 fn visitor(address: &str, node: &GetNodeStateResponse) -> Result<Context> {
     let unfit =
-        |e: certificates::Refused| Failed::unexpected(format!("the node's certificate: {e}"));
+        |e: certificates::Refused| Failed::unexpected(format!("invalid node certificate: {e}"));
     let names = certificates::parse(&node.certificate).map_err(unfit)?.alternative_names;
     let ca = certificates::certificate_pem(&node.certificate);
     let addresses = vec![address.to_owned()];

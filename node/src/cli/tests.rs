@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn the_command_tree_is_sound() {
+fn command_tree_is_valid() {
     Cli::command().debug_assert();
 }
 
@@ -52,9 +52,15 @@ fn options_that_share_an_id_with_a_global_one_share_its_type() {
             };
             let id = argument.get_id();
             let types = [global, argument].map(|it| it.get_value_parser().type_id());
-            assert!(types[0] == types[1], "{path}: {id} has another type than the global option");
+            assert!(
+                types[0] == types[1],
+                "{path}: {id} has a different type from the global option"
+            );
             let many = [global, argument].map(|it| it.get_action().takes_values());
-            assert!(many[0] == many[1], "{path}: only one of two {id} takes a value");
+            assert!(
+                many[0] == many[1],
+                "{path}: {id} and the global option disagree on taking a value"
+            );
         }
     }
 }
@@ -256,7 +262,7 @@ fn grants_name_database_and_access() {
 }
 
 #[test]
-fn destructive_commands_need_yes_where_nobody_can_be_asked() {
+fn destructive_commands_require_yes_without_a_terminal() {
     // Standard input is not a terminal in tests.
     let session = |yes: bool| {
         let cli = parse(["rookery", "whoami"].into_iter().chain(yes.then_some("--yes"))).unwrap();
@@ -300,7 +306,26 @@ fn errors_have_their_exit_codes() {
 }
 
 #[test]
-fn the_fields_of_json_are_only_ever_added_to() {
+fn invalid_field_is_reported_once() {
+    let status = crate::edge::convert::invalid("name", "must not be empty");
+    let failed = Failed::from(rookery_client::Error::from_status(&status));
+    for format in [Format::Table, Format::Json] {
+        let printed = failed.render(format);
+        assert_eq!(printed.matches("must not be empty").count(), 1, "{printed}");
+    }
+}
+
+#[test]
+fn errors_from_several_nodes_are_reported_once_each() {
+    assert!(Failed::combine(Vec::new()).is_none());
+    let errors = vec![Failed::conflict("busy").context("n1"), Failed::usage("bad").context("n2")];
+    let failed = Failed::combine(errors).unwrap();
+    assert_eq!(failed.exit, Exit::Conflict);
+    assert_eq!(failed.render(Format::Table), "error: n1: busy\n  n2: bad");
+}
+
+#[test]
+fn json_fields_are_never_renamed_or_removed() {
     use rookery_client::proto::{cluster::v1 as cluster_proto, document::v1 as document};
     let check = |row: Row, fields: &str| {
         let json = serde_json::to_value(&row).unwrap();

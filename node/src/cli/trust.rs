@@ -18,9 +18,9 @@ const PAGE_SIZE: u32 = 500;
 pub(super) enum Verb {
     /// Explain a certificate's effective permissions, or list who may perform an operation
     Effective(Effective),
-    /// List certificates that have not been used for some time
+    /// List certificates that have not been used recently
     Unused {
-        /// Minimum time without use, such as 90d
+        /// Minimum time since last use, such as 90d
         #[arg(long = "for", value_parser = duration, value_name = "TIME")]
         time: Duration,
     },
@@ -42,13 +42,13 @@ pub(super) enum Policy {
         /// Who registers a renewed certificate
         #[arg(long, value_enum, default_value = "explicit")]
         renewal: RenewalArg,
-        /// Allow automatic renewal for cluster admins too
+        /// Also allow automatic renewal for Cluster Admins
         #[arg(long)]
         renew_cluster_admins: bool,
         /// Clearances that require a second factor
         #[arg(long, value_enum, value_delimiter = ',', value_name = "CLEARANCE")]
         second_factor_for: Vec<ClearanceArg>,
-        /// Fail if the policy no longer has this etag
+        /// Fail unless the policy's current etag matches this value
         #[arg(long)]
         etag: Option<String>,
     },
@@ -59,7 +59,7 @@ pub(super) enum Policy {
 pub(super) enum RenewalArg {
     /// An administrator
     Explicit,
-    /// The cluster, if key and issuer are those of a registered certificate
+    /// The cluster, automatically, if the key and issuer match a registered certificate
     SameKeySameIssuer,
 }
 

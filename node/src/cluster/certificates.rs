@@ -83,7 +83,10 @@ impl Command for EditCertificate {
             check::clearance("clearance", number)?;
         }
         if !self.set_grants && !self.grants.is_empty() {
-            return Err(check::invalid("grants", "grants are given, but `set_grants` is not"));
+            return Err(check::invalid(
+                "grants",
+                "`set_grants` must be true if grants are specified",
+            ));
         }
         check::remarks(self.note.as_deref(), self.owner.as_deref())?;
         check::grants(&self.grants).map(drop)
@@ -184,7 +187,7 @@ impl Applying<'_, '_> {
     ) -> Result<(), Refusal> {
         let Some(found) = self.registry.certificate_details(thumbprint) else { return Ok(()) };
         let message = format!(
-            "the certificate {thumbprint} is registered already, as \"{}\"; edit that entry, or overwrite it",
+            "certificate {thumbprint} is already registered as \"{}\"; edit or overwrite that entry",
             certificates::escape(&found.registration.name)
         );
         let refused = refusal_at("ALREADY_EXISTS", field, message);
@@ -223,7 +226,7 @@ impl Applying<'_, '_> {
         for (place, (name, access)) in check::grants(grants)?.iter().enumerate() {
             let database = self.registry.database(name).ok_or_else(|| {
                 let field = format!("grants[{place}].database");
-                refusal_at("NOT_FOUND", field, format!("there is no database {name}"))
+                refusal_at("NOT_FOUND", field, format!("database {name} does not exist"))
             })?;
             resolved.push(GrantRecord { database_id: database.id, access: access.number() });
         }
@@ -265,7 +268,7 @@ impl Applying<'_, '_> {
         let thumbprint = check::thumbprint(thumbprint)?;
         let Some(named) = self.registry.certificate_details(&thumbprint) else {
             self.not_well_known(&thumbprint)?;
-            let message = "no certificate of this thumbprint is registered";
+            let message = "no certificate with this thumbprint is registered";
             return Err(refusal_at("NOT_FOUND", "thumbprint", message));
         };
         let target = self.registry.target(named, Some(actor.thumbprint), self.entry.at);
@@ -351,7 +354,8 @@ pub fn is_primary(named: &Certificate) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format!(
-        "this certificate is a secondary of {}, and is managed through it alone: name that one",
+        "this certificate is a secondary of {} and cannot be managed separately; specify the primary certificate \
+         instead",
         named.primary
     );
     let refused = refusal_at("SECONDARY_CERTIFICATE", "thumbprint", message);
@@ -366,8 +370,8 @@ pub fn confirmed(target: &Target, confirmed: bool) -> Result<(), Refusal> {
     if confirmed || !target.weakens_the_caller() {
         return Ok(());
     }
-    let message = "this is the certificate you call with, and it would lose clearance that you cannot give back to \
-                   it; confirm that this is meant";
+    let message = "this change lowers the clearance of your own certificate, and you cannot undo it yourself; \
+        confirm the change to proceed";
     Err(refusal_at("CONFIRMATION_REQUIRED", "confirm_self_demotion", message))
 }
 
@@ -375,7 +379,7 @@ pub(super) fn expect_revision(expected: u64, current: u64) -> Result<(), Refusal
     if expected == 0 || expected == current {
         return Ok(());
     }
-    let message = "the certificate was changed since it was read; read it again";
+    let message = "the certificate has been modified since it was read; reload it and try again";
     let refused = refusal("CONCURRENCY", message);
     Err(with(Refusal { field: "expected_revision".into(), ..refused }, "current_revision", current))
 }

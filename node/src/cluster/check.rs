@@ -17,7 +17,7 @@ pub(super) fn invalid(field: impl Into<String>, message: impl ToString) -> Refus
 }
 
 pub(super) fn too_many(field: impl Into<String>, most: usize) -> Refusal {
-    refusal_at("LIMIT_EXCEEDED", field, format!("there may be at most {most}"))
+    refusal_at("LIMIT_EXCEEDED", field, format!("exceeds the limit of {most}"))
 }
 
 pub(super) fn thumbprint(bytes: &[u8]) -> Result<Thumbprint, Refusal> {
@@ -51,7 +51,10 @@ pub(super) fn grants(grants: &[GrantByName]) -> Result<Vec<(DatabaseName, Access
         let field = format!("grants[{place}].database");
         let database = DatabaseName::parse(&grant.database).map_err(|e| invalid(&field, e))?;
         if !seen.insert(database.key().to_owned()) {
-            return Err(invalid(field, "this database is named twice (letter case aside)"));
+            return Err(invalid(
+                field,
+                "this database is listed twice (names are case-insensitive)",
+            ));
         }
         let access = Access::try_from(grant.access)
             .map_err(|e| invalid(format!("grants[{place}].access"), e))?;
@@ -85,7 +88,7 @@ pub(super) fn check_put(put: &PutCertificate, path: &str) -> Result<Collection, 
     grants(&put.grants).map_err(under)?;
     remarks(Some(&put.note), Some(&put.owner)).map_err(under)?;
     if put.generated && (put.overwrite || !put.secondaries.is_empty()) {
-        let why = "what is generated is one new certificate";
+        let why = "a generated certificate cannot overwrite an entry or have secondaries";
         return Err(under(invalid("generated", why)));
     }
     collection(put).map_err(under)
@@ -102,7 +105,7 @@ pub(super) fn collection(put: &PutCertificate) -> Result<Collection, Refusal> {
         let field = format!("secondaries[{place}]");
         let parsed = certificate(&field, der)?;
         if !seen.insert(parsed.thumbprint) {
-            return Err(invalid(field, "is given twice"));
+            return Err(invalid(field, "is specified twice"));
         }
         secondaries.push(parsed);
     }
@@ -118,7 +121,9 @@ pub(super) fn remarks(note: Option<&str>, owner: Option<&str>) -> Result<(), Ref
 pub(super) fn purge_limit(limit: u32) -> Result<usize, Refusal> {
     match usize::try_from(limit) {
         Ok(limit) if (1..=limits::PURGED_MAX).contains(&limit) => Ok(limit),
-        Ok(_) | Err(_) => Err(invalid("limit", format!("must be 1 to {}", limits::PURGED_MAX))),
+        Ok(_) | Err(_) => {
+            Err(invalid("limit", format!("must be between 1 and {}", limits::PURGED_MAX)))
+        }
     }
 }
 
@@ -126,7 +131,7 @@ pub(super) fn token_id(field: &str, id: &str) -> Result<(), Refusal> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let sound =
         !id.is_empty() && id.len() <= limits::JOIN_TOKEN_ID_BYTES_MAX && id.bytes().all(plain);
-    if sound { Ok(()) } else { Err(invalid(field, "this is no id of a join token")) }
+    if sound { Ok(()) } else { Err(invalid(field, "is not a valid join token ID")) }
 }
 
 pub(super) fn digest(bytes: &[u8]) -> Result<(), Refusal> {
@@ -152,15 +157,15 @@ pub(super) fn address(field: impl Into<String>, address: &str) -> Result<(), Ref
         return fail("must be host:port");
     };
     if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return fail("has no host name or address before the port");
+        return fail("must have a host name or IP address before the port");
     }
     let unspecified =
         |host: &str| host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified());
     if unspecified(host.trim_start_matches('[').trim_end_matches(']')) {
-        return fail("is no address that others can dial; advertise a real one");
+        return fail("is not reachable from other hosts; advertise a routable address");
     }
     if !port.parse::<u16>().is_ok_and(|port| port != 0) {
-        return fail("has no port from 1 to 65535");
+        return fail("must have a port between 1 and 65535");
     }
     Ok(())
 }
@@ -177,7 +182,7 @@ pub(super) fn check_founder(
     address(format!("{path}.peer_address"), &node.peer_address)?;
     let thumbprint = *certificate(format!("{path}.certificate"), der)?.thumbprint.as_bytes();
     if !node.thumbprint.is_empty() && node.thumbprint != thumbprint {
-        return Err(invalid(format!("{path}.thumbprint"), "is not that of the certificate"));
+        return Err(invalid(format!("{path}.thumbprint"), "does not match the certificate"));
     }
     if !node.incarnation.is_empty() {
         Incarnation::from_bytes(&node.incarnation)
@@ -191,7 +196,7 @@ pub(super) fn check_founder(
         ("certificate", "certificate", thumbprint.as_slice()),
     ] {
         if !value.is_empty() && !taken.insert((what, value.to_vec())) {
-            return Err(invalid(format!("{path}.{field}"), "is given twice"));
+            return Err(invalid(format!("{path}.{field}"), "is specified twice"));
         }
     }
     Ok(())
@@ -204,20 +209,20 @@ pub(super) fn check_administrator(
 ) -> Result<(), Refusal> {
     let collection = check_put(administrator, path)?;
     if !collection.secondaries.is_empty() {
-        let why = "the first certificates stand each for itself";
+        let why = "initial certificates cannot have secondaries";
         return Err(invalid(format!("{path}secondaries"), why));
     }
     if clearance("clearance", administrator.clearance)? != Clearance::ClusterAdmin {
         return Err(invalid(
             format!("{path}clearance"),
-            "the first certificates are Cluster Admins",
+            "initial certificates must have Cluster Admin clearance",
         ));
     }
     if !administrator.grants.is_empty() {
-        return Err(invalid(format!("{path}grants"), "there are no databases yet"));
+        return Err(invalid(format!("{path}grants"), "no databases exist yet"));
     }
     if !taken.insert(("certificate", collection.primary.thumbprint.as_bytes().to_vec())) {
-        return Err(invalid(format!("{path}der"), "is given twice"));
+        return Err(invalid(format!("{path}der"), "is specified twice"));
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ impl Command for CreateDatabase {
             let field = format!("nodes[{place}]");
             NodeName::parse(name).map_err(|e| check::invalid(&field, e))?;
             if !seen.insert(name) {
-                return Err(check::invalid(field, "this node is named twice"));
+                return Err(check::invalid(field, "this node is listed twice"));
             }
         }
         Ok(())
@@ -49,11 +49,12 @@ impl Command for CreateDatabase {
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let name = check::database_name(&self.name)?;
         if let Some(other) = state.registry.database(&name) {
-            let message = format!("there is a database {} already", other.name);
+            let message = format!("database {} already exists", other.name);
             return Err(refusal_at("ALREADY_EXISTS", "name", message).into());
         }
         if state.registry.databases().count() >= limits::DATABASES_MAX {
-            let message = format!("a cluster has at most {} databases", limits::DATABASES_MAX);
+            let message =
+                format!("the cluster has reached the limit of {} databases", limits::DATABASES_MAX);
             return Err(refusal("LIMIT_EXCEEDED", message).into());
         }
         let node_ids = state.place(self)?;
@@ -160,7 +161,7 @@ impl Applying<'_, '_> {
             for (place, name) in create.nodes.iter().enumerate() {
                 let node = self.registry.node_by_name(name).ok_or_else(|| {
                     let field = format!("nodes[{place}]");
-                    refusal_at("NOT_FOUND", field, format!("there is no node {name}"))
+                    refusal_at("NOT_FOUND", field, format!("node {name} does not exist"))
                 })?;
                 named.push(node.id);
             }
@@ -176,7 +177,8 @@ impl Applying<'_, '_> {
         let replicas = match usize::try_from(replicas).unwrap_or(usize::MAX) {
             0 => REPLICAS_DEFAULT.min(used.len()),
             asked if asked > used.len() => {
-                let message = format!("the cluster has {} nodes", used.len());
+                let message =
+                    format!("cannot exceed the number of nodes in the cluster ({})", used.len());
                 return Err(check::invalid("replicas", message));
             }
             asked => asked,
@@ -208,7 +210,7 @@ impl Applying<'_, '_> {
     fn existing(&self, name: &str) -> Result<(DatabaseName, Arc<DatabaseRecord>), Refusal> {
         let name = check::database_name(name)?;
         let found = self.registry.database(&name).map(Arc::clone).ok_or_else(|| {
-            refusal_at("NOT_FOUND", "name", format!("there is no database {name}"))
+            refusal_at("NOT_FOUND", "name", format!("database {name} does not exist"))
         })?;
         Ok((name, found))
     }

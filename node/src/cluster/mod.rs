@@ -147,7 +147,7 @@ impl Cluster {
         next
     }
 
-    /// Returns the sequence number of the last audit record as of the last applied entry; 0 if there is none.
+    /// Returns the sequence number of the last audit record as of the last applied entry; 0 if the log is empty.
     #[must_use]
     pub fn audit_sequence(&self) -> u64 {
         self.audit_sequence.load(Ordering::Acquire)
@@ -280,7 +280,7 @@ pub fn takes_rights_away(before: &Registry, command: &ClusterCommand) -> bool {
 /// # Errors
 /// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the path of the field.
 pub fn check(command: &ClusterCommand) -> Result<(), Refusal> {
-    typed(command).ok_or_else(|| check::invalid("command", "there is no command"))?.check()
+    typed(command).ok_or_else(|| check::invalid("command", "the command is missing"))?.check()
 }
 
 /// The context of a command that is being applied.
@@ -321,16 +321,16 @@ impl Applying<'_, '_> {
 
     /// Returns the authorized author of the command.
     fn actor(&self) -> Result<Arc<Registration>, Refusal> {
-        self.actor
-            .clone()
-            .ok_or_else(|| refusal("CLEARANCE_TOO_LOW", "no certificate is the author"))
+        self.actor.clone().ok_or_else(|| {
+            refusal("CLEARANCE_TOO_LOW", "this command must be sent with a certificate")
+        })
     }
 
     fn formed(&self) -> Result<(), Refusal> {
         if self.registry.is_formed() {
             return Ok(());
         }
-        Err(refusal("NOT_FORMED", "this node belongs to no cluster yet"))
+        Err(refusal("NOT_FORMED", "this node is not part of a cluster yet"))
     }
 
     /// Returns the author if its certificate may perform `operation` at this log position.
@@ -339,7 +339,7 @@ impl Applying<'_, '_> {
             Author::Certificate(thumbprint) => thumbprint,
             Author::Node(reason) => {
                 let message = format!(
-                    "a node does this only in the name of an administrator, not by itself ({reason})"
+                    "a node can run this command only on behalf of an administrator ({reason})"
                 );
                 return Err(refusal("CLEARANCE_TOO_LOW", message));
             }
@@ -349,7 +349,9 @@ impl Applying<'_, '_> {
             .map(drop) // Only proposals need the permit. Here, only the decision matters.
             .map_err(|denied| denial(&denied))?;
         let registered = self.registry.identity(&thumbprint).map(Arc::clone);
-        registered.ok_or_else(|| refusal("CERTIFICATE_UNKNOWN", "the author is not registered"))
+        registered.ok_or_else(|| {
+            refusal("CERTIFICATE_UNKNOWN", "the caller's certificate is not registered")
+        })
     }
 
     /// Returns the author's thumbprint for `created_by`; empty if the node itself is the author.

@@ -35,19 +35,19 @@ impl Command for FormCluster {
         uuid::Uuid::try_parse(&self.cluster_id)
             .map_err(|_| check::invalid("cluster_id", "must be a UUID"))?;
         if self.nodes.is_empty() {
-            return Err(check::invalid("nodes", "a cluster has at least one node"));
+            return Err(check::invalid("nodes", "at least one node is required"));
         }
         if self.nodes.len() > limits::NODES_MAX {
             return Err(check::too_many("nodes", limits::NODES_MAX));
         }
         if self.node_certificates.len() != self.nodes.len() {
-            return Err(check::invalid("node_certificates", "there must be one for each node"));
+            return Err(check::invalid(
+                "node_certificates",
+                "must contain one certificate per node",
+            ));
         }
         if self.administrators.is_empty() {
-            return Err(check::invalid(
-                "administrators",
-                "a cluster starts with at least one Cluster Admin",
-            ));
+            return Err(check::invalid("administrators", "at least one Cluster Admin is required"));
         }
         if self.administrators.len() > limits::NODES_MAX {
             return Err(check::too_many("administrators", limits::NODES_MAX));
@@ -74,7 +74,7 @@ impl Command for FormCluster {
     /// this data from its own files, and the owner of these files may choose the first administrators.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         if state.registry.is_formed() {
-            let refused = refusal("ALREADY_FORMED", "this cluster is formed already");
+            let refused = refusal("ALREADY_FORMED", "this cluster has already been formed");
             return Err(with(refused, "cluster_id", &state.registry.cluster_id).into());
         }
         state.written_by_the_node()?;
@@ -119,7 +119,7 @@ impl Command for JoinNode {
         if self.client_address == self.peer_address {
             return Err(check::invalid(
                 "peer_address",
-                "is the client address; peers have a listener of their own",
+                "must differ from the client address; peers use a separate listener",
             ));
         }
         Incarnation::from_bytes(&self.incarnation).map_err(|e| check::invalid("incarnation", e))?;
@@ -183,11 +183,11 @@ impl Command for CreateJoinToken {
             Ok(())
         })?;
         if records::get::<JoinTokenRecord>(state.overlay, self.id.as_bytes())?.is_some() {
-            return Err(refusal_at("ALREADY_EXISTS", "id", "this id is taken").into());
+            return Err(refusal_at("ALREADY_EXISTS", "id", "this ID is already in use").into());
         }
         if open >= limits::JOIN_TOKENS_MAX {
             let message = format!(
-                "there are {} open join tokens; revoke one that is not needed",
+                "the limit of {} active join tokens has been reached; revoke one first",
                 limits::JOIN_TOKENS_MAX
             );
             return Err(refusal("LIMIT_EXCEEDED", message).into());
@@ -225,7 +225,7 @@ impl Command for RevokeJoinToken {
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let id = self.id.as_bytes();
         if records::get::<JoinTokenRecord>(state.overlay, id)?.is_none() {
-            return Err(refusal_at("NOT_FOUND", "id", "there is no such join token").into());
+            return Err(refusal_at("NOT_FOUND", "id", "the join token does not exist").into());
         }
         records::delete::<JoinTokenRecord>(state.overlay, id)?;
         Ok(done())
@@ -243,11 +243,11 @@ impl Command for RemoveNode {
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let id = NodeId(self.node_id);
         let Some(node) = state.registry.node(id).map(|node| NodeRecord::clone(node)) else {
-            let message = format!("there is no node {id}");
+            let message = format!("node {id} does not exist");
             return Err(refusal_at("NOT_FOUND", "node_id", message).into());
         };
         if state.registry.nodes().count() == 1 {
-            let message = "this is the last node; a cluster has at least one";
+            let message = "cannot remove the last node of the cluster";
             return Err(refusal_at("LAST_NODE", "node_id", message).into());
         }
         let had = std::iter::once(&node.thumbprint).chain(&node.other_thumbprints).cloned();
@@ -352,8 +352,8 @@ impl Applying<'_, '_> {
         if admits && own {
             return Ok(());
         }
-        let message = "this join token is not valid: it is unknown, used, revoked or expired, or its maker may not \
-                       add nodes any more; ask for a new one";
+        let message = "this join token is not valid: it is unknown, used, revoked or expired, or its creator is \
+            no longer allowed to add nodes; request a new token";
         Err(refusal("JOIN_TOKEN_REFUSED", message).into())
     }
 
@@ -368,11 +368,12 @@ impl Applying<'_, '_> {
     fn nothing_is_taken(&self, join: &JoinNode, joining: &Thumbprint) -> Result<(), Refusal> {
         let registry = &self.registry;
         if registry.nodes().count() >= limits::NODES_MAX {
-            let message = format!("a cluster has at most {} nodes", limits::NODES_MAX);
+            let message =
+                format!("the cluster has reached the limit of {} nodes", limits::NODES_MAX);
             return Err(refusal("LIMIT_EXCEEDED", message));
         }
         if registry.node_by_name(&join.name).is_some() {
-            let message = format!("there is a node {} already", join.name);
+            let message = format!("node {} already exists", join.name);
             return Err(refusal_at("NAME_IN_USE", "name", message));
         }
         let addresses: BTreeSet<&str> = registry
@@ -383,12 +384,12 @@ impl Applying<'_, '_> {
             [("client_address", &join.client_address), ("peer_address", &join.peer_address)]
         {
             if addresses.contains(address.as_str()) {
-                let message = format!("another node has the address {address}");
+                let message = format!("address {address} is already used by another node");
                 return Err(refusal_at("NAME_IN_USE", field, message));
             }
         }
         if registry.all_nodes().any(|node| node.incarnation == join.incarnation) {
-            let message = "this data folder was a node before, and a node comes back only with an empty folder";
+            let message = "this data folder has already been used by a node; rejoin with an empty data folder";
             return Err(refusal_at("NODE_ID_REUSED", "incarnation", message));
         }
         self.not_well_known(joining)?;
@@ -403,8 +404,8 @@ impl Applying<'_, '_> {
         if !self.registry.was_revoked(&key) {
             return Ok(());
         }
-        let message = "this certificate, or another one of the same key, was revoked. Make a new key and certificate \
-                       for the node (`rookery init --name`), and join with them";
+        let message = "this certificate, or another one with the same key, was revoked. Create a new key and \
+            certificate for the node (`rookery init --name`), then join again";
         Err(refusal_at("CERTIFICATE_REVOKED", "certificate", message))
     }
 
@@ -417,8 +418,9 @@ impl Applying<'_, '_> {
             return Ok(());
         };
         let message = format!(
-            "other nodes use the same certificate, {other} among them: replace it with certificates of their own first \
-             (rookery cert server replace --node …; --immediately if this node is down), then remove"
+            "this node shares its certificate with other nodes, including {other}; give them separate \
+             certificates before removing it (`rookery cert server replace --node …`, with --immediately if this \
+             node is down)"
         );
         let refused = refusal_at("NODE_CERTIFICATE_SHARED", "node_id", message);
         Err(with(refused, "node", other))
@@ -439,7 +441,7 @@ fn leaves_majorities(held: &[DatabaseRecord]) -> Result<(), Refusal> {
     let names = lost.iter().take(limits::REFUSAL_NAMES_MAX).copied();
     let names = names.collect::<Vec<_>>().join(", ");
     let message = format!(
-        "{} databases have too few replicas to go on without this node: {names}. Delete them first",
+        "{} databases have too few replicas to remain available without this node: {names}. Delete them first",
         lost.len()
     );
     Err(with(refusal_at("NODE_IN_USE", "node_id", message), "databases", names))

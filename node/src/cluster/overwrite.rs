@@ -80,8 +80,8 @@ impl Applying<'_, '_> {
         if !target.is_self || kept.contains(&actor.thumbprint) {
             return Ok(());
         }
-        let message = "the certificate you call with belongs to this entry and is not in the upload; nobody takes \
-                       their own certificate away";
+        let message =
+            "overwriting this entry would remove your own certificate; include it in the upload";
         Err(refusal_at(DeniedReason::OwnCertificate.code(), "secondaries", message))
     }
 
@@ -100,8 +100,8 @@ impl Applying<'_, '_> {
         if !target.is_last_cluster_admin || keeps {
             return Ok(());
         }
-        let message = "this is the last Cluster Admin, and none of the uploaded certificates is valid now and for \
-                       another day; register another Cluster Admin first";
+        let message = "this is the last Cluster Admin, and none of the uploaded certificates is valid for the \
+            next 24 hours; register another Cluster Admin first";
         Err(refusal_at(DeniedReason::LastClusterAdmin.code(), "der", message))
     }
 }

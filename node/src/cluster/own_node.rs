@@ -44,7 +44,7 @@ impl Applying<'_, '_> {
         match self.registry.node(NodeId(id)).filter(|_| own) {
             Some(node) => Ok(NodeRecord::clone(node)),
             None => {
-                let message = format!("node {} can only be written of by itself", NodeId(id));
+                let message = format!("only node {} can update its own record", NodeId(id));
                 Err(refusal_at("NOT_A_MEMBER", "node_id", message).into())
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! An entry is deleted when all its certificates have expired. While one of them is valid, only the expired secondaries
 //! are deleted; the primary stays, because it identifies the entry. The rules for deletions apply to each entry:
-//! Operators cannot delete entries above Operator, and nobody can delete their own entry, the certificate of a member,
+//! Operators cannot delete entries above Operator, and no caller can delete their own entry, the certificate of a member,
 //! or the last Cluster Admin.
 
 use std::sync::Arc;

@@ -169,7 +169,7 @@ fn decode_under<R: Record>(stored: &[u8], bytes: &[u8]) -> Result<R, Error> {
     if key::<R>(&record.id()) == stored {
         return Ok(record);
     }
-    Err(Error::corrupt(R::WHAT, "it stands under another key"))
+    Err(Error::corrupt(R::WHAT, "it is stored under the wrong key"))
 }
 
 pub(super) fn settings(read: &dyn Read, space: Space) -> Result<Option<ClusterSettings>, Error> {

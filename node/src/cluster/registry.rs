@@ -332,7 +332,7 @@ impl Registry {
         if let Some(first) = all.first() {
             let old = self.certificates.get(&first.primary);
             if old.is_some_and(|old| old.is_secondary()) {
-                return Err(Error::corrupt("certificate", "it stands in two records"));
+                return Err(Error::corrupt("certificate", "it appears in two records"));
             }
             self.remove_certificate(&first.primary);
         }
@@ -347,7 +347,7 @@ impl Registry {
             }
             self.trust.has_key(certificate.key, thumbprint);
             if self.certificates.insert(thumbprint, certificate).is_some() {
-                return Err(Error::corrupt("certificate", "it stands in two records"));
+                return Err(Error::corrupt("certificate", "it appears in two records"));
             }
         }
         Ok(())
@@ -475,11 +475,9 @@ fn facts(record: &SecondFactorRecord) -> Result<Option<SecondFactor>, Error> {
     let session = record.session.as_ref().map(|session| {
         let token_digest = match session.token_digest.as_slice() {
             [] => None,
-            digest => Some(
-                digest
-                    .try_into()
-                    .map_err(|_| Error::corrupt("second factor", "a token digest has 32 bytes"))?,
-            ),
+            digest => Some(digest.try_into().map_err(|_| {
+                Error::corrupt("second factor", "the token digest must be 32 bytes")
+            })?),
         };
         Ok::<_, Error>(Session { expires: Timestamp(session.expires_unix_ms), token_digest })
     });

@@ -50,7 +50,7 @@ fn millis(duration: std::time::Duration) -> i64 {
 
 fn check_sealed(sealed: &[SealedFor]) -> Result<(), Refusal> {
     if sealed.is_empty() {
-        return Err(invalid("sealed", "is sealed to nobody"));
+        return Err(invalid("sealed", "must be sealed for at least one node"));
     }
     if sealed.len() > limits::NODES_MAX {
         return Err(too_many("sealed", limits::NODES_MAX));
@@ -59,17 +59,17 @@ fn check_sealed(sealed: &[SealedFor]) -> Result<(), Refusal> {
         !one.sealed.is_empty() && one.sealed.len() <= limits::SEALED_SECRET_BYTES_MAX
     };
     if !sealed.iter().all(fits) {
-        return Err(invalid("sealed", "has a part that cannot be a sealed secret"));
+        return Err(invalid("sealed", "contains a malformed sealed secret"));
     }
     if !sealed.is_sorted_by(|a, b| a.node_id < b.node_id) {
-        return Err(invalid("sealed", "must be in the order of the nodes, each once"));
+        return Err(invalid("sealed", "must be sorted by node ID, without duplicates"));
     }
     Ok(())
 }
 
 fn check_content(sealed: &[u8]) -> Result<(), Refusal> {
     if sealed.is_empty() || sealed.len() > limits::SECOND_FACTOR_BYTES_MAX {
-        return Err(invalid("sealed", "cannot be the sealed content of a second factor"));
+        return Err(invalid("sealed", "is not a valid sealed second factor"));
     }
     Ok(())
 }
@@ -77,7 +77,7 @@ fn check_content(sealed: &[u8]) -> Result<(), Refusal> {
 fn check_digest(token_digest: &[u8]) -> Result<(), Refusal> {
     match token_digest.len() {
         0 | 32 => Ok(()),
-        _ => Err(invalid("token_digest", "must be 32 bytes, or none")),
+        _ => Err(invalid("token_digest", "must be 32 bytes or empty")),
     }
 }
 
@@ -98,10 +98,10 @@ impl Command for PutClusterSecret {
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let current = state.registry.current_cluster_secret().map_or(0, |record| record.key_id);
         if self.replaces != current {
-            return Err(overtaken("another cluster secret was made meanwhile").into());
+            return Err(overtaken("another cluster secret was created concurrently").into());
         }
         if state.registry.cluster_secrets().count() >= limits::CLUSTER_SECRETS_MAX {
-            let message = "there are too many cluster secrets in use; wait until what they seal is sealed anew";
+            let message = "too many cluster secrets are in use; wait for re-encryption to finish";
             return Err(refusal("LIMIT_EXCEEDED", message).into());
         }
         let sealed = state.members_only(&self.sealed);
@@ -188,7 +188,9 @@ impl Command for EnrolSecondFactor {
         }
         let current = state.registry.current_cluster_secret().map_or(0, |record| record.key_id);
         if self.key_id != current {
-            return Err(overtaken("another cluster secret was made meanwhile; try again").into());
+            return Err(
+                overtaken("another cluster secret was created concurrently; try again").into()
+            );
         }
         state.store_second_factor(SecondFactorRecord {
             thumbprint: thumbprint.as_bytes().to_vec(),
@@ -212,11 +214,12 @@ impl Command for OpenSession {
     fn check(&self) -> Result<(), Refusal> {
         thumbprint(&self.thumbprint)?;
         if self.proof.is_none() {
-            return Err(invalid("proof", "there is none"));
+            return Err(invalid("proof", "is required"));
         }
         let longest = limits::SESSION_LIFE_MAX;
         if self.duration_ms == 0 || u128::from(self.duration_ms) > longest.as_millis() {
-            let why = format!("must be up to {} hours", longest.as_secs() / 3600);
+            let why =
+                format!("must be greater than 0 and at most {} hours", longest.as_secs() / 3600);
             return Err(invalid("session_seconds", why));
         }
         check_digest(&self.token_digest)
@@ -234,14 +237,17 @@ impl Command for OpenSession {
         let actor = &*state.actor()?;
         let mut record = state.factor_in_force(&self.thumbprint)?;
         if record.enrolled_revision != self.enrolled_revision {
-            return Err(overtaken("the second factor was made anew meanwhile").into());
+            return Err(overtaken("the second factor was replaced by a concurrent request").into());
         }
         if record.confirmed == self.confirms {
             let (reason, message) = match record.confirmed {
-                true => ("ALREADY_EXISTS", "this second factor is confirmed already; log in"),
+                true => {
+                    ("ALREADY_EXISTS", "this second factor is already confirmed; log in instead")
+                }
                 false => (
                     "SECOND_FACTOR_NOT_ENROLLED",
-                    "this second factor waits for its first code (`rookery second-factor confirm`)",
+                    "this second factor is not active yet; confirm it with a first code (`rookery second-factor \
+                     confirm`)",
                 ),
             };
             return Err(refusal(reason, message).into());
@@ -364,7 +370,7 @@ impl Command for ResealSecondFactor {
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let mut record = state.factor(&self.thumbprint)?;
         if record.key_id != self.from_key_id {
-            return Err(overtaken("the second factor was changed meanwhile").into());
+            return Err(overtaken("the second factor was modified by a concurrent request").into());
         }
         state.cluster_secret(self.key_id)?;
         record.key_id = self.key_id;
@@ -380,7 +386,7 @@ impl Applying<'_, '_> {
     fn cluster_secret(&self, key_id: u64) -> Result<ClusterSecretRecord, Refusal> {
         let found = self.registry.cluster_secret(key_id);
         found.map(|record| ClusterSecretRecord::clone(record)).ok_or_else(|| {
-            refusal_at("NOT_FOUND", "key_id", "there is no cluster secret of this id")
+            refusal_at("NOT_FOUND", "key_id", "no cluster secret with this ID exists")
         })
     }
 
@@ -429,12 +435,16 @@ impl Applying<'_, '_> {
     fn managed(&self, actor: &Registration, bytes: &[u8]) -> Result<Thumbprint, Refusal> {
         let thumbprint = thumbprint(bytes)?;
         let target = self.registry.certificate_details(&thumbprint).ok_or_else(|| {
-            refusal_at("NOT_FOUND", "thumbprint", "no certificate of this thumbprint is registered")
+            refusal_at(
+                "NOT_FOUND",
+                "thumbprint",
+                "no certificate with this thumbprint is registered",
+            )
         })?;
         let caller = self.registry.caller(Some(actor.thumbprint));
         may_manage(self.registry, caller, target, self.entry.at).map_err(|it| denial(&it))?;
         if target.registration.is_member() {
-            let why = "is the certificate of a node, and nobody types codes there";
+            let why = "is a node certificate, which cannot have a second factor";
             return Err(invalid("thumbprint", why));
         }
         Ok(target.primary)
@@ -447,7 +457,7 @@ impl Applying<'_, '_> {
         let holder = Thumbprint::from_bytes(thumbprint).ok();
         let primary = holder.map(|thumbprint| self.registry.primary(&thumbprint));
         if !primary.is_some_and(|it| self.registry.is_in_force(&it, self.entry.at)) {
-            return Err(refusal("NOT_FOUND", "the certificate is not in force").into());
+            return Err(refusal("NOT_FOUND", "the certificate is not active").into());
         }
         let record = self.factor(thumbprint)?;
         match lock_left_ms(&record, self.entry.at.0) {
@@ -466,7 +476,7 @@ impl Applying<'_, '_> {
             Some(open_session::Proof::Step(step)) => {
                 let now = u64::try_from(self.entry.at.0 / STEP_MS).unwrap_or(0);
                 if step.abs_diff(now) > STEP_WINDOW {
-                    return Err(overtaken("the code is not of this time"));
+                    return Err(overtaken("the code has expired or is not valid yet"));
                 }
                 if *step <= record.last_step {
                     return Err(used());
@@ -475,14 +485,14 @@ impl Applying<'_, '_> {
             }
             Some(open_session::Proof::Recovery(place)) => {
                 if *place >= RECOVERY_CODES {
-                    return Err(invalid("proof", "there is no such recovery code"));
+                    return Err(invalid("proof", "the recovery code does not exist"));
                 }
                 match record.recovery_used.binary_search(place) {
                     Ok(_) => return Err(used()),
                     Err(at) => record.recovery_used.insert(at, *place),
                 }
             }
-            None => return Err(invalid("proof", "there is none")),
+            None => return Err(invalid("proof", "is required")),
         }
         Ok(())
     }
@@ -494,12 +504,13 @@ pub(super) fn is_session_of(record: &SecondFactorRecord, end: &EndSession) -> bo
 }
 
 pub(super) fn not_enrolled() -> Refusal {
-    let message = "this certificate has no second factor; make one (`rookery second-factor enrol`)";
+    let message =
+        "this certificate has no second factor; set one up with `rookery second-factor enrol`";
     refusal("SECOND_FACTOR_NOT_ENROLLED", message)
 }
 
 pub(super) fn enrolled_already() -> Refusal {
-    refusal("ALREADY_EXISTS", "this certificate has a second factor already; remove it first")
+    refusal("ALREADY_EXISTS", "this certificate already has a second factor; remove it first")
 }
 
 /// Number of recovery codes of a second factor.
@@ -521,8 +532,8 @@ pub fn lock_left_ms(record: &SecondFactorRecord, now: i64) -> i64 {
 #[must_use]
 pub fn locked(left_ms: i64) -> Refusal {
     let message = format!(
-        "Too many wrong codes were shown for this certificate, so its second factor is locked on every node for another \
-         {} s. Wait; or ask an administrator, if it was not you.",
+        "Too many wrong codes were entered for this certificate, so its second factor is locked on every node. \
+         Try again in {} s. If you did not enter these codes, contact an administrator.",
         left_ms.saturating_add(999) / 1000
     );
     with(refusal("SECOND_FACTOR_LOCKED", message), "retry_after_ms", left_ms)
@@ -531,7 +542,8 @@ pub fn locked(left_ms: i64) -> Refusal {
 /// Returns the refusal for a code that was already used.
 #[must_use]
 pub fn used() -> Refusal {
-    let message = "This code was used already; a code opens one session, on whichever node. Wait for the next one.";
+    let message = "This code has already been used. Each code works only once across the cluster. Wait for the \
+        next code.";
     refusal("SECOND_FACTOR_CODE_USED", message)
 }
 

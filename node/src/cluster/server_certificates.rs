@@ -50,7 +50,7 @@ pub fn swap_reason(
         return None;
     }
     if replacement.immediately {
-        return Some("immediately, as asked for");
+        return Some("an immediate switch was requested");
     }
     if waited_for(registry, replacement).all(|node| node.installed_unix_ms != 0) {
         return Some("all nodes confirmed");
@@ -61,7 +61,7 @@ pub fn swap_reason(
         registry.certificate(&thumbprint).map(|registered| registered.not_after.0)
     });
     let last_days = ends.min().is_some_and(|end| end.saturating_sub(at.0) <= LAST_DAYS_MS);
-    last_days.then_some("a certificate in force ends within 3 days")
+    last_days.then_some("a current certificate expires within 3 days")
 }
 
 /// Returns the nodes of a replacement that are still members.
@@ -115,7 +115,7 @@ impl Command for RetireNodeCertificates {
         let node = state.the_node_itself(self.node_id)?;
         let keep = check::thumbprint(&self.keep)?;
         if !state.registry.is_certificate_of(NodeId(node.id), &keep) {
-            let message = "this is no certificate of the node";
+            let message = "this certificate does not belong to the node";
             return Err(refusal_at("NOT_FOUND", "keep", message).into());
         }
         let next = state.target_of(node.id);
@@ -138,7 +138,7 @@ impl Command for StartCertificateReplacement {
         for (place, node) in self.nodes.iter().enumerate() {
             let field = |name: &str| format!("nodes[{place}].{name}");
             if !seen.insert(node.node_id) {
-                return Err(check::invalid(field("node_id"), "this node is named twice"));
+                return Err(check::invalid(field("node_id"), "this node is listed twice"));
             }
             if node.chain.is_empty() || node.chain.len() > limits::CERTIFICATE_CHAIN_MAX {
                 return Err(check::invalid(field("chain"), "must have 1 to 3 certificates"));
@@ -147,7 +147,10 @@ impl Command for StartCertificateReplacement {
                 check::certificate(field("chain"), der)?;
             }
             if node.sealed_key.is_empty() || node.sealed_key.len() > limits::SEALED_KEY_BYTES_MAX {
-                return Err(check::invalid(field("sealed_key"), "is no sealed private key"));
+                return Err(check::invalid(
+                    field("sealed_key"),
+                    "is not a valid sealed private key",
+                ));
             }
             let fresh = ReplacementNode {
                 node_id: node.node_id,
@@ -156,7 +159,10 @@ impl Command for StartCertificateReplacement {
                 ..ReplacementNode::default()
             };
             if *node != fresh {
-                return Err(check::invalid(field("thumbprint"), "is not for the author to say"));
+                return Err(check::invalid(
+                    field("thumbprint"),
+                    "is set by the cluster and must be empty",
+                ));
             }
         }
         Ok(())
@@ -172,8 +178,8 @@ impl Command for StartCertificateReplacement {
                 return Ok(outcome(last)); // A retry: the client did not receive the answer.
             }
             if is_running(last) && !self.supersede {
-                let message = "a replacement of the server certificates is under way; wait for it, abort it, or start \
-                               this one with --supersede";
+                let message = "a server certificate replacement is already in progress; wait for it to finish, \
+                    abort it, or use --supersede";
                 return Err(refusal("REPLACEMENT_RUNNING", message).into());
             }
         }
@@ -221,7 +227,7 @@ impl Command for ReportCertificateReplacement {
                 Err(check::too_many("error", limits::NODE_ERROR_CHARS_MAX))
             }
             Some(Report::Error(_) | Report::Installed(_) | Report::Swapped(_)) => Ok(()),
-            None => Err(check::invalid("report", "there is none")),
+            None => Err(check::invalid("report", "is required")),
         }
     }
 
@@ -248,7 +254,7 @@ impl Command for ReportCertificateReplacement {
                 }
                 state.present(self.node_id, &node.thumbprint)?;
             }
-            None => return Err(check::invalid("report", "there is none").into()),
+            None => return Err(check::invalid("report", "is required").into()),
         }
         state.go_on(replacement)
     }
@@ -282,12 +288,12 @@ impl Command for AbortCertificateReplacement {
 
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let Some(mut replacement) = state.running(&self.id) else {
-            let message = "no such replacement of the server certificates is under way";
+            let message = "this server certificate replacement is not in progress";
             return Err(refusal("NOT_FOUND", message).into());
         };
         if replacement.phase() == Phase::Swapping {
-            let message = "nodes were told to present their new certificates already, so the replacement goes on to \
-                           its end; start another one with --supersede to go back";
+            let message = "the replacement cannot be aborted because nodes are already switching to their new \
+                certificates; to roll back, start another replacement with --supersede";
             return Err(refusal("REPLACEMENT_SWAPPING", message).into());
         }
         for node in std::mem::take(&mut replacement.nodes) {
@@ -318,7 +324,7 @@ impl Applying<'_, '_> {
         }
         let members: BTreeSet<u64> = self.registry.nodes().map(|node| node.id).collect();
         if members.iter().ne(certificates.keys()) {
-            let message = "the nodes of the cluster changed meanwhile; start the replacement again";
+            let message = "the cluster membership has changed; start the replacement again";
             return Err(refusal("CONCURRENCY", message).into());
         }
         Ok(certificates)
@@ -405,25 +411,28 @@ impl Applying<'_, '_> {
     fn may_be_trusted(&self, id: NodeId, parsed: &Parsed) -> Result<(), Refusal> {
         let registered = self.registry.certificate(&parsed.thumbprint);
         if registered.is_some_and(|it| it.clearance != Clearance::ClusterNode) {
-            let message =
-                "this certificate is registered as that of a client; a node needs one of its own";
+            let message = "this certificate is already registered as a client certificate; use a separate certificate for \
+                 the node";
             return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
         }
         if registered.is_some_and(|it| it.disabled) {
-            let message = "this certificate was disabled";
+            let message = "this certificate is disabled";
             return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
         }
         self.not_well_known(&parsed.thumbprint)?;
         let details = self.registry.certificate_details(&parsed.thumbprint);
         if details.is_some_and(|it| it.is_secondary() || !it.entry.secondaries.is_empty()) {
-            let message = "it stands in an entry of several certificates; delete that entry first";
+            let message = "this certificate belongs to an entry with several certificates; delete that entry first";
             return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
         }
         let known = self.registry.node(id).map_or(0, |node| node.other_thumbprints.len());
         if known >= limits::NODE_CERTIFICATES_MAX
             && !self.registry.is_certificate_of(id, &parsed.thumbprint)
         {
-            let message = format!("node {id} has {known} certificates besides the one in force");
+            let message = format!(
+                "node {id} has reached the limit of {known} certificates in addition to its \
+                current one"
+            );
             return Err(refusal("LIMIT_EXCEEDED", message));
         }
         Ok(())

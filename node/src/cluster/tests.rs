@@ -359,7 +359,7 @@ fn a_cluster_is_formed_once_and_by_the_node_itself() {
 }
 
 #[test]
-fn a_formation_that_is_not_sound_is_refused_with_the_field() {
+fn an_invalid_formation_is_refused_with_the_field_name() {
     let good = || form(&["n1", "n2"], &["root"]);
     type Spoil = fn(&mut FormCluster);
     let cases: Vec<(&str, &str, Spoil)> = vec![
@@ -408,7 +408,7 @@ fn a_formation_that_is_not_sound_is_refused_with_the_field() {
 
 /// Part B.3 of the specification, checked directly against `apply`.
 #[test]
-fn nobody_reaches_beyond_their_clearance_whatever_stands_in_the_log() {
+fn clearance_is_enforced_when_entries_are_applied() {
     const LOW: &str = "CLEARANCE_TOO_LOW";
     const MANAGE: &str = "MANAGE_FORBIDDEN";
     let rows: Vec<(By, cluster_command::Command, Option<&str>)> = vec![
@@ -573,7 +573,7 @@ fn certificates_are_registered_edited_and_deleted() {
 }
 
 #[test]
-fn a_grant_never_opens_a_namesake_of_a_deleted_database() {
+fn a_grant_does_not_apply_to_a_recreated_database() {
     let mut replica = Replica::populated();
     replica.ok(Cert("op"), drop_database("SALES"));
     assert_eq!(replica.grants("alice"), [(2, Access::Read)]);
@@ -690,7 +690,7 @@ fn a_join_token_admits_one_node_once() {
 }
 
 #[test]
-fn a_token_ends_with_its_time_its_revocation_or_its_makers_rights() {
+fn a_token_is_invalid_once_expired_revoked_or_its_creator_loses_rights() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root2"), token("made-by-root2", 1_000));
     replica.ok(Cert("root"), clear("root2", OPERATOR));
@@ -701,7 +701,7 @@ fn a_token_ends_with_its_time_its_revocation_or_its_makers_rights() {
     replica.no(Cert("root"), revoke_token("t"), "NOT_FOUND", "id");
     let revision = replica.registry().revision;
     replica.ok(Cert("root"), token("year", 365 * 24 * 3600 * 1000));
-    assert_eq!(replica.registry().revision, revision, "tokens are no part of the registry");
+    assert_eq!(replica.registry().revision, revision, "tokens are not part of the registry");
     let tokens = join_tokens(&replica.memory, space(0)).unwrap();
     assert_eq!(tokens[1].expires_unix_ms, NOW + 7 * 24 * 3600 * 1000);
 
@@ -715,7 +715,7 @@ fn a_token_ends_with_its_time_its_revocation_or_its_makers_rights() {
 }
 
 #[test]
-fn a_removed_node_is_revoked_and_never_comes_back_under_its_id() {
+fn a_removed_node_is_revoked_and_its_id_is_never_reused() {
     let mut replica = Replica::populated();
     replica.no(Cert("root"), remove(9), "NOT_FOUND", "node_id");
     replica.no(Cert("root"), remove(2), "NODE_IN_USE", "node_id");
@@ -766,7 +766,7 @@ fn a_repeated_request_id_has_one_outcome() {
 }
 
 #[test]
-fn commands_that_this_build_does_not_know_stop_the_node() {
+fn unknown_commands_stop_the_node() {
     let replica = Replica::populated();
     let good = envelope(900, Cert("root"), NOW, create("a", &[], 0));
     let empty = Some(command::Command::Cluster(ClusterCommand { command: None }));
@@ -787,7 +787,7 @@ fn commands_that_this_build_does_not_know_stop_the_node() {
 }
 
 #[test]
-fn a_record_that_is_not_what_its_key_promises_is_an_error() {
+fn a_record_that_does_not_match_its_key_is_an_error() {
     let replica = Replica::populated();
     for prefix in 0x10..=0x13u8 {
         let mut memory = replica.memory.clone();
@@ -810,7 +810,7 @@ fn a_record_that_is_not_what_its_key_promises_is_an_error() {
 }
 
 #[test]
-fn commands_that_may_take_rights_away_are_told_apart() {
+fn commands_that_may_revoke_rights_are_identified() {
     let replica = Replica::populated();
     let registry = replica.registry();
     let revision = registry.certificate(&thumb("alice")).unwrap().revision;
@@ -860,7 +860,7 @@ fn commands_that_may_take_rights_away_are_told_apart() {
 }
 
 #[test]
-fn those_who_lost_rights_are_found_by_comparing_two_registries() {
+fn lost_rights_are_found_by_comparing_two_registries() {
     let rows: Vec<(cluster_command::Command, &[&str])> = vec![
         (put("carol", USER, &[]), &[]),
         (rename("alice", "x"), &[]),
@@ -889,7 +889,7 @@ fn those_who_lost_rights_are_found_by_comparing_two_registries() {
 }
 
 #[test]
-fn a_change_of_one_of_100_000_certificates_shares_all_others() {
+fn changing_one_of_100_000_certificates_does_not_copy_the_others() {
     let mut registry = Registry::default();
     let record = |n: u64, name: &str| CertificateRecord {
         thumbprint: Thumbprint::of(&n.to_be_bytes()).as_bytes().to_vec(),
@@ -924,7 +924,7 @@ fn a_change_of_one_of_100_000_certificates_shares_all_others() {
 
 /// Changing these bytes changes the log and disk format, which needs a new version of `Command`.
 #[test]
-fn the_bytes_of_commands_and_records_are_as_they_were() {
+fn command_and_record_encodings_are_stable() {
     let hex = |command: cluster_command::Command| {
         hex::encode(ClusterCommand { command: Some(command) }.encode_to_vec())
     };
@@ -1110,7 +1110,7 @@ proptest! {
 
     /// Replicas agree whether they apply entries one by one, in batches, or reload the records after each batch.
     #[test]
-    fn replicas_agree_however_the_log_is_cut(
+    fn replicas_agree_regardless_of_batching(
         log in prop::collection::vec(random_command(), 1..120),
         cut in 2..20usize,
     ) {

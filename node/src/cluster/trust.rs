@@ -82,8 +82,8 @@ impl TryFrom<SecurityPolicyRecord> for SecurityPolicy {
 
     fn try_from(record: SecurityPolicyRecord) -> Result<Self, Error> {
         let corrupt = |why: String| Error::corrupt("security policy", why);
-        let renewal =
-            Renewal::of(record.renewal).ok_or_else(|| corrupt("its renewal is unknown".into()))?;
+        let renewal = Renewal::of(record.renewal)
+            .ok_or_else(|| corrupt("its renewal mode is unknown".into()))?;
         let clearances = record.second_factor_required_for.into_iter().map(Clearance::try_from);
         Ok(Self {
             renewal,
@@ -186,7 +186,7 @@ impl Trust {
                     .map_err(|e| Error::corrupt("trust", e))?;
                 self.declare(NodeId(declared.node_id), &thumbprints);
             }
-            None => return Err(Error::corrupt("trust", "it holds nothing")),
+            None => return Err(Error::corrupt("trust", "it is empty")),
         }
         Ok(())
     }
@@ -200,7 +200,7 @@ impl Trust {
 
     fn set_tombstone(&mut self, record: &TombstoneRecord) -> Result<(), Error> {
         let key = KeyDigest::from_bytes(&record.key_digest)
-            .ok_or_else(|| Error::corrupt("tombstone", "its digest has another length"))?;
+            .ok_or_else(|| Error::corrupt("tombstone", "its digest has the wrong length"))?;
         self.tombstones.insert(key);
         Ok(())
     }

@@ -176,7 +176,7 @@ fn member(id: u64, node: FileNode, folder: &Path) -> Result<Member, String> {
     let thumbprint: Thumbprint =
         node.thumbprint.parse().map_err(|e: crate::names::Invalid| at(&e.to_string()))?;
     if thumbprint != Thumbprint::of(&certificate) {
-        return Err(at("thumbprint is not that of the certificate"));
+        return Err(at("thumbprint does not match the certificate"));
     }
     let FileNode { name, client_address, peer_address, .. } = node;
     Ok(Member { id, name, client_address, peer_address, thumbprint, certificate })
@@ -199,7 +199,7 @@ fn certificate(text: &str, folder: &Path) -> Result<Vec<u8>, String> {
             .map_err(|e| format!("certificate {} cannot be read: {e}", path.display()))?
     };
     let der = CertificateDer::from_pem_slice(pem.as_bytes())
-        .map_err(|e| format!("certificate is no PEM: {e}"))?;
+        .map_err(|e| format!("certificate is not valid PEM: {e}"))?;
     if der.len() > limits::CERTIFICATE_BYTES_MAX {
         return Err(format!("certificate is larger than {} bytes", limits::CERTIFICATE_BYTES_MAX));
     }

@@ -59,18 +59,23 @@ fn refusals_name_file_key_and_remedy() {
         &[],
         &["/etc/rookery/rookery.toml: node.name is missing; give the node a name"],
     );
-    check_refused(&GOOD.replace("\"n1\"", "\"n 1\""), &[], &[], &["node.name may hold only ASCII"]);
+    check_refused(
+        &GOOD.replace("\"n1\"", "\"n 1\""),
+        &[],
+        &[],
+        &["node.name may contain only ASCII"],
+    );
     check_refused(
         &without("data = \"data\"\n"),
         &[],
         &[],
-        &["node.data is missing; name a folder"],
+        &["node.data is missing; specify a folder"],
     );
     check_refused(
         &without("client = \"n1.example:7443\"\n"),
         &[],
         &[],
-        &["advertise.client is missing, and listen.client is the unspecified address"],
+        &["advertise.client is missing, and listen.client is a wildcard address"],
     );
     check_refused(
         &GOOD.replace("n1.example:7443", "n1.example"),
@@ -78,23 +83,28 @@ fn refusals_name_file_key_and_remedy() {
         &[],
         &["advertise.client has no port"],
     );
-    check_refused(&GOOD.replace("n1.example:7443", "n1.example:0"), &[], &[], &["no usable port"]);
-    check_refused(&GOOD.replace("n1.example:7443", "::1:7443"), &[], &[], &["no usable host"]);
+    check_refused(&GOOD.replace("n1.example:7443", "n1.example:0"), &[], &[], &["an invalid port"]);
+    check_refused(&GOOD.replace("n1.example:7443", "::1:7443"), &[], &[], &["an invalid host"]);
     check_refused(
         &without("master_key_file = \"master.key\"\n"),
         &[],
         &[],
-        &["encryption names no master key; set exactly one of"],
+        &["encryption specifies no master key; set exactly one of"],
     );
-    check_refused(&with("master_key_env = \"K\"\n"), &[], &[], &["encryption names 2 master keys"]);
+    check_refused(
+        &with("master_key_env = \"K\"\n"),
+        &[],
+        &[],
+        &["encryption specifies 2 master keys"],
+    );
     for (lines, problem) in [
-        ("master_passphrase_prompt = true\n", "encryption names 2 master keys"),
-        ("[encryption.next]\n", "encryption.next names no master key"),
+        ("master_passphrase_prompt = true\n", "encryption specifies 2 master keys"),
+        ("[encryption.next]\n", "encryption.next specifies no master key"),
         ("[encryption.next]\nmaster_key_exec = []\n", "encryption.next.master_key_exec is empty"),
         ("[encryption.next]\nmaster_key_file = \"master.key\"\n", "the current master key"),
         (
             "[encryption.next]\nmaster_key_env = \"K\"\n[encryption.next.next]\nmaster_key_env = \"L\"\n",
-            "encryption.next.next has no meaning",
+            "encryption.next.next is not supported",
         ),
     ] {
         check_refused(&with(lines), &[], &[], &[problem]);
@@ -119,22 +129,26 @@ fn refusals_name_file_key_and_remedy() {
         &well_known(&"ab".repeat(20)),
         &[],
         &[],
-        &["authorization.well_known_admins holds at place 1", "is SHA-1", "-fingerprint -sha256"],
+        &[
+            "authorization.well_known_admins is invalid at position 1",
+            "looks like SHA-1",
+            "-fingerprint -sha256",
+        ],
     );
     check_refused(&well_known("admin"), &[], &[], &["must be 64 hex digits"]);
     check_refused(
         &with("[authorization]\nlast_used_interval_ms = 10\n"),
         &[],
         &[],
-        &["authorization.last_used_interval_ms is out of bounds"],
+        &["authorization.last_used_interval_ms is out of range"],
     );
-    check_refused(&with("[log]\nlevel = \"a=b=c\"\n"), &[], &[], &["log.level is refused"]);
+    check_refused(&with("[log]\nlevel = \"a=b=c\"\n"), &[], &[], &["log.level is invalid"]);
     check_refused(&with("[log]\nformat = \"xml\"\n"), &[], &[], &["unknown variant `xml`"]);
     check_refused(
         GOOD,
         &[("ROOKERY_RAFT__HEARTBEAT_MS", "soon")],
         &[],
-        &["environment ROOKERY_RAFT__HEARTBEAT_MS: raft.heartbeat_ms is refused"],
+        &["environment ROOKERY_RAFT__HEARTBEAT_MS: raft.heartbeat_ms is invalid"],
     );
     check_refused(GOOD, &[("ROOKERY_NODE__NAMES", "x")], &[], &["unknown field `names`"]);
     check_refused(GOOD, &[], &["node.name"], &["flag --set: node.name has no value"]);
@@ -148,11 +162,11 @@ fn refusals_name_file_key_and_remedy() {
         GOOD,
         &[],
         &["listen.peer=0.0.0.0:7443"],
-        &["listen.peer is the address of listen.client"],
+        &["listen.peer is the same as listen.client"],
     );
     for spelled in ["n1.example:+7444", "n1.example:07444"] {
         let set = format!("advertise.peer={spelled}");
-        check_refused(GOOD, &[], &[&set], &["advertise.peer has no usable port"]);
+        check_refused(GOOD, &[], &[&set], &["advertise.peer has an invalid port"]);
     }
 }
 
@@ -204,7 +218,7 @@ fn a_master_key_of_a_higher_layer_replaces_the_lower_one() {
 }
 
 #[test]
-fn the_next_master_key_is_named_beside_the_current_one_and_read_again() {
+fn next_master_key_is_configured_separately_and_reloaded() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("rookery.toml");
     std::fs::write(&file, GOOD).unwrap();
@@ -214,7 +228,7 @@ fn the_next_master_key_is_named_beside_the_current_one_and_read_again() {
     assert_eq!(config.encryption.source(), Some(MasterKeySource::PassphraseFile(&words)));
     assert!(config.encryption.next.is_none());
     let from = config.loaded_from.clone().unwrap();
-    assert!(!format!("{from:?}").contains("SECRET"), "only what is looked at is kept");
+    assert!(!format!("{from:?}").contains("SECRET"), "only relevant variables are kept");
     std::fs::write(&file, format!("{GOOD}[encryption.next]\nmaster_key_file = \"next.key\"\n"))
         .unwrap();
     let again = from.again().unwrap().encryption;
@@ -268,7 +282,10 @@ fn keys_that_others_can_read_are_refused() {
     mode("master.key", 0o600);
     let config = parse(GOOD, &config_path, &Overrides::default()).unwrap().config;
     let message = config.check_files(&config_path).unwrap_err().to_string();
-    assert!(message.contains("tls.key names") && message.contains("run: chmod 600"), "{message}");
+    assert!(
+        message.contains("tls.key points to") && message.contains("run: chmod 600"),
+        "{message}"
+    );
     assert!(!message.contains("master_key_file"), "{message}");
     mode("node.key", 0o600);
     config.check_files(&config_path).unwrap();
@@ -307,14 +324,14 @@ mod formation_file {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn written_file_round_trips() {
         let formation = two_nodes();
         let text = formation.to_toml();
         assert_eq!(Formation::parse(&text, Path::new("/")).unwrap(), formation);
     }
 
     #[test]
-    fn refusals_say_which_node() {
+    fn errors_identify_the_node() {
         let good = two_nodes();
         let check = |change: &dyn Fn(&mut Formation), words: &str| {
             let mut bad = good.clone();
@@ -325,7 +342,7 @@ mod formation_file {
         check(&|f| f.cluster_id = "x".into(), "cluster_id must be a UUID");
         check(&|f| f.nodes.clear(), "there must be 1 to 64 nodes");
         check(&|f| f.nodes[1].name = "N1".into(), "two nodes have the name n1");
-        check(&|f| f.nodes[1].name = "n 2".into(), "node 2 (n 2): node name may hold only");
+        check(&|f| f.nodes[1].name = "n 2".into(), "node 2 (n 2): node name may contain only");
         check(
             &|f| f.nodes[0].client_address = "n2:7443".into(),
             "two nodes have the client_address",
@@ -333,7 +350,7 @@ mod formation_file {
         check(&|f| f.nodes[0].peer_address = "n1".into(), "node 1 (n1): peer_address has no port");
         check(
             &|f| f.nodes[0].thumbprint = f.nodes[1].thumbprint,
-            "node 1 (n1): thumbprint is not that of the certificate",
+            "node 1 (n1): thumbprint does not match the certificate",
         );
         check(
             &|f| f.nodes[0].certificate = vec![0; 9000],
@@ -344,7 +361,7 @@ mod formation_file {
 }
 
 #[test]
-fn well_known_admins_are_taken_in_every_notation_once() {
+fn well_known_admins_accept_every_notation_and_are_deduplicated() {
     let plain = "ab".repeat(32);
     let colons = plain
         .to_uppercase()

@@ -101,8 +101,9 @@ impl AuditView {
     /// The head is malformed.
     pub fn start(&self) -> Result<Start, ChainError> {
         let hash = |bytes: &[u8]| {
-            let wrong =
-                |_| ChainError::at(self.head.anchor_sequence, "the anchor's hash is no SHA-256");
+            let wrong = |_| {
+                ChainError::at(self.head.anchor_sequence, "the anchor's hash is not a SHA-256 hash")
+            };
             Hash::try_from(bytes).map_err(wrong)
         };
         let older = self.head.older_anchor.clone().unwrap_or_default();
@@ -125,8 +126,9 @@ impl AuditView {
     /// # Errors
     /// A record is corrupt or cannot be read.
     pub fn chunk(&self, after: u64) -> Result<AuditChunk, ChainError> {
-        cluster::audit_chunk(&*self.read, self.space, after)
-            .map_err(|error| ChainError::at(after + 1, format!("it or a later one: {error}")))
+        cluster::audit_chunk(&*self.read, self.space, after).map_err(|error| {
+            ChainError::at(after + 1, format!("cannot read this or a later record: {error}"))
+        })
     }
 
     /// Returns a chunk of the records before `before`, newest first.
@@ -293,7 +295,7 @@ impl Consensus {
         if !self.cluster_time.is_to_last() {
             // A checkpoint with a wrong time could not be corrected: once it is applied, no node accepts an earlier
             // time.
-            tracing::debug!("a checkpoint of the audit log waits for clocks that agree");
+            tracing::debug!("postponing the audit log checkpoint until the node clocks agree");
             return Ok(());
         }
         let checkpoint = self.signed_checkpoint(&head)?;
@@ -392,9 +394,9 @@ fn standing(
 
 fn cut_back(noted: &AuditCheckpoint, head: &AuditHead) -> String {
     format!(
-        "the audit log of this data folder was cut back or replaced: record {} is not what it was when node {} signed a \
-         checkpoint for it, and the last record is {}. Keep a copy of the folder for those who will ask, then let the \
-         node join anew with an empty one",
+        "the audit log in this data folder was truncated or replaced: record {} does not match the checkpoint signed \
+         by node {}, and the last record is {}. Keep a copy of the folder for investigation, then rejoin the cluster \
+         with an empty data folder",
         noted.sequence, noted.node_id, head.sequence
     )
 }
@@ -404,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_without_what_was_noted_was_cut_back_unless_the_log_is_still_applied() {
+    fn chain_without_its_anchor_is_truncated_unless_the_log_is_being_replayed() {
         let noted = AuditCheckpoint {
             sequence: 100,
             hash: vec![1; 32],

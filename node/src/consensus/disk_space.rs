@@ -109,7 +109,7 @@ impl Consensus {
         };
         if level == Level::None {
             return Err(disk_full(&format!(
-                "the disk of node {} is full, and its reserve is used up: not even revocations fit",
+                "the disk of node {} is full and its reserve is used up, so even revocations cannot be stored",
                 self.node_id()
             )));
         }
@@ -138,7 +138,7 @@ impl Consensus {
             return Ok(());
         }
         Err(disk_full(&format!(
-            "the disks of nodes {} are full, and without them there is no majority to store anything",
+            "the disks of nodes {} are full, and the remaining nodes do not form a quorum",
             names_of(&full)
         )))
     }
@@ -178,9 +178,9 @@ impl Consensus {
                 continue;
             }
             let Some(to) = self.voter_with_room(&group) else { continue };
-            tracing::info!(group = %group.id, %to, "this node's disk is full: another one is to lead");
+            tracing::info!(group = %group.id, %to, "this node's disk is full; transferring leadership");
             if let Err(error) = group.raft.trigger().transfer_leader(to.0).await {
-                tracing::info!(group = %group.id, %error, "leadership was not handed over");
+                tracing::info!(group = %group.id, %error, "leadership transfer failed");
             }
         }
     }
@@ -220,8 +220,8 @@ fn check_reserves(voters: &BTreeSet<NodeId>, exhausted: &BTreeSet<NodeId>) -> Re
         return Ok(());
     }
     Err(disk_full(&format!(
-        "the disks of nodes {} are full, and their reserves are used up: without them there is no majority to store \
-         even a revocation",
+        "the disks of nodes {} are full and their reserves are used up; the remaining nodes do not form a quorum, so \
+         even revocations cannot be stored",
         names_of(&exhausted)
     )))
 }
@@ -234,7 +234,7 @@ fn names_of(nodes: &[NodeId]) -> String {
 pub(super) const DISK_FULL: &str = "DISK_FULL";
 
 fn disk_full(what: &str) -> Error {
-    let then = "Make room on its file system or enlarge it; writes are taken again by themselves. Reads go on.";
+    let then = "Free up disk space or enlarge the file system; writes resume automatically. Reads are not affected.";
     Error::refused(DISK_FULL, format!("{what}. {then}"))
 }
 
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_counts_until_it_is_taken_back_or_old() {
+    fn report_is_valid_until_withdrawn_or_expired() {
         let disks = FullDisks::default();
         let at = Duration::from_secs;
         let reported = |most, now| disks.reported(most, now).into_iter().map(|id| id.0);
@@ -252,7 +252,7 @@ mod tests {
         disks.report(NodeId(2), Level::Enough, at(11));
         disks.report(NodeId(3), Level::None, at(11));
         assert!(reported(Level::Low, at(12)).eq([1, 3]));
-        assert!(reported(Level::None, at(12)).eq([3]), "a reserve is room for revocations");
+        assert!(reported(Level::None, at(12)).eq([3]), "revocations can use the reserve");
         assert!(reported(Level::Low, at(10) + limits::FULL_DISK_REMEMBERED).eq([3]));
     }
     #[test]

@@ -33,7 +33,7 @@ impl Consensus {
                 Err(error) => (self.on_fatal)(error.to_string()),
             }
             if let Err(error) = self.reconcile_groups().await {
-                tracing::error!(%error, "the database groups cannot be made what the registry says");
+                tracing::error!(%error, "cannot reconcile the database groups with the registry");
             }
             // Continue after a registry change or after the interval, whichever comes first.
             drop(tokio::time::timeout(DUTY_INTERVAL, registry_changes.changed()).await);
@@ -49,10 +49,10 @@ impl Consensus {
                 Err(error) if error.is_transient() => {}
                 // For example, this leader has just lost its majority.
                 Err(error) if error.is_unavailable() => {
-                    tracing::info!(%error, "a duty of the leader waits; it is tried again");
+                    tracing::info!(%error, "leader task postponed; will retry");
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a duty of the leader failed; it is tried again");
+                    tracing::warn!(%error, "leader task failed; will retry");
                 }
                 Ok(()) => {}
             }

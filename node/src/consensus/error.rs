@@ -15,25 +15,25 @@ pub enum Error {
     Denied(Box<Denied>),
     /// No leader is known: an election is under way, or no majority is reachable.
     #[error(
-        "the Raft group has no leader; an election is under way or a majority of its nodes is out of reach"
+        "the Raft group has no leader; an election is in progress or a majority of its nodes is unreachable"
     )]
     NoLeader,
     /// This node leads, or led, but a majority did not answer.
-    #[error("a majority of the Raft group did not answer")]
+    #[error("a majority of the Raft group did not respond")]
     NoQuorum,
     /// Another node leads.
-    #[error("this node does not lead the Raft group")]
+    #[error("this node is not the leader of the Raft group")]
     NotLeader,
     /// The deadline expired. A write may still take effect.
-    #[error("the deadline came before the answer; a write may still take effect")]
+    #[error("deadline exceeded; a write may still take effect")]
     Timeout,
     /// The registry of certificates may be stale.
-    #[error("this node cannot confirm that its registry of certificates is fresh")]
+    #[error("this node cannot confirm that its certificate registry is up to date")]
     Stale,
     /// The registry may be stale because this node has no disk space for registry changes.
-    #[error("the disk of this node is full, so its registry of certificates may be old")]
+    #[error("the disk of this node is full, so its certificate registry may be stale")]
     StaleOnFullDisk,
-    /// This node belongs to no cluster yet, or not any more.
+    /// This node has not joined a cluster, or was removed from it.
     #[error("{0}")]
     NotMember(String),
     /// A group has stopped on this node; the node must be restarted.
@@ -58,7 +58,7 @@ impl Error {
     /// Returns the error for a peer that answered with the wrong type of message.
     #[must_use]
     pub fn unexpected_answer() -> Self {
-        Self::Stopped("a peer answered with another message".to_owned())
+        Self::Stopped("unexpected response from a peer".to_owned())
     }
 
     /// Returns whether this node can retry immediately, without returning the error to the client.

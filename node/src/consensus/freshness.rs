@@ -97,7 +97,8 @@ impl Freshness {
             tracing::warn!(
                 own_ms = own.as_millis(),
                 leader_ms = promised.as_millis(),
-                "authorization.freshness_ms differs from the leader's; the shorter one counts. Set it alike on all nodes"
+                "authorization.freshness_ms differs from the leader's; using the lower value. Set the same value on \
+                 all nodes"
             );
         }
         own.min(promised)
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn freshness_ends_a_lease_after_the_question() {
+    fn freshness_expires_one_lease_after_the_request() {
         let freshness = Freshness::default();
         assert!(!freshness.is_fresh(at(0)));
         freshness.renew(at(5_000), L, Timestamp(1_000_000), at(5_200));
@@ -224,13 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_come_too_late_are_no_answers() {
+    fn late_responses_are_ignored() {
         let freshness = Freshness::default();
-        assert_eq!(
-            freshness.unanswered_for(at(90_000)),
-            Duration::ZERO,
-            "nothing was asked before"
-        );
+        assert_eq!(freshness.unanswered_for(at(90_000)), Duration::ZERO, "no request was sent yet");
         assert_eq!(freshness.unanswered_for(at(90_500)), at(500));
         freshness.answered(at(90_500), L);
         assert_eq!(freshness.unanswered_for(at(91_500)), Duration::ZERO);
@@ -239,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_outlasts_the_freshness_it_was_asked_for() {
+    fn promise_outlasts_the_freshness_it_grants() {
         let promises = Promises::default();
         promises.lead(3, at(0));
         let (asked, received) = (at(10_000), at(10_030));
@@ -249,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_waits_a_whole_lease_for_everybody() {
+    fn new_leader_waits_a_full_lease_for_all_nodes() {
         let promises = Promises::default();
         promises.lead(7, at(20_000));
         assert_eq!(promises.over(NodeId(9), L), at(21_050));
@@ -262,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shorter_lease_of_two_counts() {
+    fn shorter_of_two_leases_applies() {
         let freshness = Freshness::default();
         assert_eq!(freshness.agreed_lease(L, at(400)), at(400));
         assert_eq!(freshness.agreed_lease(L, at(5_000)), L);

@@ -358,7 +358,7 @@ impl Consensus {
             .filter_map(|id| Some((*id, member(registry.node_or_removed(NodeId(*id))?))))
             .collect();
         match group.raft.initialize(members).await {
-            Ok(()) => tracing::info!(database = %id, "database group starts"),
+            Ok(()) => tracing::info!(database = %id, "starting database group"),
             Err(openraft::errors::RaftError::APIError(_)) => {}
             Err(openraft::errors::RaftError::Fatal(e)) => {
                 return Err(Error::Stopped(e.to_string()));
@@ -371,7 +371,7 @@ impl Consensus {
         let group = GroupId::from(id);
         if let Some(running) = self.groups.remove(group) {
             if let Err(e) = running.raft.shutdown().await {
-                tracing::warn!(database = %id, error = %e, "database group ended badly");
+                tracing::warn!(database = %id, error = %e, "database group did not shut down cleanly");
             }
             // Wait for tasks that still apply entries. They hold a reference to the state. Without the key of the
             // group, they would fail and stop the node.
@@ -412,14 +412,18 @@ impl Consensus {
     }
 
     /// Runs `work` on a database, and cancels it if the database is deleted in the meantime, because a deleted group
-    /// does not answer any more.
+    /// no longer responds.
     pub(super) async fn while_it_stands<T>(
         &self,
         id: DatabaseId,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let gone =
-            || Error::refused("NOT_FOUND", "the database was deleted while the call was under way");
+        let gone = || {
+            Error::refused(
+                "NOT_FOUND",
+                "the database was deleted while the request was in progress",
+            )
+        };
         let mut changes = self.registry_changes();
         let deleted = async {
             while !self.registry().was_deleted(id) {

@@ -16,18 +16,18 @@ macro_rules! jobs {
 }
 
 jobs! {
-    "registry duties" "after a change of the registry, or 500 ms" follow;
-    "duties of the leader" "after a change of the registry, or 500 ms" lead;
-    "registry freshness" "three times in a lease, or when a call waits" keep_fresh;
+    "registry duties" "on registry change, or every 500 ms" follow;
+    "leader duties" "on registry change, or every 500 ms" lead;
+    "registry freshness" "three times per lease, or on demand" keep_fresh;
     "stalled disk" "every 375 ms" watch_disk;
-    "stale registry of a leader" "every 250 ms" watch_freshness;
-    "late answers of the cluster leader" "every 250 ms" watch_answers;
+    "stale registry on a leader" "every 250 ms" watch_freshness;
+    "slow cluster leader" "every 250 ms" watch_answers;
     "lost leaders" "every 50 ms" replace_lost_leaders;
     "idle databases" "every second" rest_idle_databases;
     "presence for followers of idle databases" "every heartbeat" show_presence;
     "state scrub" "every 6 hours" scrub;
     "age of the data folder" "every second" grow_old;
-    "ages of other data folders" "when one grew" remember_ages;
+    "ages of other data folders" "when an age increases" remember_ages;
     "introductions of unknown members" "when an unknown node was refused" learn_members;
     "denials for the audit log" "every second" write_denials;
 }

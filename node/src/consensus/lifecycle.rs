@@ -81,7 +81,7 @@ impl Consensus {
         } else if consensus.formation.is_some() {
             let this = consensus.clone();
             let forming = async move { this.form().await };
-            consensus.jobs.spawn("formation of the cluster", AtEnd::Drop, forming);
+            consensus.jobs.spawn("cluster formation", AtEnd::Drop, forming);
         }
         Ok(consensus)
     }
@@ -105,8 +105,8 @@ impl Consensus {
         let (id, configured) = (self.node_id(), &self.config.node.name);
         match self.registry().node(id) {
             Some(record) if record.name != *configured => Err(crate::storage::Error::Folder(format!(
-                "the data folder {} is that of the node {} (id {id}), but the configuration names this node {configured}; \
-                 put the folder back where it belongs",
+                "the data folder {} belongs to node {} (ID {id}), but this node is configured as {configured}; check \
+                 node.name and node.data",
                 self.config.node.data.display(),
                 record.name
             ))
@@ -125,7 +125,7 @@ impl Consensus {
         self.jobs.end(Duration::from_secs(1)).await;
         for group in groups {
             if let Err(error) = group.raft.shutdown().await {
-                tracing::warn!(group = %group.id, %error, "a group ended badly");
+                tracing::warn!(group = %group.id, %error, "a group did not shut down cleanly");
             }
         }
     }
@@ -145,7 +145,7 @@ fn begin_session(parts: &Parts) -> Result<Ages, Error> {
     let ages = Ages::load(parts.store.as_ref(), age, move |why| {
         // The process ends even if the sentinel cannot store the reason.
         if let Err(error) = sentinel.refuse(&why) {
-            tracing::error!(%error, "the sentinel does not keep why this folder is refused");
+            tracing::error!(%error, "failed to record in the sentinel why this data folder was rejected");
         }
         on_fatal(why);
     })?;
@@ -166,9 +166,9 @@ fn check_folder(
         return Ok(());
     }
     Err(crate::storage::Error::Folder(format!(
-        "the store in the data folder is that of node {} and the sentinel beside it that of node {}: parts of two \
-         folders, or of two moments, were put together. Restore the whole folder, or remove the node from the \
-         cluster and join anew with an empty one",
+        "the store in the data folder belongs to node {}, but the sentinel belongs to node {}: files from different \
+         folders or points in time were mixed. Restore the whole folder, or remove the node from the cluster and \
+         rejoin with an empty data folder",
         identity.node_id, expected.node_id
     ))
     .into())
@@ -176,10 +176,10 @@ fn check_folder(
 
 fn passive_reason(forming: bool) -> String {
     let why = match forming {
-        true => "waiting for the other nodes of the formation file",
+        true => "waiting for the other nodes in the formation file",
         false => {
-            "this node belongs to no cluster: run `rookery bootstrap` on its machine to make one, or `rookery join` \
-             to become a member of one"
+            "this node does not belong to a cluster: run `rookery bootstrap` on this machine to create one, or \
+             `rookery join` to join one"
         }
     };
     why.to_owned()

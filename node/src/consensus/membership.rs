@@ -60,7 +60,7 @@ impl Consensus {
         if (identity.is_member() && !begun) || self.formation.is_some() {
             return Err(Error::refused(
                 "ALREADY_FORMED",
-                "this node belongs to a cluster, or is configured to form one with other nodes",
+                "this node already belongs to a cluster, or is configured to form one with other nodes",
             ));
         }
         if !begun {
@@ -106,7 +106,7 @@ impl Consensus {
             .flat_map(|formation| &formation.nodes)
             .find(|node| node.thumbprint.as_bytes().as_slice() == member.thumbprint)
             .map(|node| node.certificate.clone())
-            .ok_or_else(|| Error::Stopped("a member's certificate is not at hand".to_owned()))
+            .ok_or_else(|| Error::Stopped("a member's certificate is not available".to_owned()))
     }
 
     fn own_member(&self) -> Member {
@@ -141,7 +141,7 @@ impl Consensus {
         let Some(formation) = self.formation.clone() else { return };
         let Some(me) = formation.nodes.iter().find(|n| n.thumbprint == self.thumbprint()) else {
             self.stay_passive(
-                "the formation file does not name this node's certificate".to_owned(),
+                "the formation file does not list this node's certificate".to_owned(),
             );
             return;
         };
@@ -149,18 +149,19 @@ impl Consensus {
         loop {
             match self.probe_all(&formation).await {
                 Probed::Waiting(silent) => self.stay_passive(format!(
-                    "waiting to form the cluster: no answer yet from {}",
+                    "waiting to form the cluster: no response yet from {}",
                     silent.join(", ")
                 )),
                 Probed::Wiped(by) => self.stay_passive(format!(
-                    "this data folder is empty, but {by} says that the cluster stands and knows this node by another \
-                     folder. It takes no part: remove the node from the cluster (`rookery cluster remove`) and join \
-                     it anew with a token, from a configuration without a formation file"
+                    "this data folder is empty, but {by} reports that the cluster already exists and has a different \
+                     data folder registered for this node. This node cannot participate: remove it from the cluster \
+                     (`rookery cluster remove`), remove the formation file from its configuration, and rejoin with a \
+                     join token"
                 )),
                 Probed::Ready(members) => {
                     if let Err(error) = self.become_member(formation.cluster_id, id, members).await {
-                        tracing::error!(%error, "forming the cluster failed");
-                        (self.on_fatal)(format!("forming the cluster failed: {error}"));
+                        tracing::error!(%error, "failed to form the cluster");
+                        (self.on_fatal)(format!("failed to form the cluster: {error}"));
                     }
                     return;
                 }
@@ -250,7 +251,7 @@ impl Consensus {
         match tokio::time::timeout(limits::PEER_ANSWER_TIMEOUT, asked).await {
             Ok(Ok(answer)) => Some(answer),
             Ok(Err(error)) => {
-                tracing::debug!(node = member.name, %error, "no answer to a probe");
+                tracing::debug!(node = member.name, %error, "no response to a probe");
                 None
             }
             Err(_) => None,
@@ -274,7 +275,7 @@ impl Consensus {
         if self.identity().is_member() || self.formation.is_some() {
             return Err(Error::refused(
                 "ALREADY_FORMED",
-                "this node belongs to a cluster, or is configured to form one with other nodes",
+                "this node already belongs to a cluster, or is configured to form one with other nodes",
             ));
         }
         let request_id = join_request_id(&token_id, self.identity().incarnation);

@@ -145,7 +145,7 @@ impl PeerHandler for Peers {
         if let Err(seen) = self.0.ages.hear(from, &member.incarnation, request.age.as_ref()) {
             // A slow channel can deliver an outdated age late, so this does not prove a rollback. The age in the next
             // Hello decides.
-            tracing::debug!(peer = %from, %seen, "heard of an earlier age of a data folder");
+            tracing::debug!(peer = %from, %seen, "a peer reported an outdated data folder age");
         }
     }
 
@@ -169,7 +169,7 @@ impl PeerHandler for Peers {
         match SnapshotSink::begin(&running.state) {
             Ok(sink) => Some(sink),
             Err(error) => {
-                tracing::error!(%group, %error, "a snapshot cannot be received");
+                tracing::error!(%group, %error, "failed to receive a snapshot");
                 None
             }
         }
@@ -325,7 +325,9 @@ impl Consensus {
         thumbprint: &Thumbprint,
         request: &peer::ProbeRequest,
     ) -> Result<peer::ProbeResponse, tonic::Status> {
-        let refused = || tonic::Status::permission_denied("this certificate is no member");
+        let refused = || {
+            tonic::Status::permission_denied("this certificate does not belong to a cluster member")
+        };
         let (identity, registry) = (self.identity(), self.cluster.registry());
         let in_formation = self.formation.as_ref().is_some_and(|formation| {
             !registry.is_formed()
@@ -387,7 +389,7 @@ pub(super) fn decide_proposal(
             let _permit = authz::decide_server(caller, operation, fresh.at, revision)?;
             let of_members = operation == ServerOperation::PeerCall;
             if of_members && !fresh.registry.is_certificate_of(from, author) {
-                let why = "a node writes in the name of no other node";
+                let why = "a node cannot write on behalf of another node";
                 return Err(Error::refused("NOT_A_MEMBER", why));
             }
             Ok(Ok(()))

@@ -339,7 +339,7 @@ fn index_of(answer: Answer) -> u64 {
 }
 
 #[tokio::test]
-async fn ten_thousand_calls_at_once_find_their_callers() {
+async fn ten_thousand_concurrent_calls_get_their_own_responses() {
     let pair = Pair::new().await;
     let channel = pair.channel();
     let calls = stream::iter((0..10_000_u64).filter(|group| *group != SILENT)).map(|group| {
@@ -362,7 +362,7 @@ async fn ten_thousand_calls_at_once_find_their_callers() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_before_consensus_hears_of_them() {
+async fn non_members_are_refused_before_reaching_consensus() {
     let pair = Pair::new().await;
     let own = pair.one.tls.load();
     let hello = pair.one.hello();
@@ -419,7 +419,7 @@ async fn strangers_are_refused_before_consensus_hears_of_them() {
 }
 
 #[tokio::test]
-async fn snapshots_of_strangers_are_refused_before_consensus_hears_of_them() {
+async fn snapshots_from_non_members_are_refused_before_reaching_consensus() {
     let pair = Pair::new().await;
     let expected = pair.fake.identity.tls.load().thumbprint();
     let header = peer::SnapshotHeader {
@@ -514,7 +514,7 @@ fn append(entries: &[(u64, u64)], change: fn(&mut peer::AppendRequest)) -> Ask {
 }
 
 #[tokio::test]
-async fn malformed_calls_are_answered_as_such_and_never_reach_consensus() {
+async fn malformed_calls_are_rejected_before_reaching_consensus() {
     let pair = Pair::new().await;
     let channel = pair.channel();
     let transfer = |node_id, committed| {
@@ -608,7 +608,7 @@ async fn frames_out_of_order_end_the_stream() {
 }
 
 #[tokio::test]
-async fn a_line_that_breaks_fails_what_waits_and_heals_by_itself() {
+async fn broken_connection_fails_pending_calls_and_reconnects() {
     let mut pair = Pair::new().await;
     let channel = pair.channel();
     let waiting: Vec<_> = (0..100)
@@ -688,7 +688,7 @@ async fn a_newer_stream_of_a_member_ends_its_older_one() {
 }
 
 #[tokio::test]
-async fn a_channel_opens_to_the_expected_node_alone() {
+async fn channel_opens_only_to_the_expected_node() {
     let pair = Pair::new().await;
     let check = async |change: fn(&mut Member), expected: &str| {
         let mut member = pair.two();
@@ -726,7 +726,7 @@ async fn addresses_can_be_overridden_by_name_or_id() {
 }
 
 #[tokio::test]
-async fn a_silent_line_is_noticed_by_its_pings() {
+async fn pings_detect_a_dead_connection() {
     let pair = Pair::new().await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let member = Member { peer_address: proxy.local_addr().unwrap().to_string(), ..pair.two() };
@@ -740,7 +740,7 @@ async fn a_silent_line_is_noticed_by_its_pings() {
             _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
             _ = stalled.wait_for(|stalled| *stalled) => {}
         }
-        // Both ends stay open, but receive nothing any more.
+        // Both ends stay open, but stop receiving data.
         std::future::pending::<()>().await;
     });
     pair.channels.set_member(NodeId(2), &member).unwrap();
@@ -754,7 +754,7 @@ async fn a_silent_line_is_noticed_by_its_pings() {
 }
 
 #[tokio::test]
-async fn a_probe_is_answered_by_the_certificate_it_came_with() {
+async fn probe_response_depends_on_the_caller_certificate() {
     let pair = Pair::new().await;
     let stranger = CurrentIdentity::new(identity("n5"));
     let expected = pair.fake.identity.tls.load().thumbprint();
@@ -771,7 +771,7 @@ async fn a_probe_is_answered_by_the_certificate_it_came_with() {
 pub(super) async fn until(mut condition: impl FnMut() -> bool) {
     let deadline = soon();
     while !condition() {
-        assert!(Instant::now() < deadline, "the condition did not come true");
+        assert!(Instant::now() < deadline, "timed out waiting for the condition");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -903,7 +903,7 @@ async fn appends_are_pipelined_and_answered_in_their_order() {
 }
 
 #[tokio::test]
-async fn a_slow_member_is_given_the_time_it_needs_and_no_append_twice() {
+async fn slow_member_gets_enough_time_and_no_duplicate_appends() {
     let (pair, _listener, taken) = last_first(1, &[], Duration::from_millis(40)).await;
     let mut network = network(&pair, SHORT).await;
     let input = stream::iter((1..=40).map(raft_append)); // All are sent long before the last one is answered.
@@ -930,7 +930,7 @@ async fn a_conflict_ends_the_pipeline_where_it_happened() {
 }
 
 #[tokio::test]
-async fn appends_that_nobody_answers_end_in_an_error() {
+async fn unanswered_appends_fail() {
     let (pair, listener, taken) = last_first(NEVER, &[], Duration::ZERO).await;
     let mut short = network(&pair, SHORT).await;
     let option = || RPCOption::new(Duration::from_millis(150));

@@ -216,7 +216,7 @@ async fn three_nodes() -> Vec<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_agree_and_outlive_their_leader() {
+async fn three_nodes_agree_and_survive_leader_loss() {
     let mut nodes = three_nodes().await;
     let all: Vec<_> = nodes.iter().collect();
     write(&all, 0..500).await;
@@ -237,7 +237,7 @@ async fn three_nodes_agree_and_outlive_their_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_hears_nobody_raises_no_term() {
+async fn isolated_follower_does_not_increase_the_term() {
     let mut nodes = three_nodes().await;
     let all: Vec<_> = nodes.iter().collect();
     write(&all, 0..10).await;
@@ -256,11 +256,15 @@ async fn a_follower_that_hears_nobody_raises_no_term() {
     let all: Vec<_> = nodes.iter().collect();
     write(&all, 10..20).await;
     agree(&all).await;
-    assert_eq!((leader(&all).await.id, term(all[0])), (leading, before), "nobody was disturbed");
+    assert_eq!(
+        (leader(&all).await.id, term(all[0])),
+        (leading, before),
+        "leader and term are unchanged"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_is_not_whole_changes_nothing() {
+async fn incomplete_snapshot_changes_nothing() {
     use peer::install_snapshot_request::Part;
     use rookery_proto::peer::v1 as peer;
     let (sender, receiver) = (Node::start(1).await, Node::start(2).await);
@@ -333,7 +337,7 @@ async fn a_snapshot_that_is_not_whole_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_goes_where_it_is_sent() {
+async fn leadership_transfers_to_the_requested_node() {
     let nodes = three_nodes().await;
     let all: Vec<_> = nodes.iter().collect();
     write(&all, 0..10).await;

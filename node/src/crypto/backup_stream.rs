@@ -61,7 +61,7 @@ const TAG_BYTES: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The stream does not have this format, or has an unknown version.
-    #[error("this is no encrypted backup: {0}")]
+    #[error("not an encrypted backup: {0}")]
     Malformed(&'static str),
     /// The stream was encrypted with another key.
     #[error("the backup was encrypted with key {expected}, but key {given} was given")]
@@ -72,12 +72,10 @@ pub enum BackupError {
         given: KeyId,
     },
     /// The header failed authentication with this key.
-    #[error("the header of the backup was changed or damaged")]
+    #[error("the backup header was modified or damaged")]
     Header,
     /// The backup is authentic, but not the expected one.
-    #[error(
-        "this is not the backup that belongs here: its {field} is {found}, expected is {expected}"
-    )]
+    #[error("wrong backup: its {field} is {found}, expected {expected}")]
     Other {
         /// The header field that differs: `database`, `chain`, `sequence` or `predecessor`.
         field: &'static str,
@@ -87,17 +85,17 @@ pub enum BackupError {
         found: String,
     },
     /// A chunk failed authentication at its position.
-    #[error("chunk {0} of the backup was changed, damaged or moved")]
+    #[error("chunk {0} of the backup was modified, damaged or moved")]
     Chunk(u64),
     /// The stream is truncated.
-    #[error("the backup is cut off: it ends in or after chunk {0}, which is not its last one")]
+    #[error("the backup is truncated in or after chunk {0}")]
     CutOff(u64),
     /// Data follows the last chunk.
-    #[error("something stands behind the end of the backup, after chunk {0}")]
+    #[error("unexpected data after the last chunk ({0}) of the backup")]
     Appended(u64),
     /// The chunk size is out of bounds.
     #[error(
-        "chunks of {0} bytes: they have {min} to {max}",
+        "invalid chunk size of {0} bytes: must be between {min} and {max}",
         min = limits::BACKUP_CHUNK_BYTES_MIN,
         max = limits::BACKUP_CHUNK_BYTES_MAX
     )]
@@ -109,7 +107,7 @@ pub enum BackupError {
     #[error("{0}")]
     Random(String),
     /// An earlier read or write failed, or the backup was not read to its end.
-    #[error("the backup failed before: {0}")]
+    #[error("the backup has already failed: {0}")]
     Failed(String),
 }
 
@@ -232,12 +230,10 @@ impl BackupHeader {
         const SHORT: BackupError = BackupError::Malformed("its header is too short");
         let mut rest = bytes.as_slice();
         if *take::<8>(&mut rest).ok_or(SHORT)? != *MAGIC {
-            return Err(BackupError::Malformed("it does not begin like one"));
+            return Err(BackupError::Malformed("its file signature is not recognized"));
         }
         if *take::<1>(&mut rest).ok_or(SHORT)? != [VERSION] {
-            return Err(BackupError::Malformed(
-                "it is of a version that this program does not know",
-            ));
+            return Err(BackupError::Malformed("its format version is not supported"));
         }
         let key = KeyId(*take(&mut rest).ok_or(SHORT)?);
         let database = DatabaseId(u64::from_be_bytes(*take(&mut rest).ok_or(SHORT)?));
@@ -275,7 +271,9 @@ impl BackupHeader {
     }
 
     fn following(&self) -> Result<u64, BackupError> {
-        self.sequence.checked_add(1).ok_or(BackupError::Malformed("its chain has no more numbers"))
+        self.sequence
+            .checked_add(1)
+            .ok_or(BackupError::Malformed("its chain has run out of sequence numbers"))
     }
 
     fn fields(&self) -> Vec<u8> {
@@ -305,7 +303,7 @@ impl BackupHeader {
         let info = [purpose.as_bytes(), &self.fields()].concat();
         hkdf::Hkdf::<sha2::Sha256>::new(Some(&self.salt), key.key.expose())
             .expand(&info, derived.as_mut_slice())
-            .expect("32 bytes are fewer than HKDF-SHA256's 8,160");
+            .expect("32 bytes is within the HKDF-SHA256 limit of 8,160");
         SecretKey::take(&mut derived)
     }
 

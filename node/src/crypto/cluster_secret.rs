@@ -38,7 +38,7 @@ impl ClusterSecret {
         let mut key: [u8; 32] = bytes
             .as_slice()
             .try_into()
-            .map_err(|_| Error::NotAuthentic("a cluster secret has 32 bytes"))?;
+            .map_err(|_| Error::NotAuthentic("a cluster secret must be 32 bytes long"))?;
         Ok(Self { id, key: SecretKey::take(&mut key) })
     }
 
@@ -81,7 +81,8 @@ impl ClusterSecret {
         owner: &Thumbprint,
         sealed: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>> {
-        let short = Error::NotAuthentic("the sealed content is too short or of an unknown version");
+        let short =
+            Error::NotAuthentic("the sealed content is too short or has an unknown version");
         let Some((&VERSION, rest)) = sealed.split_first() else { return Err(short) };
         let Some((nonce, rest)) = rest.split_first_chunk::<NONCE_BYTES>() else {
             return Err(short);
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_for_its_owner_purpose_and_key_alone() {
+    fn sealed_data_opens_only_with_the_same_owner_purpose_and_key() {
         let (alice, bob) = (Thumbprint::of(b"alice"), Thumbprint::of(b"bob"));
         let sealed = secret(3).seal("totp", &alice, b"content").unwrap();
         assert!(!sealed.windows(7).any(|window| window == b"content"));
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_secret_has_32_bytes_and_prints_none() {
+    fn cluster_secret_is_32_bytes_and_is_never_printed() {
         for length in [0, 31, 33] {
             assert!(ClusterSecret::take(1, &Zeroizing::new(vec![7; length])).is_err());
         }

@@ -133,7 +133,7 @@ fn bound_name(name: &str) -> &str {
 }
 
 fn parse_header(header: &[u8]) -> Result<Fields<'_>> {
-    const SHORT: Error = Error::NotAuthentic("the file's header is too short");
+    const SHORT: Error = Error::NotAuthentic("the file header is too short");
     if header.len() != FILE_HEADER_BYTES {
         return Err(SHORT);
     }
@@ -144,13 +144,13 @@ fn parse_header(header: &[u8]) -> Result<Fields<'_>> {
     let (key_id, nonce) = fields.split_first_chunk::<8>().ok_or(SHORT)?;
     let (tag, zeros) = rest.split_first_chunk::<TAG_BYTES>().ok_or(SHORT)?;
     if magic != MAGIC {
-        return Err(Error::NotAuthentic("the file is not one of this program's encrypted files"));
+        return Err(Error::NotAuthentic("not an encrypted Rookery file"));
     }
     if *version != VERSION {
-        return Err(Error::NotAuthentic("the file's header is of an unknown version"));
+        return Err(Error::NotAuthentic("the file header has an unknown version"));
     }
     if zeros.iter().any(|byte| *byte != 0) {
-        return Err(Error::NotAuthentic("the file's header was changed"));
+        return Err(Error::NotAuthentic("the file header was modified"));
     }
     Ok(Fields {
         all,
@@ -168,7 +168,7 @@ fn open_header(key: &[u8; 32], name: &str, fields: &Fields<'_>) -> Result<FrameC
     let tag_key = SecretKey::derive(key, HEADER_LABEL);
     let data = associated_data(fields.all, name);
     seal::decrypt(tag_key.expose(), fields.nonce, &data, &mut [], fields.tag)
-        .map_err(|_| Error::NotAuthentic("the file's header or its name was changed"))?;
+        .map_err(|_| Error::NotAuthentic("the file header was modified or the file was renamed"))?;
     Ok(FrameCipher { key: SecretKey::derive(key, "rookery file frame v2"), nonce: fields.nonce })
 }
 
@@ -201,7 +201,7 @@ impl FrameCipher {
         let (length, head, content) = split(frame)?;
         let (length_read, tag) = head.split_at(LENGTH_BYTES);
         if length_read != length.to_be_bytes() {
-            return Err(Error::NotAuthentic("the length of a frame was changed"));
+            return Err(Error::NotAuthentic("a frame length was modified"));
         }
         let tag = tag.try_into().expect("the head is a length and a tag");
         seal::decrypt(self.key.expose(), self.nonce_at(offset), &[], content, tag)
@@ -218,10 +218,10 @@ impl FrameCipher {
 fn split(frame: &mut [u8]) -> Result<(u32, &mut [u8], &mut [u8])> {
     let length = frame.len().saturating_sub(FRAME_OVERHEAD_BYTES);
     if length == 0 || frame.len() > FRAME_BYTES_MAX {
-        return Err(Error::NotAuthentic("a frame has an impossible length"));
+        return Err(Error::NotAuthentic("invalid frame length"));
     }
     let (head, content) = frame.split_at_mut(FRAME_OVERHEAD_BYTES);
-    let length = u32::try_from(length).expect("a frame is a page at most");
+    let length = u32::try_from(length).expect("a frame is at most one page");
     Ok((length, head, content))
 }
 
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_file_do_not_change() {
+    fn file_format_is_stable() {
         let header = header();
         assert_eq!(
             hex::encode(&header[..FIELDS_BYTES + TAG_BYTES]),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_opens_unchanged_and_at_its_own_offset_of_its_own_file() {
+    fn frame_opens_only_if_unmodified_and_at_its_original_location() {
         let cipher = open(&[5; 32], NAME, &header()).unwrap();
         for length in [1, 300, FRAME_BYTES_MAX - FRAME_OVERHEAD_BYTES] {
             let content = vec![7; length];
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_without_content_or_beyond_a_page_is_refused() {
+    fn empty_or_oversized_frame_is_refused() {
         let cipher = open(&[5; 32], NAME, &header()).unwrap();
         for length in [0, FRAME_OVERHEAD_BYTES, FRAME_BYTES_MAX + 1] {
             assert!(cipher.seal(4_096, &mut vec![0; length]).is_err(), "{length}");

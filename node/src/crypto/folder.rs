@@ -41,7 +41,7 @@ pub fn make_private_folder(path: &Path) -> Result<()> {
     if metadata.mode() & 0o077 != 0 {
         let mode = metadata.mode() & 0o7777;
         return refuse(format!(
-            "{shown} has mode {mode:04o} and lets others in: chmod 0700 {shown}"
+            "{shown} is accessible to other users (mode {mode:04o}); run: chmod 0700 {shown}"
         ));
     }
     Ok(())
@@ -78,7 +78,7 @@ pub(super) fn lock(folder: &Path) -> Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(Error::Folder(format!(
-            "{} is in use by another process; stop that one first, or give this one its own data folder",
+            "{} is in use by another process; stop that process, or use a different data folder",
             folder.display()
         ))),
         Err(TryLockError::Error(error)) => Err(failed()(error)),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_whole_and_private() {
+    fn file_is_replaced_atomically_and_stays_private() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         fs::write(folder.path().join("file.new"), "left over by a crash").unwrap();

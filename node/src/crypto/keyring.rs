@@ -112,7 +112,7 @@ impl Wrap {
             return Err(damaged("it is not a keyring"));
         }
         if kind != [VERSION, PURPOSE] {
-            return Err(damaged("it is of a version that this program does not know"));
+            return Err(damaged("its format version is not supported"));
         }
         if id != self.master.0 {
             let expected = KeyId(id.try_into().map_err(|_| damaged("it is too short"))?);
@@ -128,7 +128,7 @@ impl Wrap {
         };
         let mut content = Zeroizing::new(ciphertext.to_vec());
         seal::decrypt(self.key.expose(), *nonce, header, &mut content, *tag)
-            .map_err(|_| damaged("it was changed or damaged: its tag does not match"))?;
+            .map_err(|_| damaged("it was changed or damaged (authentication tag mismatch)"))?;
         Ok(content)
     }
 }
@@ -165,7 +165,7 @@ impl Keyring {
                 refuse_data(folder)?;
                 let keys = Keys::first()?;
                 write(&path, &wrap.seal(keys.content())?)?;
-                tracing::info!(master_key = %wrap.master, "made a new keyring in an empty data folder");
+                tracing::info!(master_key = %wrap.master, "created a new keyring in an empty data folder");
                 keys
             }
         };
@@ -260,7 +260,8 @@ impl Keyring {
     pub fn destroy(&self, group: GroupId) -> Result<()> {
         if group == GroupId::CLUSTER {
             return Err(Error::Folder(
-                "the node's own data key is destroyed by deleting the data folder".to_owned(),
+                "the node's own data key can only be destroyed by deleting the data folder"
+                    .to_owned(),
             ));
         }
         self.change(|keys| {
@@ -283,7 +284,7 @@ impl Keyring {
         // The administrator may now delete the old master key. Therefore check that the new one opens the file on disk.
         let written = read(&self.path)?.unwrap_or_default();
         if wrap.open(&self.path, &written)?.as_slice() != self.keys.load().content() {
-            let why = "it holds something else than what was just written";
+            let why = "its content differs from what was just written";
             return Err(Error::Keyring { path: self.path.clone(), why });
         }
         Ok(())
@@ -396,7 +397,7 @@ impl Keys {
         let versions = self.owners.get(&owner).ok_or(Error::NoKey(place.group))?;
         let version = seal::key_version(sealed)?;
         let (_, at) = versions.iter().rfind(|(held, _)| *held == version).ok_or(
-            Error::NotAuthentic("the record names a key version that its group does not have"),
+            Error::NotAuthentic("the record refers to a key version that its group does not have"),
         )?;
         seal::open(self.key(*at), place, sealed)
     }
@@ -518,7 +519,7 @@ impl Keys {
         let mut owners: BTreeMap<Owner, Vec<(u32, usize)>> = BTreeMap::new();
         let mut at = 4;
         for entry in entries.chunks(ENTRY_BYTES) {
-            let (owner, version) = parse_entry(entry).ok_or("one of its entries is unknown")?;
+            let (owner, version) = parse_entry(entry).ok_or("it contains an unknown entry")?;
             if version >= next_version {
                 return Err("a key version is higher than the next one");
             }
@@ -532,7 +533,7 @@ impl Keys {
         let newest = |owner| owners.get(&owner).and_then(|versions| versions.last().copied());
         newest(Owner::Group(GroupId::CLUSTER)).ok_or("the node's own key is missing")?;
         let file_key = newest(Owner::Files).ok_or("the file key is missing")?;
-        let mut memory = LockedBytes::zeroed(content.len()).map_err(|_| "there is no memory")?;
+        let mut memory = LockedBytes::zeroed(content.len()).map_err(|_| "out of memory")?;
         memory.as_mut_slice()[..content.len()].copy_from_slice(content);
         Ok(Self { memory, len: content.len(), next_version, owners, file_key })
     }
@@ -619,11 +620,14 @@ mod tests {
         assert!(!keyring.keys().has(GROUP) && keyring.keys().has(GroupId::CLUSTER));
         keyring.create(GROUP).unwrap();
         let result = keyring.keys().open(&place(GROUP), &sealed);
-        assert!(matches!(result, Err(Error::NotAuthentic(_))), "a new key opens nothing old");
+        assert!(
+            matches!(result, Err(Error::NotAuthentic(_))),
+            "a new key cannot decrypt old records"
+        );
     }
 
     #[test]
-    fn a_rotated_key_opens_the_old_and_seals_the_new() {
+    fn rotation_keeps_old_records_readable_and_seals_with_the_new_key() {
         let folder = tempfile::tempdir().unwrap();
         let keyring =
             Keyring::open(&folder.path().join("data"), &MasterKey::random().unwrap()).unwrap();
@@ -639,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn another_master_key_is_refused_by_its_id_and_changes_nothing() {
+    fn wrong_master_key_is_reported_with_its_id_and_changes_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("data");
         let (right, wrong) = (MasterKey::random().unwrap(), MasterKey::random().unwrap());
@@ -658,7 +662,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_or_a_cut_in_the_keyring_is_refused() {
+    fn corrupt_or_truncated_keyring_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("data");
         let master = MasterKey::random().unwrap();
@@ -683,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn no_keyring_is_made_over_data() {
+    fn keyring_is_not_created_over_existing_data() {
         for name in [STORE_FOLDER, SENTINEL_FOLDER] {
             let folder = tempfile::tempdir().unwrap();
             let folder = folder.path().join("data");
@@ -696,7 +700,7 @@ mod tests {
     }
 
     #[test]
-    fn two_at_once_are_told_so() {
+    fn concurrent_open_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("data");
         let master = MasterKey::random().unwrap();
@@ -707,7 +711,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_keyring_do_not_change() {
+    fn keyring_format_is_stable() {
         let master = {
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("key");

@@ -60,9 +60,11 @@ impl fmt::Display for MasterKeySource {
                 write!(f, "the passphrase in {}", path.display())
             }
             Self::Passphrase(PassphraseSource::Command(words)) => {
-                write!(f, "the passphrase of the command {}", program(words))
+                write!(f, "the passphrase from the command {}", program(words))
             }
-            Self::Passphrase(PassphraseSource::Prompt) => write!(f, "a typed passphrase"),
+            Self::Passphrase(PassphraseSource::Prompt) => {
+                write!(f, "an interactively entered passphrase")
+            }
         }
     }
 }
@@ -122,7 +124,9 @@ impl MasterKey {
     pub(super) fn new(key: SecretKey) -> Result<Self> {
         let [first, rest @ ..] = key.expose();
         if rest.iter().all(|byte| byte == first) {
-            return refuse("32 equal bytes are not a key; make one with `head -c 32 /dev/urandom`");
+            return refuse(
+                "all 32 bytes of the key are identical; generate a random key with `head -c 32 /dev/urandom`",
+            );
         }
         let id = KeyId::of("rookery master key v1", key.expose());
         Ok(Self { key, id, settles: false })
@@ -170,9 +174,9 @@ fn passphrase_of(source: &PassphraseSource) -> Result<Zeroizing<Vec<u8>>> {
             passphrase::checked(content, "the command")
         }
         PassphraseSource::Prompt => {
-            let typed = terminal::secret("Passphrase of the master key", bytes_max);
+            let typed = terminal::secret("Master key passphrase", bytes_max);
             let typed = typed.map_err(|error| {
-                let why = "a passphrase is to be typed, and there is no terminal to ask at";
+                let why = "cannot prompt for the passphrase: no terminal is available";
                 Error::MasterKey(format!("{why}: {error}"))
             })?;
             passphrase::checked(typed, "the terminal")
@@ -186,7 +190,7 @@ fn private_file(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>> {
     let fail = |error| Error::MasterKey(format!("the file {shown} cannot be read: {error}"));
     let named = fs::symlink_metadata(path).map_err(fail)?;
     if named.is_symlink() {
-        return refuse(format!("{shown} is a symbolic link; give the file itself"));
+        return refuse(format!("{shown} is a symbolic link; specify the file it points to"));
     }
     if !named.is_file() {
         return refuse(format!("{shown} is not a regular file"));
@@ -201,7 +205,9 @@ fn private_file(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>> {
     }
     if opened.mode() & 0o177 != 0 {
         let mode = opened.mode() & 0o7777;
-        return refuse(format!("{shown} has mode {mode:04o}; others must not see it: chmod 0600"));
+        return refuse(format!(
+            "{shown} has mode {mode:04o}, which is too permissive; restrict it with chmod 0600"
+        ));
     }
     read_bounded(file, bytes_max).map_err(fail)
 }
@@ -223,26 +229,26 @@ fn raw(content: &[u8]) -> std::result::Result<SecretKey, String> {
     let trimmed = content.trim_ascii_end();
     let hint = match (trimmed.len(), trimmed.iter().all(u8::is_ascii_hexdigit)) {
         (64, true) => ": it looks like hex; convert it with `xxd -r -p`",
-        (32, _) if content.len() == 33 => ": there is a newline at the end",
+        (32, _) if content.len() == 33 => ": it has a trailing newline",
         (44, _) => ": it looks like base64; decode it with `base64 -d`",
-        (0, _) => ": make one with `head -c 32 /dev/urandom`",
+        (0, _) => ": generate a key with `head -c 32 /dev/urandom`",
         _ => "",
     };
     let len = content.len();
     let len = if len > 128 { "more than 128".to_owned() } else { len.to_string() };
-    Err(format!("must hold exactly 32 raw bytes, not {len}{hint}"))
+    Err(format!("must contain exactly 32 raw bytes, not {len}{hint}"))
 }
 
 /// Parses 64 hex digits in either case.
 fn hexadecimal(content: &[u8]) -> std::result::Result<SecretKey, String> {
     let mut bytes = [0; 32];
     if content.len() != 64 {
-        let newline = if content.ends_with(b"\n") { ", a newline at the end included" } else { "" };
+        let newline = if content.ends_with(b"\n") { ", including a trailing newline" } else { "" };
         return Err(format!("must be 64 hex digits, not {} bytes{newline}", content.len()));
     }
     if hex::decode_to_slice(content, &mut bytes).is_err() {
         bytes.zeroize();
-        return Err("must be 64 hex digits; something else stands among them".to_owned());
+        return Err("must be 64 hex digits, but contains other characters".to_owned());
     }
     Ok(SecretKey::take(&mut bytes))
 }
@@ -258,8 +264,9 @@ fn from_command(words: &[String], timeout: Duration) -> Result<MasterKey> {
     let content = command_output(words, INPUT_BYTES_MAX + 1, timeout)?;
     let program = words.first().map(String::as_str).unwrap_or_default();
     let key = raw(&content).or_else(|why| {
-        hexadecimal(content.trim_ascii_end())
-            .or_else(|_| refuse(format!("what {program} prints {why}; 64 hex digits are fine too")))
+        hexadecimal(content.trim_ascii_end()).or_else(|_| {
+            refuse(format!("the output of {program} {why}; 64 hex digits are also accepted"))
+        })
     })?;
     MasterKey::new(key)
 }
@@ -317,7 +324,7 @@ mod tests {
             (&newline, 0o600, Err("newline")),
             (&KEY[..31], 0o600, Err("not 31")),
             (&[b'z'; 4_000], 0o600, Err("more than 128")),
-            (&[0; 32], 0o600, Err("equal bytes")),
+            (&[0; 32], 0o600, Err("bytes of the key are identical")),
         ];
         for (i, (content, mode, expected)) in rows.into_iter().enumerate() {
             let path = folder.path().join(format!("key{i}"));
@@ -341,7 +348,7 @@ mod tests {
             (hex.to_uppercase(), Ok(())),
             (format!("{hex}\n"), Err("newline")),
             (hex[..62].to_owned(), Err("not 62 bytes")),
-            (hex.replace("30", "xx"), Err("something else")),
+            (hex.replace("30", "xx"), Err("other characters")),
         ] {
             let key = hexadecimal(value.as_bytes()).or_else(refuse).and_then(MasterKey::new);
             check(key, expected);
@@ -351,15 +358,15 @@ mod tests {
     }
 
     #[test]
-    fn a_command_prints_the_key_in_time_and_ends_well() {
+    fn key_command_must_print_the_key_and_succeed_in_time() {
         let hex = hex::encode(KEY);
         let raw = std::str::from_utf8(KEY).unwrap();
         for (script, expected) in [
             (format!("echo {hex}; echo noise >&2"), Ok(())),
             (format!("printf %s {raw}"), Ok(())),
             (format!("printf %s {raw}; exit 3"), Err("failed: exit status: 3")),
-            ("exec sleep 60".to_owned(), Err("took longer than 1 s")),
-            (format!("exec >&-; exec sleep 60 # {raw}"), Err("took longer than 1 s")),
+            ("exec sleep 60".to_owned(), Err("timed out after 1 s")),
+            (format!("exec >&-; exec sleep 60 # {raw}"), Err("timed out after 1 s")),
             ("exec cat /dev/zero".to_owned(), Err("failed: signal")),
             ("true".to_owned(), Err("not 0")),
         ] {

@@ -120,7 +120,7 @@ pub struct LockedBytes {
     locked: bool,
 }
 
-// SAFETY: the pages belong to this value alone, and are only changed through `&mut self`.
+// SAFETY: the pages belong exclusively to this value, and are only changed through `&mut self`.
 unsafe impl Send for LockedBytes {}
 // SAFETY: same as for `Send`; shared references only read.
 unsafe impl Sync for LockedBytes {}
@@ -220,7 +220,7 @@ fn warn_unlocked(error: &io::Error) {
     if !SAID.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             %error,
-            "the keys in memory cannot be locked and may reach swap; raise the limit of locked memory (ulimit -l)"
+            "cannot lock keys in memory, so they may be swapped to disk; raise the locked memory limit (ulimit -l)"
         );
     }
 }
@@ -238,7 +238,7 @@ pub(super) struct Slot {
     index: u32,
 }
 
-// SAFETY: the bytes belong to this value alone, and are only changed through `&mut self`.
+// SAFETY: the bytes belong exclusively to this value, and are only changed through `&mut self`.
 unsafe impl Send for Slot {}
 // SAFETY: same as for `Send`; shared references only read.
 unsafe impl Sync for Slot {}
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_between_guards_in_pages_that_are_neither_dumped_nor_forked() {
+    fn keys_have_guard_pages_and_are_excluded_from_dumps_and_forks() {
         let bytes = LockedBytes::zeroed(5_000).unwrap();
         let start = bytes.start().as_ptr() as usize;
         let (inner, flags) = mapping(start + 4_999);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_apart_and_wiped_and_used_again() {
+    fn slots_are_disjoint_wiped_and_reused() {
         let mut slots: Vec<_> = (0..300).map(|_| Slot::zeroed()).collect();
         for (i, slot) in slots.iter_mut().enumerate() {
             assert_eq!(slot.bytes(), &[0; 32], "slot {i}");
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_counted() {
+    fn key_memory_usage_is_counted() {
         let bytes = LockedBytes::zeroed(100_000).unwrap();
         let now = Protection::now();
         assert!(now.held_bytes >= 100_000 && now.needed_bytes() > now.held_bytes, "{now:?}");

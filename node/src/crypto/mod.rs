@@ -73,8 +73,8 @@ pub enum Error {
     },
     /// The data folder contains data, but no keyring to decrypt it with.
     #[error(
-        "{folder} holds data ({found}) but no keyring; restore the file `keyring` from a copy. A new one is never made \
-         over existing data, because it could not open it"
+        "{folder} contains data ({found}) but no keyring; restore the file `keyring` from a copy. A new keyring was \
+         not created, because it could not decrypt the existing data"
     )]
     KeyringMissing {
         /// The data folder.
@@ -106,7 +106,7 @@ pub enum Error {
     #[error("no data key for group {0}")]
     NoKey(GroupId),
     /// Sealed data failed authentication. It was changed, or it was sealed with another key or for another place.
-    #[error("not authentic: {0}")]
+    #[error("integrity check failed: {0}")]
     NotAuthentic(&'static str),
     /// A file of the storage engine was written with a key that is not in this keyring.
     #[error(
@@ -119,7 +119,7 @@ pub enum Error {
         version: u32,
     },
     /// The operating system returned no random bytes.
-    #[error("no randomness from the operating system: {0}")]
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(String),
 }
 
@@ -170,7 +170,7 @@ impl SecretKey {
         let mut derived = Self(memory::Slot::zeroed());
         hkdf::Hkdf::<Sha256>::new(None, key)
             .expand(purpose.as_bytes(), derived.0.bytes_mut())
-            .expect("32 bytes are fewer than HKDF-SHA256's 8,160");
+            .expect("32 bytes is within the HKDF-SHA256 limit of 8,160");
         derived
     }
 }
@@ -192,7 +192,7 @@ impl KeyId {
     fn of(domain: &'static str, key: &[u8; 32]) -> Self {
         let digest = Sha256::new().chain_update(domain).chain_update([0]).chain_update(key);
         let digest: [u8; 32] = digest.finalize().into();
-        Self(digest.first_chunk().copied().expect("a digest of 32 bytes has 8"))
+        Self(digest.first_chunk().copied().expect("a 32-byte digest has at least 8 bytes"))
     }
 }
 

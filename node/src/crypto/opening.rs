@@ -41,8 +41,8 @@ pub fn open_keyring(
             tracing::warn!(
                 master_key = %expected,
                 source = %next,
-                "the keyring is sealed by the next master key: its rotation is complete. Let [encryption] name it in \
-                 the place of the current one; the former key is not needed for this folder any more"
+                "the keyring is sealed by the next master key, so the rotation is complete. Set the new key in \
+                 [encryption] and delete [encryption.next]; this data folder no longer needs the old key"
             );
             finish(folder, &second, true)
         }
@@ -60,8 +60,8 @@ fn finish(folder: &Path, master: &MasterKey, by_next: bool) -> Result<OpenedKeyr
 fn neither(expected: KeyId, current: Result<MasterKey>, next: Result<MasterKey>) -> Error {
     match (current, next) {
         (Ok(current), Ok(next)) => Error::MasterKey(format!(
-            "the keyring of this data folder was sealed by master key {expected}, but the current one is {} and the \
-             next one {}; nothing was changed",
+            "the keyring of this data folder was sealed by master key {expected}, but the current key is {} and the \
+             next one is {}; nothing was changed",
             current.id(),
             next.id()
         )),
@@ -118,11 +118,11 @@ mod tests {
         fs::remove_file(path).unwrap();
         assert!(open_keyring(&it.data, &it.old, Some(&it.new)).unwrap().by_next);
         assert!(!open_keyring(&it.data, &it.new, None).unwrap().by_next);
-        assert!(!path.exists(), "no key is made for a missing file");
+        assert!(!path.exists(), "no key is generated for a missing file");
     }
 
     #[test]
-    fn a_source_with_another_key_is_refused_by_both_ids() {
+    fn wrong_key_error_reports_both_ids() {
         let it = folder();
         let expected = id(&it.old, &it.data).to_string();
         let given = id(&it.new, &it.data).to_string();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_goes_from_a_key_to_a_passphrase_and_to_another() {
+    fn folder_rotates_from_a_key_to_a_passphrase_to_another_passphrase() {
         let it = folder();
         let passphrase = |words: &str| {
             let words = ["echo", words].map(str::to_owned).to_vec();

@@ -73,7 +73,7 @@ impl Stretch {
 
     /// Parses the file. Checks the limits before memory is allocated.
     fn parse(content: &[u8]) -> std::result::Result<(Self, [u8; TAG_BYTES]), &'static str> {
-        const SHORT: &str = "has another length than it should";
+        const SHORT: &str = "has the wrong length";
         if content.len() != FIELDS_BYTES + TAG_BYTES {
             return Err(SHORT);
         }
@@ -82,10 +82,10 @@ impl Stretch {
         let (numbers, rest) = rest.split_first_chunk::<12>().ok_or(SHORT)?;
         let (salt, tag) = rest.split_first_chunk::<SALT_BYTES>().ok_or(SHORT)?;
         if magic != MAGIC {
-            return Err("is no file of a passphrase");
+            return Err("is not a passphrase parameter file");
         }
         if *version != VERSION {
-            return Err("is of a version that this program does not know");
+            return Err("has an unsupported format version");
         }
         let number = |i: usize| {
             let bytes = numbers.get(i * 4..).and_then(|rest| rest.first_chunk::<4>());
@@ -96,7 +96,7 @@ impl Stretch {
             || !limits::KDF_PASSES.contains(&passes)
             || !limits::KDF_LANES.contains(&lanes)
         {
-            return Err("asks for more, or less, work than this program does");
+            return Err("has key derivation parameters outside the supported range");
         }
         let tag = tag.try_into().map_err(|_| SHORT)?;
         Ok((Self { memory_kib, passes, lanes, salt: *salt }, tag))
@@ -104,13 +104,15 @@ impl Stretch {
 
     /// Derives the master key and the tag of the file from a passphrase.
     fn derive(&self, passphrase: &[u8]) -> Result<(MasterKey, [u8; TAG_BYTES])> {
-        let failed = |why: String| Error::MasterKey(format!("the passphrase: {why}"));
+        let failed = |why: String| {
+            Error::MasterKey(format!("cannot derive a key from the passphrase: {why}"))
+        };
         let params = Params::new(self.memory_kib, self.passes, self.lanes, Some(32))
             .map_err(|error| failed(error.to_string()))?;
         let count = params.block_count();
         let mut blocks = Vec::new();
         blocks.try_reserve_exact(count).map_err(|_| {
-            failed(format!("{} MiB of memory cannot be had to stretch it", self.memory_kib / 1024))
+            failed(format!("failed to allocate {} MiB of memory", self.memory_kib / 1024))
         })?;
         blocks.resize(count, Block::default());
         let mut blocks = Zeroizing::new(blocks);
@@ -156,7 +158,8 @@ pub(super) fn load(
     match (first, sealed_by) {
         (Some(first), _) => first,
         (None, Some(_)) => refuse_master(format!(
-            "{} is gone, and without it a passphrase opens nothing; restore it from a copy",
+            "{} is missing, and the master key cannot be derived from the passphrase without it; restore it from a \
+             copy",
             folder.join(KDF_FILE).display()
         )),
         (None, None) => {
@@ -232,7 +235,7 @@ pub(super) fn checked(mut content: Zeroizing<Vec<u8>>, shown: &str) -> Result<Ze
     }
     content.zeroize();
     let (least, most) = (bounds.start(), bounds.end());
-    refuse_master(format!("the passphrase of {shown} must have {least} to {most} bytes"))
+    refuse_master(format!("the passphrase from {shown} must be {least} to {most} bytes long"))
 }
 
 #[cfg(test)]
@@ -255,7 +258,7 @@ mod tests {
 
     /// Checks the test vector of RFC 9106, section 5.3, with the same library function as [`Stretch::derive`].
     #[test]
-    fn argon2id_gives_the_tag_of_rfc_9106() {
+    fn argon2id_matches_the_rfc_9106_test_vector() {
         let data = argon2::AssociatedData::new(&[4; 12]).unwrap();
         let mut params = argon2::ParamsBuilder::new();
         let params = params.m_cost(32).t_cost(3).p_cost(4).data(data).build().unwrap();
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_the_file_and_its_key_do_not_change() {
+    fn file_format_and_derived_key_are_stable() {
         let (key, tag) = light().derive(PASSPHRASE).unwrap();
         assert_eq!(
             format!("{} {}", key.id(), hex::encode(tag)),
@@ -296,11 +299,11 @@ mod tests {
         let good = fs::read(&path).unwrap();
         // Flips one bit of each field. If the parameters stay valid, they also stay small, so that the test is fast.
         for (at, part) in [
-            (0, "no file of a passphrase"),
+            (0, "not a passphrase parameter file"),
             (8, "version"),
-            (9, "more, or less, work"),
-            (13, "more, or less, work"),
-            (17, "more, or less, work"),
+            (9, "outside the supported range"),
+            (13, "outside the supported range"),
+            (17, "outside the supported range"),
             (12, "wrong, or"),
             (21, "wrong, or"),
             (FIELDS_BYTES, "wrong, or"),
@@ -312,14 +315,14 @@ mod tests {
             check(PASSPHRASE, part);
         }
         fs::write(&path, &good[..good.len() - 1]).unwrap();
-        check(PASSPHRASE, "another length");
+        check(PASSPHRASE, "wrong length");
         fs::remove_file(&path).unwrap();
-        check(PASSPHRASE, "is gone");
-        assert!(!path.exists(), "no new one is made beside a keyring");
+        check(PASSPHRASE, "is missing");
+        assert!(!path.exists(), "no new file is created if a keyring exists");
     }
 
     #[test]
-    fn hostile_parameters_cost_nothing() {
+    fn hostile_parameters_are_refused_before_key_derivation() {
         for (memory_kib, passes, lanes) in [
             (u32::MAX, 1, 1),
             (1024 * 1024 + 1, 1, 1),
@@ -332,12 +335,12 @@ mod tests {
             let hostile = Stretch { memory_kib, passes, lanes, salt: [0; SALT_BYTES] };
             let content = [hostile.fields(), vec![0; TAG_BYTES]].concat();
             let refused = Stretch::parse(&content);
-            assert!(refused.is_err_and(|why| why.contains("work")), "{hostile:?}");
+            assert!(refused.is_err_and(|why| why.contains("supported range")), "{hostile:?}");
         }
     }
 
     #[test]
-    fn a_rotation_to_a_passphrase_is_found_at_each_point() {
+    fn rotation_to_a_passphrase_is_recoverable_at_each_step() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
         let old = load(&data, PASSPHRASE, None).unwrap();
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passphrase_ends_with_its_line_and_has_a_length() {
+    fn passphrase_drops_its_trailing_newline_and_has_length_limits() {
         for (content, expected) in [
             ("twelve bytes\n", Some("twelve bytes")),
             ("twelve bytes\r\n", Some("twelve bytes")),

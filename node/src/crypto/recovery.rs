@@ -9,8 +9,8 @@
 //! keyring of the data folder. It works until the master key is rotated, even for data keys that are created after the
 //! export. The copy of the keyring is for the case that the keyring file is lost.
 //!
-//! The recovery key has 256 random bits, so it cannot be guessed. It is not a passphrase, because nobody needs to
-//! remember it. Its text consists of 52 letters and digits in base 32 (RFC 4648) and a checksum of 4 characters, in
+//! The recovery key has 256 random bits, so it cannot be guessed. It is not a passphrase, because it need not be
+//! memorized. Its text consists of 52 letters and digits in base 32 (RFC 4648) and a checksum of 4 characters, in
 //! groups of four.
 
 use std::{fmt, path::Path};
@@ -52,23 +52,23 @@ impl RecoveryKey {
         let mut letters = Zeroizing::new(String::with_capacity(KEY_CHARS + CHECK_CHARS));
         for c in text.chars().filter(|c| !c.is_whitespace() && *c != '-') {
             if letters.len() == KEY_CHARS + CHECK_CHARS {
-                return refuse("is too long: it has 56 letters and digits");
+                return refuse("is too long: expected 56 letters and digits");
             }
             letters.push(c.to_ascii_uppercase());
         }
         let whole = letters.len() == KEY_CHARS + CHECK_CHARS;
         let Some((key, check)) = letters.split_at_checked(KEY_CHARS).filter(|_| whole) else {
-            return refuse("is too short: it has 56 letters and digits");
+            return refuse("is too short: expected 56 letters and digits");
         };
         let Ok(bytes) = BASE32_NOPAD.decode(key.as_bytes()).map(Zeroizing::new) else {
-            return refuse("holds a letter or digit that none of them is: A to Z and 2 to 7");
+            return refuse("contains an invalid character: only A to Z and 2 to 7 are allowed");
         };
         let Ok(mut bytes) = <[u8; KEY_BYTES]>::try_from(bytes.as_slice()) else {
-            return refuse("has another length: it has 56 letters and digits");
+            return refuse("has the wrong length: expected 56 letters and digits");
         };
         let key = Self(SecretKey::take(&mut bytes));
         if key.check() != check {
-            return refuse("was mistyped: its last four letters do not fit the others");
+            return refuse("was mistyped: its checksum (the last four characters) does not match");
         }
         Ok(key)
     }
@@ -165,16 +165,18 @@ impl RecoveryExport {
         let (nonce, rest) = rest.split_first_chunk::<NONCE_BYTES>().ok_or_else(short)?;
         let (body, tag) = rest.split_last_chunk::<TAG_BYTES>().ok_or_else(short)?;
         if !fields.starts_with(MAGIC) {
-            return Err(refuse("is no recovery export".to_owned()));
+            return Err(refuse("has an unrecognized format".to_owned()));
         }
         if fields.get(8) != Some(&VERSION) {
-            return Err(refuse("is of a version that this program does not know".to_owned()));
+            return Err(refuse("has an unsupported format version".to_owned()));
         }
         let id = |at: usize| fields.get(at..at + 8).and_then(|id| id.try_into().ok()).map(KeyId);
         let (made_for, master) = (id(9).ok_or_else(short)?, id(17).ok_or_else(short)?);
         if made_for != key.id() {
             let given = key.id();
-            return Err(refuse(format!("was made for recovery key {made_for}, not for {given}")));
+            return Err(refuse(format!(
+                "was created for recovery key {made_for}, not for {given}"
+            )));
         }
         let mut opened = Zeroizing::new(body.to_vec());
         let sealing = SecretKey::derive(key.0.expose(), "rookery recovery export v1");
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_key_is_read_as_people_type_it() {
+    fn recovery_key_parsing_tolerates_typing_variations() {
         let text = key().expose_text();
         assert_eq!(
             text.as_str(),
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_an_export_do_not_change_and_any_other_is_refused() {
+    fn export_format_is_stable_and_modified_exports_are_refused() {
         let (master, wrapping) = (KeyId([3; 8]), SecretKey::take(&mut [4; 32]));
         let sealed =
             RecoveryExport::seal_with_nonce(&key(), master, &wrapping, b"keyring", [9; 24]);
@@ -250,6 +252,8 @@ mod tests {
             assert!(RecoveryExport::open(path, &sealed[..len], &key()).is_err(), "length {len}");
         }
         let other = RecoveryExport::open(path, &sealed, &RecoveryKey::random().unwrap());
-        assert!(other.is_err_and(|error| error.to_string().contains("was made for recovery key")));
+        assert!(
+            other.is_err_and(|error| error.to_string().contains("was created for recovery key"))
+        );
     }
 }

@@ -133,7 +133,7 @@ pub fn key_version(sealed: &[u8]) -> Result<u32> {
             Ok(u32::from_be_bytes([*a, *b, *c, *d]))
         }
         [VERSION, ..] | [] => Err(Error::NotAuthentic("the record is too short")),
-        _ => Err(Error::NotAuthentic("the record is of an unknown version")),
+        _ => Err(Error::NotAuthentic("the record has an unknown version")),
     }
 }
 
@@ -174,7 +174,7 @@ pub(super) fn decrypt(
     if rookery_aead::decrypt(key, nonce, associated_data, buffer, tag) {
         return Ok(());
     }
-    Err(Error::NotAuthentic("the tag does not match"))
+    Err(Error::NotAuthentic("the authentication tag does not match"))
 }
 
 #[cfg(test)]
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_draft_test_vector_of_xchacha20_poly1305_comes_out() {
+    fn xchacha20_poly1305_matches_the_draft_test_vector() {
         // draft-irtf-cfrg-xchacha-03, appendix A.3.1.
         let key: [u8; 32] = std::array::from_fn(|i| 0x80 + u8::try_from(i).unwrap());
         let nonce: [u8; 24] = std::array::from_fn(|i| 0x40 + u8::try_from(i).unwrap());
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_sealed_record_do_not_change() {
+    fn sealed_record_format_is_stable() {
         let sealed = seal(&KEY, 0x0102_0304, [9; 24], &place(b"key"), b"content").unwrap();
         assert_eq!(
             hex::encode(&sealed),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_opens_in_its_place_only() {
+    fn record_opens_only_at_its_original_location() {
         let sealed = seal(&KEY, 1, [9; 24], &place(b"key"), b"content").unwrap();
         let here = place(b"key");
         for (elsewhere, what) in [

@@ -51,7 +51,7 @@ pub struct SealingKey {
 }
 
 impl SealingKey {
-    /// Reads the sealing key of a data folder. Creates one if there is none yet.
+    /// Reads the sealing key of a data folder. Creates it if it does not exist.
     ///
     /// # Errors
     /// [`Error::NotAuthentic`] if the file was changed or belongs to another folder; [`Error::Io`], [`Error::Random`].
@@ -62,12 +62,12 @@ impl SealingKey {
             let bytes: &mut [u8; 32] = opened
                 .as_mut_slice()
                 .try_into()
-                .map_err(|_| Error::NotAuthentic("the sealing key has another length"))?;
+                .map_err(|_| Error::NotAuthentic("the sealing key has the wrong length"))?;
             return Self::from_secret(SecretKey::take(bytes));
         }
         let key = Self::make()?;
         folder::replace_file(&path, &keyring.keys().seal(&PLACE, key.secret.expose())?)?;
-        tracing::info!(public = %key.public, "made this node's sealing key");
+        tracing::info!(public = %key.public, "generated this node's sealing key");
         Ok(key)
     }
 
@@ -106,9 +106,9 @@ impl SealingKey {
     /// # Errors
     /// [`Error::NotAuthentic`] if it was sealed for another key, purpose or context, or was changed.
     pub fn open(&self, purpose: &str, context: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
-        let refused = || Error::NotAuthentic("this was not sealed to this node for this purpose");
+        let refused = || Error::NotAuthentic("the secret was not sealed for this node and purpose");
         let [VERSION, rest @ ..] = sealed else {
-            return Err(Error::NotAuthentic("the sealed secret is of an unknown version"));
+            return Err(Error::NotAuthentic("the sealed secret has an unknown version"));
         };
         let (encapsulated, ciphertext) =
             rest.split_at_checked(ENCAPSULATED_BYTES).ok_or_else(refused)?;
@@ -145,7 +145,7 @@ impl SealingPublicKey {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
         let bytes: [u8; 32] = bytes
             .try_into()
-            .map_err(|_| Error::NotAuthentic("a public sealing key has 32 bytes"))?;
+            .map_err(|_| Error::NotAuthentic("a public sealing key must be 32 bytes long"))?;
         Ok(Self(bytes))
     }
 
@@ -162,7 +162,7 @@ impl SealingPublicKey {
     /// [`Error::Random`]; [`Error::NotAuthentic`] if the public key is a point of low order, which HPKE rejects.
     pub fn seal(&self, purpose: &str, context: &[u8], plaintext: &[u8]) -> Result<Vec<u8>> {
         random(&mut [0; 1])?; // Checked first, because the library panics without randomness.
-        let unusable = || Error::NotAuthentic("nothing can be sealed to this public key");
+        let unusable = || Error::NotAuthentic("this public key cannot be used for sealing");
         let recipient =
             <Kem as hpke::Kem>::PublicKey::from_bytes(&self.0).map_err(|_| unusable())?;
         let (encapsulated, ciphertext) = single_shot_seal::<ChaCha20Poly1305, HkdfSha256, Kem>(
@@ -191,7 +191,7 @@ impl fmt::Debug for SealingPublicKey {
 
 fn private(secret: &SecretKey) -> Result<<Kem as hpke::Kem>::PrivateKey> {
     <Kem as hpke::Kem>::PrivateKey::from_bytes(secret.expose())
-        .map_err(|_| Error::NotAuthentic("the sealing key is no X25519 key"))
+        .map_err(|_| Error::NotAuthentic("the sealing key is not an X25519 key"))
 }
 
 fn info(purpose: &str) -> Vec<u8> {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_opens_for_its_node_purpose_and_context_alone() {
+    fn secret_opens_only_for_the_same_node_purpose_and_context() {
         let key = SealingKey::make().unwrap();
         let sealed = key.public().seal("purpose", b"context", b"secret").unwrap();
         assert_eq!(sealed.len(), b"secret".len() + SEALING_OVERHEAD_BYTES);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_keeps_its_key_and_shows_nothing_of_it() {
+    fn sealing_key_is_persisted_encrypted() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
         let keyring = Keyring::open(&data, &MasterKey::random().unwrap()).unwrap();

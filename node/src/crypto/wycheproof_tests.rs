@@ -55,7 +55,12 @@ fn xchacha20_poly1305_agrees_with_wycheproof() {
             }
             TestResult::Invalid => {
                 assert!(decrypted.is_err(), "{}: {}", test.tc_id, test.comment);
-                assert_eq!(opened, test.ct.as_slice(), "{}: given out unproven", test.tc_id);
+                assert_eq!(
+                    opened,
+                    test.ct.as_slice(),
+                    "{}: returned unauthenticated data",
+                    test.tc_id
+                );
                 assert_ne!((sealed.as_slice(), made), (test.ct.as_slice(), tag), "{}", test.tc_id);
             }
         }
@@ -139,7 +144,7 @@ fn x25519_agrees_with_wycheproof_and_nothing_is_sealed_to_points_of_low_order() 
 }
 
 #[test]
-fn what_passwords_encrypt_agrees_with_wycheproof() {
+fn password_based_encryption_agrees_with_wycheproof() {
     use pbes2::{EncryptionScheme as Aes, Pbkdf2Prf as Prf};
     let mut tried = Tried::default();
     let mut others = 0;

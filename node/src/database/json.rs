@@ -8,10 +8,16 @@ use std::borrow::Cow;
 
 use crate::limits;
 
-/// The error of an invalid document: where it is, and which rule it breaks.
+/// The position and cause of an error in a document.
+///
+/// The Studio parses the byte offset from the message, to locate the error in its formatted copy of the document.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("at byte {offset}: {rule}")]
+#[error("line {line}, column {column} (byte {offset}): {rule}")]
 pub struct InvalidJson {
+    /// Line of the error, starting at 1.
+    pub line: usize,
+    /// Column of the error in characters, starting at 1.
+    pub column: usize,
     /// Offset of the first byte that breaks the rule.
     pub offset: usize,
     /// The broken rule.
@@ -28,16 +34,19 @@ pub enum Rule {
     #[error("the document is nested deeper than {} levels", limits::DOCUMENT_DEPTH_MAX)]
     Depth,
     /// At most `limits::DOCUMENT_MEMBERS_MAX` members and elements.
-    #[error("the document has more than {} members and elements", limits::DOCUMENT_MEMBERS_MAX)]
+    #[error(
+        "the document has more than {} fields and array elements",
+        limits::DOCUMENT_MEMBERS_MAX
+    )]
     Members,
     /// At most `limits::MEMBER_NAME_BYTES_MAX` bytes in a member name.
-    #[error("a member name is longer than {} bytes", limits::MEMBER_NAME_BYTES_MAX)]
+    #[error("a field name is longer than {} bytes", limits::MEMBER_NAME_BYTES_MAX)]
     NameLength,
     /// Must be UTF-8.
-    #[error("the text is not UTF-8")]
+    #[error("the document is not valid UTF-8")]
     Utf8,
     /// No byte order mark.
-    #[error("the text starts with a byte order mark; JSON has none")]
+    #[error("the document must not start with a byte order mark")]
     ByteOrderMark,
     /// Must not be blank.
     #[error("the document is empty")]
@@ -46,10 +55,10 @@ pub enum Rule {
     #[error("a document must be a JSON object")]
     NotAnObject,
     /// No text after the object.
-    #[error("something follows the end of the document")]
+    #[error("unexpected text after the end of the document")]
     TrailingText,
     /// The text must be complete.
-    #[error("the document ends in the middle")]
+    #[error("unexpected end of the document")]
     UnexpectedEnd,
     /// A JSON value is required here.
     #[error("expected a JSON value")]
@@ -64,7 +73,7 @@ pub enum Rule {
     #[error("expected a comma or the end of the object or array")]
     Comma,
     /// Numbers must follow the JSON grammar.
-    #[error("this is no JSON number")]
+    #[error("invalid number")]
     Number,
     /// Numbers must fit into a double.
     #[error("the number is out of range")]
@@ -73,13 +82,13 @@ pub enum Rule {
     #[error("control characters in strings must be escaped")]
     ControlCharacter,
     /// Only escapes that JSON defines.
-    #[error("this escape is not known to JSON")]
+    #[error("invalid escape sequence")]
     Escape,
     /// No incomplete surrogate pairs.
-    #[error("a surrogate stands without its other half")]
+    #[error("unpaired surrogate in a Unicode escape")]
     LoneSurrogate,
     /// No duplicate names in an object, compared after decoding escapes.
-    #[error("the object has a second member of this name")]
+    #[error("duplicate field name")]
     DuplicateName,
 }
 
@@ -96,7 +105,22 @@ impl Rule {
 /// # Errors
 /// The first broken rule. Duplicate names are detected at the end of their object.
 pub fn validate(bytes: &[u8]) -> Result<(), InvalidJson> {
-    let invalid = |offset, rule| Err(InvalidJson { offset, rule });
+    scan(bytes).map_err(|Violation { offset, rule }| {
+        let (line, column) = line_and_column(bytes, offset);
+        InvalidJson { line, column, offset, rule }
+    })
+}
+
+fn line_and_column(bytes: &[u8], offset: usize) -> (usize, usize) {
+    bytes.iter().take(offset).fold((1, 1), |(line, column), byte| match *byte {
+        b'\n' => (line + 1, 1),
+        0x80..=0xbf => (line, column), // A UTF-8 continuation byte.
+        _ => (line, column + 1),
+    })
+}
+
+fn scan(bytes: &[u8]) -> Step {
+    let invalid = |offset, rule| Err(Violation { offset, rule });
     if bytes.len() > limits::DOCUMENT_BYTES_MAX {
         return invalid(limits::DOCUMENT_BYTES_MAX, Rule::Size);
     }
@@ -107,6 +131,12 @@ pub fn validate(bytes: &[u8]) -> Result<(), InvalidJson> {
         return invalid(error.valid_up_to(), Rule::Utf8);
     }
     Parser { bytes, at: 0, open: Vec::new(), names: Vec::new(), members: 0 }.document()
+}
+
+/// A broken rule and its byte offset.
+struct Violation {
+    offset: usize,
+    rule: Rule,
 }
 
 /// A container that is not closed yet.
@@ -130,7 +160,7 @@ struct Parser<'a> {
     members: usize,
 }
 
-type Step<T = ()> = Result<T, InvalidJson>;
+type Step<T = ()> = Result<T, Violation>;
 
 impl<'a> Parser<'a> {
     fn document(mut self) -> Step {
@@ -200,7 +230,7 @@ impl<'a> Parser<'a> {
             names.sort_unstable_by(|a, b| (&a.text, a.offset).cmp(&(&b.text, b.offset)));
             let twice = names.windows(2).filter(|pair| pair[0].text == pair[1].text);
             if let Some(offset) = twice.map(|pair| pair[1].offset).min() {
-                return Err(InvalidJson { offset, rule: Rule::DuplicateName });
+                return Err(Violation { offset, rule: Rule::DuplicateName });
             }
             self.names.truncate(open.names_from);
         }
@@ -216,7 +246,7 @@ impl<'a> Parser<'a> {
         }
         let text = decode(self.string()?)?;
         if text.len() > limits::MEMBER_NAME_BYTES_MAX {
-            return Err(InvalidJson { offset, rule: Rule::NameLength });
+            return Err(Violation { offset, rule: Rule::NameLength });
         }
         self.names.push(Name { text, offset });
         self.blanks();
@@ -271,7 +301,7 @@ impl<'a> Parser<'a> {
                 .ok()
                 .and_then(|text| text.parse::<f64>().ok())
                 .is_some_and(f64::is_finite);
-        if finite { Ok(()) } else { Err(InvalidJson { offset: start, rule: Rule::NumberRange }) }
+        if finite { Ok(()) } else { Err(Violation { offset: start, rule: Rule::NumberRange }) }
     }
 
     fn digits(&mut self) -> Step {
@@ -318,13 +348,13 @@ impl<'a> Parser<'a> {
     }
 
     fn fail<T>(&self, rule: Rule) -> Step<T> {
-        Err(InvalidJson { offset: self.at, rule })
+        Err(Violation { offset: self.at, rule })
     }
 }
 
 /// Decodes the escape at `at`. Returns its character and the offset after it.
 fn escape(bytes: &[u8], at: usize) -> Step<(char, usize)> {
-    let fail = |offset, rule| Err(InvalidJson { offset, rule });
+    let fail = |offset, rule| Err(Violation { offset, rule });
     let Some(letter) = bytes.get(at + 1) else { return fail(at + 1, Rule::UnexpectedEnd) };
     let character = match letter {
         b'"' | b'\\' | b'/' => char::from(*letter),
@@ -341,7 +371,7 @@ fn escape(bytes: &[u8], at: usize) -> Step<(char, usize)> {
 
 /// Decodes `\uXXXX`, or a surrogate pair of two of them.
 fn unicode_escape(bytes: &[u8], at: usize) -> Step<(char, usize)> {
-    let lone = InvalidJson { offset: at, rule: Rule::LoneSurrogate };
+    let lone = Violation { offset: at, rule: Rule::LoneSurrogate };
     let high = hex4(bytes, at + 2)?;
     if let Some(character) = char::from_u32(high) {
         return Ok((character, at + 6));
@@ -362,10 +392,10 @@ fn hex4(bytes: &[u8], at: usize) -> Step<u32> {
     let mut code = 0;
     for offset in at..at + 4 {
         let Some(byte) = bytes.get(offset) else {
-            return Err(InvalidJson { offset, rule: Rule::UnexpectedEnd });
+            return Err(Violation { offset, rule: Rule::UnexpectedEnd });
         };
         let digit = char::from(*byte).to_digit(16);
-        let digit = digit.ok_or(InvalidJson { offset, rule: Rule::Escape })?;
+        let digit = digit.ok_or(Violation { offset, rule: Rule::Escape })?;
         code = code * 16 + digit;
     }
     Ok(code)
@@ -410,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_objects_and_says_where_anything_else_breaks_a_rule() {
+    fn accepts_objects_and_reports_the_offset_of_errors() {
         for text in [
             "{}",
             " {\n\t} \r\n",
@@ -500,7 +530,20 @@ mod tests {
     }
 
     #[test]
-    fn holds_its_limits_to_the_last_unit() {
+    fn errors_report_line_and_column() {
+        for (text, expected) in [
+            ("[]", "line 1, column 1 (byte 0): a document must be a JSON object"),
+            ("{\n  \"a\" 1\n}", "line 2, column 7 (byte 8): expected a colon"),
+            ("{\r\n  \"a\" 1\r\n}", "line 2, column 7 (byte 9): expected a colon"),
+            ("{\"é😀\":x}", "line 1, column 7 (byte 10): expected a JSON value"),
+            ("{\n\n", "line 3, column 1 (byte 3): unexpected end of the document"),
+        ] {
+            assert_eq!(validate(text.as_bytes()).unwrap_err().to_string(), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn enforces_limits_exactly() {
         let nested =
             |depth: usize| format!("{{\"a\":{}{}}}", "[".repeat(depth - 1), "]".repeat(depth - 1));
         check(nested(limits::DOCUMENT_DEPTH_MAX), Ok(()));

@@ -65,11 +65,19 @@ pub fn operation(command: &DatabaseCommand) -> DatabaseOperation {
 pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
     let writes = &command.writes;
     if writes.is_empty() {
-        return Err(refusal_at("INVALID_ARGUMENT", "writes", "there is nothing to write"));
+        return Err(refusal_at(
+            "INVALID_ARGUMENT",
+            "writes",
+            "the batch must contain at least one write",
+        ));
     }
     if writes.len() > limits::BATCH_WRITES_MAX {
         let most = limits::BATCH_WRITES_MAX;
-        return Err(refusal_at("LIMIT_EXCEEDED", "writes", format!("at most {most} writes")));
+        return Err(refusal_at(
+            "LIMIT_EXCEEDED",
+            "writes",
+            format!("a batch can contain at most {most} writes"),
+        ));
     }
     let mut ids = BTreeSet::new();
     let mut bytes = 0usize;
@@ -77,7 +85,7 @@ pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
         check_write(place, write)?;
         if !ids.insert(write.id.as_str()) {
             let field = format!("writes[{place}].id");
-            let message = "two writes of one batch name the same document";
+            let message = "the batch contains more than one write to the same document";
             return Err(refusal_at("INVALID_ARGUMENT", field, message));
         }
         if let Some(document_write::Operation::Put(put)) = &write.operation {
@@ -86,7 +94,7 @@ pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
     }
     if bytes > limits::BATCH_BYTES_MAX {
         let message =
-            format!("a batch holds at most {} bytes of documents", limits::BATCH_BYTES_MAX);
+            format!("a batch can contain at most {} bytes of documents", limits::BATCH_BYTES_MAX);
         return Err(refusal_at("LIMIT_EXCEEDED", "writes", message));
     }
     Ok(())
@@ -108,7 +116,7 @@ fn check_write(place: usize, write: &DocumentWrite) -> Result<(), Refusal> {
             })
         }
         Some(document_write::Operation::Delete(_)) => Ok(()),
-        None => Err(invalid("operation", "neither put nor delete".to_owned())),
+        None => Err(invalid("operation", "must be either put or delete".to_owned())),
     }
 }
 
@@ -124,7 +132,7 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
         }
     };
     if writes.writes.iter().any(|write| write.operation.is_none()) {
-        return Err(Error::UnknownCommand { index, what: "operation of a write" });
+        return Err(Error::UnknownCommand { index, what: "write operation" });
     }
     results::once(index, command, state, command.registry_revision, |entry, state| {
         let outcome = batch(entry, writes, command.size_bytes_max, state)?;
@@ -218,10 +226,10 @@ fn precondition(
     let current = stored.map(|record| records::etag(database, record));
     let (holds, message) = match &write.condition {
         None | Some(Condition::MustNotExist(false)) => return Ok(()),
-        Some(Condition::MustNotExist(true)) => (current.is_none(), "the document exists"),
+        Some(Condition::MustNotExist(true)) => (current.is_none(), "the document already exists"),
         Some(Condition::ExpectedEtag(expected)) => (
             current.as_ref() == Some(expected),
-            "the document has changed since its etag was read, or it is gone",
+            "the document has been modified or deleted since its etag was read",
         ),
     };
     if holds {

@@ -26,10 +26,12 @@ const BINDING_BYTES: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The token is malformed or of another version.
-    #[error("this is no page token; take `next_page_token` of the last answer as it is")]
+    #[error(
+        "the page token is malformed; pass `next_page_token` from the previous response unchanged"
+    )]
     Malformed,
     /// The token belongs to another caller or another query.
-    #[error("this page token continues another query; ask for the first page again")]
+    #[error("the page token belongs to a different query; start again from the first page")]
     OtherQuery,
 }
 
@@ -42,7 +44,7 @@ pub fn page_size(asked: u32) -> Result<usize, String> {
         0 => Ok(limits::PAGE_SIZE_DEFAULT),
         size if size <= limits::PAGE_SIZE_MAX => Ok(size),
         _ => Err(format!(
-            "must be 1 to {}, or 0 for {}",
+            "must be between 1 and {}, or 0 for the default of {}",
             limits::PAGE_SIZE_MAX,
             limits::PAGE_SIZE_DEFAULT
         )),

@@ -11,7 +11,7 @@ use crate::{
     storage::{Read, Space},
 };
 
-/// Returns a document; `None` if there is none with this id.
+/// Returns a document; `None` if it does not exist.
 ///
 /// # Errors
 /// [`Error::Storage`] if the record is not authentic, [`Error::Corrupt`] if it is malformed.

@@ -133,8 +133,8 @@ impl<'b> Recount<'b> {
             return Ok(());
         }
         let message = format!(
-            "the database is full: it has {stored} bytes and would have {after}, but its size limit is {bytes_max}; \
-             delete documents, or ask an Operator to raise the limit"
+            "the database is full: this write would grow it from {stored} to {after} bytes, but its size limit is \
+             {bytes_max}; delete documents, or ask an Operator to raise the limit"
         );
         Err(refusal("DATABASE_FULL", message).into())
     }
@@ -152,7 +152,7 @@ impl<'b> Recount<'b> {
 }
 
 fn sum(to: &mut Size, size: Size) -> Result<(), Error> {
-    *to = to.plus(size).ok_or_else(|| Error::corrupt("size", "it is more than can be counted"))?;
+    *to = to.plus(size).ok_or_else(|| Error::corrupt("size", "the counter overflowed"))?;
     Ok(())
 }
 
@@ -163,9 +163,9 @@ fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Er
     let old = state.get(key)?;
     let mut size = size(old.as_deref())?;
     sum(&mut size, change.added)?;
-    let left = size
-        .minus(change.removed)
-        .ok_or_else(|| Error::corrupt("size", "it is less than what was deleted"))?;
+    let left = size.minus(change.removed).ok_or_else(|| {
+        Error::corrupt("size", "it is smaller than the size of the deleted documents")
+    })?;
     let new = (left != Size::default()).then(|| left.encode());
     state.replace(key, old.as_deref(), new);
     Ok(())

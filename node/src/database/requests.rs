@@ -182,7 +182,7 @@ macro_rules! reads {
         ) -> Result<Box<dyn AnyRead>, Refusal> {
             match rpc {
                 $($($name => pending::<rookery_proto::$area::v1::$request>(request, permit),)*)*
-                _ => Err(refusal("INVALID_ARGUMENT", "this node does not know the forwarded read")),
+                _ => Err(refusal("INVALID_ARGUMENT", "this node does not support this type of forwarded read")),
             }
         }
     };
@@ -224,7 +224,7 @@ impl ReadRequest for GetDocumentRequest {
     fn answer(id: &DocumentId, _: Reader, view: &View<'_>) -> Result<GetDocumentResponse, Stop> {
         let found = database::get(view.read, view.space, id)?;
         let document = found.ok_or_else(|| {
-            refusal("NOT_FOUND", "there is no document under this id in the database")
+            refusal("NOT_FOUND", "no document with this ID exists in the database")
         })?;
         Ok(GetDocumentResponse { document: Some(document), position: Some(view.position) })
     }
@@ -240,7 +240,7 @@ impl ReadRequest for ListDocumentsRequest {
 
     fn query(&self, reader: Reader) -> Result<ListQuery, Refusal> {
         if self.prefix.len() > limits::DOCUMENT_ID_BYTES_MAX {
-            return Err(invalid("prefix", "is longer than a document id can be"));
+            return Err(invalid("prefix", "exceeds the maximum length of a document ID"));
         }
         let collection = match self.collection.as_str() {
             "" => None,

@@ -157,7 +157,7 @@ fn a_batch_is_refused_as_a_whole_when_one_precondition_fails() {
 }
 
 #[test]
-fn a_full_database_refuses_what_makes_it_larger_and_nothing_else() {
+fn a_full_database_refuses_only_writes_that_grow_it() {
     let json = |bytes: usize| format!("{{\"a\":\"{}\"}}", "x".repeat(bytes - 8));
     let mut database = Database::default();
     let mut write = |writes: Vec<DocumentWrite>, size_bytes_max: u64| {
@@ -340,7 +340,7 @@ fn old_results_are_pruned_in_bounded_steps() {
 }
 
 #[test]
-fn lists_page_through_exactly_what_the_query_names() {
+fn pagination_returns_exactly_the_matching_documents() {
     let mut database = Database::default();
     let ids = ["a", "a!", "a/1", "a/10", "a/2", "a0", "b", "é", "\u{10ffff}", "\u{10ffff}x"];
     for (n, id) in ids.iter().enumerate() {
@@ -405,7 +405,7 @@ fn a_page_is_bounded_in_bytes_and_always_makes_progress() {
 }
 
 #[test]
-fn a_page_token_continues_only_the_query_it_is_from() {
+fn a_page_token_is_valid_only_for_its_query() {
     use crate::{database::page_token::Refused, names::Thumbprint};
     let caller = Some(Thumbprint::of(b"caller"));
     let query = ListQuery { prefix: "a".into(), ..ListQuery::default() };
@@ -442,7 +442,7 @@ fn a_page_token_continues_only_the_query_it_is_from() {
 
 /// Changing these bytes changes the log and disk format, which needs a new version of `Command`.
 #[test]
-fn the_bytes_of_commands_and_records_are_as_they_were() {
+fn command_and_record_encodings_are_stable() {
     let etag = Condition::ExpectedEtag("7-1-0".into());
     let command = command(
         1,
@@ -581,7 +581,7 @@ fn collections_are_counted_page_by_page() {
 }
 
 #[test]
-fn a_size_that_does_not_fit_its_documents_stops_the_node() {
+fn a_size_that_does_not_match_the_documents_stops_the_node() {
     let mut database = Database::default();
     database.write(vec![put_write("a", "c", "{}")]);
     let number =
@@ -610,7 +610,7 @@ proptest! {
 
     /// Applying entries one by one or in batches gives the same state, whose sizes and collections match its documents.
     #[test]
-    fn replicas_agree_however_the_log_is_cut(log in random_writes(), cut in 1..9usize) {
+    fn replicas_agree_regardless_of_batching(log in random_writes(), cut in 1..9usize) {
         let log: Vec<_> = (1u64..)
             .zip(&log)
             .map(|(index, batch)| (index, command(index % 40, 1_000, writes_of(batch, index))))
@@ -649,6 +649,6 @@ proptest! {
         }
         let listed = one.0.records.keys().filter(|key| key[0] == records::BY_COLLECTION).count();
         let collected = all.iter().filter(|document| !document.collection.is_empty()).count();
-        prop_assert_eq!(listed, collected, "the index holds what no document says");
+        prop_assert_eq!(listed, collected, "the index does not match the documents");
     }
 }

@@ -37,13 +37,13 @@ pub fn bind(path: &Path) -> io::Result<UnixListener> {
         Ok(found) if !found.file_type().is_socket() => {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                format!("{} exists and is no socket", path.display()),
+                format!("{} exists and is not a socket", path.display()),
             ));
         }
         Ok(_) if StdUnixStream::connect(path).is_ok() => {
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
-                format!("another node listens on {}", path.display()),
+                format!("another node is already listening on {}", path.display()),
             ));
         }
         Ok(_) => fs::remove_file(path)?,
@@ -67,7 +67,7 @@ pub async fn serve(
     refusals: Refusals,
 ) {
     let Ok(own_user) = fs::symlink_metadata(path).map(|socket| socket.uid()) else {
-        tracing::error!(path = %path.display(), "the admin socket vanished");
+        tracing::error!(path = %path.display(), "the admin socket no longer exists");
         return;
     };
     let places = Arc::new(Semaphore::new(limits::LOCAL_CONNECTIONS_MAX));
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_socket_is_closed_to_others_and_replaces_a_dead_one() {
+    async fn socket_is_private_and_replaces_a_stale_one() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.sock");
         let first = bind(&path).unwrap();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_in_the_place_of_the_socket_is_left_alone() {
+    async fn regular_file_at_the_socket_path_is_not_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.sock");
         fs::write(&path, "precious").unwrap();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_owner_and_root_are_heard() {
+    async fn only_the_owner_and_root_are_accepted() {
         let (one, _other) = UnixStream::pair().unwrap();
         let own = one.peer_cred().unwrap().uid();
         assert!(is_allowed(&one, own));

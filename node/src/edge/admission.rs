@@ -186,7 +186,8 @@ pub async fn admit_form(State(edge): State<Arc<Edge>>, request: Request, next: N
     }
     let Some(_place) = edge.budget.form().await else {
         edge.metrics.limited(Limit::Memory);
-        let why = "This node reads as many large forms as it can at once. Send the form again in a moment.\n";
+        let why =
+            "This node is processing too many large forms. Submit the form again in a moment.\n";
         return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
     };
     next.run(request).await

@@ -60,18 +60,18 @@ impl From<Exceeded> for Status {
         let (reason, message) = match exceeded.limit {
             Limit::Calls => (
                 "RATE_LIMITED",
-                "This certificate makes more calls per second than this node allows. Wait, or spread the calls over the \
-                 nodes; an administrator can raise clients.calls_per_second.",
+                "This certificate exceeded the node's limit of calls per second. Retry later, or spread the calls \
+                 across nodes. An administrator can raise clients.calls_per_second.",
             ),
             Limit::Bytes => (
                 "RATE_LIMITED",
-                "This certificate sends more bytes per second than this node allows. Wait, or spread the calls over the \
-                 nodes; an administrator can raise clients.mib_per_second.",
+                "This certificate exceeded the node's limit of bytes per second. Retry later, or spread the calls \
+                 across nodes. An administrator can raise clients.mib_per_second.",
             ),
             Limit::Memory => (
                 "NODE_BUSY",
-                "The requests under way take all the memory that this node has for them. Try again in a moment, send \
-                 smaller batches, or ask another node.",
+                "This node has reached its memory limit for requests. Retry in a moment, send smaller batches, or use \
+                 another node.",
             ),
         };
         convert::Answer::new(Code::ResourceExhausted, reason, message)
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_has_its_rate_and_a_burst_of_it() {
+    fn token_bucket_enforces_rate_and_burst() {
         const MS: u64 = 1_000_000;
         let burst = u64::try_from(limits::CLIENT_BURST.as_nanos()).unwrap();
         let (bucket, cost) = (Bucket::default(), 10 * MS);
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(at_once(MS) as u64, burst / cost + 1);
         assert_eq!(bucket.take(MS, cost), Err(Duration::from_millis(10)));
         assert_eq!(at_once(501 * MS), 50);
-        assert_eq!(bucket.take(501 * MS, 0), Ok(()), "a cost of 0 is no limit");
+        assert_eq!(bucket.take(501 * MS, 0), Ok(()), "a cost of 0 means no limit");
         // A very large request is allowed once. The next requests must wait until the tokens are refilled.
         let bucket = Bucket::default();
         assert_eq!(bucket.take(0, 3 * burst), Ok(()));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn one_certificate_cannot_take_all_memory_nor_large_requests_that_of_small_ones() {
+    fn memory_is_limited_per_certificate_and_reserved_for_small_requests() {
         let budget = budget(0, 0);
         let (greedy, other) = (Allowance::default(), Allowance::default());
         for size in [16 * MIB, MIB] {
@@ -285,7 +285,7 @@ mod tests {
             assert_eq!(budget.request(&greedy).take(2048).is_ok(), size > MIB);
         }
         for held in [&budget.held, &greedy.held, &other.held] {
-            assert!(held.0.iter().all(|held| held.load(Relaxed) == 0), "all is given back");
+            assert!(held.0.iter().all(|held| held.load(Relaxed) == 0), "all memory is released");
         }
     }
 }

@@ -65,7 +65,7 @@ pub async fn call(
         Ok(response) if is_grpc => own_status(response),
         Ok(response) => response,
         Err(_elapsed) if is_grpc => convert::deadline_exceeded().into_http(),
-        Err(_elapsed) => (StatusCode::GATEWAY_TIMEOUT, "This took too long.\n").into_response(),
+        Err(_elapsed) => (StatusCode::GATEWAY_TIMEOUT, "The request timed out.\n").into_response(),
     };
     let code = code(&response, is_grpc);
     metrics.answered(label, code, began.elapsed());
@@ -242,13 +242,13 @@ impl HttpBody for Bounded {
 /// Why a stream was ended.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 enum StreamEnd {
-    #[error("the certificate of this connection lost rights")]
+    #[error("the certificate of this connection lost permissions")]
     RightsLost,
     #[error("the certificate of this connection has expired")]
     Expired,
-    #[error("an administrator cut the connection")]
+    #[error("an administrator closed the connection")]
     Cut,
-    #[error("the stream has lived long enough")]
+    #[error("the stream reached its maximum lifetime")]
     Life,
 }
 
@@ -258,8 +258,8 @@ impl StreamEnd {
             Self::RightsLost => (
                 Code::Unauthenticated,
                 "RIGHTS_CHANGED",
-                "This certificate lost rights while the stream was open: an administrator took them, or its session \
-                 ended. Call again: what is left of them decides.",
+                "The stream was closed because an administrator reduced the permissions of this certificate, or its \
+                 session ended. Retry the call to continue with the current permissions.",
             ),
             Self::Expired => (
                 Code::Unauthenticated,
@@ -269,13 +269,13 @@ impl StreamEnd {
             Self::Cut => (
                 Code::Unavailable,
                 "CONNECTION_CUT",
-                "An administrator cut this connection. The certificate has the rights it had: connect again, or ask \
-                 them why.",
+                "An administrator closed this connection. The certificate's permissions are unchanged, so you can \
+                 reconnect.",
             ),
             Self::Life => (
                 Code::Unavailable,
                 "STREAM_LIFE_ENDED",
-                "Streams end after an hour. Open another one.",
+                "The stream reached its maximum lifetime of one hour. Open a new stream.",
             ),
         };
         convert::Answer::new(code, reason, message).status()
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_quiet_stream_ends_for_each_reason_there_is() {
+    async fn idle_stream_ends_for_every_close_reason() {
         type End = fn(&Connections, &Connection);
         let cases: [(&str, End); 4] = [
             ("RIGHTS_CHANGED", |connections, connection| {

@@ -125,9 +125,9 @@ impl Reason {
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
-            Self::RightsLost => "its certificate lost rights",
+            Self::RightsLost => "its certificate lost permissions",
             Self::Expired => "its certificate has expired",
-            Self::Cut => "cut by an administrator",
+            Self::Cut => "closed by an administrator",
         }
     }
 }
@@ -466,7 +466,7 @@ impl Connections {
     }
 }
 
-/// A place in the connection table, released when dropped.
+/// A slot in the connection table, released when dropped.
 pub struct Slot {
     connections: Arc<Connections>,
     id: u64,
@@ -638,7 +638,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_bounded_in_all_and_by_address() {
+    fn connections_are_limited_in_total_and_per_address() {
         let connections = table(3, 2, 10);
         let _a = registered(&connections, "10.0.0.1:1");
         let b = registered(&connections, "[::ffff:10.0.0.1]:2");
@@ -651,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_make_room_for_registered_clients() {
+    fn strangers_are_evicted_for_registered_clients() {
         let connections = table(3, 3, 10);
         let _registered = registered(&connections, "10.0.0.1:1");
         let strangers = [1, 2].map(|port| stranger(&connections, &format!("10.0.0.2:{port}")));
@@ -717,7 +717,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_handshake_makes_room_for_the_newest() {
+    fn oldest_handshake_is_evicted_first() {
         let connections = table(10, 10, 2);
         let oldest = connections.admit(from("10.0.0.1:1")).unwrap();
         let second = connections.admit(from("10.0.0.1:2")).unwrap();
@@ -736,7 +736,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_reaches_the_connections_of_that_certificate_alone() {
+    fn revocation_closes_only_the_connections_of_that_certificate() {
         let connections = table(10, 10, 10);
         let mut slots: Vec<Slot> =
             (1..=3).map(|_| connections.admit(from("10.0.0.1:1")).unwrap()).collect();
@@ -754,7 +754,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_ends_what_it_names_and_counts_what_it_ended() {
+    fn cut_closes_and_counts_the_selected_connections() {
         let connections = table(10, 10, 10);
         let mut slots: Vec<Slot> =
             (1..=5).map(|_| connections.admit(from("10.0.0.1:1")).unwrap()).collect();
@@ -764,11 +764,19 @@ mod tests {
         let other = slots[2].connected(Some(bob.clone()));
         let anonymous = slots[3].connected(None);
         let cut = |whose: &[Thumbprint], only| connections.cut(whose, only);
-        assert_eq!(cut(&[], None), 0, "nobody is named");
-        assert_eq!(cut(&[alice.thumbprint], Some(other.id)), 0, "it is another's");
+        assert_eq!(cut(&[], None), 0, "no certificate is selected");
+        assert_eq!(
+            cut(&[alice.thumbprint], Some(other.id)),
+            0,
+            "it belongs to another certificate"
+        );
         assert_eq!(cut(&[alice.thumbprint], Some(first.id)), 1);
         assert_eq!(first.ending.reason(), Some(Reason::Cut));
-        assert_eq!(cut(&[alice.thumbprint, bob.thumbprint], None), 2, "one of three ended before");
+        assert_eq!(
+            cut(&[alice.thumbprint, bob.thumbprint], None),
+            2,
+            "one of three was already closing"
+        );
         assert!(second.ending.token().is_cancelled() && other.ending.token().is_cancelled());
         assert_eq!(anonymous.ending.reason(), None);
         assert_eq!(cut(&[alice.thumbprint, bob.thumbprint], None), 0);
@@ -778,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_listed_by_age_a_page_at_a_time() {
+    fn connections_are_paginated_by_age() {
         let connections = table(10, 10, 10);
         let mut slots: Vec<Slot> =
             (1..=6).map(|_| connections.admit(from("10.0.0.1:1")).unwrap()).collect();
@@ -804,13 +812,13 @@ mod tests {
         check(&[a], open[3], 2, (&[4], 3));
         check(&[b, a], 0, 3, (&[0, 2, 3], 4));
         check(&[a], 0, 0, (&[], 3));
-        check(&[Thumbprint::of(b"nobody")], 0, 9, (&[], 0));
+        check(&[Thumbprint::of(b"unregistered")], 0, 9, (&[], 0));
         drop(slots);
         assert_eq!(connections.list(&[], 0, 9).1, 0, "closed ones are forgotten");
     }
 
     #[test]
-    fn calls_are_counted_and_the_last_one_has_its_time() {
+    fn call_count_and_last_call_time_are_recorded() {
         let connections = table(10, 10, 10);
         let mut slot = connections.admit(from("10.0.0.1:1")).unwrap();
         let connection = slot.connected(None);
@@ -823,7 +831,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_certificate_ends_its_connections_and_no_others() {
+    fn expiry_closes_only_the_connections_of_that_certificate() {
         let connections = table(10, 10, 10);
         let identity = crate::tls::testing::identity("alice");
         let der = identity.certificate_der();

@@ -203,7 +203,7 @@ pub fn malformed() -> Status {
     Answer::new(
         Code::InvalidArgument,
         "MALFORMED_REQUEST",
-        "The message cannot be decoded. Compare the client's generated code with the .proto files of this server's \
+        "The message cannot be decoded. Check that the client was generated from the .proto files of this server \
          version.",
     )
     .status()
@@ -213,7 +213,7 @@ pub fn malformed() -> Status {
 #[must_use]
 pub fn too_large(bytes_max: usize) -> Status {
     let message = format!(
-        "The message has more than {bytes_max} bytes, before or after decompression. Send less at once."
+        "The message exceeds the limit of {bytes_max} bytes, before or after decompression. Send smaller requests."
     );
     Answer::new(Code::ResourceExhausted, "MESSAGE_TOO_LARGE", message)
         .with("bytes_max", bytes_max)
@@ -224,8 +224,7 @@ pub fn too_large(bytes_max: usize) -> Status {
 /// exist.
 #[must_use]
 pub fn not_found(what: &str, name: impl Display) -> Status {
-    let message =
-        format!("There is no {what} “{name}”. Check the spelling, or list what there is.");
+    let message = format!("The {what} “{name}” was not found. Check the spelling.");
     Answer::new(Code::NotFound, "NOT_FOUND", message).with("kind", what).status()
 }
 
@@ -233,7 +232,7 @@ pub fn not_found(what: &str, name: impl Display) -> Status {
 #[must_use]
 pub fn internal(what: &str, cause: impl Display) -> Status {
     tracing::error!(%cause, "{what}");
-    let message = format!("{what}. The node's log has the cause; other nodes may serve the call.");
+    let message = format!("{what}. See the node's log for the cause, or try another node.");
     Answer::new(Code::Internal, "INTERNAL", message).status()
 }
 
@@ -245,24 +244,24 @@ pub fn not_serving(state: &consensus::State) -> Status {
         consensus::State::Passive(_) | consensus::State::Joining => Answer::new(
             Code::FailedPrecondition,
             "NOT_FORMED",
-            "This node does not belong to a cluster yet, so it knows nobody. Whoever owns its files bootstraps it or \
-             makes it join, on the machine itself.",
+            "This node does not belong to a cluster yet. Run `rookery bootstrap` or `rookery join` on its machine, as \
+             the owner of the data folder.",
         )
         .status(),
         consensus::State::Removed => Answer::new(
             Code::Unavailable,
             "NODE_REMOVED",
-            "This node was removed from its cluster and serves nobody. Ask another node.",
+            "This node was removed from its cluster and no longer serves requests. Use another node.",
         )
         .status(),
-        consensus::State::Member => stale("it hears no leader"),
+        consensus::State::Member => stale("it cannot reach a leader"),
     }
 }
 
 fn stale(why: &str) -> Status {
     let message = format!(
-        "This node cannot be sure that its registry of certificates is current, because {why}, so it decides nothing. \
-         Try again, or ask another node."
+        "This node cannot authorize calls: its certificate registry may be stale because {why}. Retry, or use another \
+         node."
     );
     Answer::new(Code::Unavailable, "AUTHORIZATION_STALE", message).retry().status()
 }
@@ -273,8 +272,8 @@ pub fn deadline_exceeded() -> Status {
     Answer::new(
         Code::DeadlineExceeded,
         "DEADLINE_EXCEEDED",
-        "The deadline passed before the cluster answered. A write may or may not have been applied: send it again \
-         with the same request_id, and it is applied once.",
+        "The deadline passed before the cluster responded. A write may or may not have been applied. Retry with the \
+         same request_id to apply it only once.",
     )
     .with("outcome", "unknown")
     .status()
@@ -291,38 +290,37 @@ pub fn status(error: consensus::Error) -> Status {
         consensus::Error::Denied(why) => denied(&why),
         consensus::Error::NoLeader => unavailable(
             "NO_LEADER",
-            "The group has no leader at the moment; nothing was written. Try again in a moment.",
+            "The Raft group currently has no leader. Nothing was written. Retry in a moment.",
         ),
         consensus::Error::NoQuorum => unavailable(
             "NO_QUORUM",
-            "Too few nodes of the group answer to agree on anything. Try again, or ask another node.",
+            "The Raft group has no quorum because too few of its nodes are reachable. Retry, or use another node.",
         ),
         consensus::Error::NotLeader => unavailable(
             "NOT_LEADER",
-            "Leadership of the group moved during the call; nothing was written. Try again.",
+            "The leader of the Raft group changed during the call. Nothing was written. Retry the call.",
         ),
         consensus::Error::Timeout => deadline_exceeded(),
-        consensus::Error::Stale => stale("it hears no leader"),
+        consensus::Error::Stale => stale("it cannot reach a leader"),
         consensus::Error::StaleOnFullDisk => stale("its disk is full"),
         consensus::Error::NotMember(_) => not_serving(&consensus::State::Joining),
         consensus::Error::Storage(storage::Error::Corrupt { .. }) => {
-            tracing::error!(cause = %error, "a call needed a record that cannot be authenticated");
+            tracing::error!(cause = %error, "call failed: a stored record cannot be authenticated");
             Answer::new(
                 Code::DataLoss,
                 "RECORD_DAMAGED",
-                "A record that the answer needs was changed or damaged on this node's disk, so nothing is answered \
-                 rather than something wrong. Ask another node; an administrator replaces this node's data folder, and \
-                 its log says where the record stands.",
+                "A record on this node's disk is damaged or was tampered with. Use another node. An administrator \
+                 must replace this node's data folder; the node's log identifies the record.",
             )
             .status()
         }
         consensus::Error::Stopped(_) | consensus::Error::Storage(_) => {
-            tracing::error!(cause = %error, "a call found its group stopped");
+            tracing::error!(cause = %error, "call failed: the Raft group has stopped");
             Answer::new(
                 Code::Unavailable,
                 "NODE_STOPPED",
-                "This node cannot serve the group: it stopped because of a fault that stands in its log. Ask another \
-                 node.",
+                "The Raft group has stopped on this node because of an error. See the node's log for the cause, and \
+                 use another node.",
             )
             .status()
         }
@@ -403,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn denials_mean_the_same_from_the_edge_and_from_the_log() {
+    fn denials_from_the_edge_and_from_the_log_are_equivalent() {
         for reason in DeniedReason::ALL {
             let code = match (reason.is_unauthenticated(), reason.remedy()) {
                 (true, _) => Code::Unauthenticated,
@@ -419,11 +417,14 @@ mod tests {
         let info = told.get_error_details().error_info().unwrap().clone();
         assert_eq!(info.reason, "CERTIFICATE_UNKNOWN");
         assert!(info.metadata.contains_key("rule") && info.metadata.contains_key("required"));
-        assert!(!info.metadata.contains_key("registry_revision"), "strangers learn no revision");
+        assert!(
+            !info.metadata.contains_key("registry_revision"),
+            "unknown callers must not see the revision"
+        );
     }
 
     #[test]
-    fn equal_errors_are_equal_byte_by_byte() {
+    fn equal_errors_have_identical_bytes() {
         let denied = || {
             let mut answer = Answer::new(Code::PermissionDenied, "WHY", "rule: is broken.")
                 .field("rule")
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_cluster_says_why_it_serves_nobody() {
+    fn node_without_a_cluster_explains_why_it_refuses_calls() {
         for (state, reason) in [
             (State::Passive("waiting for n2".into()), "NOT_FORMED"),
             (State::Joining, "NOT_FORMED"),

@@ -46,7 +46,7 @@ impl Work {
             drop(place);
             done
         });
-        working.await.map_err(|error| convert::internal("The work could not be finished", error))
+        working.await.map_err(|error| convert::internal("A worker task failed", error))
     }
 
     async fn place(&self) -> Result<(OwnedSemaphorePermit, OwnedSemaphorePermit), Status> {
@@ -61,8 +61,7 @@ fn busy() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         "LIMIT_EXCEEDED",
-        "This node has as many certificates and PKCS#12 files to work on as it takes at once. Try again in a moment, or \
-         ask another node.",
+        "This node is processing too many certificates and PKCS#12 files. Retry in a moment, or use another node.",
     )
     .retry()
     .status()
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn some_work_some_wait_and_the_rest_is_told_to_come_back() {
+    async fn jobs_beyond_the_queue_limit_are_refused() {
         let work = Arc::new(Work::new(1, 1));
         let (release, wait) = mpsc::channel::<()>();
         let first = tokio::spawn({
@@ -97,11 +96,11 @@ mod tests {
         assert_eq!(third.code(), Code::ResourceExhausted);
         release.send(()).unwrap();
         assert!(first.await.unwrap().unwrap() && second.await.unwrap().unwrap());
-        assert!(work.run(|| true).await.unwrap(), "the places are free again");
+        assert!(work.run(|| true).await.unwrap(), "the slots are free again");
     }
 
     #[tokio::test]
-    async fn a_call_that_is_given_up_keeps_its_place_until_its_job_ends() {
+    async fn cancelled_call_keeps_its_slot_until_its_job_ends() {
         let work = Arc::new(Work::new(1, 0));
         let (release, wait) = mpsc::channel::<()>();
         let call = tokio::spawn({

@@ -81,7 +81,7 @@ impl CallContext {
         self.session.is_some_and(|brought| second_factor::same(&brought.0, &expected))
     }
 
-    /// Returns the registration of the caller; `None` if there is none.
+    /// Returns the registration of the caller, if any.
     #[must_use]
     pub fn registration(&self) -> Option<&Registration> {
         self.caller().registration()
@@ -317,7 +317,10 @@ pub(super) struct Arrived {
 
 pub(super) fn arrived(extensions: &Extensions) -> Result<Arrived, Status> {
     let connection = extensions.get::<Arc<Connection>>().cloned().ok_or_else(|| {
-        convert::internal("The call lost its connection", "no connection among the extensions")
+        convert::internal(
+            "Could not identify the connection of the call",
+            "the request has no connection extension",
+        )
     })?;
     let deadline = extensions
         .get::<Deadline>()
@@ -336,7 +339,7 @@ fn disabled(record: &DatabaseRecord) -> Status {
         Code::FailedPrecondition,
         "DATABASE_DISABLED",
         format!(
-            "The database {} is disabled and answers no document call. An Operator can enable it.",
+            "The database {} is disabled, so its documents are unavailable. Ask an Operator to enable it.",
             record.name
         ),
     )

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_the_busiest_address_goes_first() {
+    fn oldest_connection_of_the_busiest_address_is_evicted_first() {
         let check = |hosts: &[u8], expected: &[u64]| {
             let mut connections = filled(hosts);
             let evicted: Vec<u64> = std::iter::from_fn(|| connections.evict()).collect();

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn states_change_at_their_moments() {
+    fn state_changes_exactly_at_the_boundaries() {
         let check = |from, to, disabled, expected| {
             assert_eq!(state(&registration(from, to, disabled), NOW), expected, "{from} {to}");
         };
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn days_are_whole_and_negative_afterwards() {
+    fn days_left_are_whole_days_and_negative_after_expiry() {
         let check = |left: i64, expected| {
             assert_eq!(days_left(Timestamp(NOW.0 + left), NOW), expected, "{left}");
         };

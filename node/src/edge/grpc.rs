@@ -75,8 +75,8 @@ pub fn refuse_pages(headers: &HeaderMap) -> Option<Response> {
     let from_a_page =
         headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site");
     (from_a_page || !call::is_grpc(headers)).then(|| {
-        let why = "This address speaks gRPC (content-type: application/grpc), and not to pages in a browser. \
-                   Nothing was changed.\n";
+        let why = "This endpoint accepts only gRPC requests (content-type: application/grpc) and cannot be called \
+             from a browser. Nothing was changed.\n";
         (StatusCode::UNSUPPORTED_MEDIA_TYPE, why).into_response()
     })
 }

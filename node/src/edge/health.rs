@@ -81,7 +81,10 @@ impl Service for Health {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if !is_known(&request.get_ref().service) {
-            return Err(convert::not_found("service", "of this name"));
+            let message =
+                "Unknown service. Check the name, or leave it empty to check the whole node.";
+            let answer = convert::Answer::new(tonic::Code::NotFound, "NOT_FOUND", message);
+            return Err(answer.with("kind", "service").status());
         }
         Ok(Response::new(response(status(self.engine.as_ref()).await)))
     }
@@ -120,7 +123,7 @@ fn too_many_streams() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         "LIMIT_EXCEEDED",
-        "This connection already watches the health of the node. Use the open stream.",
+        "This connection already has an open health watch. Use the existing stream.",
     )
     .status()
 }

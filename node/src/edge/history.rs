@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_an_eighth_wide_at_every_size() {
+    fn bucket_width_is_at_most_an_eighth_of_the_latency() {
         let sizes = (0..27).flat_map(|bits| [(1 << bits) - 1, 1 << bits, 3 << bits]);
         for us in (0..5_000_u64).chain(sizes) {
             let middle = middle(bucket(us));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_tells_what_was_answered_since_the_last_one() {
+    fn sample_covers_the_calls_since_the_previous_sample() {
         let history = History::default();
         history.close(Timestamp(0), ms(3_000));
         assert_eq!(last(&history), Sample { duration_ms: 3_000, ..Sample::default() });
@@ -252,7 +252,7 @@ mod tests {
         let sample = last(&history);
         assert_eq!((sample.calls, sample.failed, sample.denied), (100, 2, 3));
         assert!((1_800..=2_200).contains(&sample.p50_us), "{sample:?}");
-        assert!((1_800..=2_200).contains(&sample.p99_us), "99 of 100 took 2 ms: {sample:?}");
+        assert!((1_800..=2_200).contains(&sample.p99_us), "p99 is 2 ms: {sample:?}");
         history.note(Code::Ok, ms(800));
         history.close(Timestamp(20_000), ms(10_000));
         let sample = last(&history);
@@ -260,11 +260,11 @@ mod tests {
         assert!((700_000..=900_000).contains(&sample.p50_us) && sample.p99_us == sample.p50_us);
         history.note(Code::Ok, Duration::ZERO);
         history.close(Timestamp(30_000), ms(10_000));
-        assert_eq!(last(&history).p50_us, 1, "a call takes some time, however short");
+        assert_eq!(last(&history).p50_us, 1, "latency is never zero");
     }
 
     #[test]
-    fn an_hour_is_kept_and_times_rise() {
+    fn history_keeps_one_hour_in_chronological_order() {
         let history = History::default();
         let times = |history: &History| -> Vec<i64> {
             history.samples().iter().map(|it| it.from_unix_ms).collect()
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_begin_at_round_times() {
+    fn samples_are_aligned_to_the_interval() {
         for (now, wait, from) in [
             (0, 10_000, 0),
             (1, 9_999, 0),

@@ -30,7 +30,8 @@ const TOKEN_CHARS_MAX: usize = 256 + (limits::NODES_MAX * PIN_BYTES).div_ceil(3)
 /// The text is not a join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a join token of this version; copy the whole line that `rookery cluster join-token create` printed"
+    "the join token is malformed or from another version; copy the whole line printed by `rookery cluster join-token \
+     create`"
 )]
 pub struct Malformed;
 
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_back_from_its_text() {
+    fn token_round_trips_through_text() {
         for members in [1, 2, 3, limits::NODES_MAX] {
             let token = token(members);
             assert_eq!(token.pins.len(), members);
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn members_with_one_certificate_are_named_once() {
+    fn shared_certificate_is_pinned_once() {
         let [a, b] = ["a", "b"].map(|name| Thumbprint::of(name.as_bytes()));
         assert_eq!(JoinToken::random([a, b, a, a]).unwrap().pins, [a, b]);
     }

@@ -30,7 +30,7 @@ rookery whoami</pre>
 <ol>
 <li>Unpack the package and import <code>&lt;name&gt;.pfx</code>: in Firefox under Settings, Privacy &amp; Security, View
 Certificates, Your Certificates; in Chromium under Settings, Privacy and security, Security, Manage certificates;
-elsewhere into the certificate store of the system.</li>
+for other browsers, use the system certificate store.</li>
 <li>Open this address again and select the certificate. Browsers remember your selection, even if you selected none. To be
 asked again, use a new private window.</li>
 </ol>
@@ -57,9 +57,9 @@ pub async fn page() -> Response {
 pub async fn unknown(request: axum::extract::Request) -> Response {
     if super::call::is_grpc(request.headers()) {
         let status = tonic::Status::unimplemented(
-            "This server has no such service or method. Compare the client's .proto files with the server's version.",
+            "Unknown service or method. Check that the client's .proto files match the server version.",
         );
         return status.into_http();
     }
-    (StatusCode::NOT_FOUND, "There is no such page here.\n").into_response()
+    (StatusCode::NOT_FOUND, "Page not found.\n").into_response()
 }

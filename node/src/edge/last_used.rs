@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_minute_of_a_certificate_waits_and_comes_back_when_it_was_not_told() {
+    fn latest_use_is_queued_and_restored_after_a_failed_report() {
         let uses = Uses::default();
         let (alice, bob) = (Thumbprint::of(b"alice"), Thumbprint::of(b"bob"));
         uses.note(alice, 7);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn pending_uses_are_bounded() {
         let uses = Uses::default();
         let thumbprint = |n: usize| Thumbprint::of(&n.to_be_bytes());
         (0..limits::USES_WAITING_MAX + 5).for_each(|n| uses.note(thumbprint(n), 1));

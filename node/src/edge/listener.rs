@@ -159,7 +159,7 @@ pub async fn serve(listener: Listener, shutdown: CancellationToken) {
     drop(tcp);
     tasks.close();
     if timeout(limits::SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
-        tracing::info!(listener = surface.name(), "calls were cut off by the shutdown");
+        tracing::info!(listener = surface.name(), "shutdown aborted calls in progress");
     }
 }
 

@@ -51,7 +51,7 @@ impl Local for Live {
     fn cut(&self, _: &Permit, whose: &[Thumbprint], only: Option<u64>) -> u64 {
         let cut = self.client.cut(whose, only) + self.peer.cut(whose, only);
         if cut > 0 {
-            tracing::info!(certificates = ?whose, connections = cut, "connections were cut");
+            tracing::info!(certificates = ?whose, connections = cut, "connections closed by an administrator");
         }
         cut as u64
     }

@@ -139,10 +139,10 @@ impl Metrics {
         let mut registry = self.registry.lock();
         registry.register(
             "requests",
-            "Calls by RPC, and pages by area, by gRPC code",
+            "Requests by RPC or page area, and by gRPC status code",
             self.requests.clone(),
         );
-        registry.register("request_seconds", "Time to the answer of a call", self.seconds.clone());
+        registry.register("request_seconds", "Call latency in seconds", self.seconds.clone());
         registry.register("connections", "Open connections by listener", self.connections.clone());
         registry.register(
             "connections_refused",
@@ -151,7 +151,7 @@ impl Metrics {
         );
         registry.register(
             "requests_limited",
-            "Requests over the rate of their certificate (calls, bytes) or the memory for requests",
+            "Requests refused by a rate limit (calls, bytes) or the request memory limit",
             self.limited.clone(),
         );
         registry.register(
@@ -160,28 +160,36 @@ impl Metrics {
             self.decisions.clone(),
         );
         registry.register("applied_index", "Last applied log index", self.applied.clone());
-        registry.register("leader", "1 where this node leads the group", self.leader.clone());
+        registry.register(
+            "leader",
+            "1 if this node is the leader of the group",
+            self.leader.clone(),
+        );
         registry.register(
             "authorization_fresh",
-            "1 while the registry is fresh enough to decide on",
+            "1 if the registry is fresh enough to authorize calls",
             self.fresh.clone(),
         );
         registry.register("registry_revision", "Revision of the registry", self.revision.clone());
         registry.register("resident_bytes", "Resident memory", self.resident.clone());
-        registry.register("disk_free_bytes", "Room for the data folder", self.disk_free.clone());
+        registry.register(
+            "disk_free_bytes",
+            "Free disk space for the data folder, in bytes",
+            self.disk_free.clone(),
+        );
         registry.register(
             "disk_full",
-            "1 while writes are refused for want of room",
+            "1 if writes are refused because the disk is full",
             self.disk_full.clone(),
         );
         registry.register(
             "disk_reserve_held",
-            "0 while the reserve for revocations is given up",
+            "1 if disk space is reserved for revocations, 0 if it was released",
             self.disk_reserve.clone(),
         );
         registry.register(
             "node_certificate_not_after_seconds",
-            "Last moment of this node's own certificate, Unix time",
+            "Expiry of this node's certificate, in Unix time",
             self.own_not_after.clone(),
         );
         registry.register(
@@ -191,17 +199,17 @@ impl Metrics {
         );
         registry.register(
             "certificate_earliest_not_after_seconds",
-            "Last moment of the certificate in force that expires first, by clearance, Unix time",
+            "Earliest expiry of a valid certificate by clearance, in Unix time",
             self.earliest_not_after.clone(),
         );
         registry.register(
             "log_lines_dropped",
-            "Log lines that were dropped because their reader did not keep up",
+            "Log lines dropped because the log consumer was too slow",
             self.log_dropped.clone(),
         );
         registry.register(
             "storage_operations",
-            "Reads of records, writes of batches, and syncs of the store's log and of the sentinel",
+            "Storage operations: record reads, batch writes, log syncs and sentinel syncs",
             self.storage_operations.clone(),
         );
         registry.register("peer_calls", "Calls sent to other nodes", self.peer_calls.clone());

@@ -45,7 +45,7 @@ fn state_name(engine: &dyn Engine) -> &'static str {
     match engine.state() {
         State::Passive(_) => "passive",
         State::Joining => "joining",
-        State::Member => "no fresh registry",
+        State::Member => "the registry is stale",
         State::Removed => "removed",
     }
 }

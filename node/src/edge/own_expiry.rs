@@ -15,8 +15,8 @@ use tonic::Code;
 
 use crate::edge::{Edge, call, convert};
 
-const MESSAGE: &str = "The certificate of this node has expired, so it serves no clients. An administrator can replace \
-                       it: with new files on the node, or with `rookery cert server replace`.";
+const MESSAGE: &str = "The certificate of this node has expired, so the node refuses clients. An administrator must \
+     replace the certificate files on the node or run `rookery cert server replace`.";
 
 /// Calls that are still served: those that replace the certificate, and those that an administrator needs first, such
 /// as opening a second-factor session.
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_leads_to_another_certificate_is_answered_and_nothing_else() {
+    fn only_calls_needed_to_replace_the_certificate_are_served() {
         for (path, expected) in [
             ("/rookery.security.v1.ServerCertificateService/ReplaceServerCertificates", true),
             ("/rookery.security.v1.SecurityService/WhoAmI", true),

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_whole_and_holds_no_service_of_peers_or_owners() {
+    fn descriptors_are_complete_and_omit_peer_and_admin_services() {
         let shown = files().unwrap().file;
         let names: BTreeSet<_> = shown.iter().map(|file| file.name()).collect();
         for file in &shown {

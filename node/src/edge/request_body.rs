@@ -136,7 +136,7 @@ pub fn discard(body: Body) {
 /// Returns the next bytes of a body; `None` at its end.
 async fn data(body: &mut Body) -> Result<Option<Bytes>, Status> {
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Status::cancelled("The request ended early."))?;
+        let frame = frame.map_err(|_| Status::cancelled("The request is truncated."))?;
         match frame.into_data() {
             Ok(data) if data.is_empty() => {}
             Ok(data) => return Ok(Some(data)),

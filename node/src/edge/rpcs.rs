@@ -178,7 +178,7 @@ mod tests {
 
     /// The codec and the handlers must have the same limit. Otherwise one would refuse batches that the other accepts.
     #[test]
-    fn the_codec_knows_the_limit_of_a_batch() {
+    fn codec_and_handlers_have_the_same_batch_limit() {
         let write = rookery_proto::document::v1::Write::default();
         let batch = |count| {
             let writes = vec![write.clone(); count];

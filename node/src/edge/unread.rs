@@ -153,7 +153,7 @@ fn no_room() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         "UNREAD_RESPONSES",
-        "Too many large responses wait to be read. Read them, or send fewer calls at once.",
+        "Too many large responses are waiting to be read. Read them, or send fewer concurrent calls.",
     )
     .retry()
     .status()

@@ -27,7 +27,7 @@ use crate::{
 /// State for recognizing certificates.
 #[derive(Debug)]
 pub struct Recognition {
-    /// Recent uses of certificates.
+    /// Recent certificate usage.
     pub uses: Uses,
     renewals: Semaphore,
     /// The last minute in which the renewal of a key was requested. The requests must be limited: each one adds an
@@ -96,7 +96,7 @@ impl Edge {
             Ok(_) => tracing::info!(
                 thumbprint = %certificate.thumbprint,
                 follows = %sibling.thumbprint,
-                "a renewed certificate was registered, as the security policy says"
+                "a renewed certificate was registered automatically under the security policy"
             ),
             // Another node may have registered it first. The registry that is read below then contains it.
             Err(error) => tracing::info!(
@@ -123,7 +123,7 @@ impl Edge {
                 operation,
                 remote = %context.connection.remote,
                 allowed = denied.is_none(),
-                "a well-known admin called"
+                "call from a well-known admin"
             );
         }
         let minute = minute(context.at);

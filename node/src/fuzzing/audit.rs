@@ -18,7 +18,7 @@ pub(super) fn export(bytes: &[u8]) -> bool {
         match lines::verify(text.as_slice(), &BTreeMap::new()) {
             Ok(found) => {
                 assert_eq!(found.sequence, found.anchor_sequence + found.walked.records);
-                assert!(!found.ending_checked, "a signature of nobody was checked");
+                assert!(!found.ending_checked, "a signature from an unknown signer was verified");
                 if found.cluster_id == expected.cluster_id && found.anchor_sequence == 0 {
                     let known = (expected.sequence, expected.hash);
                     assert_eq!((found.sequence, found.hash), known, "a changed record passed");
@@ -52,7 +52,7 @@ fn valid() -> Vec<u8> {
         hash: last.hash.as_slice().try_into().expect("a hash"),
         at_unix_ms: 0,
         node_id: 1,
-        thumbprint: Thumbprint::of(b"nobody"),
+        thumbprint: Thumbprint::of(b"unknown"),
     };
     lines::end(&ending, Signed { scheme: 0, signature: Vec::new() }, &mut export);
     export

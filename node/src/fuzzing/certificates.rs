@@ -65,12 +65,12 @@ fn check_text(text: &str) {
     assert!(text.len() < 16 * 1024, "text of {} bytes", text.len());
     assert!(
         !text.chars().any(char::is_control) && !is_misleading(text),
-        "text to mislead: {text:?}"
+        "misleading text: {text:?}"
     );
 }
 
 fn check_certificate(der: &[u8]) {
-    let parsed = certificates::parse(der).expect("it was taken before");
+    let parsed = certificates::parse(der).expect("it was accepted before");
     assert_eq!((parsed.der.as_slice(), parsed.thumbprint), (der, Thumbprint::of(der)));
     assert!(der.len() <= limits::CERTIFICATE_BYTES_MAX);
     for text in [&parsed.subject, &parsed.issuer, &parsed.serial_hex, &parsed.key_algorithm] {

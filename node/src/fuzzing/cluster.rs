@@ -234,7 +234,7 @@ fn run(bytes: &[u8]) -> (Vec<(u64, Command, Applied)>, StateHash) {
         let (before, known) = (registered(&replica), cluster.registry());
         match replica.batch(|state| cluster.apply(index, &command, state)) {
             Ok(applied) => {
-                assert_eq!(cluster.registry(), known, "what is not written yet is shown");
+                assert_eq!(cluster.registry(), known, "unwritten changes are visible");
                 let registry = cluster.publish();
                 judge(&command, &applied, (&known, &before), (&registry, &registered(&replica)));
                 entries.push((index, command, applied));
@@ -247,11 +247,7 @@ fn run(bytes: &[u8]) -> (Vec<(u64, Command, Applied)>, StateHash) {
     }
     replica.check();
     let loaded = Cluster::load(&replica.memory, replica.space).unwrap();
-    assert_eq!(
-        *loaded.registry(),
-        *cluster.publish(),
-        "a node that starts anew knows another state"
-    );
+    assert_eq!(*loaded.registry(), *cluster.publish(), "the state differs after a restart");
     agree(&replica, &entries);
     (entries, replica.hash)
 }
@@ -274,7 +270,7 @@ fn agree(replica: &Replica, entries: &[(u64, Command, Applied)]) {
         entries.map(|(index, command, _)| cluster.apply(*index, command, state)).collect()
     });
     let replies: Vec<Applied> = replies.map_err(|error: cluster::Error| error.to_string()).unwrap();
-    assert!(replies.iter().eq(entries.iter().map(|(_, _, applied)| applied)), "other replies");
+    assert!(replies.iter().eq(entries.iter().map(|(_, _, applied)| applied)), "replies differ");
     assert_eq!(at_once.hash, replica.hash, "replicas differ");
     let mut restarted = FORMED.clone();
     for (index, command, applied) in entries {
@@ -282,7 +278,7 @@ fn agree(replica: &Replica, entries: &[(u64, Command, Applied)]) {
         let reply = restarted.batch(|state| cluster.apply(*index, command, state));
         assert_eq!(reply.map_err(|error| error.to_string()).as_ref(), Ok(applied));
     }
-    assert_eq!(restarted.hash, replica.hash, "a node that started anew differs");
+    assert_eq!(restarted.hash, replica.hash, "a restarted node differs");
 }
 
 type Known<'a> = (&'a Registry, &'a Records);
@@ -306,7 +302,11 @@ fn judge(command: &Command, applied: &Applied, before: Known<'_>, after: Known<'
     let (was, is) = (before.0, after.0);
     let lost = cluster::lost_rights(was, is);
     let waited_for = cluster::takes_rights_away(was, cluster);
-    assert!(lost.is_empty() || waited_for, "nobody waits for {:?}", kind(cluster));
+    assert!(
+        lost.is_empty() || waited_for,
+        "{:?} removes permissions without waiting for all nodes",
+        kind(cluster)
+    );
     let author = Thumbprint::from_bytes(&command.author).ok();
     let at = Timestamp(command.at_unix_ms);
     let Some(author) = author else {
@@ -320,7 +320,7 @@ fn judge(command: &Command, applied: &Applied, before: Known<'_>, after: Known<'
     let clearance = was.certificate(&author).filter(|it| it.thumbprint == author && !it.disabled);
     let clearance = clearance.map(|registration| registration.clearance);
     match clearance {
-        None => panic!("somebody who is not registered did {:?}", kind(cluster)),
+        None => panic!("an unregistered caller ran {:?}", kind(cluster)),
         Some(Clearance::User) => {
             let own = matches!(cluster.command, Some(C::EndSession(_) | C::EnrolSecondFactor(_)));
             assert!(own, "a User did {:?}", kind(cluster));

@@ -39,8 +39,8 @@ pub(super) fn document(bytes: &[u8]) -> bool {
         }
         Err(error) => {
             assert!(error.offset <= bytes.len(), "an offset outside of the document");
-            assert!(error.to_string().len() < 1_000, "an error as long as what it refuses");
-            assert_eq!(json::validate(bytes), Err(error), "another answer the second time");
+            assert!(error.to_string().len() < 1_000, "the error message is too long");
+            assert_eq!(json::validate(bytes), Err(error), "validation is not deterministic");
             false
         }
     }
@@ -107,7 +107,7 @@ pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
         commands.map(|(index, (command, _))| database::apply(index, command, state)).collect()
     });
     let replies: Vec<_> = replies.map_err(|error: Error| error.to_string()).unwrap();
-    assert!(replies.iter().eq(entries.iter().map(|(_, applied)| applied)), "other replies");
+    assert!(replies.iter().eq(entries.iter().map(|(_, applied)| applied)), "replies differ");
     assert_eq!(at_once.hash, step_by_step.hash, "replicas differ");
     (entries.into_iter().map(|(_, applied)| applied).collect(), step_by_step.hash)
 }
@@ -170,14 +170,14 @@ fn check_applied(
                 assert_eq!(
                     database::check(batch).as_ref(),
                     Err(refusal),
-                    "refused in the log alone"
+                    "refused only when applied"
                 );
             }
         }
         // The stored result of an earlier entry with the same request id. The model already contains its changes.
         applied::Outcome::Database(_) if of_documents(before) == of_documents(after) => {}
         applied::Outcome::Database(outcome) => {
-            assert_eq!(database::check(batch), Ok(()), "the log is laxer than its door");
+            assert_eq!(database::check(batch), Ok(()), "an invalid command was applied");
             assert_eq!(outcome.results.len(), batch.writes.len());
             for write in &batch.writes {
                 match write.operation.as_ref().expect("an operation") {
@@ -213,7 +213,10 @@ fn check_model(replica: &Replica, model: &Model) {
         let query = ListQuery { collection: Some(name), page_size: 1_000, ..ListQuery::default() };
         let listed = database::list(read, space, &query).unwrap().documents;
         let held = model.iter().filter(|(_, (held, _))| held == collection).map(|(id, _)| id);
-        assert!(listed.iter().map(|document| &document.id).eq(held), "a collection lists others");
+        assert!(
+            listed.iter().map(|document| &document.id).eq(held),
+            "a collection lists the wrong documents"
+        );
     }
 }
 
@@ -230,7 +233,7 @@ fn check_sizes(replica: &Replica, model: &Model) {
     }
     assert_eq!(database::size(read, space).unwrap(), all);
     let counted = database::collections(read, space, None, 1_000).unwrap();
-    assert!(counted.sizes.into_iter().eq(sizes), "a collection is counted wrong");
+    assert!(counted.sizes.into_iter().eq(sizes), "a collection has the wrong count");
 }
 
 pub(super) fn command_seeds() -> Vec<Vec<u8>> {
@@ -350,9 +353,9 @@ pub(super) fn page_token(bytes: &[u8]) -> bool {
             continue;
         };
         continued = true;
-        assert!(after.as_str().starts_with(prefix), "a token leads out of its query");
+        assert!(after.as_str().starts_with(prefix), "a token points outside its query");
         let again = database::page_token::encode(caller, database, &query, after.as_str());
-        assert_eq!(again, token, "two tokens of one position");
+        assert_eq!(again, token, "two tokens for the same position");
         for (caller, database, query) in [
             (Some(Thumbprint::of(b"another")), database, query.clone()),
             (caller, DatabaseId(database.0 + 1), query.clone()),
@@ -360,7 +363,7 @@ pub(super) fn page_token(bytes: &[u8]) -> bool {
             (caller, database, ListQuery { prefix: format!("{prefix}x"), ..query.clone() }),
         ] {
             let taken = database::page_token::decode(caller, database, &query, token);
-            assert!(taken.is_err(), "a token of another query is taken");
+            assert!(taken.is_err(), "a token for another query is accepted");
         }
     }
     continued

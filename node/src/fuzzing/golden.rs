@@ -23,7 +23,7 @@ const FIELDS_TRIED: u8 = 48;
 type Replies = fn(&[u8]) -> (Vec<Applied>, StateHash);
 
 #[test]
-fn replies_and_states_are_those_of_the_last_build() {
+fn replies_and_states_match_the_previous_build() {
     let mut printed = "# Replies to the entries of the fuzz targets' seeds, the hash of the replies, and that of the state.\n"
         .to_owned();
     print(&mut printed, "cluster", cluster::replies, &cluster::seeds());

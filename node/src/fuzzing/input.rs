@@ -42,7 +42,7 @@ impl<'a> Input<'a> {
 
 /// Appends bytes in the format that [`Input::piece`] reads.
 pub(super) fn push_piece(to: &mut Vec<u8>, piece: &[u8]) {
-    let bytes = u16::try_from(piece.len()).expect("pieces of seeds are short");
+    let bytes = u16::try_from(piece.len()).expect("seed pieces are short");
     to.extend(bytes.to_be_bytes());
     to.extend_from_slice(piece);
 }

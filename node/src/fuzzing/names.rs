@@ -113,7 +113,7 @@ pub(super) fn join_token(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     match text.parse::<JoinToken>() {
         Ok(token) => {
-            assert_eq!(*token.expose(), text.trim(), "two texts of one token");
+            assert_eq!(*token.expose(), text.trim(), "two encodings of the same token");
             assert!(token.expose().parse::<JoinToken>().unwrap() == token);
             let digest = crate::edge::join_token_text::secret_digest(token.expose_secret());
             assert_eq!(token.digest(), digest);
@@ -147,7 +147,7 @@ pub(super) fn second_factor(bytes: &[u8]) -> bool {
             text.is_ascii() && typed.clone().count() == 6 && { typed }.all(|c| c.is_ascii_digit())
         );
         if let Some(step) = second_factor::matching_step(secret, &code, at) {
-            assert!(second_factor::step(at).abs_diff(step) <= 1, "a code of another time");
+            assert!(second_factor::step(at).abs_diff(step) <= 1, "a code outside the time window");
         }
     }
     let (digest, again) = (second_factor::recovery_digest(text), text.to_ascii_lowercase());
@@ -166,7 +166,7 @@ pub(super) fn second_factor(bytes: &[u8]) -> bool {
     let enrolment =
         second_factor::Enrolment::new(&[3; second_factor::Enrolment::RANDOM_BYTES].into());
     let uri = enrolment.uri(&account);
-    assert!(uri.is_ascii() && !uri.contains([' ', '"', '<', '\n']), "an address that is none");
+    assert!(uri.is_ascii() && !uri.contains([' ', '"', '<', '\n']), "a malformed URI");
     assert_eq!(uri.matches('?').count(), 1, "a name that adds parameters");
     digest.is_some() || second_factor::Code::parse(text).is_some()
 }
@@ -201,7 +201,7 @@ pub(super) fn config(bytes: &[u8]) -> bool {
         1 => match Formation::parse(text, Path::new("/nowhere")) {
             Ok(formation) => {
                 let again = Formation::parse(&formation.to_toml(), Path::new("/nowhere"));
-                assert_eq!(again.as_ref(), Ok(&formation), "a formation changes by being written");
+                assert_eq!(again.as_ref(), Ok(&formation), "the formation does not round-trip");
                 true
             }
             Err(why) => {
@@ -223,7 +223,7 @@ fn check_config(text: &str, path: &Path, overrides: &Overrides) -> bool {
         Ok(loaded) => {
             let written = toml::to_string(&loaded.config).unwrap();
             let again = config::parse(&written, path, &Overrides::default()).unwrap();
-            assert_eq!(again.config, loaded.config, "a configuration changes by being written");
+            assert_eq!(again.config, loaded.config, "the configuration does not round-trip");
             assert!(!loaded.values().is_empty());
             true
         }

@@ -60,8 +60,12 @@ pub(super) fn messages(bytes: &[u8]) -> bool {
 fn decoded<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let again = message.encode_to_vec();
-    assert_eq!(M::decode(again.as_slice()).as_ref(), Ok(&message), "encoded to something else");
-    assert!(again.len() <= 8 * bytes.len() + 64, "a message grows by being sent on");
+    assert_eq!(
+        M::decode(again.as_slice()).as_ref(),
+        Ok(&message),
+        "the encoding does not round-trip"
+    );
+    assert!(again.len() <= 8 * bytes.len() + 64, "a message grows when forwarded");
     Some(message)
 }
 
@@ -79,7 +83,7 @@ fn check_entry(entry: log::Entry) {
     let sent = entry_to(&taken);
     assert_eq!(entry_from(sent.clone()).as_ref(), Ok(&taken));
     if let Some(log::entry::Payload::Membership(membership)) = sent.payload {
-        let taken = membership_from(&membership).expect("it was taken before");
+        let taken = membership_from(&membership).expect("it was accepted before");
         assert_eq!(membership_to(&taken), membership);
         for (id, member) in taken.nodes() {
             assert_eq!(member_from(&member_to(*id, member)), *member);
@@ -98,16 +102,16 @@ fn check_entries(append: &peer::AppendRequest) {
     append.entries.iter().cloned().for_each(check_entry);
     for sender in [0, 1, append.vote.as_ref().map_or(2, |vote| vote.node_id)] {
         let Ok(taken) = check_append(NodeId(sender), append.clone()) else { continue };
-        assert_eq!(taken.vote.leader_id.node_id, sender, "a vote of somebody else");
+        assert_eq!(taken.vote.leader_id.node_id, sender, "a vote from another node");
         assert!(taken.vote.committed);
         let indexes = taken.entries.iter().map(|entry| entry.log_id.index);
         let first = taken.prev_log_id.map_or(0, |previous| previous.index + 1);
         assert!(indexes.eq((first..).take(taken.entries.len())), "entries with a gap");
         let mut terms = taken.prev_log_id.into_iter().chain(taken.entries.iter().map(|e| e.log_id));
-        assert!(terms.clone().is_sorted_by_key(|at| at.leader_id), "falling terms");
+        assert!(terms.clone().is_sorted_by_key(|at| at.leader_id), "decreasing terms");
         assert!(terms.all(|at| at.leader_id <= taken.vote.leader_id));
         let sent = append_to(append.group, &taken);
-        let again = check_append(NodeId(sender), sent).expect("what was taken is sent on");
+        let again = check_append(NodeId(sender), sent).expect("accepted messages can be forwarded");
         assert_eq!(again.entries, taken.entries);
     }
 }

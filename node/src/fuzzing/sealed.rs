@@ -201,15 +201,15 @@ pub(super) fn backup(bytes: &[u8]) -> bool {
     let (stream, whole) = writer.finish().unwrap();
     let changed = mutate(&stream, script);
     let (given, ended) = read_backup(&changed, &key);
-    assert!(content.starts_with(&given), "gave out what was never written");
+    assert!(content.starts_with(&given), "returned data that was never written");
     let whole_chunks = given.len() % chunk_bytes == 0 || given.len() == content.len();
-    assert!(whole_chunks, "gave out a part of a chunk");
+    assert!(whole_chunks, "returned a partial chunk");
     match ended {
         Ok(read) => {
             assert_eq!(
                 (&changed, given, read),
                 (&stream, content, whole),
-                "a changed backup is whole"
+                "a modified backup is accepted"
             );
         }
         Err(error) => {

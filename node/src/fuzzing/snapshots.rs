@@ -51,15 +51,15 @@ pub(super) fn receive(bytes: &[u8]) -> bool {
     let state = GroupState::open(store.clone(), GroupId(GROUP)).unwrap();
     let before = store.0.lock().clone();
     let taken = take(&state, &stream, chunk_bytes, mode & 2 == 2, &meta);
-    assert_eq!(state.space(), space(GROUP), "a snapshot that is not installed yet is shown");
+    assert_eq!(state.space(), space(GROUP), "a snapshot is visible before it is installed");
     let whole = taken.is_some();
     match taken {
         Some(data) => {
-            let sent = sent.expect("what is taken is well formed");
+            let sent = sent.expect("accepted input is well formed");
             assert_eq!(carried(&data), meta);
             let mut spaces = store.0.lock().clone().spaces;
             spaces.retain(|at, _| at.table == Table::State && *at != space(GROUP));
-            assert_eq!(spaces.into_values().next().unwrap_or_default(), sent, "other records");
+            assert_eq!(spaces.into_values().next().unwrap_or_default(), sent, "records differ");
             drop(data);
         }
         None => drop(sent),
@@ -81,7 +81,10 @@ fn check_accepted(meta: &SnapshotMeta, vote: &Vote) {
     let last = meta.last_log_id.expect("a position");
     assert!(last.leader_id <= vote.leader_id);
     assert!(meta.last_membership.log_id().as_ref() <= Some(&last));
-    assert!(meta.last_membership.membership().voter_ids().next().is_some(), "nobody votes");
+    assert!(
+        meta.last_membership.membership().voter_ids().next().is_some(),
+        "the membership has no voters"
+    );
 }
 
 fn take(
@@ -100,7 +103,7 @@ fn take(
     }
     let digest = if right_trailer { digest.finalize().to_vec() } else { vec![0; 32] };
     let taken = sink.finish(chunks, &digest, meta).ok();
-    assert!(right_trailer || taken.is_none(), "a wrong trailer is taken");
+    assert!(right_trailer || taken.is_none(), "a wrong trailer is accepted");
     taken
 }
 

@@ -176,7 +176,7 @@ impl Replica {
     /// Checks what must hold for every state: the hash matches the records, and these are small enough for a snapshot.
     pub(super) fn check(&self) {
         let records = self.memory.records(self.space);
-        assert_eq!(hash_of(&records), self.hash, "the state hash is not that of the records");
+        assert_eq!(hash_of(&records), self.hash, "the state hash does not match the records");
         for (key, value) in &records {
             assert!(key.len() <= crate::limits::STATE_KEY_BYTES_MAX, "a key is too long");
             assert!(value.len() <= crate::limits::STATE_VALUE_BYTES_MAX, "a record is too large");

@@ -27,7 +27,7 @@ fn check(name: &str) {
     println!("FUZZ_SEED={} ({name})", hex::encode(seed));
     let times: u32 = std::env::var("FUZZ_CASES").map_or(1, |text| text.parse().unwrap());
     let seeds = (target.seeds)();
-    assert!(!seeds.is_empty(), "{name}: nothing to begin with");
+    assert!(!seeds.is_empty(), "{name}: no seeds");
     let reached = seeds.iter().filter(|seed| (target.run)(seed)).count();
     assert!(reached > 0, "{name}: no seed gets beyond the first refusal");
     (target.run)(&[]);

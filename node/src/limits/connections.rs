@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_leave_open_files_for_the_store_and_the_peers() {
+    fn connection_limits_reserve_file_descriptors_for_the_store_and_peers() {
         for open_files in [OPEN_FILES_MIN + 16, 1_024, 4_096, 65_536, u64::MAX] {
             let clients = client_connections_max(open_files) as u64;
             let peers = peer_connections_max(open_files) as u64;

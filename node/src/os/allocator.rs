@@ -24,8 +24,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Wiping<A> {
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: the caller gives up a block of `layout.size()` bytes that nobody else uses. `explicit_bzero` writes to
-        // it alone, and is never optimized away.
+        // SAFETY: the caller gives up a block of `layout.size()` bytes that it owns exclusively. `explicit_bzero` writes to
+        // that block only, and is never optimized away.
         unsafe { libc::explicit_bzero(memory.cast(), layout.size()) };
         // SAFETY: the block came from the inner allocator with this layout.
         unsafe { self.0.dealloc(memory, layout) }

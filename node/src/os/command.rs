@@ -71,9 +71,11 @@ fn wait(
     limit: Duration,
 ) -> Result<Zeroizing<Vec<u8>>, String> {
     let until = Instant::now() + limit;
-    let late = || format!("took longer than {} s and was ended", limit.as_secs_f32());
+    let late = || format!("timed out after {} s and was killed", limit.as_secs_f32());
     let content = match output.recv_timeout(limit) {
-        Ok(content) => content.map_err(|error| format!("cannot be read from: {error}"))?,
+        Ok(content) => {
+            content.map_err(|error| format!("produced output that could not be read: {error}"))?
+        }
         Err(_) => {
             end_group(child);
             return Err(late());
@@ -88,7 +90,7 @@ fn wait(
                 end_group(child);
                 return Err(late());
             }
-            Err(error) => return Err(format!("cannot be waited for: {error}")),
+            Err(error) => return Err(format!("has an unknown exit status: {error}")),
         }
     }
 }
@@ -115,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_prints_in_time_and_ends_well() {
+    fn command_must_print_and_succeed_in_time() {
         let check = |script: &str, expected: Result<&str, &str>| {
             let arguments = ["-c", script].map(str::to_owned);
             let limit = Duration::from_millis(500);
@@ -130,13 +132,13 @@ mod tests {
         check("printf abc; echo words >&2", Ok("abc"));
         check("printf 0123456789", Ok("01234567"));
         check("printf abc; exit 3", Err("failed"));
-        check("printf secret; exec sleep 5", Err("took longer"));
+        check("printf secret; exec sleep 5", Err("timed out"));
         check("kill -9 $$", Err("failed"));
         // Processes that the command has started are killed too.
         let folder = tempfile::tempdir().unwrap();
         let late = folder.path().join("late");
         let script = format!("(sleep 1; touch {}) & exec sleep 5", late.display());
-        check(&script, Err("took longer"));
+        check(&script, Err("timed out"));
         thread::sleep(Duration::from_millis(1200));
         assert!(!late.exists());
         let none = secret_output("/nowhere/at/all", &[], "none", 8, Duration::from_secs(1));

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_to_its_end_and_no_further() {
+    fn reads_exactly_one_line() {
         let mut from: &[u8] = b"first line\nsecond";
         assert_eq!(read_line(&mut from, 10).unwrap().as_slice(), b"first line");
         assert_eq!(from, b"second");

@@ -48,11 +48,11 @@ impl Kept {
             Ok(sealed) => sealed,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(none),
             Err(source) => {
-                let what = format!("{} cannot be read", none.path.display());
+                let what = format!("cannot read {}", none.path.display());
                 return Err(crypto::Error::Io { what, source });
             }
         };
-        let damaged = || crypto::Error::NotAuthentic("the kept certificates are damaged");
+        let damaged = || crypto::Error::NotAuthentic("the stored certificates are corrupt");
         let opened = Zeroizing::new(none.keyring.keys().open(&PLACE, &sealed)?);
         let stored = StoredIdentities::decode(opened.as_slice()).map_err(|_| damaged())?;
         let mut identities = Vec::new();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_followed_once_for_each_content() {
+    fn each_version_of_a_source_is_applied_once() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
         let keyring = Keyring::open(&data, &MasterKey::random().unwrap()).unwrap();
@@ -222,7 +222,10 @@ mod tests {
         // After a restart, the node still knows the last certificate from the source.
         let mut kept = Kept::open(&data, keyring.clone()).unwrap();
         assert_eq!(kept.current().unwrap().thumbprint(), second);
-        assert!(kept.holds_nothing_new(first).unwrap(), "the stale source brings nothing back");
+        assert!(
+            kept.holds_nothing_new(first).unwrap(),
+            "a stale source does not restore an old certificate"
+        );
         assert!(!kept.holds_nothing_new(own).unwrap(), "new for this source by now");
         kept.present_from_source(own).unwrap();
         let kept = Kept::open(&data, keyring).unwrap();

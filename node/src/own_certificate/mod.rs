@@ -68,13 +68,13 @@ pub enum Error {
     #[error(transparent)]
     Kept(#[from] crate::crypto::Error),
     /// The cluster refused the command.
-    #[error("the cluster: {0}")]
+    #[error("cluster request failed: {0}")]
     Refused(String),
     /// The command to the cluster failed for another reason.
-    #[error("the cluster: {0}")]
+    #[error("cluster request failed: {0}")]
     Cluster(String),
     /// The step must wait: there is no leader, or this node has not applied the change yet.
-    #[error("the cluster has no leader at the moment")]
+    #[error("the cluster currently has no leader")]
     Waits,
 }
 
@@ -192,7 +192,7 @@ impl OwnCertificate {
             return Ok((thumbprint, Looked::Unchanged));
         }
         self.fit(&found)?;
-        tracing::info!(%thumbprint, "the source of this node's certificate holds another one");
+        tracing::info!(%thumbprint, "found a new server certificate in the configured source");
         *self.candidate.lock() = Some(Arc::new(found));
         self.wake.notify_one();
         let waits = self.consensus.registry().replacement().is_some_and(crate::cluster::is_running);
@@ -210,7 +210,7 @@ impl OwnCertificate {
     fn tell(&self, why: &str) {
         let mut told = self.told.lock();
         if told.as_deref() != Some(why) {
-            tracing::warn!(why, "this node's certificate: a step failed; it is tried again");
+            tracing::warn!(why, "failed to update the server certificate; retrying");
             *told = Some(why.to_owned());
         }
     }
@@ -252,7 +252,7 @@ pub fn begin(
         (Some(kept), Err(error)) => {
             tracing::error!(
                 %error,
-                "the source of this node's certificate cannot be used; it starts with the one it had"
+                "cannot load the server certificate from its source; starting with the previous certificate"
             );
             kept
         }

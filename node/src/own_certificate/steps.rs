@@ -151,12 +151,14 @@ impl OwnCertificate {
         let chain = node.chain.iter().map(|der| CertificateDer::from(der.clone())).collect();
         let identity = TlsIdentity::new(chain, key)?;
         if identity.thumbprint() != target {
-            return Err(Error::Unfit("the new certificate is not the announced one".to_owned()));
+            return Err(Error::Unfit(
+                "the new certificate does not match the announced thumbprint".to_owned(),
+            ));
         }
         let identity = Arc::new(identity);
         kept.add(identity.clone())?;
         self.current.set_others(kept.others());
-        tracing::info!(thumbprint = %target, "installed the new certificate of a replacement");
+        tracing::info!(thumbprint = %target, "installed the replacement server certificate");
         Ok(identity)
     }
 
@@ -248,19 +250,19 @@ impl OwnCertificate {
         self.consensus.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
         let retire = RetireNodeCertificates { node_id: me.0, keep: current.as_bytes().to_vec() };
         self.propose(Command::RetireNodeCertificates(retire)).await?;
-        tracing::info!(thumbprint = %current, "the certificates before this one are retired");
+        tracing::info!(thumbprint = %current, "retired the previous server certificates");
         Ok(())
     }
 
     /// Checks that a certificate can be used for this node now.
     pub(super) fn fit(&self, found: &TlsIdentity) -> Result<(), Error> {
-        let unfit = |why: certificates::Refused| Error::Unfit(format!("the certificate {why}"));
+        let unfit = |why: certificates::Refused| Error::Unfit(why.to_string());
         let parsed = certificates::parse(found.certificate_der()).map_err(unfit)?;
         let now = self.clock.wall();
         certificates::check_registrable(&parsed, Usage::Node, now).map_err(unfit)?;
         if parsed.not_before > now {
             return Err(Error::Unfit(
-                "the certificate is not valid yet; it is taken when its first moment has come"
+                "the certificate is not valid yet; it will be loaded when it becomes valid"
                     .to_owned(),
             ));
         }
@@ -277,7 +279,7 @@ impl OwnCertificate {
         }
         let Some(record) = registry.node(me) else { return Ok(()) };
         let Some(known) = self.kept.lock().first_of(record) else { return Ok(()) };
-        tracing::warn!(%current, "the cluster does not know this certificate as this node's any more");
+        tracing::warn!(%current, "this certificate is no longer registered for this node");
         self.present(&known, From::Replacement)
     }
 
@@ -299,7 +301,7 @@ impl OwnCertificate {
         }
         self.current.replace(TlsIdentity::clone(identity));
         self.current.set_others(kept.others());
-        tracing::info!(%thumbprint, "new handshakes show this certificate from now on");
+        tracing::info!(%thumbprint, "switched to the new server certificate");
         Ok(())
     }
 

@@ -31,7 +31,7 @@ pub async fn watch(own: Arc<OwnCertificate>) {
     let _watcher = match watcher(&files, sender.clone()) {
         Ok(watcher) => Some(watcher),
         Err(error) => {
-            tracing::warn!(%error, "changes of the certificate's files cannot be heard of; they are looked at every minute");
+            tracing::warn!(%error, "cannot watch the certificate files; polling every minute instead");
             None
         }
     };
@@ -46,7 +46,7 @@ pub async fn watch(own: Arc<OwnCertificate>) {
         };
         tokio::select! {
             _ = changes.recv() => settle(&mut changes).await,
-            () = hangup => tracing::info!("SIGHUP: looking at the source of this node's certificate"),
+            () = hangup => tracing::info!("received SIGHUP; reloading the server certificate"),
             () = sleep(LOOK_INTERVAL), if has_files => {}
         }
         look(&own).await;
@@ -72,14 +72,14 @@ async fn look(own: &Arc<OwnCertificate>) {
         Ok((thumbprint, looked)) => {
             own.sound(true);
             if looked == Looked::Waiting {
-                tracing::info!(%thumbprint, "it waits for the end of the replacement");
+                tracing::info!(%thumbprint, "certificate reload deferred until the running replacement finishes");
             }
         }
         Err(error) => {
             if own.sound(false) {
                 tracing::error!(
                     %error,
-                    "the source of this node's certificate cannot be used; the certificate in force goes on serving"
+                    "cannot load the server certificate from its source; keeping the current certificate"
                 );
             }
         }

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_knows_the_secret_and_every_recovery_code() {
+    fn stored_factor_contains_the_secret_and_all_recovery_digests() {
         let enrolment = enrolment();
         let kept = FactorSecret::decode(enrolment.kept().as_slice()).unwrap();
         assert_eq!(kept.secret, (0..20).collect::<Vec<u8>>());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_uri_is_what_authenticators_read() {
+    fn uri_has_the_otpauth_format() {
         assert_eq!(
             *enrolment().uri("Zoë & co"),
             "otpauth://totp/Rookery:Zo%C3%AB%20%26%20co?secret=AAAQEAYEAUDAOCAJBIFQYDIOB4IBCEQT&issuer=Rookery\

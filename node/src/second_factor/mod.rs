@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_known_by_its_digest_and_nothing_else_is_a_token() {
+    fn only_well_formed_tokens_have_a_digest() {
         let token = token(&[0xab; TOKEN_BYTES]);
         assert_eq!(token_digest(&token), token_digest(&token.to_uppercase()));
         let longer = format!("{}00", *token);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_codes_are_read_as_people_type_them() {
+    fn recovery_codes_ignore_case_spaces_and_dashes() {
         let code = recovery_code(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
         assert_eq!(*code, "AAAQ-EAYE-AUDA-OCAJ");
         let digest = recovery_digest(&code).unwrap();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_code_is_found_at_its_place() {
+    fn recovery_code_lookup_returns_its_position() {
         let digests: Vec<Vec<u8>> = (0..10).map(|n| vec![n; 32]).collect();
         assert_eq!(recovery_place(&[7; 32], &digests), Some(7));
         assert_eq!(recovery_place(&[11; 32], &digests), None);

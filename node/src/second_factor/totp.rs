@@ -65,7 +65,7 @@ pub fn matching_step(secret: &[u8], code: &Code, at: Timestamp) -> Option<u64> {
 
 /// Returns the HOTP value of a counter (RFC 4226, section 5.3).
 fn hotp(secret: &[u8], counter: u64, digits: u32) -> u32 {
-    let mut mac = Hmac::<Sha1>::new_from_slice(secret).expect("HMAC takes keys of any length");
+    let mut mac = Hmac::<Sha1>::new_from_slice(secret).expect("HMAC accepts keys of any length");
     mac.update(&counter.to_be_bytes());
     let digest = mac.finalize().into_bytes();
     let offset = usize::from(digest[19] & 0x0f);
@@ -81,7 +81,7 @@ mod tests {
     const SECRET: &[u8] = b"12345678901234567890";
 
     #[test]
-    fn the_values_of_rfc_4226_come_out() {
+    fn hotp_matches_the_rfc_4226_test_vectors() {
         // Appendix D.
         let expected = [
             755_224, 287_082, 359_152, 969_429, 338_314, 254_676, 287_922, 162_583, 399_871,
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_values_of_rfc_6238_come_out() {
+    fn totp_matches_the_rfc_6238_test_vectors() {
         // Appendix B, the rows for SHA-1: seconds, eight digits, and the last six of them.
         for (seconds, eight, six) in [
             (59, 94_287_082, "287082"),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_holds_one_step_before_and_one_after_its_own() {
+    fn code_is_accepted_one_step_early_or_late() {
         // 081804 is the code of step 37037036, which begins at 1111111080 s and ends before 1111111110 s.
         let code = Code::parse("081804").unwrap();
         for (second, matches) in [

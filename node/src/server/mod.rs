@@ -73,7 +73,7 @@ const CONSENSUS_END: Duration = Duration::from_secs(5);
 pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     fault::arm().map_err(anyhow::Error::msg)?;
     if let Err(error) = crypto::memory::harden() {
-        tracing::warn!(%error, "core dumps of this process cannot be switched off");
+        tracing::warn!(%error, "cannot disable core dumps");
     }
     let open_files = raise_open_files()?;
     let config = Arc::new(config);
@@ -87,7 +87,7 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
         }
         why = failed.recv() => {
             end_in_time();
-            bail!("this node stops: {}", why.unwrap_or_else(|| "it lost its storage".to_owned()))
+            bail!("this node is stopping: {}", why.unwrap_or_else(|| "its storage is unavailable".to_owned()))
         }
     }
 }
@@ -96,10 +96,10 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
 /// Returns the limit, which determines the maximum number of connections.
 fn raise_open_files() -> anyhow::Result<u64> {
     let limit = os::raise_open_files_limit(limits::OPEN_FILES_WANTED);
-    let OpenFilesLimit { soft, hard } = limit.context("cannot set the limit of open files")?;
+    let OpenFilesLimit { soft, hard } = limit.context("cannot set the open file limit")?;
     if soft < limits::OPEN_FILES_MIN {
         bail!(
-            "this process may open {soft} files, and a node needs {} or more: raise the hard limit (ulimit -Hn, \
+            "the open file limit is {soft}, but a node needs at least {}: raise the hard limit (ulimit -Hn, \
              LimitNOFILE=)",
             limits::OPEN_FILES_MIN
         );
@@ -107,7 +107,7 @@ fn raise_open_files() -> anyhow::Result<u64> {
     let connections = limits::client_connections_max(soft);
     if connections < limits::CONNECTIONS_MAX {
         tracing::warn!(
-            "this process may open {hard} files, so this node takes {connections} client connections instead of {}: \
+            "the open file limit is {hard}, so this node accepts {connections} client connections instead of {}: \
              raise the hard limit to {} (ulimit -Hn, LimitNOFILE=)",
             limits::CONNECTIONS_MAX,
             limits::OPEN_FILES_WANTED
@@ -123,7 +123,7 @@ const FAILED_END: Duration = Duration::from_secs(3);
 fn end_in_time() {
     std::thread::spawn(|| {
         std::thread::sleep(FAILED_END);
-        tracing::error!("this node stops without waiting for its disk any longer");
+        tracing::error!("this node is stopping: timed out waiting for the disk");
         telemetry::flush();
         #[allow(clippy::disallowed_methods)] // The main thread may be blocked forever.
         std::process::exit(1);
@@ -413,8 +413,8 @@ fn warn_of_dates(identity: &TlsIdentity) {
     if identity.not_after() < SystemClock.wall() {
         tracing::error!(
             thumbprint = %identity.thumbprint(),
-            "this node's certificate has EXPIRED: clients are turned away until it is replaced (a new file, or \
-             `rookery cert server replace`); the admin socket and the other nodes are served"
+            "this node's certificate has EXPIRED: clients are refused until you replace the file or run `rookery cert \
+             server replace`; the admin socket and peer connections still work"
         );
     }
 }
@@ -484,7 +484,7 @@ fn note_refused_peers(consensus: Arc<Consensus>) -> Refusals {
     })
 }
 
-/// Returns the function that records users that the admin socket has refused in the audit log.
+/// Returns the function that writes an audit record when the admin socket refuses a user.
 fn note_refused_users(consensus: Arc<Consensus>) -> admin_socket::Refusals {
     Arc::new(move |user| {
         consensus.note_denial(Denial {
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn all_background_jobs_are_reviewed() {
+    fn background_jobs_match_the_golden_file() {
         let mut printed =
             "# The background jobs of a node. Rewrite with UPDATE_GOLDEN=1.\n".to_owned();
         print(&mut printed, "every node", background::JOBS);

@@ -69,7 +69,7 @@ impl Service {
         let given = zeroize::Zeroizing::new(asked.admin_certificate);
         if certificates::is_pkcs12(&given) {
             // Do not ask for the password of the PKCS#12 file. The owner can extract the certificate and send only that.
-            let why = "is PKCS#12; give the certificate alone, in PEM or DER";
+            let why = "must be a certificate in PEM or DER format, not a PKCS#12 file";
             return Err(convert::invalid("admin_certificate", why));
         }
         let upload = certificates::from_upload(&given, None).map_err(refused)?;
@@ -79,7 +79,10 @@ impl Service {
             .map_err(refused)?;
         let thumbprint = Thumbprint::of(&der);
         if thumbprint == self.0.node.identity.load().thumbprint() {
-            return Err(convert::invalid("admin_certificate", "is the certificate of this node"));
+            return Err(convert::invalid(
+                "admin_certificate",
+                "must not be the certificate of this node",
+            ));
         }
         let formed = self.0.engine.bootstrap(der, name).await.map_err(convert::status)?;
         tracing::info!(cluster_id = formed.cluster_id, admin = %thumbprint, "bootstrapped");
@@ -118,7 +121,10 @@ impl Service {
         certificates::check_registrable(&parsed, Usage::Client, self.0.clock.wall())
             .map_err(refused)?;
         if parsed.thumbprint == self.0.node.identity.load().thumbprint() {
-            return Err(convert::invalid("certificate", "is the certificate of this node"));
+            return Err(convert::invalid(
+                "certificate",
+                "must not be the certificate of this node",
+            ));
         }
         let put = log::PutCertificate {
             der: parsed.der.clone(),
@@ -160,12 +166,13 @@ impl Service {
         if before.is_some() && !force {
             return Err(node_keys::status(&node_keys::Error::Exported));
         }
-        let details = if before.is_some() { "not the first, forced" } else { "the first" };
+        let details = if before.is_some() { "repeated export, forced" } else { "first export" };
         self.record(EXPORT_RECOVERY, details).await?;
         let exported = tokio::task::spawn_blocking(move || keys.export(force)).await;
-        let exported = exported.map_err(|e| convert::internal("The export was not made", e))?;
+        let exported =
+            exported.map_err(|e| convert::internal("Could not create the recovery export", e))?;
         let (content, key, master) = exported.map_err(|error| node_keys::status(&error))?;
-        tracing::warn!(master_key = %master, details, "a recovery export was made over the admin socket");
+        tracing::warn!(master_key = %master, details, "a recovery export was created over the admin socket");
         Ok(ExportRecoveryResponse {
             content,
             recovery_key: key.as_str().to_owned(),
@@ -211,15 +218,17 @@ impl Service {
     async fn reason(&self, state: &State) -> String {
         let reason = match state {
             State::Passive(why) => why,
-            State::Joining => "it is joining a cluster and waits for the cluster's state",
-            State::Removed => "it was removed from its cluster; its folder is of no use any more",
+            State::Joining => "it is joining a cluster and waiting for the cluster state",
+            State::Removed => {
+                "it was removed from its cluster; its data folder can no longer be used"
+            }
             State::Member if health::serves(self.0.engine.as_ref()).await => "",
             State::Member => {
                 let status = self.0.engine.status_local().await;
                 if status.disk_full && !status.disk_reserve_held {
-                    "its disk is full, so its registry of certificates may be old"
+                    "its disk is full, so its certificate registry may be stale"
                 } else {
-                    "it hears no leader, so its registry of certificates may be old"
+                    "it cannot reach a leader, so its certificate registry may be stale"
                 }
             }
         };
@@ -238,7 +247,7 @@ fn complete(registry: &Registry, text: &str) -> Result<Thumbprint, Status> {
         text.parse().map_err(|why: names::Invalid| invalid(why.to_string()))?;
     let least = limits::THUMBPRINT_PREFIX_DIGITS_MIN;
     if prefix.as_str().len() < least {
-        return Err(invalid(format!("needs at least its first {least} digits")));
+        return Err(invalid(format!("must have at least {least} digits")));
     }
     let (from, to) = prefix.bounds();
     let mut found = registry.certificates_between(from, to).map(|it| it.registration.thumbprint);

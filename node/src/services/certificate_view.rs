@@ -49,7 +49,7 @@ pub(in crate::services) fn record(
         |why: &dyn std::fmt::Display| convert::internal("The record could not be read", why);
     let all = cluster::Certificate::of_record(record).map_err(|why| unreadable(&why))?;
     let all: Vec<_> = all.iter().collect();
-    shown(&all, registry, at).ok_or_else(|| unreadable(&"it holds no certificate"))
+    shown(&all, registry, at).ok_or_else(|| unreadable(&"it contains no certificate"))
 }
 
 /// Removes the DER of the certificates, for lists.

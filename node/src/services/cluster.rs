@@ -78,7 +78,7 @@ impl Service {
         let expires = context.at.0.saturating_add(token_life(asked.lifetime_seconds)?);
         let own = self.0.node.identity.load().thumbprint();
         let token = JoinToken::random([own].into_iter().chain(presented(&context.registry)))
-            .map_err(|error| convert::internal("No join token could be made", error))?;
+            .map_err(|error| convert::internal("Could not create a join token", error))?;
         let create = log::CreateJoinToken {
             id: token.id.clone(),
             secret_digest: token.digest().to_vec(),
@@ -222,7 +222,7 @@ impl Service {
             Code::Unavailable,
             "NOT_LEADER",
             format!(
-                "Only the leader of the group can do this, and that is node {} at {}. Call it there.",
+                "This operation must run on the leader of the group. Connect to node {} at {}.",
                 node.name, node.client_address
             ),
         )

@@ -71,7 +71,7 @@ impl Service {
         let after = page_start(&binding, &asked.page_token)?
             .map(String::from_utf8)
             .transpose()
-            .map_err(|_| convert::invalid("page_token", "is no token of this list"))?;
+            .map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
         let registry = &context.registry;
         let mut visible = registry
             .databases_by_name(after.as_deref())

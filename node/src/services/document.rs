@@ -73,7 +73,7 @@ impl Service {
         let id = request_id(&asked.request_id)?;
         if asked.writes.len() > limits::BATCH_WRITES_MAX {
             let why = format!(
-                "holds {} writes; at most {}",
+                "contains {} writes; the maximum is {}",
                 asked.writes.len(),
                 limits::BATCH_WRITES_MAX
             );
@@ -152,7 +152,7 @@ fn one_of_batch(place: usize, write: Write) -> Result<DocumentWrite, Status> {
         }),
         Some(write::Operation::Delete(_)) => document_write::Operation::Delete(DeleteDocument {}),
         None => {
-            return Err(convert::invalid(&format!("{path}operation"), "is neither put nor delete"));
+            return Err(convert::invalid(&format!("{path}operation"), "must be a put or a delete"));
         }
     };
     let condition = condition(write.precondition, &path)?;
@@ -168,7 +168,7 @@ fn condition(
     let invalid = |why: &str| convert::invalid(&format!("{path}precondition"), why);
     match precondition.condition {
         Some(precondition::Condition::Etag(etag)) if etag.is_empty() || etag.len() > 128 => {
-            Err(invalid("etag is not one that this server gave"))
+            Err(invalid("etag is malformed"))
         }
         Some(precondition::Condition::Etag(etag)) => {
             Ok(Some(document_write::Condition::ExpectedEtag(etag)))
@@ -177,8 +177,8 @@ fn condition(
             Ok(Some(document_write::Condition::MustNotExist(true)))
         }
         Some(precondition::Condition::MustNotExist(false)) => {
-            Err(invalid("must_not_exist is false; leave the precondition out"))
+            Err(invalid("must_not_exist cannot be false; omit the precondition instead"))
         }
-        None => Err(invalid("names no condition; leave it out, or set etag or must_not_exist")),
+        None => Err(invalid("is empty; set etag or must_not_exist, or omit the precondition")),
     }
 }

@@ -201,5 +201,5 @@ fn outcome_or(
 }
 
 fn unexpected_outcome() -> Status {
-    convert::internal("The answer of the log could not be read", "an outcome of another kind")
+    convert::internal("Could not read the result of the command", "unexpected outcome type")
 }

@@ -144,7 +144,7 @@ impl Service {
         if asked.node.is_empty() {
             return match asked.connection_id {
                 0 => Ok(self.nodes(context, false)),
-                _ => Err(convert::invalid("node", "is needed where one connection is meant")),
+                _ => Err(convert::invalid("node", "is required when connection_id is set")),
             };
         }
         let node = context.registry.node_by_name(&asked.node);
@@ -261,10 +261,11 @@ fn entry(thumbprint: &Thumbprint, registry: &Registry) -> Vec<Thumbprint> {
 fn note(thumbprint: &Thumbprint, context: &CallContext) -> &'static str {
     match context.registry.identity(thumbprint) {
         Some(holder) if !holder.disabled => {
-            "Nothing was taken from the certificate: its holder may connect again at once. To keep them out, disable it."
+            "The certificate keeps its permissions, so its holder may connect again immediately. To prevent this, \
+             disable the certificate."
         }
         Some(_) | None => {
-            "The certificate opens nothing: whoever connects with it again is refused at every call."
+            "The certificate grants no access. If its holder reconnects, all calls are refused."
         }
     }
 }
@@ -279,7 +280,8 @@ struct Place {
 impl Place {
     fn parse(bytes: &[u8]) -> Result<Self, Status> {
         let bytes = <[u8; 16]>::try_from(bytes).map(u128::from_be_bytes);
-        let both = bytes.map_err(|_| convert::invalid("page_token", "is of another list"))?;
+        let both =
+            bytes.map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
         let [node, connection] = [both >> 64, both & u128::from(u64::MAX)]
             .map(|half| u64::try_from(half).unwrap_or_default());
         Ok(Self { node: NodeId(node), connection })
@@ -352,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_cut_at_its_size_and_the_next_begins_behind_it() {
+    fn next_page_starts_after_a_full_page() {
         let binding = Binding::new(None, "connections");
         let check = |size, nodes: &[&[u64]], expected: &[(u64, u64)], next: Option<(u64, u64)>| {
             let mut page = Page { size, ..Page::default() };
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_is_named_with_the_reason() {
+    fn unreachable_nodes_are_listed_with_the_reason() {
         let mut page = Page { size: 9, ..Page::default() };
         page.add(answer(1), open(&[4], 1), &Registry::default());
         page.add(answer(2), Err(Silence::Late), &Registry::default());
@@ -390,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_other_lists_are_no_places() {
+    fn page_tokens_of_other_lists_are_refused() {
         for bytes in [&[][..], &[1; 8], &[1; 17]] {
             assert!(Place::parse(bytes).is_err());
         }

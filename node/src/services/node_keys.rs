@@ -46,14 +46,11 @@ pub enum Error {
     Configuration(String),
     /// The next master key is already in use.
     #[error(
-        "the next master key is {0}, which seals the keyring already; let [encryption] name its source, and take \
-         [encryption.next] out of the configuration"
+        "the next master key ({0}) is already in use; set its source in [encryption] and delete [encryption.next]"
     )]
     SameKey(KeyId),
     /// A recovery export was made before.
-    #[error(
-        "a recovery export of this node was made before; another one is given only when it is forced"
-    )]
+    #[error("a recovery export of this node already exists; use --force to create another one")]
     Exported,
     /// The keyring or the source of a key failed.
     #[error(transparent)]
@@ -130,8 +127,7 @@ impl NodeKeys {
         let config = self.configured()?;
         let (current, next) = sources(&config.encryption)?;
         let next = next.ok_or_else(|| {
-            let why = "the configuration of this node names no next master key: set one of the keys of \
-                       [encryption.next]; a restart is not needed";
+            let why = "no next master key is configured; set a key source in [encryption.next] (no restart needed)";
             Error::Configuration(why.to_owned())
         })?;
         let former = self.keyring.master_key_id();
@@ -278,7 +274,7 @@ pub fn sources(
     encryption: &Encryption,
 ) -> Result<(MasterKeySource, Option<MasterKeySource>), Error> {
     let current = encryption.source().map(source).ok_or_else(|| {
-        let why = "no master key is configured; set one of the keys of [encryption]";
+        let why = "no master key is configured; set a key source in [encryption]";
         Error::Configuration(why.to_owned())
     })?;
     Ok((current, encryption.next.as_ref().and_then(|next| next.source()).map(source)))
@@ -299,8 +295,8 @@ fn source(configured: Configured<'_>) -> MasterKeySource {
 /// Returns the remaining steps after a rotation of the master key.
 fn settle_advice(in_use: &MasterKeySource, configured: &MasterKeySource) -> String {
     format!(
-        "next: in [encryption], replace {configured} by {in_use}, and delete [encryption.next]. Keep the old key only for \
-         older copies of the data folder"
+        "next: in [encryption], replace {configured} with {in_use}, and delete [encryption.next]. Keep the old key \
+         only for older copies of the data folder"
     )
 }
 
@@ -314,9 +310,9 @@ fn rotation(progress: Option<&Progress>) -> RotationStatus {
     let (phase, details) = match &progress.phase {
         Phase::Queued => ("queued", String::new()),
         Phase::Resealing => ("resealing", String::new()),
-        Phase::Waiting(readers) => ("waiting", format!("for {readers} readers who began before")),
+        Phase::Waiting(readers) => ("waiting", format!("for {readers} earlier reads to finish")),
         Phase::NextStart(files) => {
-            ("next-start", format!("{files} files are written anew when the node starts"))
+            ("next-start", format!("{files} files will be rewritten at the next restart"))
         }
         Phase::Done => ("done", String::new()),
         Phase::Stopped(why) => ("stopped", why.clone()),
@@ -347,7 +343,9 @@ fn tell_of_memory() {
             "{now}"
         );
     } else {
-        tracing::warn!("{now}: the rest may reach swap; raise the limit (ulimit -l, LimitMEMLOCK)");
+        tracing::warn!(
+            "{now}: the rest may be swapped to disk; raise the limit (ulimit -l, LimitMEMLOCK)"
+        );
     }
 }
 
@@ -359,7 +357,7 @@ pub fn status(error: &Error) -> Status {
         Error::Exported => "ALREADY_EXPORTED",
         Error::Storage(storage::Error::NoKey(_)) => "NOT_HELD_HERE",
         Error::Crypto(_) => "MASTER_KEY_SOURCE",
-        Error::Storage(error) => return convert::internal("The keys could not be used", error),
+        Error::Storage(error) => return convert::internal("The key operation failed", error),
     };
     convert::Answer::new(Code::FailedPrecondition, reason, sentence(&error.to_string())).status()
 }

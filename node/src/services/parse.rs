@@ -31,7 +31,7 @@ fn readable(field: &str, text: &str) -> Result<(), Status> {
     if !certificates::is_misleading(text) {
         return Ok(());
     }
-    let why = "must not hold characters that are invisible or change the direction of reading";
+    let why = "must not contain invisible or bidirectional control characters";
     Err(convert::invalid(field, why))
 }
 
@@ -50,7 +50,10 @@ pub(in crate::services) fn grants(
     clearance: Clearance,
 ) -> Result<Vec<log::GrantByName>, Status> {
     if clearance != Clearance::User && !grants.is_empty() {
-        let why = format!("are for User certificates; {clearance} reaches every database without");
+        let why = format!(
+            "apply only to User certificates; {clearance} clearance already includes access to all \
+             databases"
+        );
         return Err(convert::invalid("grants", why));
     }
     if grants.len() > limits::GRANTS_MAX {
@@ -73,9 +76,7 @@ pub(in crate::services) fn revision(etag: &str) -> Result<u64, Status> {
         "" => Ok(0),
         etag => match etag.parse() {
             Ok(revision) if revision > 0 => Ok(revision),
-            Ok(_) | Err(_) => {
-                Err(convert::invalid("expected_etag", "is not one that this server gave"))
-            }
+            Ok(_) | Err(_) => Err(convert::invalid("expected_etag", "is not a valid etag")),
         },
     }
 }

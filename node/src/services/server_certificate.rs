@@ -110,7 +110,7 @@ impl Service {
         let id = request_id(&asked.request_id)?;
         let running = context.registry.replacement().filter(|it| cluster::is_running(it));
         let running = running.ok_or_else(|| {
-            let message = "No replacement of the server certificates is under way.";
+            let message = "No server certificate replacement is in progress.";
             convert::Answer::new(Code::NotFound, "NOT_FOUND", message).status()
         })?;
         let abort = log::AbortCertificateReplacement { id: running.id.clone() };
@@ -130,7 +130,7 @@ impl Service {
         self.0.audited(&context, operation, &self.0.node.name, "").await?;
         let looked = self.0.engine.reload_certificate(permit).await;
         let (thumbprint, looked) = looked.map_err(|error| {
-            let message = format!("The source of this node's certificate cannot be used: {error}.");
+            let message = format!("Cannot load this node's certificate: {error}.");
             convert::Answer::new(Code::FailedPrecondition, "CERTIFICATE_SOURCE", message).status()
         })?;
         Ok(ReloadServerCertificateResponse {
@@ -159,7 +159,7 @@ fn take_all(given: Vec<NewServerCertificate>, at: Timestamp) -> Result<Vec<Taken
         }
     }
     if none || many {
-        let why = format!("give 1 to {} certificates", limits::NODES_MAX);
+        let why = format!("must contain 1 to {} certificates", limits::NODES_MAX);
         return Err(convert::invalid("certificates", why));
     }
     taken.into_iter().collect()
@@ -174,7 +174,7 @@ fn take(
 ) -> Result<Taken, Status> {
     let field = format!("certificates[{place}].content");
     if password.chars().count() > limits::PASSWORD_CHARS_MAX {
-        return Err(convert::invalid(&field, "its password is too long"));
+        return Err(convert::invalid(&field, "the password is too long"));
     }
     let unfit = |why: certificates::Refused| convert::invalid(&field, why);
     let found = certificates::server_identity(content, password).map_err(unfit)?;
@@ -192,17 +192,17 @@ fn for_each_node<'a>(registry: &Registry, taken: &'a [Taken]) -> Result<New<'a>,
     for (place, new) in taken.iter().enumerate() {
         let field = format!("certificates[{place}].node");
         if !new.node.is_empty() && registry.node_by_name(&new.node).is_none() {
-            return Err(convert::invalid(&field, "there is no node of this name"));
+            return Err(convert::invalid(&field, "no node has this name"));
         }
         if taken[..place].iter().any(|earlier| earlier.node == new.node) {
-            return Err(convert::invalid(&field, "is given twice"));
+            return Err(convert::invalid(&field, "is specified more than once"));
         }
     }
     let of = |name: &str| taken.iter().find(|new| new.node == name);
     let mut new = BTreeMap::new();
     for node in registry.nodes() {
         let found = of(&node.name).or_else(|| of("")).ok_or_else(|| {
-            let why = format!("there is none for the node {}, and none for all", node.name);
+            let why = format!("no certificate was provided for node {}; add one for this node, or one for all nodes", node.name);
             convert::invalid("certificates", why)
         })?;
         new.insert(NodeId(node.id), found);
@@ -228,8 +228,8 @@ fn covered(registry: &Registry, new: &New<'_>) -> Result<(), Status> {
     }
     missing.truncate(limits::REFUSAL_NAMES_MAX);
     let message = format!(
-        "The new certificates do not name the hosts of all nodes: {}. Clients that check names would refuse them; use \
-         another certificate, or --force.",
+        "The new certificates do not cover these host names: {}. Clients that verify host names would refuse them. \
+         Use other certificates, or pass --force.",
         missing.join(", ")
     );
     let answer = convert::Answer::new(Code::FailedPrecondition, "HOSTS_NOT_COVERED", message);
@@ -260,14 +260,14 @@ fn sealed(
         let record = registry.node(*node).ok_or_else(unexpected_outcome)?;
         let recipient = SealingPublicKey::from_bytes(&record.sealing_key).map_err(|_| {
             let message = format!(
-                "The node {} has not registered its sealing key yet; it does so when it runs.",
+                "Node {} has not registered its sealing key yet. Make sure that the node is running, then retry.",
                 record.name
             );
             convert::Answer::new(Code::FailedPrecondition, "SEALING_KEY_MISSING", message).status()
         })?;
         let key = taken.identity.expose_key_der();
         let sealed_key = own_certificate::seal_key(&recipient, id.as_bytes(), *node, key)
-            .map_err(|error| convert::internal("The key could not be sealed", error))?;
+            .map_err(|error| convert::internal("Could not encrypt the private key", error))?;
         nodes.push(log::ReplacementNode {
             node_id: node.0,
             chain: taken.identity.chain().iter().map(|der| der.to_vec()).collect(),

@@ -117,7 +117,7 @@ unsafe extern "C" fn new_header(
         let header = std::slice::from_raw_parts_mut(header, len);
         let result = match header.try_into() {
             Ok(header) => cipher.new_header(&name, header),
-            Err(_) => Err(crypto::Error::NotAuthentic("the header has another length")),
+            Err(_) => Err(crypto::Error::NotAuthentic("the header has the wrong length")),
         };
         match result {
             Ok(()) => 0,

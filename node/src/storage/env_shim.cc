@@ -106,7 +106,7 @@ class WritableFile final : public rocksdb::FSWritableFileOwnerWrapper {
 
   IOStatus Append(const Slice& data, const IOOptions& options, IODebugContext* dbg) override {
     if (ended_) {
-      return IOStatus::NotSupported("the file has ended");
+      return IOStatus::NotSupported("unexpected end of file");
     }
     for (Slice left = data; !left.empty();) {
       if (frame_.empty()) {
@@ -365,7 +365,7 @@ class RandomAccessFile final : public rocksdb::FSRandomAccessFile {
                 char* scratch, IODebugContext* dbg) const override {
     *result = Slice(scratch, 0);
     if (!IsTable(path_)) {
-      return IOStatus::NotSupported(path_, "only tables are read at any offset");
+      return IOStatus::NotSupported(path_, "random access is only supported for table files");
     }
     if (len == 0) {
       return IOStatus::OK();

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_hash_is_that_of_the_records_whatever_the_way_to_them() {
+    fn state_hash_depends_only_on_the_final_records() {
         let end = [("a", "1"), ("b", "2"), ("c", "3")];
         let empty = Base::of(&[]);
         let mut straight = Overlay::new(&empty, SPACE, StateHash::default());

@@ -119,7 +119,7 @@ struct Inner {
 }
 
 impl Rocks {
-    /// Opens the store in a data folder with its keyring. Creates the store if there is none yet.
+    /// Opens the store in a data folder with its keyring. Creates the store if it does not exist.
     ///
     /// Blocks while the write-ahead log is replayed.
     ///
@@ -218,7 +218,7 @@ impl Rocks {
 }
 
 fn exists(path: &Path) -> Result<bool> {
-    path.try_exists().map_err(|error| file_error("cannot be looked for", path, &error))
+    path.try_exists().map_err(|error| file_error("cannot be accessed", path, &error))
 }
 
 fn file_error(what: &str, path: &Path, error: &io::Error) -> Error {
@@ -230,8 +230,8 @@ fn create(folder: &Path, store: &Path, keyring: &Keyring, env: &rocksdb::Env) ->
     match sentinel::newest(folder, keyring)? {
         Some(sentinel) if sentinel.sequence > sentinel::FIRST_SEQUENCE => {
             return Err(Error::Folder(format!(
-                "{} is gone, but the sentinel in {SENTINEL_FOLDER} says that there was one; restore it from a copy, \
-                 or delete the whole data folder and let the node join anew",
+                "{} is missing, but the sentinel in {SENTINEL_FOLDER} shows that it existed; restore it from a copy, \
+                 or delete the whole data folder and rejoin the cluster",
                 store.display()
             )));
         }
@@ -356,7 +356,7 @@ fn empty_unwritten_log(store: &Path) -> Result<()> {
     if header.len() == FILE_HEADER_BYTES && header.iter().any(|byte| *byte != 0) {
         return Ok(());
     }
-    tracing::warn!(path = %path.display(), "the newest write-ahead log was never written; it is taken as empty");
+    tracing::warn!(path = %path.display(), "the newest write-ahead log was never written; treating it as empty");
     file.set_len(0).and_then(|()| file.sync_all()).map_err(failed)
 }
 
@@ -408,7 +408,7 @@ fn full_key(space: Space, key: &[u8]) -> Vec<u8> {
     [prefix(space).as_slice(), key].concat()
 }
 
-/// Returns the first key after all keys with this prefix, or `None` if there is none.
+/// Returns the first key after all keys with this prefix, or `None` if no such key exists.
 fn after_prefix(prefix: &[u8; PREFIX_BYTES]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
@@ -429,13 +429,10 @@ fn place<'a>(space: Space, full_key: &'a [u8]) -> Place<'a> {
 pub(super) fn write_failure(path: &Path, error: &impl std::fmt::Display) -> String {
     let error = error.to_string();
     let what_to_do = match error.to_ascii_lowercase().contains("no space") {
-        true => "make room on its file system",
-        false => "look at its disk and file system",
+        true => "free up disk space",
+        false => "check the disk and file system",
     };
-    format!(
-        "{} cannot be written: {error}; {what_to_do}, then start the node again",
-        path.display()
-    )
+    format!("{} cannot be written: {error}; {what_to_do}, then restart the node", path.display())
 }
 
 const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
@@ -455,7 +452,9 @@ impl Watch {
         let thread = thread::Builder::new()
             .name("store-watch".to_owned())
             .spawn(move || watch(&inner, &ended))
-            .map_err(|error| Error::Engine(format!("no thread to watch the store: {error}")))?;
+            .map_err(|error| {
+                Error::Engine(format!("cannot start the store monitor thread: {error}"))
+            })?;
         Ok(Self { end: Some(end), thread: Some(thread) })
     }
 }
@@ -551,8 +550,7 @@ impl Inner {
     fn check_background(&self) {
         let errors = self.database.property_int_value(BACKGROUND_ERRORS);
         if errors.ok().flatten().is_some_and(|errors| errors > 0) {
-            let error =
-                "a flush or a compaction in the background failed; the lines before say why";
+            let error = "a background flush or compaction failed; see the preceding log lines for the cause";
             let _told = self.fail(&error); // There is no caller to return it to.
         }
     }
@@ -568,14 +566,16 @@ impl Inner {
                 set.map_err(|error| engine(&error))
             });
             if let Err(error) = set {
-                tracing::warn!(table = table.name(), %error, "compaction cannot be switched");
+                tracing::warn!(table = table.name(), %error, "failed to enable or disable compaction");
             }
         }
     }
 
     fn check_working(&self) -> Result<()> {
         match self.failing.why() {
-            Some(why) => Err(Error::Engine(format!("nothing is written after a failure: {why}"))),
+            Some(why) => {
+                Err(Error::Engine(format!("writes are disabled after an earlier failure: {why}")))
+            }
             None => Ok(()),
         }
     }
@@ -603,7 +603,7 @@ impl Inner {
                     let to = match to {
                         Some(to) => full_key(*space, to),
                         None => after_prefix(&prefix(*space)).ok_or_else(|| {
-                            Error::Engine("no range ends after the last space".to_owned())
+                            Error::Engine("the last space has no upper bound".to_owned())
                         })?,
                     };
                     // RocksDB returns an error for a range that ends before it begins. Here such a range is valid and

@@ -161,17 +161,17 @@ impl Room {
             tracing::warn!(
                 free_bytes = free,
                 reserve_bytes = self.reserve_bytes,
-                "the file system of the data folder is full: its reserve is given up for revocations"
+                "the file system of the data folder is full: releasing the disk reserve for revocations"
             );
         } else if !*held && free >= self.reserve_bytes + self.needed_bytes() + margin {
             match allocate(&self.path(), self.reserve_bytes) {
                 Ok(()) => {
                     *held = true;
-                    tracing::info!(reserve_bytes = self.reserve_bytes, "the reserve is held");
+                    tracing::info!(reserve_bytes = self.reserve_bytes, "disk reserve allocated");
                 }
                 // Another process has used the space in the meantime. The next check tries again.
                 Err(error) => {
-                    tracing::warn!(%error, "the reserve cannot be restored yet");
+                    tracing::warn!(%error, "the disk reserve cannot be restored yet");
                     remove(&self.path()).map_err(|error| failed(&self.path(), &error))?;
                 }
             }
@@ -218,18 +218,20 @@ impl Room {
         let (free_mib, needed_mib) = (free >> 20, self.needed_bytes() >> 20);
         match level {
             _ if before == level => {}
-            Level::Enough => tracing::info!(free_mib, "there is room again: writes are taken"),
+            Level::Enough => {
+                tracing::info!(free_mib, "disk space is available again: accepting writes")
+            }
             Level::Low => tracing::warn!(
                 free_mib,
                 needed_mib,
                 folder = %self.folder.display(),
-                "the file system of the data folder is full: writes are refused until there is room again; reads and \
-                 revocations go on"
+                "the file system of the data folder is full: writes are refused until space is freed; reads and \
+                 revocations still work"
             ),
             Level::None => tracing::error!(
                 free_mib,
                 folder = %self.folder.display(),
-                "the file system of the data folder is full and the reserve used up: revocations are refused too"
+                "the file system of the data folder is full and the reserve is used up: revocations are refused too"
             ),
         }
     }
@@ -240,13 +242,16 @@ impl Room {
 
     fn free(&self) -> Result<u64> {
         (self.probe)(&self.folder).map_err(|error| {
-            Error::Engine(format!("the room of {} is not known: {error}", self.folder.display()))
+            Error::Engine(format!(
+                "cannot determine the free space of {}: {error}",
+                self.folder.display()
+            ))
         })
     }
 }
 
 fn failed(path: &Path, error: &io::Error) -> Error {
-    Error::Engine(format!("the reserve {} cannot be changed: {error}", path.display()))
+    Error::Engine(format!("cannot update the reserve file {}: {error}", path.display()))
 }
 
 /// Returns the free bytes for users other than root.
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_is_given_up_in_need_and_taken_back() {
+    fn reserve_is_released_when_needed_and_restored() {
         let folder = tempfile::tempdir().unwrap();
         let used = Arc::new(AtomicU64::new(0));
         let room = room(folder.path(), 100 * MIB, &used);
@@ -339,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_would_not_fit_finds_the_reserve_given_up() {
+    fn reserve_is_released_before_a_write_that_would_not_fit() {
         let folder = tempfile::tempdir().unwrap();
         let used = Arc::new(AtomicU64::new(0));
         let room = room(folder.path(), 100 * MIB, &used);
@@ -350,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_without_its_blocks_is_made_anew() {
+    fn sparse_reserve_file_is_recreated() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(RESERVE_FILE);
         File::create(&path).unwrap().set_len(RESERVE).unwrap();

@@ -96,7 +96,7 @@ impl Rotation {
     pub fn start(store: Arc<Rocks>, others: Others) -> Result<Self> {
         let mut state = State::default();
         for group in store.rotating() {
-            tracing::info!(%group, "a rotation of a data key goes on");
+            tracing::info!(%group, "resuming a data key rotation");
             state.enqueue(Subject::Group(group));
         }
         if store.file_key_versions().len() > 1 {
@@ -108,7 +108,9 @@ impl Rotation {
         let thread = thread::Builder::new()
             .name("rotation".to_owned())
             .spawn(move || working.run())
-            .map_err(|error| Error::Engine(format!("no thread for rotations: {error}")))?;
+            .map_err(|error| {
+                Error::Engine(format!("cannot start the key rotation thread: {error}"))
+            })?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -202,12 +204,12 @@ impl Shared {
                 // The group and all its keys were deleted in the meantime.
                 Err(Ended::Failed(Error::NoKey(_))) => Phase::Done,
                 Err(Ended::Failed(error)) => {
-                    tracing::error!(?subject, %error, "a rotation of a key stopped; the older key stays");
+                    tracing::error!(?subject, %error, "key rotation stopped; keeping the old key");
                     Phase::Stopped(error.to_string())
                 }
             };
             if phase == Phase::Done {
-                tracing::info!(?subject, "a key was rotated, and the older one destroyed");
+                tracing::info!(?subject, "key rotation completed; the old key was destroyed");
             }
             self.tell(subject, |progress| progress.phase = phase.clone());
         }

@@ -83,7 +83,7 @@ struct State {
     refused: String,
     /// True if logs have grown since the last call of [`Sentinel::tick`].
     grown: bool,
-    /// The sequence number of the record in each slot, or 0 if there is none.
+    /// The sequence number of the record in each slot, or 0 if the slot is empty.
     written: [u64; SLOTS],
     durable: usize,
     syncing: Option<usize>,
@@ -111,11 +111,11 @@ impl Sentinel {
     pub fn open(folder: &Path, keyring: &Arc<Keyring>) -> Result<(Self, Option<proto::Sentinel>)> {
         if newest(folder, keyring)?.is_none() {
             let store = folder.join(STORE_FOLDER);
-            let lived = store.try_exists().map_err(|error| failed("look for", &store, &error))?;
+            let lived = store.try_exists().map_err(|error| failed("access", &store, &error))?;
             if lived {
                 return Err(Error::Folder(format!(
-                    "{} has no sentinel, so nobody can tell whether its log is whole; restore `{SENTINEL_FOLDER}` \
-                     from a copy, or delete the whole data folder and let the node join anew",
+                    "{} has no sentinel, so its log cannot be verified as complete; restore `{SENTINEL_FOLDER}` from \
+                     a copy, or delete the whole data folder and rejoin the cluster",
                     folder.display()
                 )));
             }
@@ -159,7 +159,7 @@ impl Sentinel {
                 let shared = Arc::clone(&shared);
                 move || shared.sync_until_closed()
             })
-            .map_err(|error| Error::Engine(format!("no thread for the sentinel: {error}")))?;
+            .map_err(|error| Error::Engine(format!("cannot start the sentinel thread: {error}")))?;
         let recorded = (newest.sequence > FIRST_SEQUENCE).then_some(newest);
         Ok((Self { shared, syncer: Some(syncer) }, recorded))
     }
@@ -343,7 +343,7 @@ impl State {
         (0..SLOTS)
             .filter(|slot| !taken(slot))
             .min_by_key(|slot| self.written[*slot])
-            .expect("of four slots two are free")
+            .expect("two of the four slots are free")
     }
 
     fn is_durable(&self, sequence: u64) -> bool {
@@ -504,7 +504,7 @@ pub(super) fn newest(folder: &Path, keyring: &Keyring) -> Result<Option<proto::S
 pub(super) fn verify(folder: &Path, keyring: &Keyring) -> Result<()> {
     match newest(folder, keyring)? {
         Some(newest) => reseal::check_keyring(folder, keyring, newest.keyring_revision),
-        None => Err(Error::Folder("there is none".to_owned())),
+        None => Err(Error::Folder("the sentinel is missing".to_owned())),
     }
 }
 
@@ -514,8 +514,8 @@ fn slot_path(folder: &Path, slot: usize) -> PathBuf {
 
 fn damaged(folder: &Path) -> Error {
     Error::Folder(format!(
-        "no slot of the sentinel in {} authenticates; it was changed or damaged. Restore it from a copy, or delete \
-         the whole data folder and let the node join anew",
+        "the sentinel in {} has no valid slot; it was changed or damaged. Restore it from a copy, or delete the \
+         whole data folder and rejoin the cluster",
         folder.join(SENTINEL_FOLDER).display()
     ))
 }
@@ -577,8 +577,9 @@ fn check(expected: &SentinelGroup, last_log_id: Option<&LogId>, vote: Option<&Vo
     if newer {
         return Ok(());
     }
-    let is = vote.map_or_else(|| "none".to_owned(), |vote| format!("of term {}", vote.term));
-    refuse(group, &format!("has the vote {is}, but one of term {} was synced", was.term))
+    let is =
+        vote.map_or_else(|| "no vote".to_owned(), |vote| format!("a vote of term {}", vote.term));
+    refuse(group, &format!("has {is}, but a vote of term {} was synced", was.term))
 }
 
 fn show(position: Option<(u64, u64)>) -> String {
@@ -590,8 +591,8 @@ fn show(position: Option<(u64, u64)>) -> String {
 
 fn refuse(group: u64, why: &str) -> Result<()> {
     Err(Error::Folder(format!(
-        "the log of group {group} {why}: it was cut, damaged, or replaced by an older copy. This node must not take \
-         part with it: delete the whole data folder and let the node join anew"
+        "the log of group {group} {why}: it was truncated, damaged, or replaced by an older copy. This node cannot \
+         safely use it: delete the whole data folder and rejoin the cluster"
     )))
 }
 
@@ -631,7 +632,7 @@ mod tests {
             (Some((3, 9)), vote, Some("index 9 of term 3")),
             (Some((2, 99)), vote, Some("index 99 of term 2")),
             (None, vote, Some("nothing")),
-            (Some((3, 10)), None, Some("vote none")),
+            (Some((3, 10)), None, Some("has no vote")),
             (Some((3, 10)), Some((2, 1, true)), Some("of term 2")),
             (Some((3, 10)), Some((3, 1, false)), Some("of term 3")),
         ] {
@@ -646,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_recorded_is_found_again_and_what_was_forgotten_is_not() {
+    fn recorded_groups_persist_and_forgotten_groups_do_not() {
         let (_parent, folder, keyring) = data();
         let (sentinel, recorded) = Sentinel::open(&folder, &keyring).unwrap();
         assert_eq!(recorded, None);
@@ -670,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_checkpoint_of_the_audit_log_is_found_again() {
+    fn last_audit_checkpoint_persists() {
         let (_folder, path, keyring) = data();
         let (sentinel, _) = Sentinel::open(&path, &keyring).unwrap();
         let checkpoint = AuditCheckpoint { sequence: 7, hash: vec![3; 32], ..Default::default() };
@@ -682,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_slot_gives_way_to_the_one_before() {
+    fn torn_slot_falls_back_to_the_previous_one() {
         let (_parent, folder, keyring) = data();
         let (sentinel, _) = Sentinel::open(&folder, &keyring).unwrap();
         for index in 1..=20 {
@@ -713,7 +714,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_does_not_open_in_another_place() {
+    fn moved_slot_does_not_open() {
         let (_parent, folder, keyring) = data();
         create(&folder, &keyring).unwrap();
         fs::copy(slot_path(&folder, 0), slot_path(&folder, 1)).unwrap();
@@ -731,7 +732,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_final_and_told_once() {
+    fn failure_is_permanent_and_reported_once() {
         let (_parent, folder, keyring) = data();
         let (sentinel, _) = Sentinel::open(&folder, &keyring).unwrap();
         let (sender, told) = mpsc::channel();

@@ -23,8 +23,8 @@ pub fn page_with(status: StatusCode, template: &impl Template) -> Response {
     match template.render() {
         Ok(text) => (status, Html(text)).into_response(),
         Err(error) => {
-            tracing::error!(%error, "a page could not be written");
-            let why = "The page could not be created. See the log of the node.\n";
+            tracing::error!(%error, "failed to render a page");
+            let why = "The page could not be rendered. See the node's log for details.\n";
             (StatusCode::INTERNAL_SERVER_ERROR, Html(why)).into_response()
         }
     }
@@ -115,7 +115,7 @@ impl IntoResponse for Box<Refused> {
     }
 }
 
-/// Returns the reason of an error (google.rpc.ErrorInfo), such as `NO_LEADER`; empty if there is none.
+/// Returns the reason of an error (google.rpc.ErrorInfo), such as `NO_LEADER`; empty if it is missing.
 pub fn reason(status: &Status) -> String {
     status.get_details_error_info().map(|info| info.reason).unwrap_or_default()
 }

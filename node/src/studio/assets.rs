@@ -72,7 +72,11 @@ fn path(asset: &Asset) -> String {
 /// `GET /studio/assets/{name}`. Public, because the files contain nothing of the cluster.
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(asset) = [&STYLE, &SCRIPT, &ICON].into_iter().find(|asset| asset.name == name) else {
-        return answer::alone(StatusCode::NOT_FOUND, "No such file", "There is no such file here.");
+        return answer::alone(
+            StatusCode::NOT_FOUND,
+            "File not found",
+            "The requested file does not exist.",
+        );
     };
     let is_short = !asset.short.is_empty() && compress::accepts_gzip(&headers);
     let mut response = match is_short {

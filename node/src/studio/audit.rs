@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_goes_on_after_the_last_record_that_it_has() {
+    fn live_stream_resumes_after_the_last_received_record() {
         for (header, after, expected) in [
             (None, "", None),
             (None, "7", Some(7)),
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_followed_is_what_is_shown() {
+    fn live_stream_uses_the_filters_of_the_page() {
         let asked = PageRequest {
             outcome: "denied".into(),
             page: "token".into(),
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_shown_in_the_terms_of_the_page() {
+    fn audit_records_use_display_names() {
         let disabled = AuditField { name: "disabled".into(), value: "true".into() };
         for (operation, asked, outcome, expected) in [
             ("disable-certificate", vec![disabled], AuditOutcome::Applied, "disable-certificate"),
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn days_are_whole_and_what_is_no_day_bounds_nothing() {
+    fn date_filters_cover_whole_days_and_ignore_invalid_dates() {
         assert_eq!(bounds_of("2026-11-22"), (1_795_305_600_000, 1_795_391_999_999));
         for nothing in ["", "yesterday", "2026-13-01", "2026-11-22T10:00"] {
             assert_eq!(bounds_of(nothing), (0, 0), "{nothing}");

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn no_sample_is_said_and_not_drawn() {
+    fn chart_without_samples_shows_a_placeholder() {
         for nodes in [vec![], vec![node(&[])], vec![node(&[sample(400, 7, 7)])]] {
             let chart = Hour::until(NOW).rates(&nodes);
             assert!(chart.is_empty());
@@ -317,12 +317,12 @@ mod tests {
         assert!(rates.summary.starts_with("Last hour: 40 calls, peak 4 per second, 0 denied"));
         let latencies = hour.latencies(&nodes);
         assert_eq!(latencies.top, "10\u{202f}ms");
-        assert_eq!(drawn(&latencies), ["M359 55h.01", "M359 10h.01"], "where no call was, no time");
+        assert_eq!(drawn(&latencies), ["M359 55h.01", "M359 10h.01"], "no latency without calls");
         assert_eq!(latencies.lines[1].last, "9\u{202f}ms");
     }
 
     #[test]
-    fn refusals_and_failures_are_a_line_of_their_own() {
+    fn denied_and_failed_calls_have_a_separate_line() {
         let wrong = Sample { denied: 3, failed: 2, ..sample(0, 10, 1) };
         let chart = Hour::until(NOW).rates(&[node(&[wrong])]);
         assert_eq!(drawn(&chart), ["M359 0h.01", "M359 50h.01"]);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_holds_the_words_and_nothing_that_its_policy_forbids() {
+    fn chart_has_labels_and_complies_with_the_csp() {
         let page = Hour::until(NOW).rates(&[node(&[sample(1, 5, 1), sample(0, 5, 1)])]);
         let page = rendered(&page);
         for part in ["<title", "<desc", "role=\"img\"", "aria-labelledby", "1 hour ago", "now"] {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_nobody_expects_draw_something() {
+    fn extreme_values_still_render() {
         let odd = Sample { calls: u64::MAX, p99_us: u64::MAX, ..sample(0, 1, 1) };
         let none = Sample { duration_ms: 0, ..sample(1, 1, 1) };
         let far = Sample { from_unix_ms: i64::MIN, ..sample(1, 1, 1) };
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spark_is_a_minute_a_point() {
+    fn sparkline_has_one_point_per_minute() {
         let samples: Vec<Sample> = (0..12).rev().map(|ago| sample(ago, 20, 1)).collect();
         let (path, words) = Hour::until(NOW).spark(&node(&samples));
         assert_eq!(path, "M58 0L59 0");

@@ -179,7 +179,7 @@ fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<Refused> {
              page, and create a new one."
         }
         (false, true) => {
-            "The cluster did not answer in time. If a token was created, it is listed on the cluster page and can be \
+            "The cluster did not respond in time. If a token was created, it is listed on the cluster page and can be \
              revoked there, but it cannot be shown again. Create a new one."
         }
         (false, false) => &wrong.why,

@@ -121,18 +121,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pages_are_compressed_for_pages_of_this_origin_and_people_alone() {
+    async fn pages_are_compressed_only_for_same_origin_or_user_initiated_requests() {
         let gzip = ("accept-encoding", "br, gzip");
         for (site, expected) in
             [("same-origin", true), ("none", true), ("same-site", false), ("cross-site", false)]
         {
             let headers = [gzip, ("sec-fetch-site", site)];
             assert_eq!(compressed("GET", &headers, page()).await, expected, "{site}");
-            assert!(!compressed("POST", &headers, page()).await, "an answer to POST, {site}");
+            assert!(!compressed("POST", &headers, page()).await, "a response to POST, {site}");
         }
-        assert!(!compressed("GET", &[gzip], page()).await, "who does not say where it comes from");
+        assert!(!compressed("GET", &[gzip], page()).await, "a request without Sec-Fetch-Site");
         let own = ("sec-fetch-site", "same-origin");
-        assert!(!compressed("GET", &[own], page()).await, "who does not understand it");
+        assert!(!compressed("GET", &[own], page()).await, "a client without gzip support");
         let refusal = (StatusCode::FORBIDDEN, Html(page_text())).into_response();
         assert!(!compressed("GET", &[gzip, own], refusal).await, "a refusal");
         assert!(!compressed("GET", &[gzip, own], page_text().into_response()).await, "a file");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn codings_are_read_with_their_weights() {
+    fn accept_encoding_respects_quality_values() {
         for (text, expected) in [
             ("gzip", true),
             ("br, GZIP;q=0.5", true),

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_has_less_time_than_its_page_unless_it_asks_for_even_less() {
+    async fn call_timeout_is_capped_below_the_page_timeout() {
         let told = axum::routing::any(|headers: HeaderMap| async move {
             headers.get(TIMEOUT_HEADER).unwrap().to_str().unwrap().to_owned()
         });
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cookie_stays_on_this_host_and_away_from_scripts() {
+    fn session_cookie_is_host_only_and_http_only() {
         let cookie = session_cookie("abc", 7200).unwrap();
         assert_eq!(
             cookie.to_str().unwrap(),

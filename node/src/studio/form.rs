@@ -102,12 +102,9 @@ impl IntoResponse for Broken {
     fn into_response(self) -> Response {
         let (status, why) = match self {
             Self::NoForm => {
-                (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The request is not a form with files.")
+                (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The request is not a multipart form.")
             }
-            Self::Cut => (
-                StatusCode::BAD_REQUEST,
-                "The form was not received completely, or cannot be read.",
-            ),
+            Self::Cut => (StatusCode::BAD_REQUEST, "The form data is incomplete or malformed."),
             Self::Fields => (StatusCode::BAD_REQUEST, "This form has too many fields."),
             Self::Large => (StatusCode::PAYLOAD_TOO_LARGE, "The file is too large."),
             Self::Text => (StatusCode::BAD_REQUEST, "A field of this form is not valid UTF-8."),
@@ -150,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_form_over_its_bound_is_read_to_its_end_before_it_is_answered() {
+    async fn oversized_form_is_drained_before_the_response() {
         let bound = limits::STUDIO_FORM_BYTES_MAX >> 20;
         for mebibytes in [bound, bound + 5, 2 * bound] {
             let (answer, read) = sent(mebibytes).await;
@@ -162,6 +159,6 @@ mod tests {
         assert_eq!(answer.err(), Some(StatusCode::PAYLOAD_TOO_LARGE));
         assert!(read <= (limits::STUDIO_FORM_BYTES_DRAINED >> 20) + 1, "{read}");
         let (form, _) = sent(0).await;
-        assert!(form.unwrap().files.is_empty(), "an empty file was not chosen");
+        assert!(form.unwrap().files.is_empty(), "an empty file counts as no file");
     }
 }

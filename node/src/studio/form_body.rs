@@ -47,7 +47,7 @@ impl<T: DeserializeOwned> FromRequest<Contract> for FormBody<T> {
             Ok(content) => content,
             Err(Unread::TooLarge) => return Err(too_large()),
             Err(Unread::Broken) => {
-                let why = "The form was not received completely.";
+                let why = "The form data is incomplete.";
                 return Err(answer::plain_refusal(StatusCode::BAD_REQUEST, why));
             }
         };
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_body_over_its_bound_is_read_to_its_end_and_not_kept() {
+    async fn oversized_body_is_drained_and_discarded() {
         let body = |sizes: &[usize]| {
             let pieces: Vec<Result<Bytes, std::io::Error>> =
                 sizes.iter().map(|size| Ok(Bytes::from(vec![b'a'; *size]))).collect();

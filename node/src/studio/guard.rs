@@ -121,21 +121,21 @@ fn words(status: StatusCode) -> (&'static str, &'static str) {
     match status {
         StatusCode::NOT_FOUND => ("Page not found", "There is no page at this address."),
         StatusCode::METHOD_NOT_ALLOWED => {
-            ("Request refused", "This address does not support this kind of request.")
+            ("Request refused", "This URL does not support the request method.")
         }
         StatusCode::PAYLOAD_TOO_LARGE => ("Too large", "The form or file is too large."),
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => (
             "Invalid request",
-            "A field of the address or form is missing or malformed. Reload the page and try again.",
+            "A URL parameter or form field is missing or malformed. Reload the page and try again.",
         ),
         StatusCode::UNSUPPORTED_MEDIA_TYPE => (
             "Invalid request",
             "The request has an unsupported content type. Reload the page and try again.",
         ),
         status if status.is_client_error() => {
-            ("Request refused", "This request cannot be answered.")
+            ("Request refused", "The request could not be processed.")
         }
-        _ => ("Internal error", "The page could not be created. See the log of the node."),
+        _ => ("Internal error", "The page could not be rendered. See the node's log for details."),
     }
 }
 
@@ -144,14 +144,14 @@ fn same_origin(request: &Request) -> Result<(), &'static str> {
     let headers = request.headers();
     let site = headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
     if site.is_some_and(|site| site != b"same-origin") {
-        return Err("This form was sent by a page of another site.");
+        return Err("This form was submitted from another site.");
     }
     let Some(origin) = headers.get(header::ORIGIN) else {
         return match site {
             Some(_) => Ok(()),
             None => Err(
-                "The browser did not say which page sent this form (no Origin and no Sec-Fetch-Site header). \
-                 Use a current browser or the command line.",
+                "The origin of this form could not be verified (no Origin or Sec-Fetch-Site header). \
+                 Use an up-to-date browser or the command line.",
             ),
         };
     };
@@ -165,7 +165,7 @@ fn same_origin(request: &Request) -> Result<(), &'static str> {
     if same {
         return Ok(());
     }
-    Err("This form was sent by a page of another origin.")
+    Err("This form was submitted from another origin.")
 }
 
 /// Returns the host that the client requested: `:authority` in HTTP/2, `Host` in HTTP/1.1.

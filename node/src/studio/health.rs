@@ -67,11 +67,11 @@ impl Quorum {
         }
         Some(match answering.cmp(&needed) {
             std::cmp::Ordering::Less => bad(format!(
-                "No quorum: {answering} of {voters} voters online, {needed} needed. Nothing can be written until more \
-                 voters are back."
+                "No quorum: {answering} of {voters} voters online, {needed} needed. Writes are unavailable until more \
+                 voters are online."
             )),
             std::cmp::Ordering::Equal => warn(format!(
-                "{answering} of {voters} voters online (quorum: {needed}). No further voter may fail."
+                "{answering} of {voters} voters online (quorum: {needed}). One more voter failure will cause a loss of quorum."
             )),
             std::cmp::Ordering::Greater => {
                 warn(format!("{answering} of {voters} voters online (quorum: {needed})."))
@@ -105,10 +105,12 @@ fn of_node(status: &NodeStatus, now: i64) -> Vec<Trouble> {
     }
     let mut all = Vec::new();
     if !status.authorization_fresh {
-        all.push(bad(format!("Node {name} has no contact to the leader and refuses calls.")));
+        all.push(bad(format!(
+            "Node {name} has lost contact with the leader and is rejecting calls."
+        )));
     }
     if status.disk_full {
-        all.push(bad(format!("The disk of node {name} is full. Writes are refused.")));
+        all.push(bad(format!("The disk on node {name} is full. Writes are rejected.")));
     } else if !status.disk_reserve_held {
         all.push(warn(format!("Node {name} is using its reserved disk space.")));
     }
@@ -145,10 +147,7 @@ fn of_groups(nodes: &[NodeStatus]) -> Vec<Trouble> {
             *first != &group.state_hash
         });
         if differs {
-            all.push(bad(format!(
-                "{} differs between nodes. Check the log of the nodes.",
-                called(name)
-            )));
+            all.push(bad(format!("{} differs between nodes. Check the node logs.", called(name))));
         }
     }
     all
@@ -203,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_is_well_has_no_trouble() {
+    fn healthy_cluster_reports_no_problems() {
         check(&[], &[]);
         let well: Vec<_> =
             ["n1", "n2", "n3"].map(|name| holding(node(name, true), "sales", 2, "aa")).into();
@@ -214,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_silent_are_named_and_the_quorum_is_counted() {
+    fn unreachable_nodes_and_quorum_are_reported() {
         use Grade::{Bad, Warn};
         let nodes = |up: &[bool]| -> Vec<NodeStatus> {
             (1..).zip(up).map(|(at, up)| node(&format!("n{at}"), *up)).collect()
         };
         check(
             &nodes(&[true, true, false]),
-            &[(Bad, "n3 is unreachable"), (Warn, "No further voter")],
+            &[(Bad, "n3 is unreachable"), (Warn, "One more voter failure")],
         );
         check(
             &nodes(&[true, false, false]),
@@ -234,11 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn every_trouble_of_a_node_is_told() {
+    fn every_node_problem_is_reported() {
         use Grade::{Bad, Warn};
         let well = || node("n1", true);
         for (status, grade, part) in [
-            (NodeStatus { authorization_fresh: false, ..well() }, Bad, "no contact"),
+            (NodeStatus { authorization_fresh: false, ..well() }, Bad, "lost contact"),
             (NodeStatus { disk_full: true, ..well() }, Bad, "is full"),
             (NodeStatus { disk_reserve_held: false, ..well() }, Warn, "reserve"),
             (NodeStatus { certificate_not_after_unix_ms: NOW - 1, ..well() }, Bad, "has expired"),

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_seen_is_shown_by_its_number() {
+    fn invisible_characters_are_shown_as_code_points() {
         for (text, expected) in [
             ("plain", "plain"),
             ("", ""),

@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_in_leads_to_pages_of_the_studio_alone() {
+    fn login_redirects_only_to_studio_pages() {
         for to in [
             "/studio",
             "/studio?x=y",
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn who_must_log_in_first_is_led_there_and_back() {
+    fn visitor_without_a_session_is_redirected_to_login_and_back() {
         let check = |method: &str, uri: &str, site: &str, status: StatusCode, location: &str| {
             let request = axum::http::Request::builder().method(method).uri(uri);
             let request = request.header("sec-fetch-site", site).body(()).unwrap();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_and_lengths_are_read_as_people_type_them() {
+    fn codes_and_session_lengths_are_parsed_leniently() {
         assert_eq!(digits(" 123 456\n"), "123456");
         assert_eq!(seconds("30"), 1800);
         assert_eq!(seconds("x"), 0);

@@ -205,14 +205,15 @@ impl Votes {
     #[must_use]
     pub fn remaining(&self) -> String {
         match self.all {
-            0 => "No voter remains: nothing can be changed any more.".to_owned(),
-            1 => "One voter remains, and it must not fail.".to_owned(),
-            all => format!("{all} voters remain {}", self.tolerance()),
+            0 => "No voters will remain: the cluster will be unable to accept writes.".to_owned(),
+            1 => "Only one voter will remain, so the cluster cannot tolerate a voter failure."
+                .to_owned(),
+            all => format!("The cluster will have {all} voters {}", self.tolerance()),
         }
     }
 
     /// Returns a sentence with the number of voters, and how many of them may fail. `begin` is its beginning, such as
-    /// "The cluster then has".
+    /// "The cluster will have".
     #[must_use]
     pub fn words(&self, begin: &str) -> String {
         format!("{begin} {} {}", words::several(self.all as u64, "voter"), self.tolerance())
@@ -220,11 +221,11 @@ impl Votes {
 
     fn tolerance(&self) -> String {
         let fails = match self.may_fail() {
-            0 => "none of them may fail".to_owned(),
-            1 => "one of them may fail".to_owned(),
-            more => format!("{more} of them may fail"),
+            0 => "cannot tolerate a voter failure".to_owned(),
+            1 => "can tolerate 1 voter failure".to_owned(),
+            more => format!("can tolerate {more} voter failures"),
         };
-        format!("(quorum: {}): {fails}.", self.quorum())
+        format!("(quorum: {}) and {fails}.", self.quorum())
     }
 }
 
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_say_how_many_may_fail() {
+    fn votes_report_fault_tolerance() {
         for (all, quorum, may_fail) in
             [(0, 1, 0), (1, 1, 0), (2, 2, 0), (3, 2, 1), (4, 3, 1), (5, 3, 2), (7, 4, 3)]
         {
@@ -263,11 +264,13 @@ mod tests {
             assert_eq!(votes.decides(), all > 0);
         }
         assert!(!Votes { all: 3, answering: 1 }.decides());
-        assert!(Votes { all: 2, answering: 2 }.remaining().contains("none of them may fail"));
+        assert!(
+            Votes { all: 2, answering: 2 }.remaining().contains("cannot tolerate a voter failure")
+        );
     }
 
     #[test]
-    fn states_are_compared_at_one_index_alone() {
+    fn states_are_compared_only_at_the_same_index() {
         let check = |states: &[(u64, &str)], expected: &[Same]| {
             let nodes = (1..).zip(states).map(|(id, (applied, hash))| {
                 node(id, "voter", true, &[("cluster", *applied, hash)])
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_told_by_what_all_nodes_know() {
+    fn group_status_combines_the_reports_of_all_nodes() {
         let nodes = vec![
             node(1, "voter", true, &[("cluster", 9, "a"), ("sales", 5, "x")]),
             node(2, "voter", true, &[("sales", 3, "y"), ("cluster", 9, "a")]),

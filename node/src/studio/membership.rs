@@ -119,7 +119,7 @@ impl Action {
             Self::Demote => "is already a learner",
             Self::Transfer if members.leads(node) => "is already the leader",
             Self::Transfer => "is a learner, and only a voter can be the leader",
-            Self::Remove => "is already removed",
+            Self::Remove => "has already been removed",
         };
         format!("Not possible: {name} {is}.")
     }
@@ -152,23 +152,23 @@ impl Action {
         let mut told = Vec::new();
         if votes.decides() && !then.decides() {
             told.push(format!(
-                "Only {} of then {} voters would be online: the cluster would lose its quorum.",
+                "Only {} of {} voters would be online: the cluster would lose its quorum.",
                 then.answering, then.all
             ));
         }
         if members.leads(node) && self != Self::Transfer {
             told.push(
-                "This node is the leader. Another voter takes over first; calls wait until then."
+                "This node is the leader. Leadership is transferred to another voter first, which briefly delays calls."
                     .to_owned(),
             );
         }
         match self {
             Self::Promote => {
-                told.push("The node votes as soon as it has caught up.".to_owned());
-                told.push(then.words("The cluster then has"));
+                told.push("The node becomes a voter when it has caught up.".to_owned());
+                told.push(then.words("The cluster will have"));
                 if then.all.is_multiple_of(2) && then.may_fail() == votes.may_fail() {
                     told.push(
-                        "An even number of voters tolerates no more failures than one voter fewer."
+                        "Growing to an even number of voters does not improve fault tolerance."
                             .to_owned(),
                     );
                 }
@@ -180,7 +180,7 @@ impl Action {
                 told.push(then.remaining());
             }
             Self::Transfer => told.push(
-                "Calls wait for some tens of milliseconds during the change. No data is lost."
+                "Calls are delayed by a few tens of milliseconds during the transfer. No data is lost."
                     .to_owned(),
             ),
             Self::Remove => {
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_says_what_it_would_mean() {
+    fn every_change_lists_its_consequences() {
         let three = [("voter", true), ("voter", true), ("voter", true), ("learner", true)];
         let one_down = [("voter", true), ("voter", true), ("voter", false)];
         let check = |roles: &[(&str, bool)], action: Action, node: usize, expected: &[&str]| {
@@ -363,19 +363,29 @@ mod tests {
             &three,
             Action::Promote,
             3,
-            &["The cluster then has 4 voters", "quorum: 3", "one of them", "even number"],
+            &[
+                "The cluster will have 4 voters",
+                "quorum: 3",
+                "tolerate 1 voter failure",
+                "even number",
+            ],
         );
-        check(&three, Action::Demote, 1, &["2 voters remain", "none of them may fail"]);
+        check(
+            &three,
+            Action::Demote,
+            1,
+            &["will have 2 voters", "cannot tolerate a voter failure"],
+        );
         check(&three, Action::Remove, 0, &["is the leader", "2 voters", "sales loses a replica"]);
         check(&three, Action::Remove, 3, &["3 voters", "No database"]);
         check(&three, Action::Transfer, 1, &["No data is lost"]);
-        check(&one_down, Action::Remove, 2, &["2 voters remain"]);
-        check(&one_down, Action::Demote, 1, &["lose its quorum", "Only 1 of then 2 voters"]);
-        check(&[("voter", true)], Action::Remove, 0, &["No voter remains", "lose its quorum"]);
+        check(&one_down, Action::Remove, 2, &["will have 2 voters"]);
+        check(&one_down, Action::Demote, 1, &["lose its quorum", "Only 1 of 2 voters"]);
+        check(&[("voter", true)], Action::Remove, 0, &["No voters will remain", "lose its quorum"]);
     }
 
     #[test]
-    fn what_is_so_already_is_said_and_not_offered() {
+    fn inapplicable_action_is_disabled_with_a_reason() {
         let members = cluster(&[("voter", true), ("voter", true), ("learner", true)]);
         for (action, node, idle) in [
             (Action::Promote, 0, "n1 is already a voter"),
@@ -395,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_makes_sense_is_offered() {
+    fn only_applicable_actions_are_offered() {
         let members = cluster(&[("voter", true), ("voter", true), ("learner", true)]);
         let offered = |node: usize| -> Vec<&str> {
             let fits = |action: &Action| action.fits(&members.nodes[node], &members);

@@ -45,8 +45,8 @@ fn refused(who: &WhoAmIResponse) -> Option<(&'static str, String, &'static str)>
             "Your browser did not send a client certificate. Rookery has no passwords: import the certificate that your \
              administrator gave you."
                 .to_owned(),
-            "If you have already imported it, restart the browser or use a new private window. Browsers remember that you \
-             selected no certificate.",
+            "If you have already imported it, restart the browser or use a new private window. Browsers remember if you \
+             cancelled the certificate prompt.",
         ));
     }
     if !is_known(who) {
@@ -64,7 +64,7 @@ fn refused(who: &WhoAmIResponse) -> Option<(&'static str, String, &'static str)>
             "Ask an administrator for a new one, and send them the thumbprint below.",
         )),
         "not yet valid" => Some((
-            "Certificate not valid yet",
+            "Certificate not yet valid",
             format!(
                 "Your certificate “{}” is valid from {}.",
                 who.name,
@@ -104,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_has_its_own_words() {
-        let nobody = WhoAmIResponse { state: "no certificate".to_owned(), ..Default::default() };
+    fn every_reason_has_a_distinct_message() {
+        let anonymous = WhoAmIResponse { state: "no certificate".to_owned(), ..Default::default() };
         let unknown = WhoAmIResponse { registered: false, ..who("unknown") };
         let cases = [
-            (nobody, "No certificate", "no passwords"),
+            (anonymous, "No certificate", "no passwords"),
             (unknown, "Unknown certificate", "not registered"),
             (who("expired"), "Expired certificate", "expired on 2026-11-22 08:00 UTC"),
-            (who("not yet valid"), "Certificate not valid yet", "from 2026-11-22 08:00 UTC"),
+            (who("not yet valid"), "Certificate not yet valid", "from 2026-11-22 08:00 UTC"),
             (who("disabled"), "Disabled certificate", "by an administrator"),
         ];
         let mut seen = std::collections::BTreeSet::new();
@@ -119,7 +119,10 @@ mod tests {
             let (told, why, what_to_do) = refused(who).unwrap_or_default();
             assert_eq!(told, *title);
             assert!(why.contains(part), "{why}");
-            assert!(seen.insert(why) && seen.insert(what_to_do.to_owned()), "{title}: said before");
+            assert!(
+                seen.insert(why) && seen.insert(what_to_do.to_owned()),
+                "{title}: duplicate text"
+            );
             let tells = what_to_do.contains("thumbprint below");
             assert_eq!(tells, !who.thumbprint.is_empty(), "{title}");
         }
@@ -127,6 +130,6 @@ mod tests {
             assert!(refused(&who(let_in)).is_none(), "{let_in}");
         }
         let declared = WhoAmIResponse { registered: false, well_known: true, ..who("valid") };
-        assert!(refused(&declared).is_none(), "an administrator whom a configuration declares");
+        assert!(refused(&declared).is_none(), "a well-known admin");
     }
 }

@@ -86,11 +86,11 @@ impl FormError {
         let (field, why) = match (status.code(), reason.as_str()) {
             // The contract's message is for programs, and names fields that a page does not show.
             (Code::DeadlineExceeded, _) => {
-                (String::new(), "The cluster did not answer in time.".to_owned())
+                (String::new(), "The cluster did not respond in time.".to_owned())
             }
             (_, REUSED) => (
                 String::new(),
-                "This form was already submitted with other content. Check the current state, then reload the page and \
+                "This form was already submitted with different values. Check the current state, then reload the page and \
                  submit the form again."
                     .to_owned(),
             ),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_that_was_surely_not_made_is_said_to_be_none() {
+    fn only_definite_failures_are_reported_as_unchanged() {
         let change = Frame::of_a_change();
         for (code, reason, refused) in [
             (Code::InvalidArgument, "INVALID_ARGUMENT", true),
@@ -192,15 +192,18 @@ mod tests {
             let next = wrong.request_id(&change, "id");
             assert_eq!(next == "id", !refused, "{reason}: {next}");
             assert!(!wrong.request_id(&change, "").is_empty());
-            assert!(wrong.unsent().is_refused(), "{reason}: it was only looked");
+            assert!(wrong.unsent().is_refused(), "{reason}: the request was read-only");
             let wrong = FormError::of(&Frame::for_tests(), &status(code, reason), "");
-            assert!(!wrong.is_refused() && !wrong.is_unknown(), "{reason}: nothing was asked for");
-            assert!(!wrong.unsent().is_refused(), "{reason}: nothing was asked for");
+            assert!(
+                !wrong.is_refused() && !wrong.is_unknown(),
+                "{reason}: no change was requested"
+            );
+            assert!(!wrong.unsent().is_refused(), "{reason}: no change was requested");
         }
     }
 
     #[test]
-    fn a_page_does_not_speak_of_what_only_programs_send() {
+    fn errors_do_not_mention_api_only_fields() {
         for (code, reason) in
             [(Code::DeadlineExceeded, "DEADLINE_EXCEEDED"), (Code::InvalidArgument, REUSED)]
         {

@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_still_be_renewed_in_time_comes_first() {
+    fn expiring_certificates_come_before_expired_ones() {
         let mut ends = [300, 50, 110, 100, 99, 1_000, 0];
         ends.sort_by_key(|end| {
             urgency(&Notification { not_after_unix_ms: *end, ..Notification::default() }, 100)
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_says_where_it_ends() {
+    fn capped_count_has_a_plus_sign() {
         let told = [(0, false), (1, false), (2, false), (10_000, true)].map(|(number, more)| {
             let counted = Counted { number, more };
             format!("{} {}", counted.words(), counted.called("database"))

@@ -55,8 +55,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_told_is_not_allowed() {
-        let why = "Needs ReadWrite access to the database; you have Read access (rule B2.4a).";
+    fn unknown_operation_is_denied() {
+        let why = "Needs Read/Write access to the database; you have Read access (rule B2.4a).";
         let told = [("read-document", None), ("put-document", Some(why.to_owned()))];
         let rights = Rights::of(told.map(|(name, why)| (name.to_owned(), why)).into_iter());
         for (operation, may, why_not) in [

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_hides_or_turns_is_written_out() {
+    fn invisible_and_bidi_characters_are_escaped() {
         let check = |text: &str, expected: &str| {
             let mut out = String::new();
             Visible.write_escaped_str(&mut out, text).unwrap();
@@ -82,7 +82,7 @@ mod tests {
     const KEPT: [&str; 3] = ["value", "name", "data-copy"];
 
     #[test]
-    fn what_a_form_sends_back_is_not_rewritten() {
+    fn form_values_are_not_rewritten() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/studio/templates");
         let (mut seen, mut wrong) = (0, Vec::new());
         for (name, text) in templates(&folder) {

@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_stands_in_no_registry_is_not_led_to_a_page_of_it() {
+    async fn well_known_admin_gets_no_link_to_a_certificate_page() {
         for well_known in [false, true] {
             let who = WhoAmIResponse { well_known, ..WhoAmIResponse::default() };
             let frame = Frame::of_one(false, who, &["view-certificate"]);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_of_a_form_is_one_that_the_contract_takes_and_never_the_same() {
+    fn request_ids_are_valid_and_unique() {
         let frame = Frame::for_tests();
         let [one, other] = [frame.request_id(), frame.request_id()];
         assert_ne!(one, other);

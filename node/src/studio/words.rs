@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_told_in_the_unit_that_fits() {
+    fn relative_times_use_a_suitable_unit() {
         let now = 1_800_000_000_000;
         for (ahead, expected) in [
             (5_000, "now"),

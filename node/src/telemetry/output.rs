@@ -99,7 +99,7 @@ impl Shared {
             if dropped != told {
                 tracing::warn!(
                     lines = dropped - told,
-                    "log lines were dropped, because the reader of this log did not keep up"
+                    "log lines were dropped because the log consumer is too slow"
                 );
                 told = dropped;
             }
@@ -107,7 +107,7 @@ impl Shared {
         }
     }
 
-    /// Removes all lines from the buffer. If there are none, waits for up to [`limits::LOG_REPEATS_WINDOW`] and may
+    /// Removes all lines from the buffer. If it is empty, waits for up to [`limits::LOG_REPEATS_WINDOW`] and may
     /// return without lines.
     fn take(&self, lines: &mut Vec<u8>) {
         let mut buffer = self.buffer.lock();
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_does_not_read_stops_nobody_and_loses_lines_that_are_counted() {
+    fn blocked_reader_does_not_block_logging_and_dropped_lines_are_counted() {
         let (mut reader, pipe) = io::pipe().unwrap();
         let output = Output::start(pipe, || {}).unwrap();
         let line = [&[b'x'; 1023][..], b"\n"].concat();
@@ -179,7 +179,10 @@ mod tests {
         output.put(b"the last error\n", limits::LOG_BUFFER_BYTES_MAX + limits::LOG_ERRORS_BYTES);
         let mut read = vec![0; (lines - dropped) * line.len()];
         reader.read_exact(&mut read).unwrap();
-        assert!(read == line.repeat(lines - dropped), "what was kept comes whole and in order");
+        assert!(
+            read == line.repeat(lines - dropped),
+            "the remaining lines are complete and in order"
+        );
         let mut last = [0; 15];
         reader.read_exact(&mut last).unwrap();
         assert_eq!(&last, b"the last error\n");

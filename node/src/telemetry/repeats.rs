@@ -53,7 +53,7 @@ impl Repeats {
     /// Logs a summary of the lines that were suppressed in completed windows.
     pub(super) fn tell(&self) {
         for (lines, message) in self.left_out(Instant::now()) {
-            tracing::info!(lines, message, "repeated log lines were left out");
+            tracing::info!(lines, message, "repeated log lines were suppressed");
         }
     }
 
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_that_repeats_itself_is_cut_short_and_the_others_are_not() {
+    fn only_the_repeating_call_site_is_suppressed() {
         let repeats = Repeats::default();
         let begin = Instant::now();
         let denied = || "denied".to_owned();
@@ -116,7 +116,7 @@ mod tests {
 
         let later = limits::LOG_REPEATS_WINDOW;
         assert_eq!(repeats.left_out(begin + later), [(7, "denied".to_owned())]);
-        assert!(repeats.left_out(begin + later).is_empty(), "it is told once");
+        assert!(repeats.left_out(begin + later).is_empty(), "it is reported once");
         assert!(log(one, later));
     }
 }

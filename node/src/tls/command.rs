@@ -26,7 +26,7 @@ pub fn run_for_identity(words: &[String]) -> Result<Zeroizing<Vec<u8>>, Identity
         secret_output(program, arguments, "certificate command", OUTPUT_BYTES_MAX + 1, TIMEOUT)
             .map_err(|why| unfit(from(), why))?;
     if output.len() > OUTPUT_BYTES_MAX {
-        return Err(unfit(from(), format!("prints more than {OUTPUT_BYTES_MAX} bytes")));
+        return Err(unfit(from(), format!("printed more than {OUTPUT_BYTES_MAX} bytes")));
     }
     Ok(output)
 }

@@ -115,9 +115,9 @@ impl TlsIdentity {
         let chain = CertificateDer::pem_slice_iter(&pem)
             .take(limits::CERTIFICATE_CHAIN_MAX + 1)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|_| content(certificate, "is not PEM"))?;
+            .map_err(|_| content(certificate, "is not in PEM format"))?;
         if chain.is_empty() {
-            return Err(content(certificate, "holds no certificate"));
+            return Err(content(certificate, "contains no certificate"));
         }
         Self::new(chain, read_key(key)?)
     }
@@ -264,14 +264,14 @@ fn read_key(path: &Path) -> Result<Zeroizing<Vec<u8>>, IdentityError> {
     let pem = read_bounded(path, Access::Private)?;
     let mut keys = Vec::new();
     for key in PrivateKeyDer::pem_slice_iter(&pem).take(2) {
-        let mut key = key.map_err(|_| content(path, "is not PEM"))?;
+        let mut key = key.map_err(|_| content(path, "is not in PEM format"))?;
         keys.push(Zeroizing::new(key.secret_der().to_vec()));
         key.zeroize();
     }
     match (keys.pop(), keys.is_empty()) {
         (Some(key), true) => Ok(key),
-        (Some(_), false) => Err(content(path, "holds more than one private key")),
-        (None, _) => Err(content(path, "holds no unencrypted private key")),
+        (Some(_), false) => Err(content(path, "contains more than one private key")),
+        (None, _) => Err(content(path, "contains no unencrypted private key")),
     }
 }
 
@@ -321,7 +321,8 @@ fn within_its_folder(path: &Path, real: &Path) -> Result<(), IdentityError> {
     if real.starts_with(&folder) {
         return Ok(());
     }
-    let why = "is a link that leads out of its folder; give the key's own path".to_owned();
+    let why = "is a symbolic link that points outside its folder; specify the real path of the key"
+        .to_owned();
     Err(IdentityError::Exposed { path: path.to_owned(), why })
 }
 
@@ -329,12 +330,14 @@ fn closed_to_others(path: &Path, metadata: &fs::Metadata) -> Result<(), Identity
     let exposed = |why| Err(IdentityError::Exposed { path: path.to_owned(), why });
     let mode = metadata.mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return exposed(format!("is open to other users (mode {mode:04o}); run `chmod 600` on it"));
+        return exposed(format!(
+            "is accessible to other users (mode {mode:04o}); run `chmod 600` on it"
+        ));
     }
     let user = crate::os::effective_user();
     if metadata.uid() != user {
         return exposed(format!(
-            "belongs to user {}, not to user {user} whom this process runs as",
+            "is owned by user {}, but this process runs as user {user}",
             metadata.uid()
         ));
     }

@@ -30,7 +30,11 @@ impl TlsIdentity {
     /// # Errors
     /// The key supports none of the schemes.
     pub fn sign(&self, message: &[u8]) -> Result<Signed, rustls::Error> {
-        let unfit = || rustls::Error::General("the key signs with none of the schemes".to_owned());
+        let unfit = || {
+            rustls::Error::General(
+                "the key does not support any of the accepted signature schemes".to_owned(),
+            )
+        };
         let signer = self.signing_key().choose_scheme(SCHEMES).ok_or_else(unfit)?;
         let signature = signer.sign(message)?;
         Ok(Signed { scheme: u32::from(u16::from(signer.scheme())), signature })

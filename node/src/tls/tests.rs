@@ -81,7 +81,7 @@ const TLS13: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 const TLS12: &[&SupportedProtocolVersion] = &[&rustls::version::TLS12];
 
 #[test]
-fn pinned_client_accepts_one_certificate_and_learns_nothing_from_names() {
+fn pinned_client_accepts_one_certificate_and_ignores_names() {
     let (server, other) = (CurrentIdentity::new(identity("n1")), identity("n1"));
     let client = CurrentIdentity::new(identity("n2"));
     let config = peer_port_config(&server).unwrap();
@@ -167,7 +167,7 @@ fn sessions_are_never_resumed() {
 }
 
 #[test]
-fn listeners_demand_versions_and_certificates() {
+fn listeners_enforce_tls_versions_and_client_certificates() {
     struct Case {
         name: &'static str,
         server: fn(&Arc<CurrentIdentity>) -> Result<Arc<ServerConfig>, rustls::Error>,
@@ -254,7 +254,7 @@ fn a_replaced_identity_is_served_from_the_next_handshake_on() {
 }
 
 #[test]
-fn the_peer_port_speaks_h2_alone() {
+fn the_peer_port_accepts_only_h2() {
     let server = CurrentIdentity::new(identity("n1"));
     let client = CurrentIdentity::new(identity("n2"));
     let mut pinned = pinned_client_config(client.load(), &[server.load().thumbprint()]).unwrap();
@@ -275,7 +275,7 @@ fn write(path: &Path, text: &str, mode: u32) {
 }
 
 #[test]
-fn key_files_must_be_closed_and_fit_their_certificate() {
+fn key_files_must_be_private_and_match_their_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     fs::create_dir(path("inner")).unwrap();
@@ -305,8 +305,8 @@ fn key_files_must_be_closed_and_fit_their_certificate() {
     };
     check("node.key", None);
     check("link.key", None);
-    check("inner/out.key", Some("leads out of its folder"));
-    check("open.key", Some("open to other users (mode 0640)"));
+    check("inner/out.key", Some("points outside its folder"));
+    check("open.key", Some("accessible to other users (mode 0640)"));
     check("two.key", Some("more than one"));
     check("none.key", Some("no unencrypted private key"));
     check("other.key", Some("KeyMismatch"));

@@ -20,7 +20,7 @@ use crate::{limits, names::Thumbprint};
 /// The reason why a certificate was refused.
 #[derive(thiserror::Error)]
 enum Refused {
-    #[error("the certificate has {0} bytes; at most {max} are accepted", max = limits::CERTIFICATE_BYTES_MAX)]
+    #[error("the certificate is {0} bytes; at most {max} are accepted", max = limits::CERTIFICATE_BYTES_MAX)]
     TooLarge(usize),
     #[error("the chain has {0} certificates; at most {max} are accepted", max = limits::CERTIFICATE_CHAIN_MAX)]
     ChainTooLong(usize),

@@ -11,7 +11,7 @@ use rand::{RngExt as _, rngs::StdRng};
 use tonic::{Code, Status};
 
 use super::{
-    AFTER, BEFORE, Changed, Shared, Told,
+    AFTER, BEFORE, CertificateHistory, RightsChange, SharedState,
     requester::Requester,
     rights::{Change, Rights, Subject},
 };
@@ -28,18 +28,18 @@ const END_LIMIT: Duration = Duration::from_secs(20);
 
 /// The administrator of one certificate, and the client that uses this certificate.
 pub(super) struct Administrator {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     identity: Identity,
     makes_database: bool,
     dice: StdRng,
     requester: Requester,
-    told: Told,
+    told: CertificateHistory,
 }
 
 impl Administrator {
     /// Creates the administrator of a certificate that was just registered without grants.
     pub fn new(
-        shared: Arc<Shared>,
+        shared: Arc<SharedState>,
         identity: Identity,
         database: String,
         makes_database: bool,
@@ -47,14 +47,20 @@ impl Administrator {
     ) -> Result<Self> {
         let requester = Requester::new(&shared, &identity)?;
         let rights = Rights { registered: true, database: !makes_database, ..Rights::NONE };
-        let first = Changed { rights, invoked: Moment::ZERO, acknowledged: Some(Moment::ZERO) };
+        let first =
+            RightsChange { rights, invoked: Moment::ZERO, acknowledged: Some(Moment::ZERO) };
         let name = identity.name.clone();
-        let told = Told { name, database, changes: vec![first], ..Told::default() };
+        let told = CertificateHistory {
+            name,
+            database,
+            changes: vec![first],
+            ..CertificateHistory::default()
+        };
         Ok(Self { shared, identity, makes_database, dice, requester, told })
     }
 
     /// Makes changes until the run ends.
-    pub async fn work(mut self) -> Result<Vec<Told>> {
+    pub async fn work(mut self) -> Result<Vec<CertificateHistory>> {
         let database = self.told.database.clone();
         let mut rights = self.told.changes[0].rights;
         while !self.shared.stopped() {
@@ -76,7 +82,7 @@ impl Administrator {
             }
             self.requester.end(burst, &mut self.told).await?;
             let acknowledged = acknowledged?;
-            self.told.changes.push(Changed { rights: next, invoked, acknowledged });
+            self.told.changes.push(RightsChange { rights: next, invoked, acknowledged });
             if acknowledged.is_none() {
                 break; // The run ended before an acknowledgement: the outcome is unknown.
             }
@@ -104,7 +110,11 @@ fn may_be_made(status: &Status) -> bool {
 ///
 /// # Errors
 /// The nodes refuse the change permanently.
-pub(super) async fn make(shared: &Shared, change: &Change, first: usize) -> Result<Option<Moment>> {
+pub(super) async fn make(
+    shared: &SharedState,
+    change: &Change,
+    first: usize,
+) -> Result<Option<Moment>> {
     let (mut refused_since, mut stopped_since) = (None, None);
     let mut failures: BTreeMap<String, u64> = BTreeMap::new();
     for attempt in first.. {
@@ -122,7 +132,7 @@ pub(super) async fn make(shared: &Shared, change: &Change, first: usize) -> Resu
             refused_since = None;
         } else {
             let since = *refused_since.get_or_insert_with(Instant::now);
-            anyhow::ensure!(since.elapsed() < REFUSED_LIMIT, "refused for good: {failures:?}");
+            anyhow::ensure!(since.elapsed() < REFUSED_LIMIT, "permanently refused: {failures:?}");
         }
         if shared.stopped() {
             let since = *stopped_since.get_or_insert_with(Instant::now);

@@ -9,7 +9,7 @@ use rookery_proto::security::v1::Access;
 use time::OffsetDateTime;
 
 use super::{
-    Changed, Shared, Told, administrator,
+    CertificateHistory, RightsChange, SharedState, administrator,
     requester::Requester,
     rights::{Rights, Subject},
 };
@@ -24,7 +24,10 @@ const TOLERANCE: Duration = Duration::from_millis(500);
 const AFTER: Duration = Duration::from_millis(1_500);
 
 /// Tests one certificate after another until the run ends.
-pub(super) async fn work(shared: Arc<Shared>, mut dice: StdRng) -> Result<Vec<Told>> {
+pub(super) async fn work(
+    shared: Arc<SharedState>,
+    mut dice: StdRng,
+) -> Result<Vec<CertificateHistory>> {
     let mut all = Vec::new();
     while !shared.stopped() {
         let number = all.len();
@@ -34,7 +37,11 @@ pub(super) async fn work(shared: Arc<Shared>, mut dice: StdRng) -> Result<Vec<To
     Ok(all)
 }
 
-async fn one(shared: &Arc<Shared>, number: usize, dice: &mut StdRng) -> Result<Told> {
+async fn one(
+    shared: &Arc<SharedState>,
+    number: usize,
+    dice: &mut StdRng,
+) -> Result<CertificateHistory> {
     let database = shared.plan.database.clone();
     // The expiry time in a certificate has a resolution of one second.
     let last = OffsetDateTime::now_utc() + LIFETIME;
@@ -43,9 +50,17 @@ async fn one(shared: &Arc<Shared>, number: usize, dice: &mut StdRng) -> Result<T
     let identity = Identity::with(&name, |params| params.not_after = last)?;
     let left = last - OffsetDateTime::now_utc();
     let expires = shared.now() + Duration::try_from(left).unwrap_or_default();
-    let unknown =
-        Changed { rights: Rights::NONE, invoked: Moment::ZERO, acknowledged: Some(Moment::ZERO) };
-    let mut told = Told { name, database, changes: vec![unknown], ..Told::default() };
+    let unknown = RightsChange {
+        rights: Rights::NONE,
+        invoked: Moment::ZERO,
+        acknowledged: Some(Moment::ZERO),
+    };
+    let mut told = CertificateHistory {
+        name,
+        database,
+        changes: vec![unknown],
+        ..CertificateHistory::default()
+    };
     let subject = Subject { identity: &identity, database: &told.database, makes_database: false };
     let access = Some(Access::ReadWrite);
     let change = subject.register(access);
@@ -58,10 +73,10 @@ async fn one(shared: &Arc<Shared>, number: usize, dice: &mut StdRng) -> Result<T
         return Ok(told);
     };
     let rights = Rights { registered: true, access, ..Rights::NONE };
-    told.changes.push(Changed { rights, invoked, acknowledged });
+    told.changes.push(RightsChange { rights, invoked, acknowledged });
     let acknowledged = Some(expires + TOLERANCE);
     let invoked = expires.saturating_sub(TOLERANCE);
-    told.changes.push(Changed { rights: Rights::NONE, invoked, acknowledged });
+    told.changes.push(RightsChange { rights: Rights::NONE, invoked, acknowledged });
     while shared.now() < expires + AFTER && !shared.stopped() {
         let burst = requester.burst(shared, &told.database.clone(), dice);
         tokio::time::sleep(Duration::from_millis(400)).await;

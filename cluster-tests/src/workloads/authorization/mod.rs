@@ -40,12 +40,12 @@ use rookery_proto::{database::v1::GetDatabaseRecordRequest, security::v1::Cleara
 use rustls_pki_types::CertificateDer;
 use tokio::task::JoinHandle;
 
-pub use verdict::{Decisions, Gate, Report, Unexplained, Verdict};
+pub use verdict::{Decisions, Gate, Report, UnexplainedDecision, Verdict};
 
 use super::{Nodes, pace::Pace};
 use crate::{authorization_history::Moment, identity::Identity, node::Node};
 use administrator::Administrator;
-use requester::{Asked, Lost, Way};
+use requester::{DecidedRequest, UnknownWrite, Way};
 use rights::Rights;
 
 /// Id of the document that holders read.
@@ -99,7 +99,7 @@ impl Default for Plan {
 }
 
 /// The state that all administrators share.
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub plan: Plan,
     pub admins: Arc<Nodes>,
     pub doors: Vec<Door>,
@@ -109,7 +109,7 @@ pub(crate) struct Shared {
     pub changes: AtomicU64,
 }
 
-impl Shared {
+impl SharedState {
     pub fn now(&self) -> Moment {
         self.began.elapsed()
     }
@@ -121,7 +121,7 @@ impl Shared {
 
 /// A change of a certificate's permissions, and its times.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Changed {
+pub(crate) struct RightsChange {
     pub rights: Rights,
     pub invoked: Moment,
     pub acknowledged: Option<Moment>,
@@ -129,19 +129,19 @@ pub(crate) struct Changed {
 
 /// All changes and requests of one certificate.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct CertificateHistory {
     pub name: String,
     pub database: String,
-    pub changes: Vec<Changed>,
-    pub asked: Vec<Asked>,
-    pub lost: Vec<Lost>,
+    pub changes: Vec<RightsChange>,
+    pub asked: Vec<DecidedRequest>,
+    pub lost: Vec<UnknownWrite>,
 }
 
 /// Running administrators.
 pub struct Administrators {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     holders: Vec<usize>,
-    workers: Vec<JoinHandle<Result<Vec<Told>>>>,
+    workers: Vec<JoinHandle<Result<Vec<CertificateHistory>>>>,
 }
 
 impl Administrators {
@@ -160,13 +160,13 @@ impl Administrators {
     ) -> Result<Self> {
         let (_, admin) = admins.at(0);
         let replicas = u32::try_from(doors.len().clamp(1, 2))?;
-        admin.create_database(&plan.database, replicas).await.context("making the database")?;
+        admin.create_database(&plan.database, replicas).await.context("creating the database")?;
         admin.put(&plan.database, PLANTED, "{}").await.context("planting a document")?;
         let request = GetDatabaseRecordRequest { name: plan.database.clone() };
         let record = admin.databases().get_database_record(request).await?.into_inner().record;
         let names = record.map(|record| record.nodes).unwrap_or_default();
         let holders = (0..doors.len()).filter(|at| names.contains(&doors[*at].name)).collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedState {
             pace: Pace::new(plan.changes_per_second),
             admins: Arc::clone(admins),
             doors,
@@ -225,12 +225,12 @@ impl Administrators {
 
 /// Registers a certificate without grants and starts its administrator.
 async fn begin(
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedState>,
     name: &str,
     database: String,
     makes_database: bool,
     dice: StdRng,
-) -> Result<JoinHandle<Result<Vec<Told>>>> {
+) -> Result<JoinHandle<Result<Vec<CertificateHistory>>>> {
     let identity = Identity::new(name)?;
     let (_, admin) = shared.admins.at(0);
     let registered = admin.register(&identity, Clearance::User, &[]).await;

@@ -14,7 +14,7 @@ use rand::{RngExt as _, rngs::StdRng};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use super::{PLANTED, Shared, Told, ways};
+use super::{CertificateHistory, PLANTED, SharedState, ways};
 use crate::{
     authorization_history::Moment,
     caller::{Caller, Decision, put_request},
@@ -64,7 +64,7 @@ impl Way {
 
 /// A request with a decision.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked {
+pub(crate) struct DecidedRequest {
     pub way: Way,
     pub node: usize,
     pub start: Moment,
@@ -74,7 +74,7 @@ pub(crate) struct Asked {
 
 /// A write without a response. It was allowed if its document exists at the end.
 #[derive(Debug, Clone)]
-pub(crate) struct Lost {
+pub(crate) struct UnknownWrite {
     pub node: usize,
     pub start: Moment,
     pub id: String,
@@ -112,12 +112,12 @@ pub(crate) struct Requester {
 /// Connections that are currently sending requests.
 pub(crate) struct Burst {
     stop: Arc<AtomicBool>,
-    tasks: JoinSet<(Connection, Vec<Asked>, Vec<Lost>)>,
+    tasks: JoinSet<(Connection, Vec<DecidedRequest>, Vec<UnknownWrite>)>,
 }
 
 impl Requester {
     /// Creates connections of `identity` to every node. They connect on their first request.
-    pub fn new(shared: &Shared, identity: &Identity) -> Result<Self> {
+    pub fn new(shared: &SharedState, identity: &Identity) -> Result<Self> {
         let mut lines = Vec::new();
         for (node, door) in shared.doors.iter().enumerate() {
             let entrance = Entrance::new(door.address, &door.server, identity);
@@ -138,7 +138,7 @@ impl Requester {
     }
 
     /// Starts a burst: some connections send requests until [`Requester::end`] is called.
-    pub fn burst(&mut self, shared: &Arc<Shared>, database: &str, dice: &mut StdRng) -> Burst {
+    pub fn burst(&mut self, shared: &Arc<SharedState>, database: &str, dice: &mut StdRng) -> Burst {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for _ in 0..AT_ONCE.min(self.lines.len()) {
@@ -150,7 +150,7 @@ impl Requester {
     }
 
     /// Ends a burst, and returns its connections to the idle pool.
-    pub async fn end(&mut self, mut burst: Burst, told: &mut Told) -> Result<()> {
+    pub async fn end(&mut self, mut burst: Burst, told: &mut CertificateHistory) -> Result<()> {
         burst.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = burst.tasks.join_next().await {
             let (line, asked, lost) = ended?;
@@ -164,10 +164,10 @@ impl Requester {
 
 async fn repeat(
     mut line: Connection,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     database: String,
     stop: Arc<AtomicBool>,
-) -> (Connection, Vec<Asked>, Vec<Lost>) {
+) -> (Connection, Vec<DecidedRequest>, Vec<UnknownWrite>) {
     let (mut asked, mut lost) = (Vec::new(), Vec::new());
     let mut made = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -184,13 +184,13 @@ async fn repeat(
         let decision = decided(&outcome);
         // A node closes a stream as soon as the permission is revoked, even if no request is active. The refusal may
         // therefore date from any time after the last response.
-        let is_told_before = decision == Some(false) && was_streaming;
-        let start = if is_told_before { line.consumed } else { start };
+        let is_earlier_denial = decision == Some(false) && was_streaming;
+        let start = if is_earlier_denial { line.consumed } else { start };
         line.consumed = end;
         match decision {
-            Some(allowed) => asked.push(Asked { way, node, start, end, allowed }),
+            Some(allowed) => asked.push(DecidedRequest { way, node, start, end, allowed }),
             None if way == Way::Write => {
-                lost.push(Lost { node, start, id, json });
+                lost.push(UnknownWrite { node, start, id, json });
                 line.retire();
             }
             None => {}
@@ -268,7 +268,7 @@ impl Connection {
 }
 
 /// Determines which unknown writes were applied. They count as allowed, at an unknown time.
-pub(super) async fn look_up(shared: &Shared, told: &mut Told) -> Result<()> {
+pub(super) async fn look_up(shared: &SharedState, told: &mut CertificateHistory) -> Result<()> {
     for lost in std::mem::take(&mut told.lost) {
         let mut found = None;
         crate::wait::eventually("an unknown write is looked up", HEAL_LIMIT, async || {
@@ -282,9 +282,9 @@ pub(super) async fn look_up(shared: &Shared, told: &mut Told) -> Result<()> {
         })
         .await?;
         if found.is_some_and(|json| json == lost.json.as_bytes()) {
-            let Lost { node, start, .. } = lost;
+            let UnknownWrite { node, start, .. } = lost;
             let (way, end, allowed) = (Way::Write, Moment::MAX, true);
-            told.asked.push(Asked { way, node, start, end, allowed });
+            told.asked.push(DecidedRequest { way, node, start, end, allowed });
         }
     }
     Ok(())

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use rookery_proto::security::v1::Access;
 
-use super::{Asked, Changed, Decisions, Gate, Moment, Rights, Told, Verdict, Way, ways};
+use super::{
+    CertificateHistory, DecidedRequest, Decisions, Gate, Moment, Rights, RightsChange, Verdict,
+    Way, ways,
+};
 
-const NOBODY: Rights = Rights::NONE;
-const USER: Rights = Rights { registered: true, ..NOBODY };
+const UNREGISTERED: Rights = Rights::NONE;
+const USER: Rights = Rights { registered: true, ..UNREGISTERED };
 const READS: Rights = Rights { access: Some(Access::Read), ..USER };
 const WRITES: Rights = Rights { access: Some(Access::ReadWrite), ..USER };
 const OFF: Rights = Rights { disabled: true, ..WRITES };
@@ -20,19 +23,20 @@ fn ms(moment: u64) -> Moment {
 
 /// Builds a history with the permissions `before` from the beginning, and a change to `after` that is invoked at 10 s
 /// and acknowledged at 10.1 s.
-fn told(before: Rights, after: Rights, asked: &[Asked]) -> Decisions {
-    let changed = |rights, invoked, acknowledged| Changed {
+fn told(before: Rights, after: Rights, asked: &[DecidedRequest]) -> Decisions {
+    let changed = |rights, invoked, acknowledged| RightsChange {
         rights,
         invoked: ms(invoked),
         acknowledged: Some(ms(acknowledged)),
     };
     let changes = vec![changed(before, 0, 0), changed(after, 10_000, 10_100)];
-    let told = Told { changes, asked: asked.to_vec(), ..Told::default() };
+    let told =
+        CertificateHistory { changes, asked: asked.to_vec(), ..CertificateHistory::default() };
     Decisions { told: vec![told], holders: vec![0, 1], nodes: 3 }
 }
 
-fn asked(way: Way, node: usize, start: u64, allowed: bool) -> Asked {
-    Asked { way, node, start: ms(start), end: ms(start + 5), allowed }
+fn asked(way: Way, node: usize, start: u64, allowed: bool) -> DecidedRequest {
+    DecidedRequest { way, node, start: ms(start), end: ms(start + 5), allowed }
 }
 
 fn holds(decisions: &Decisions) -> bool {
@@ -44,20 +48,20 @@ fn holds(decisions: &Decisions) -> bool {
 }
 
 #[test]
-fn each_way_is_denied_on_each_node_once_its_right_is_gone() {
+fn every_request_type_is_denied_on_every_node_after_a_revocation() {
     use Way::{Http1, New, Read, StaleRead, Write};
     let reads = [Read, StaleRead, New, Http1];
     let data = [Read, StaleRead, New, Http1, Write];
     let table: [(&str, Rights, Rights, &[Way]); 9] = [
-        ("deleted", WRITES, NOBODY, &ways()),
+        ("deleted", WRITES, UNREGISTERED, &ways()),
         ("disabled", WRITES, OFF, &ways()),
-        ("an Operator is deleted", OPERATOR, NOBODY, &ways()),
+        ("an Operator is deleted", OPERATOR, UNREGISTERED, &ways()),
         ("an Operator becomes a User", OPERATOR, USER, &data),
-        ("the grant is taken", WRITES, USER, &data),
-        ("the grant to read is taken", READS, USER, &reads),
+        ("the grant is revoked", WRITES, USER, &data),
+        ("the grant to read is revoked", READS, USER, &reads),
         ("the grant is narrowed", WRITES, READS, &[Write]),
         ("the database is deleted", WRITES, GONE, &data),
-        ("the database was made anew", WRITES, USER, &data),
+        ("the database was re-created", WRITES, USER, &data),
     ];
     for (what, before, after, lost) in table {
         for way in ways() {
@@ -78,7 +82,7 @@ fn each_way_is_denied_on_each_node_once_its_right_is_gone() {
 }
 
 #[test]
-fn a_grant_may_be_known_late_but_not_for_ever() {
+fn grant_may_take_effect_late_but_within_a_limit() {
     for (start, expected) in [(10_200, true), (11_500, true), (11_700, false)] {
         let late = told(USER, WRITES, &[asked(Way::Read, 0, start, false)]);
         assert_eq!(holds(&late), expected, "denied at {start}");
@@ -90,13 +94,13 @@ fn a_grant_may_be_known_late_but_not_for_ever() {
 #[test]
 fn a_write_that_became_visible_counts_from_its_call() {
     for (start, expected) in [(9_000, true), (10_050, true), (10_101, false)] {
-        let write = Asked { end: Moment::MAX, ..asked(Way::Write, 2, start, true) };
+        let write = DecidedRequest { end: Moment::MAX, ..asked(Way::Write, 2, start, true) };
         assert_eq!(holds(&told(WRITES, USER, &[write])), expected, "sent at {start}");
     }
 }
 
 #[test]
-fn a_registry_never_goes_back_where_one_node_decides() {
+fn registry_never_goes_backwards_on_a_single_node() {
     let back = |way, node| [asked(way, node, 10_010, false), asked(way, node, 10_030, true)];
     for (way, node, expected) in [
         (Way::Read, 0, false),
@@ -107,14 +111,14 @@ fn a_registry_never_goes_back_where_one_node_decides() {
         (Way::Read, 2, true),
         (Way::Write, 0, true),
     ] {
-        let rights = if way == Way::Stream { NOBODY } else { USER };
+        let rights = if way == Way::Stream { UNREGISTERED } else { USER };
         let decisions = told(WRITES, rights, &back(way, node));
         assert_eq!(holds(&decisions), expected, "{way:?} on n{node}");
     }
 }
 
 #[test]
-fn a_run_that_saw_too_little_is_rejected() {
+fn run_with_insufficient_coverage_is_rejected() {
     let near = [0, 1, 2].map(|node| asked(Way::Read, node, 10_150, false));
     let gate = |revocations_min, near_min_by_node| Gate { revocations_min, near_min_by_node };
     for (what, gate, nodes, expected) in [
@@ -122,7 +126,7 @@ fn a_run_that_saw_too_little_is_rejected() {
         ("too few revocations", gate(2, 1), 3, false),
         ("a node without requests near a revocation", gate(1, 1), 2, false),
     ] {
-        let decisions = told(WRITES, NOBODY, &near[..nodes]);
+        let decisions = told(WRITES, UNREGISTERED, &near[..nodes]);
         let verdict = decisions.judge(&[], &gate);
         assert_eq!(matches!(verdict, Verdict::Passed(_)), expected, "{what}: {verdict}");
         assert_eq!(matches!(verdict, Verdict::Rejected { .. }), !expected, "{what}");
@@ -130,13 +134,13 @@ fn a_run_that_saw_too_little_is_rejected() {
 }
 
 #[test]
-fn a_denial_that_came_too_late_hides_nothing() {
+fn late_denial_does_not_hide_other_violations() {
     let wrong = [asked(Way::Read, 0, 9_000, false), asked(Way::Read, 0, 10_101, true)];
     let Verdict::Violated { violations, .. } =
-        told(WRITES, NOBODY, &wrong).judge(&[], &Gate::default())
+        told(WRITES, UNREGISTERED, &wrong).judge(&[], &Gate::default())
     else {
         panic!("nothing was found");
     };
     assert!(violations.iter().any(|it| !it.allowed), "{violations:?}");
-    assert!(violations[0].allowed, "what is graver stands first: {violations:?}");
+    assert!(violations[0].allowed, "the most severe violation comes first: {violations:?}");
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use super::{Changed, Told, requester::Asked, requester::Way, ways};
+use super::{CertificateHistory, RightsChange, requester::DecidedRequest, requester::Way, ways};
 use crate::{
     authorization_history::{self, GRANT_LAG, Moment, NEAR, Request, Version},
     history::{self, Mode},
@@ -17,7 +17,7 @@ const VIOLATIONS_MAX: usize = 20;
 /// All permission changes by administrators, and all decisions on the requests of holders.
 #[derive(Debug)]
 pub struct Decisions {
-    pub(super) told: Vec<Told>,
+    pub(super) told: Vec<CertificateHistory>,
     /// Nodes that hold the database. They authorize reads without forwarding them.
     pub(super) holders: Vec<usize>,
     pub(super) nodes: usize,
@@ -78,7 +78,7 @@ pub enum Verdict {
     /// The permission changes do not explain one or more decisions.
     Violated {
         /// These decisions, at most [`VIOLATIONS_MAX`]. Allowed requests come first.
-        violations: Vec<Unexplained>,
+        violations: Vec<UnexplainedDecision>,
         /// Reasons why the coverage is insufficient, if it is.
         reasons: Vec<String>,
         /// Coverage and statistics.
@@ -88,7 +88,7 @@ pub enum Verdict {
 
 /// A decision that the permission changes do not explain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unexplained {
+pub struct UnexplainedDecision {
     /// Whether the request was allowed, which breaks a promise. Otherwise it was denied because a grant took effect
     /// late.
     pub allowed: bool,
@@ -96,7 +96,7 @@ pub struct Unexplained {
     pub what: String,
 }
 
-impl fmt::Display for Unexplained {
+impl fmt::Display for UnexplainedDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.what)
     }
@@ -130,7 +130,7 @@ impl Decisions {
                 let is_denial = found.as_ref().is_some_and(|what| !what.request.allowed);
                 let hidden = is_denial.then(|| self.check(told, way, false)).flatten();
                 let found = found.into_iter().chain(hidden);
-                violations.extend(found.map(|what| Unexplained {
+                violations.extend(found.map(|what| UnexplainedDecision {
                     allowed: what.request.allowed,
                     what: format!("{}, {way:?}: {what}", told.name),
                 }));
@@ -154,7 +154,7 @@ impl Decisions {
     /// Checks the decisions on requests that were sent in one way. Without `denials`, checks only allowed requests.
     fn check(
         &self,
-        told: &Told,
+        told: &CertificateHistory,
         way: Way,
         denials: bool,
     ) -> Option<authorization_history::Violation> {
@@ -177,7 +177,7 @@ impl Decisions {
             .or_else(|| authorization_history::check_apart(&versions, &apart).err())
     }
 
-    fn cover(&self, told: &Told, modes: &[Mode], report: &mut Report) {
+    fn cover(&self, told: &CertificateHistory, modes: &[Mode], report: &mut Report) {
         let acknowledged = told.changes.iter().skip(1).filter(|c| c.acknowledged.is_some());
         report.changes += acknowledged.count() as u64;
         for pair in told.changes.windows(2) {
@@ -200,7 +200,10 @@ impl Decisions {
         let mut lacks = Vec::new();
         if report.revocations < gate.revocations_min {
             let Gate { revocations_min, .. } = gate;
-            lacks.push(format!("{} revocations, not {revocations_min}", report.revocations));
+            lacks.push(format!(
+                "{} revocations, expected at least {revocations_min}",
+                report.revocations
+            ));
         }
         for node in 0..self.nodes {
             let rows = report.near.iter().filter(|((_, of), _)| *of == node);
@@ -208,7 +211,7 @@ impl Decisions {
             if near < gate.near_min_by_node {
                 let least = gate.near_min_by_node;
                 lacks.push(format!(
-                    "{near} requests near a revocation on n{}, not {least}",
+                    "{near} requests near a revocation on n{}, expected at least {least}",
                     node + 1
                 ));
             }
@@ -217,13 +220,13 @@ impl Decisions {
     }
 }
 
-fn request(asked: &Asked) -> Request {
-    let Asked { node, start, end, allowed, .. } = *asked;
+fn request(asked: &DecidedRequest) -> Request {
+    let DecidedRequest { node, start, end, allowed, .. } = *asked;
     Request { node, start, end, allowed }
 }
 
-fn versions(changes: &[Changed], way: Way) -> Vec<Version> {
-    let version = |changed: &Changed| {
+fn versions(changes: &[RightsChange], way: Way) -> Vec<Version> {
+    let version = |changed: &RightsChange| {
         let allows = changed.rights.allow(way);
         let lag = if allows { GRANT_LAG } else { Duration::ZERO };
         let acknowledged = changed.acknowledged.map(|moment| moment + lag);
@@ -241,7 +244,7 @@ struct Revocation {
     to: Moment,
 }
 
-fn revocations(changes: &[Changed], way: Way) -> Vec<Revocation> {
+fn revocations(changes: &[RightsChange], way: Way) -> Vec<Revocation> {
     let mut all = Vec::new();
     for (at, pair) in changes.windows(2).enumerate() {
         let is_less = pair[0].rights.allow(way) && !pair[1].rights.allow(way);
@@ -256,7 +259,7 @@ fn revocations(changes: &[Changed], way: Way) -> Vec<Revocation> {
 }
 
 /// Adds a request to the statistics of the closest revocation.
-fn near(asked: &Asked, revocations: &[Revocation], modes: &[Mode], report: &mut Report) {
+fn near(asked: &DecidedRequest, revocations: &[Revocation], modes: &[Mode], report: &mut Report) {
     let next = revocations.partition_point(|revocation| revocation.from < asked.start);
     let Some(revocation) = next.checked_sub(1).map(|at| &revocations[at]) else { return };
     let after = asked.start.as_secs_f64() - revocation.acknowledged.as_secs_f64();
@@ -289,7 +292,7 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "{certificates} certificates, {changes} changes, {revocations} of them revocations; {requests} requests \
-             decided, {visible_writes} writes without answer that became visible"
+             checked, {visible_writes} unacknowledged writes that became visible"
         )?;
         for (name, span) in [("denied", self.denied), ("allowed", self.allowed)] {
             if let Some(Span { min_ms, max_ms }) = span {

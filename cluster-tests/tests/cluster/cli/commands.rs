@@ -105,7 +105,7 @@ const ROWS: &str = r#"
 
 /// Runs all commands and returns a description of each problem.
 pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
-    cluster.expect_in_logs("a recovery export was made");
+    cluster.expect_in_logs("a recovery export was created");
     let folder = desk(cluster, "commands")?;
     let node = cluster.nodes[0].folder.display().to_string();
     let rows: Vec<(&str, String)> = ROWS

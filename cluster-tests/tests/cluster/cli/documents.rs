@@ -104,7 +104,7 @@ impl Reader {
         let command = line.split(" #").next().unwrap_or_default().trim_end();
         if output.stderr.contains("no terminal to confirm on") {
             output = shell(folder, &format!("{command} --yes")).await?;
-        } else if output.stderr.contains("no terminal to ask for a code on") {
+        } else if output.stderr.contains("cannot prompt for a code without a terminal") {
             let code = self.code()?;
             output = shell(folder, &format!("echo {code} | {command} --code-stdin")).await?;
         }

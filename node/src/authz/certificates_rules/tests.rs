@@ -39,7 +39,7 @@ fn column(action: Action, clearance: Clearance) -> Target {
 /// The cells of part B.3 of the specification: actors, action, and the result for User, Operator, ClusterAdmin and
 /// ClusterNode.
 #[test]
-fn every_cell_of_actor_action_and_target() {
+fn every_combination_of_actor_action_and_target_is_checked() {
     const NO: &str = "MANAGE_FORBIDDEN";
     const LOW: &str = "CLEARANCE_TOO_LOW";
     const ADMINS: &[Clearance] = &[ClusterAdmin, ClusterNode];
@@ -83,7 +83,7 @@ fn every_cell_of_actor_action_and_target() {
 /// The other columns of part B.3 ("self" and "loaded server cert"), the last Cluster Admin, and the requirements for
 /// certificates in part A24 of the specification.
 #[test]
-fn every_special_case() {
+fn special_cases_match_the_specification() {
     const NO: &str = "MANAGE_FORBIDDEN";
     const OWN: &str = "OWN_CERTIFICATE";
     const LAST: &str = "LAST_CLUSTER_ADMIN";
@@ -109,7 +109,7 @@ fn every_special_case() {
         ),
         ("the last admin renames itself", ClusterAdmin, Edit, last(own(ClusterAdmin)), "Y"),
         (
-            "the last admin stays what it is",
+            "the last admin keeps its clearance",
             ClusterAdmin,
             Edit,
             to(last(own(ClusterAdmin)), ClusterAdmin),
@@ -121,16 +121,16 @@ fn every_special_case() {
         ("a node deletes itself", ClusterNode, Delete, own(ClusterNode), OWN),
         ("an operator renames itself", Operator, Edit, own(Operator), "Y"),
         (
-            "an operator renames itself, saying its clearance",
+            "an operator renames itself and keeps its clearance",
             Operator,
             Edit,
             to(own(Operator), Operator),
             "Y",
         ),
-        ("an operator grants itself", Operator, Edit, grants(own(Operator)), OWN),
-        ("an operator notes on itself", Operator, Edit, remarks(own(Operator)), OWN),
-        ("an operator notes on a user", Operator, Edit, remarks(is(User)), "Y"),
-        ("an admin notes on itself", ClusterAdmin, Edit, remarks(own(ClusterAdmin)), "Y"),
+        ("an operator edits its own grants", Operator, Edit, grants(own(Operator)), OWN),
+        ("an operator edits its own note", Operator, Edit, remarks(own(Operator)), OWN),
+        ("an operator edits a user's note", Operator, Edit, remarks(is(User)), "Y"),
+        ("an admin edits its own note", ClusterAdmin, Edit, remarks(own(ClusterAdmin)), "Y"),
         ("an operator enables itself", Operator, Enable, own(Operator), OWN),
         ("an admin enables itself", ClusterAdmin, Enable, own(ClusterAdmin), OWN),
         ("a node enables the last admin", ClusterNode, Enable, last(is(ClusterAdmin)), "Y"),
@@ -206,17 +206,17 @@ fn every_special_case() {
         ("an admin uploads a member's again", ClusterAdmin, Upload, to(member, User), NO),
         ("an admin deletes a former member's", ClusterAdmin, Delete, is(ClusterNode), "Y"),
         // Connections.
-        ("an admin cuts itself off", ClusterAdmin, Cut, own(ClusterAdmin), OWN),
-        ("an operator cuts itself off", Operator, Cut, own(Operator), OWN),
-        ("an operator cuts an admin", Operator, Cut, is(ClusterAdmin), NO),
-        ("an operator cuts one that nobody registered", Operator, Cut, NONE, "Y"),
-        ("a user cuts one that nobody registered", User, Cut, NONE, LOW),
-        ("a node cuts the last admin", ClusterNode, Cut, last(is(ClusterAdmin)), "Y"),
-        ("an admin cuts a member", ClusterAdmin, Cut, member, NO),
+        ("an admin disconnects itself", ClusterAdmin, Cut, own(ClusterAdmin), OWN),
+        ("an operator disconnects itself", Operator, Cut, own(Operator), OWN),
+        ("an operator disconnects an admin", Operator, Cut, is(ClusterAdmin), NO),
+        ("an operator disconnects a stranger", Operator, Cut, NONE, "Y"),
+        ("a user disconnects a stranger", User, Cut, NONE, LOW),
+        ("a node disconnects the last admin", ClusterNode, Cut, last(is(ClusterAdmin)), "Y"),
+        ("an admin disconnects a member", ClusterAdmin, Cut, member, NO),
         // The clearance must be explicit, and a generated certificate is always new.
-        ("no clearance is asked for", ClusterAdmin, Generate, NONE, NO),
+        ("no clearance is requested", ClusterAdmin, Generate, NONE, NO),
         ("no clearance is given", ClusterAdmin, Upload, NONE, NO),
-        ("one that is there is generated", ClusterAdmin, Generate, to(is(User), User), NO),
+        ("generating over an existing one", ClusterAdmin, Generate, to(is(User), User), NO),
     ];
     for (words, actor, action, target, expected) in table {
         assert_eq!(answer(*actor, *action, *target), *expected, "{words}");
@@ -225,7 +225,7 @@ fn every_special_case() {
 
 /// Operators can neither change a certificate above Operator nor create one, with any combination of arguments.
 #[test]
-fn operators_reach_nothing_above_operator_by_any_route() {
+fn operators_cannot_manage_or_grant_a_higher_clearance() {
     let maybe = [None, Some(User), Some(Operator), Some(ClusterAdmin), Some(ClusterNode)];
     let flags = [false, true];
     let mut refused = 0;
@@ -254,7 +254,7 @@ fn operators_reach_nothing_above_operator_by_any_route() {
 }
 
 #[test]
-fn the_operation_follows_the_stronger_clearance() {
+fn higher_clearance_determines_the_operation() {
     let above = Target { clearance: Some(User), requested: Some(ClusterNode), ..NONE };
     let below = Target { clearance: Some(User), requested: Some(Operator), ..NONE };
     // `Cut` has the same operation for all targets. Only `decide` distinguishes between the targets.
@@ -265,7 +265,7 @@ fn the_operation_follows_the_stronger_clearance() {
 }
 
 #[test]
-fn only_what_weakens_the_caller_needs_to_be_confirmed() {
+fn only_self_demotion_requires_confirmation() {
     let own = |from, to| Target { is_self: true, clearance: Some(from), requested: to, ..NONE };
     for (target, expected) in [
         (own(ClusterAdmin, None), false),
@@ -341,11 +341,12 @@ fn of_actor(actor: Clearance, target: Target) -> Target {
 
 /// Prints every combination of actor, action and target, so that reviewers see each change.
 #[test]
-fn the_matrix_is_as_it_was_reviewed() {
+fn matrix_matches_the_golden_file() {
     use std::fmt::Write as _;
     let actors = [ClusterNode, ClusterAdmin, Operator, User];
     let mut printed = String::from(
-        "Who may do what to which certificate (specification, part B.3); `->` is what an edit or an overwrite makes of it.\n",
+        "Permissions for managing certificates (specification, part B.3); `->` shows the clearance after an edit or \
+         overwrite.\n",
     );
     for action in Action::ALL {
         let _ = write!(printed, "\n{:34}", action.word());

@@ -14,10 +14,10 @@ use crate::cli::{Failed, Result, Row, Session, contexts::Place, message};
 /// Maximum length of a password from standard input, in bytes.
 const PASSWORD_BYTES_MAX: u64 = 1_024;
 
-/// Whose key a generated certificate is for, and how its PFX is protected.
+/// Options for the key of a generated certificate and for its PFX encryption.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct KeyArgs {
-    /// Certify the key of this signing request (PKCS#10 as PEM or DER; `-` is standard input)
+    /// Issue the certificate for this signing request (PKCS#10 as PEM or DER; `-` for stdin)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["pfx_compat", "password_file"])]
     csr: Option<PathBuf>,
     /// Encrypt the PFX with 3DES and SHA-1, for old Windows versions
@@ -30,16 +30,16 @@ impl KeyArgs {
     pub(in crate::cli) fn csr(&self) -> Result<Vec<u8>> {
         let csr = self.csr.as_deref().map(read_bounded).transpose()?;
         if csr.as_ref().is_some_and(|csr| csr.is_empty()) {
-            return Err(Failed::usage("the file of the request is empty"));
+            return Err(Failed::usage("the certificate signing request file is empty"));
         }
         Ok(csr.map_or_else(Vec::new, |csr| csr.to_vec()))
     }
 }
 
-/// The password of an uploaded PFX. Never an argument: others on the machine can read those.
+/// The password of an uploaded PFX. It is never passed as an argument, which other local users could read.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct PasswordArgs {
-    /// File with the password of the PKCS#12 file
+    /// File containing the password of the PKCS#12 file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Read the password of the PKCS#12 file from the first line of standard input
@@ -72,7 +72,9 @@ impl PasswordArgs {
             return Ok(String::new());
         }
         if file == Path::new("-") {
-            return Err(Failed::usage("standard input is the certificate; use --password-file"));
+            return Err(Failed::usage(
+                "cannot read both the certificate and the password from standard input; use --password-file",
+            ));
         }
         let mut line = String::new();
         let mut input = std::io::stdin().lock().take(PASSWORD_BYTES_MAX);
@@ -96,22 +98,23 @@ pub(in crate::cli) fn explain_upload(answer: &proto::UploadCertificateResponse) 
 pub(in crate::cli) fn explain_left_out(private_key_dropped: bool, authorities_skipped: u32) {
     if private_key_dropped {
         message(
-            "warning: the file contains a private key. It was sent and ignored; upload only certificates",
+            "warning: the file contains a private key. It was sent to the node, which ignored it. \
+             Remove private keys before uploading",
         );
     }
     if authorities_skipped > 0 {
         let skipped = authorities_skipped;
-        message(&format!("{skipped} CA certificates in the file were skipped"));
+        message(&format!("Skipped {skipped} CA certificate(s) in the file"));
     }
 }
 
-/// What `rookery cert export-server` takes.
+/// Arguments of `rookery cert export-server`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ExportServer {
-    /// Output file, must not exist: PEM if it ends in .pem or .crt, PKCS#12 otherwise
+    /// Output file (must not exist): PEM if it ends in .pem or .crt, PKCS#12 otherwise
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// File with a password for the PKCS#12 file (optional: it contains no secrets)
+    /// File containing a password for the PKCS#12 file (optional: it contains no secrets)
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 }

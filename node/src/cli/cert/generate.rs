@@ -17,16 +17,16 @@ use crate::{
     },
 };
 
-/// How the package is made and where it goes.
+/// Options for the generated package.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Package {
-    /// Validity, such as 365d [default: 5 years]
+    /// Validity period, such as 365d [default: 5 years]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     ttl: Option<Duration>,
-    /// File with the password of the PFX [default: a generated one, shown once]
+    /// File containing the PFX password [default: generate one and show it once]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Output file, must not exist [default: NAME.zip]
+    /// Output file (must not exist) [default: NAME.zip]
     #[arg(long, value_name = "ZIP")]
     out: Option<PathBuf>,
 }
@@ -34,7 +34,7 @@ pub(in crate::cli) struct Package {
 /// A new certificate.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Generate {
-    /// Name of the holder
+    /// Name of the certificate holder
     name: String,
     #[command(flatten)]
     rights: Rights,
@@ -46,12 +46,12 @@ pub(in crate::cli) struct Generate {
     key: KeyArgs,
 }
 
-/// A new certificate with the rights of another one.
+/// A new certificate with the permissions of an existing one.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Clone {
-    /// Certificate to copy from: thumbprint, its first 8 or more digits, or a unique name
+    /// Certificate to copy from: name, thumbprint or thumbprint prefix (at least 8 digits)
     certificate: CertificateRef,
-    /// Name of the holder
+    /// Name of the certificate holder
     #[arg(long)]
     name: String,
     #[command(flatten)]
@@ -120,7 +120,9 @@ fn write(
     let described = if password.is_empty() {
         described
     } else {
-        message("The password of the PFX in the package is not shown again.");
+        message(
+            "Save the password for the PFX file in the package now. It will not be shown again.",
+        );
         described.with("password", password)
     };
     session.out.one("thumbprint", &described)
@@ -137,8 +139,8 @@ fn free_path(stem: &str) -> PathBuf {
 
 pub(super) fn password(path: &Path) -> Result<String> {
     let bytes = read_bounded(path)?;
-    let text =
-        std::str::from_utf8(&bytes).map_err(|_| Failed::usage("the password is not UTF-8"))?;
+    let text = std::str::from_utf8(&bytes)
+        .map_err(|_| Failed::usage("the password is not valid UTF-8"))?;
     let text = text.trim_end_matches(['\r', '\n']).to_owned();
     if text.is_empty() { Err(Failed::usage("the password file is empty")) } else { Ok(text) }
 }

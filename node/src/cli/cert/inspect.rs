@@ -17,7 +17,7 @@ use crate::cli::{
 /// Takes the same files and passwords as `upload`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Inspect {
-    /// PEM, DER or PKCS#12 file (.pfx, .p12) with one or more certificates; `-` is standard input
+    /// PEM, DER or PKCS#12 file (.pfx, .p12) with one or more certificates; `-` for stdin
     file: PathBuf,
     #[command(flatten)]
     password: PasswordArgs,

@@ -15,11 +15,11 @@ use crate::cli::{Result, Session};
 /// One file is one entry: the first certificate in it is the primary, the others are its secondaries.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Upload {
-    /// PEM, DER or PKCS#12 file (.pfx, .p12) with one or more certificates; `-` is standard input
+    /// PEM, DER or PKCS#12 file (.pfx, .p12) with one or more certificates; `-` for stdin
     file: PathBuf,
     #[command(flatten)]
     password: PasswordArgs,
-    /// Name of the holder
+    /// Name of the certificate holder
     #[arg(long)]
     name: String,
     #[command(flatten)]
@@ -29,7 +29,7 @@ pub(in crate::cli) struct Upload {
     /// If the certificate is already registered, replace its entry
     #[arg(long)]
     overwrite: bool,
-    /// Fail if the registration no longer has this etag
+    /// Fail unless the registration's current etag matches this value
     #[arg(long, requires = "overwrite")]
     etag: Option<String>,
     /// Allow lowering the clearance of your own certificate

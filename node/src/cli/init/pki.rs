@@ -44,7 +44,7 @@ impl From<Issued> for Made {
 }
 
 fn failed(error: Error) -> Failed {
-    let message = format!("making certificates: {error}");
+    let message = format!("cannot generate certificates: {error}");
     if matches!(error, Error::Request(_) | Error::Issuer(_) | Error::Address(_)) {
         Failed::usage(message)
     } else {

@@ -269,7 +269,8 @@ fn link(record: &AuditRecord) -> AuditLink {
 }
 
 fn hash(bytes: &[u8]) -> Result<Hash, Error> {
-    Hash::try_from(bytes).map_err(|_| Error::corrupt("audit head", "its hash is no SHA-256"))
+    Hash::try_from(bytes)
+        .map_err(|_| Error::corrupt("audit head", "its hash is not a SHA-256 hash"))
 }
 
 /// Prunes the chain if it exceeds its limits: deletes all records up to the first checkpoint after the anchor, except
@@ -316,7 +317,10 @@ fn prune_older(
         let after = head.older_anchor.as_ref().map_or(0, |anchor| anchor.sequence) + 1;
         let oldest = records::first_pending::<AuditRecord>(state, &after.to_be_bytes())?;
         let Some(oldest) = oldest.filter(|it| it.sequence <= head.anchor_sequence) else {
-            return Err(Error::corrupt("audit head", "it counts more old records than there are"));
+            return Err(Error::corrupt(
+                "audit head",
+                "its count of older records exceeds the number stored",
+            ));
         };
         records::delete::<AuditRecord>(state, &oldest.sequence.to_be_bytes())?;
         head.older -= 1;
@@ -371,7 +375,8 @@ impl Command for CheckpointAudit {
 
     /// Stores a signed checkpoint if it matches the chain and is newer than the last one.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
-        let stale = || refusal(STALE_CHECKPOINT, "there is a newer checkpoint, or no such record");
+        let stale =
+            || refusal(STALE_CHECKPOINT, "a newer checkpoint exists, or the record does not exist");
         let signed = self.checkpoint.as_ref().ok_or_else(stale)?;
         let mut head = records::get::<AuditHead>(state.overlay, &[])?.ok_or_else(stale)?;
         let id = signed.sequence.to_be_bytes();
@@ -380,13 +385,13 @@ impl Command for CheckpointAudit {
         }
         let vouched = records::get::<AuditRecord>(state.overlay, &id)?.ok_or_else(stale)?;
         if vouched.hash != signed.hash {
-            let message = "the checkpoint vouches for another chain than this one";
+            let message = "the checkpoint does not match this audit chain";
             return Err(refusal("AUDIT_CHAIN_DIFFERS", message).into());
         }
         let certificate = state.signer(signed);
         let cluster_id = &state.registry.cluster_id;
         if !certificate.is_some_and(|it| checkpoint::is_signed(cluster_id, signed, &it)) {
-            let message = "the checkpoint is not signed by the member that proposes it";
+            let message = "the checkpoint is not signed by the member that proposed it";
             return Err(refusal("AUDIT_SIGNATURE_REFUSED", message).into());
         }
         let checkpoint = AuditCheckpoint { index: state.entry.index, ..signed.clone() };
@@ -408,7 +413,7 @@ impl Command for RecordAction {
 
     fn check(&self) -> Result<(), Refusal> {
         if self.on_behalf_of.is_empty() && ServerOperation::named(&self.operation).is_none() {
-            return Err(check::invalid("operation", "is no operation of this program"));
+            return Err(check::invalid("operation", "is not a known operation"));
         }
         Ok(())
     }

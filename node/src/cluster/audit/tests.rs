@@ -183,7 +183,7 @@ fn changes(record: &AuditRecord) -> Vec<String> {
 }
 
 #[test]
-fn every_command_leaves_one_record_with_who_what_and_before_and_after() {
+fn every_command_writes_one_record_with_actor_operation_and_changes() {
     let mut fixture = Fixture::formed();
     let root = fixture.root.thumbprint();
     let formed = fixture.last();
@@ -276,7 +276,7 @@ fn records_name_operations_and_targets_like_the_documentation() {
 }
 
 #[test]
-fn refusals_stand_in_the_log_once_with_their_rule() {
+fn refusals_are_logged_once_with_their_rule() {
     let mut fixture = Fixture::formed();
     let stranger = identity("stranger").thumbprint();
     fixture.apply(Some(stranger), create("sales"));
@@ -291,7 +291,7 @@ fn refusals_stand_in_the_log_once_with_their_rule() {
     fixture.apply_under(id, root, create("sales"));
     let before = fixture.records().len();
     fixture.apply_under(id, root, create("sales"));
-    assert_eq!(fixture.records().len(), before, "a retry is no second action");
+    assert_eq!(fixture.records().len(), before, "a retry is not recorded twice");
     fixture.apply_under(id, root, create("other"));
     assert_eq!(fixture.last().reason, "REQUEST_ID_REUSED");
     fixture.by_root(create("SALES"));
@@ -300,7 +300,7 @@ fn refusals_stand_in_the_log_once_with_their_rule() {
 }
 
 #[test]
-fn no_secret_and_no_certificate_stands_in_a_record() {
+fn records_contain_no_secrets_or_certificates() {
     let mut fixture = Fixture::formed();
     let token = CreateJoinToken {
         id: "token-1".into(),
@@ -336,7 +336,7 @@ fn second_factor(fixture: &mut Fixture) {
     let key_id = fixture.index;
     let (count, sealed) = (fixture.records().len(), sealed());
     fixture.by_node(C::SealClusterSecret(SealClusterSecret { key_id, sealed }));
-    assert_eq!(fixture.records().len(), count, "sealed once more is nothing new");
+    assert_eq!(fixture.records().len(), count, "resealing is not recorded as a change");
     let sealed = vec![0x5e; 100];
     let enrol = EnrolSecondFactor { thumbprint: thumbprint.clone(), key_id, sealed };
     assert_eq!(refused(&fixture.by_root(C::EnrolSecondFactor(enrol))), "");
@@ -359,7 +359,7 @@ fn second_factor(fixture: &mut Fixture) {
 }
 
 #[test]
-fn denials_and_actions_of_nodes_are_recorded_as_what_they_are() {
+fn denials_and_node_actions_are_recorded_as_such() {
     let mut fixture = Fixture::formed();
     let root = fixture.root.thumbprint();
     let denial = Denial {
@@ -401,7 +401,7 @@ fn denials_and_actions_of_nodes_are_recorded_as_what_they_are() {
 }
 
 #[test]
-fn a_checkpoint_must_be_true_new_and_signed_by_its_proposer() {
+fn a_checkpoint_must_be_correct_new_and_signed_by_its_proposer() {
     let mut fixture = Fixture::formed();
     fixture.by_root(create("sales"));
     let good = fixture.checkpoint();
@@ -416,11 +416,11 @@ fn a_checkpoint_must_be_true_new_and_signed_by_its_proposer() {
     check(&mut fixture, |it| it.at_unix_ms += 1, "AUDIT_SIGNATURE_REFUSED");
     check(&mut fixture, |it| it.scheme = 0x0401, "AUDIT_SIGNATURE_REFUSED");
     let records = fixture.records().len();
-    assert_eq!(records, 2 + 5, "what is no accident is recorded");
+    assert_eq!(records, 2 + 5, "deliberate attempts are recorded");
     check(&mut fixture, |it| it.sequence = 999, STALE_CHECKPOINT);
     assert_eq!(refused(&fixture.propose_checkpoint(good.clone())), "");
     assert_eq!(refused(&fixture.propose_checkpoint(good.clone())), STALE_CHECKPOINT);
-    assert_eq!(fixture.records().len(), records, "a checkpoint is no record");
+    assert_eq!(fixture.records().len(), records, "a checkpoint does not count as a record");
     let walked = fixture.walk().outcome.unwrap();
     assert_eq!((walked.checkpoints, walked.sealed, walked.unchecked), (1, 2, 0));
     let by_root = C::CheckpointAudit(CheckpointAudit { checkpoint: Some(good) });
@@ -461,7 +461,7 @@ fn a_node_that_shares_its_certificate_seals_the_log_too() {
 }
 
 #[test]
-fn what_is_pruned_ends_at_a_checkpoint_and_the_rest_still_verifies() {
+fn pruning_stops_at_a_checkpoint_and_the_rest_still_verifies() {
     let mut fixture = Fixture::formed();
     fixture.cluster.retention = Retention { records_max: 50, older_max: 0, ..ALL };
     fixture.by_root(create("sales"));
@@ -487,7 +487,7 @@ fn what_is_pruned_ends_at_a_checkpoint_and_the_rest_still_verifies() {
 }
 
 #[test]
-fn bytes_are_bounded_like_records() {
+fn retention_limits_bytes_as_well_as_records() {
     let mut fixture = Fixture::formed();
     fixture.cluster.retention = Retention { bytes_max: 8_000, older_bytes_max: 4_000, ..ALL };
     fixture.by_root(create("sales"));
@@ -525,7 +525,7 @@ fn flooded() -> Fixture {
 }
 
 #[test]
-fn refusals_and_denials_push_no_administrative_change_out() {
+fn refusals_and_denials_do_not_evict_administrative_changes() {
     let fixture = flooded();
     let head = fixture.head();
     assert!(head.anchor_sequence > 800, "{head:?}");
@@ -655,7 +655,7 @@ fn tamper(fixture: &Fixture) {
     };
     let last = fixture.head().sequence;
     check("an edited record", 777, &|it| edit(it, 777, &|record| record.actor_name = "eve".into()));
-    check("an edited record with its hash made to fit", 778, &|it| {
+    check("an edited record with a recomputed hash", 778, &|it| {
         edit(it, 777, &|record| {
             record.actor_name = "eve".into();
             let previous = Hash::try_from(record.previous.as_slice()).unwrap();
@@ -679,19 +679,19 @@ fn tamper(fixture: &Fixture) {
         let copy = it.records[&key(776)].clone();
         it.records.insert(key(777), copy);
     });
-    check("a record that is none", 501, &|it| drop(it.records.insert(key(777), vec![0xff; 9])));
+    check("a malformed record", 501, &|it| drop(it.records.insert(key(777), vec![0xff; 9])));
     check("a checkpoint for something else", 1_000.max(first_checkpoint(fixture)), &|it| {
         let key = [&[0x1d], first_checkpoint(fixture).to_be_bytes().as_slice()].concat();
         let mut checkpoint = AuditCheckpoint::decode(it.records[&key].as_slice()).unwrap();
         checkpoint.hash[0] ^= 1;
         it.records.insert(key, checkpoint.encode_to_vec());
     });
-    check("a chain made anew behind a record", first_checkpoint(fixture), &|it| {
+    check("a chain rewritten after a record", first_checkpoint(fixture), &|it| {
         let mut previous = Hash::try_from(read(it, 776).hash.as_slice()).unwrap();
         let mut administrative = read(it, 777).administrative_hash;
         for sequence in 777..=last {
             edit(it, sequence, &|record| {
-                record.details = "made anew".into();
+                record.details = "rewritten".into();
                 record.previous = previous.to_vec();
                 record.administrative_hash.clone_from(&administrative);
                 record.hash = record::hash(&previous, record).to_vec();

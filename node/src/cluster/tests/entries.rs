@@ -40,7 +40,7 @@ fn with_an_entry() -> Replica {
 const ENTRY: [&str; 3] = ["carol", "x", "n4"];
 
 #[test]
-fn secondaries_are_what_their_primary_is_whatever_is_done_to_it() {
+fn secondaries_follow_every_change_to_their_primary() {
     let mut replica = with_an_entry();
     type Step = (cluster_command::Command, &'static str, bool);
     let steps: Vec<Step> = vec![
@@ -72,7 +72,7 @@ fn secondaries_are_what_their_primary_is_whatever_is_done_to_it() {
 }
 
 #[test]
-fn a_secondary_is_managed_through_its_primary_alone() {
+fn a_secondary_is_managed_only_through_its_primary() {
     let secondary = "SECONDARY_CERTIFICATE";
     for command in [
         rename("x", "new"),
@@ -149,7 +149,7 @@ fn an_upload_registers_all_or_nothing() {
 }
 
 #[test]
-fn ones_own_entry_is_ones_own_by_each_of_its_certificates() {
+fn self_protection_applies_to_every_certificate_of_an_entry() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["carol", "x"], OPERATOR, &[])));
     replica.ok(Cert("root"), upload(put_all(&["n4", "expired"], ADMIN, &[])));
@@ -173,7 +173,7 @@ fn ones_own_entry_is_ones_own_by_each_of_its_certificates() {
 }
 
 #[test]
-fn clearance_is_taken_from_oneself_only_where_that_is_confirmed() {
+fn self_demotion_requires_confirmation() {
     let demote = |confirm| {
         edit(
             "root",
@@ -234,7 +234,7 @@ fn certificates_are_disabled_and_enabled_by_the_rules() {
         replica.no(author, switch(name, false), "CERTIFICATE_DISABLED", "");
         let revision = replica.registry().revision;
         replica.ok(by, switch(name, true));
-        assert_eq!(replica.registry().revision, revision, "disabled twice is no change");
+        assert_eq!(replica.registry().revision, revision, "disabling twice changes nothing");
         replica.ok(by, switch(name, false));
         assert!(!replica.registry().certificate(&thumb(name)).unwrap().disabled);
     }
@@ -256,7 +256,7 @@ fn certificates_are_disabled_and_enabled_by_the_rules() {
 }
 
 #[test]
-fn an_administrator_is_there_as_long_as_one_of_its_certificates_is_in_force() {
+fn an_administrator_counts_while_one_of_its_certificates_is_valid() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["expired", "x"], ADMIN, &[])));
     replica.ok(Cert("root"), delete("root2"));
@@ -291,7 +291,7 @@ fn an_administrator_whose_certificate_expires_within_a_day_does_not_count() {
 }
 
 #[test]
-fn remarks_are_edited_and_take_nothing_away() {
+fn editing_remarks_revokes_nothing() {
     let mut replica = Replica::populated();
     let remark = EditCertificate {
         note: Some("for the night shift".into()),
@@ -319,7 +319,7 @@ fn remarks_are_edited_and_take_nothing_away() {
 }
 
 #[test]
-fn the_same_name_twice_is_two_entries() {
+fn two_entries_can_have_the_same_name() {
     let mut replica = Replica::populated();
     for name in ["carol", "x"] {
         let put = PutCertificate { name: "alice".into(), ..put_inner(name, USER, &[]) };
@@ -330,9 +330,9 @@ fn the_same_name_twice_is_two_entries() {
     assert_eq!(registry.list(&query, None, 10).certificates.len(), 3);
 }
 
-/// Like [`super::the_bytes_of_commands_and_records_are_as_they_were`], for entries with several certificates.
+/// Like [`super::command_and_record_encodings_are_stable`], for entries with several certificates.
 #[test]
-fn the_bytes_of_entries_are_as_they_were() {
+fn entry_encodings_are_stable() {
     use rookery_proto::log::v1::{PurgeCertificates, PurgedCertificates, SecondaryRecord};
     let put = PutCertificate {
         der: vec![1],

@@ -100,7 +100,7 @@ fn queries() -> Vec<Query> {
     let mut queries = vec![
         base(),
         Query { name_contains: "über".into(), ..base() },
-        Query { name_contains: "nobody".into(), ..base() },
+        Query { name_contains: "no-match".into(), ..base() },
         Query { prefix: prefix("A"), ..base() },
         Query { prefix: prefix("0b"), ..base() },
         Query { prefix: prefix(&id(1_000_043).to_string()), ..base() },
@@ -118,7 +118,7 @@ fn queries() -> Vec<Query> {
 }
 
 #[test]
-fn every_list_in_pages_is_what_the_model_says() {
+fn paginated_lists_match_the_model() {
     // One registry that is small enough to sort, and one that is too large for that.
     for entries in [300, limits::LIST_SORTED_MAX as u64 * 3] {
         let registry = registry(entries);
@@ -150,7 +150,7 @@ fn walked(registry: &Registry, query: &Query, most: usize) -> Vec<Thumbprint> {
 }
 
 #[test]
-fn a_list_goes_on_where_it_was_though_entries_come_and_go() {
+fn pagination_is_stable_when_entries_are_added_or_deleted() {
     let mut registry = registry(100);
     let query = Query { at: Timestamp(NOW), ..Query::default() };
     let all = walked(&registry, &query, 1_000);
@@ -172,7 +172,7 @@ fn a_list_goes_on_where_it_was_though_entries_come_and_go() {
 }
 
 #[test]
-fn positions_that_are_none_are_refused() {
+fn malformed_positions_are_refused() {
     for (bytes, sort) in [
         (vec![], Sort::Name),
         (vec![1; 31], Sort::Expiry),

@@ -7,7 +7,7 @@ fn over(names: &[&str], clearance: u32) -> cluster_command::Command {
 }
 
 #[test]
-fn an_overwrite_is_held_to_the_rules_of_an_edit() {
+fn an_overwrite_follows_the_same_rules_as_an_edit() {
     let (manage, own, last) = ("MANAGE_FORBIDDEN", "OWN_CERTIFICATE", "LAST_CLUSTER_ADMIN");
     let rows: Vec<(By, cluster_command::Command, Option<&str>)> = vec![
         (Cert("op"), over(&["alice"], USER), None),
@@ -51,7 +51,7 @@ fn an_overwrite_is_held_to_the_rules_of_an_edit() {
 }
 
 #[test]
-fn an_overwrite_makes_the_entry_what_was_uploaded_and_keeps_its_history() {
+fn an_overwrite_replaces_the_entry_and_keeps_its_history() {
     let mut replica = Replica::populated();
     let put =
         PutCertificate { note: "old".into(), ..put_all(&["carol", "x"], USER, &[("sales", 2)]) };
@@ -80,7 +80,7 @@ fn an_overwrite_makes_the_entry_what_was_uploaded_and_keeps_its_history() {
 }
 
 #[test]
-fn an_overwrite_of_a_version_meets_that_version_or_nothing() {
+fn a_conditional_overwrite_requires_a_matching_version() {
     let mut replica = Replica::populated();
     replica.ok(Cert("op"), upload(put_all(&["carol", "x"], USER, &[])));
     let seen = replica.registry().certificate(&thumb("carol")).unwrap().revision;
@@ -101,7 +101,7 @@ fn an_overwrite_of_a_version_meets_that_version_or_nothing() {
 }
 
 #[test]
-fn nobody_overwrites_themselves_or_the_last_administrator_away() {
+fn an_overwrite_cannot_remove_the_caller_or_the_last_administrator() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["carol", "x"], ADMIN, &[])));
     replica.no(Cert("x"), over(&["carol"], ADMIN), "OWN_CERTIFICATE", "secondaries");

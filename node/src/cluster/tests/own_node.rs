@@ -10,7 +10,7 @@ fn sealing_key(node_id: u64, key: &[u8]) -> cluster_command::Command {
 }
 
 #[test]
-fn a_sealing_key_is_registered_by_its_node_and_by_nobody_else() {
+fn only_the_node_itself_can_register_its_sealing_key() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), sealing_key(1, &[7; 32]));
     replica.ok(Cert("n2"), sealing_key(2, &[8; 32]));

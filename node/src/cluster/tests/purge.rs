@@ -32,7 +32,7 @@ fn purged(replica: &mut Replica, by: By, limit: u32) -> (Vec<&'static str>, bool
 }
 
 #[test]
-fn a_purge_takes_what_has_expired_and_is_the_callers_to_delete() {
+fn a_purge_removes_expired_certificates_that_the_caller_may_delete() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), put("expired", USER, &[]));
     replica.ok(Cert("root"), put("expired2", OPERATOR, &[]));
@@ -49,7 +49,7 @@ fn a_purge_takes_what_has_expired_and_is_the_callers_to_delete() {
     assert_eq!(purged(&mut replica, Cert("root"), 1_000), (vec!["expired3", "expired4"], false, 0));
     let revision = replica.registry().revision;
     assert_eq!(purged(&mut replica, Cert("root"), 1_000), (vec![], false, 0));
-    assert_eq!(replica.registry().revision, revision, "nothing to do is no change");
+    assert_eq!(replica.registry().revision, revision, "an empty purge changes nothing");
     assert_eq!(replica.registry().entries().count(), 9);
 }
 
@@ -67,7 +67,7 @@ fn a_purge_is_bounded_and_says_whether_more_is_left() {
 }
 
 #[test]
-fn a_purge_goes_by_the_time_of_its_entry() {
+fn a_purge_uses_the_timestamp_of_its_log_entry() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), put("expired", USER, &[]));
     let not_after = replica.registry().certificate(&thumb("expired")).unwrap().not_after.0;
@@ -82,7 +82,7 @@ fn a_purge_goes_by_the_time_of_its_entry() {
 }
 
 #[test]
-fn of_an_entry_the_expired_secondaries_go_and_the_whole_when_all_have() {
+fn a_purge_removes_expired_secondaries_and_fully_expired_entries() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["carol", "expired", "x"], USER, &[("sales", 1)])));
     replica.ok(Cert("root"), upload(put_all(&["expired2", "n4"], USER, &[])));
@@ -101,7 +101,7 @@ fn of_an_entry_the_expired_secondaries_go_and_the_whole_when_all_have() {
 }
 
 #[test]
-fn a_purge_leaves_ones_own_entry_members_and_the_last_administrators() {
+fn a_purge_keeps_the_caller_members_and_the_last_administrators() {
     // The caller's own entry.
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["carol", "expired"], OPERATOR, &[])));

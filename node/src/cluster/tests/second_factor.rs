@@ -127,7 +127,7 @@ fn open(session: OpenSession) -> cluster_command::Command {
 }
 
 #[test]
-fn a_second_factor_counts_from_its_first_code_on() {
+fn a_second_factor_becomes_active_with_its_first_code() {
     let mut replica = Replica::with_pending();
     assert_eq!(replica.read_at(NOW), "");
     let login = replica.session("alice", step(NOW));
@@ -144,7 +144,7 @@ fn a_second_factor_counts_from_its_first_code_on() {
 }
 
 #[test]
-fn a_code_opens_one_session_and_none_after_a_later_one() {
+fn used_and_superseded_codes_are_refused() {
     let mut replica = Replica::with_session();
     let used = "SECOND_FACTOR_CODE_USED";
     for (at, shown, reason) in [
@@ -231,7 +231,7 @@ fn five_wrong_codes_in_five_minutes_lock_it_for_five() {
 }
 
 #[test]
-fn a_session_replaces_the_one_before_and_ends_when_its_holder_says() {
+fn a_session_replaces_the_previous_one_and_ends_on_logout() {
     let mut replica = Replica::with_session();
     let before = replica.registry();
     let expires = |replica: &Replica| replica.factor("alice").session.unwrap().expires_unix_ms;
@@ -259,7 +259,7 @@ fn a_session_replaces_the_one_before_and_ends_when_its_holder_says() {
     assert_eq!(ended(&replica, NOW, i64::MAX), []);
     let revision = replica.registry().revision;
     replica.ok(Cert("alice"), end());
-    assert_eq!(replica.registry().revision, revision, "there was none any more");
+    assert_eq!(replica.registry().revision, revision, "the session had already ended");
     replica.no(Cert("bob"), end(), "SECOND_FACTOR_NOT_ENROLLED", "");
 }
 
@@ -268,7 +268,7 @@ fn of(command: cluster_command::Command) -> ClusterCommand {
 }
 
 #[test]
-fn a_session_ends_with_its_own_token_alone() {
+fn ending_a_session_requires_its_token() {
     let mut replica = Replica::with_session();
     for token_digest in [vec![], vec![6; 32]] {
         let other = EndSession { token_digest };
@@ -280,7 +280,7 @@ fn a_session_ends_with_its_own_token_alone() {
 }
 
 #[test]
-fn what_changes_nothing_is_answered_before_the_log_as_the_log_would() {
+fn no_op_commands_get_the_same_reply_without_a_log_entry() {
     let check = |mut replica: Replica, expected: &[&str]| {
         for (command, expected) in
             [end(), take("alice"), enrol("alice", 0)].into_iter().zip(expected.iter().copied())
@@ -308,7 +308,7 @@ fn what_changes_nothing_is_answered_before_the_log_as_the_log_would() {
 }
 
 #[test]
-fn the_reserve_is_for_taking_away_rights_that_exist() {
+fn the_reserve_is_only_for_revoking_existing_rights() {
     let mut replica = Replica::with_session();
     replica.ok(Cert("root"), enable("stock", false));
     let registry = replica.registry();
@@ -426,7 +426,7 @@ fn second_factors_of_others_follow_the_rules_about_edits() {
 }
 
 #[test]
-fn without_a_session_the_log_hears_only_what_ends_one() {
+fn without_a_session_only_logout_is_applied() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), secret(0, &[1]));
     let key = replica.index;
@@ -465,7 +465,7 @@ fn a_join_token_outlives_the_session_it_was_made_in() {
 }
 
 #[test]
-fn a_second_factor_survives_edits_and_goes_with_its_certificate() {
+fn a_second_factor_survives_edits_and_is_deleted_with_its_certificate() {
     let mut replica = Replica::with_session();
     let factor = replica.factor("alice");
     replica.ok(Cert("op"), rename("alice", "alice the second"));
@@ -487,7 +487,7 @@ fn the_cluster_secret_goes_to_members_and_is_replaced_when_one_leaves() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), secret(0, &[1, 3, 9]));
     let first = replica.index;
-    assert_eq!(replica.secrets(), [(first, vec![1, 3], false)], "9 is no member");
+    assert_eq!(replica.secrets(), [(first, vec![1, 3], false)], "9 is not a member");
     replica.no(Cert("n2"), secret(0, &[1, 2, 3]), "CONCURRENCY", "");
     replica.ok(Cert("alice"), enrol("alice", first));
     let seal = |key_id, nodes: &[u64]| {
@@ -530,7 +530,7 @@ fn the_cluster_secret_goes_to_members_and_is_replaced_when_one_leaves() {
 }
 
 #[test]
-fn a_node_that_lost_its_sealing_key_is_served_anew() {
+fn a_node_that_lost_its_sealing_key_receives_the_secret_again() {
     let mut replica = Replica::populated();
     let register = |key: u8| {
         let key = vec![key; 32];
@@ -548,7 +548,7 @@ fn a_node_that_lost_its_sealing_key_is_served_anew() {
 
 /// Later builds must still be able to read logs and states with these bytes.
 #[test]
-fn the_bytes_of_second_factors_are_as_they_were() {
+fn second_factor_encodings_are_stable() {
     let check = |message: Vec<u8>, expected: &str| assert_eq!(hex::encode(message), expected);
     let command = |inner| ClusterCommand { command: Some(inner) }.encode_to_vec();
     let session = OpenSession {

@@ -70,7 +70,7 @@ fn known(replica: &Replica, node: u64) -> Vec<Thumbprint> {
 }
 
 #[test]
-fn a_replacement_goes_through_its_phases_as_a_set_of_nodes() {
+fn a_replacement_advances_through_its_phases_as_nodes_report() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), begin(start(1, ["new1", "new1", "new3"])));
     assert_eq!(phase(&replica), Phase::Installing);
@@ -110,7 +110,7 @@ fn a_replacement_goes_through_its_phases_as_a_set_of_nodes() {
 }
 
 #[test]
-fn removed_nodes_are_not_waited_for_and_a_shared_certificate_stays_the_others() {
+fn removed_nodes_are_skipped_and_a_shared_certificate_stays_valid() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), begin(start(1, ["new1", "new1", "new3"])));
     for (node, name) in [(1, "n1"), (2, "n2")] {
@@ -157,7 +157,7 @@ fn a_node_with_a_shared_certificate_leaves_when_the_others_have_their_own() {
 }
 
 #[test]
-fn a_certificate_with_another_meaning_becomes_no_nodes() {
+fn a_certificate_used_for_another_purpose_cannot_become_a_node_certificate() {
     let entry = |names: [&str; 2]| {
         let secondaries = vec![der(names[1])];
         let put = PutCertificate { secondaries, ..put_inner(names[0], NODE, &[]) };
@@ -188,7 +188,7 @@ fn a_certificate_with_another_meaning_becomes_no_nodes() {
 }
 
 #[test]
-fn starts_that_do_not_fit_are_refused_and_nodes_swap_when_it_is_time() {
+fn invalid_replacements_are_refused_and_nodes_swap_when_due() {
     let mut replica = Replica::populated();
     let good = || start(1, ["new1", "new1", "new3"]);
     let mut two = good();
@@ -215,7 +215,7 @@ fn starts_that_do_not_fit_are_refused_and_nodes_swap_when_it_is_time() {
 }
 
 #[test]
-fn nodes_swap_when_the_new_certificates_begin_and_not_before() {
+fn nodes_swap_only_once_the_new_certificates_are_valid() {
     // The new certificate of node 2 becomes valid in 2080, the others are valid already.
     let begins = new_year(2080);
     for immediately in [false, true] {
@@ -250,7 +250,7 @@ fn nodes_swap_when_the_new_certificates_begin_and_not_before() {
 }
 
 #[test]
-fn in_the_last_three_days_nobody_is_waited_for() {
+fn nodes_swap_without_all_confirmations_within_three_days_of_expiry() {
     const THREE_DAYS: i64 = 3 * 24 * 3600 * 1000;
     let mut replica = Replica::populated();
     let last_days = new_year(2090) - THREE_DAYS;
@@ -266,7 +266,7 @@ fn in_the_last_three_days_nobody_is_waited_for() {
     replica.ok_at(Cert("n2"), last_days, activate(1));
     assert_eq!(phase(&replica), Phase::Swapping);
     let reason = replica.registry().replacement().unwrap().swap_reason.clone();
-    assert_eq!(reason, "a certificate in force ends within 3 days");
+    assert_eq!(reason, "a current certificate expires within 3 days");
     replica.no(Cert("root"), abort(1), "REPLACEMENT_SWAPPING", "");
     // Node 3 swaps when it returns. Until then its old certificate stays valid.
     for (node, name) in [(1, "n1"), (2, "n2")] {
@@ -281,13 +281,13 @@ fn in_the_last_three_days_nobody_is_waited_for() {
 }
 
 #[test]
-fn the_last_days_are_those_of_members_and_of_the_certificates_they_present() {
+fn only_current_certificates_of_members_trigger_an_early_swap() {
     let at = new_year(2030) - 24 * 3600 * 1000;
     let rows = [
         ("a member's certificate ends tomorrow", None, Phase::Swapping),
         ("it is removed", Some((Cert("root"), remove(4))), Phase::Installing),
         (
-            "it presents another one by now",
+            "it already presents another certificate",
             Some((Cert("early"), retire(4, "x"))),
             Phase::Installing,
         ),
@@ -315,7 +315,7 @@ fn the_last_days_are_those_of_members_and_of_the_certificates_they_present() {
 }
 
 #[test]
-fn an_abort_takes_only_what_its_start_added() {
+fn an_abort_removes_only_what_the_replacement_added() {
     let mut replica = Replica::populated();
     let renew = RenewNodeCertificate { node_id: 1, certificate: der("new1") };
     replica.ok(Cert("n1"), cluster_command::Command::RenewNodeCertificate(renew));
@@ -339,7 +339,7 @@ fn an_abort_takes_only_what_its_start_added() {
 }
 
 #[test]
-fn an_abort_leaves_what_was_there_and_a_superseding_one_takes_over() {
+fn an_abort_keeps_existing_certificates_and_a_superseding_replacement_takes_over() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), begin(start(1, ["new1", "new1", "new3"])));
     replica.ok(Cert("root"), begin(start(1, ["new1", "new1", "new3"]))); // A retry.
@@ -372,7 +372,7 @@ fn an_abort_leaves_what_was_there_and_a_superseding_one_takes_over() {
 }
 
 #[test]
-fn a_node_renews_and_retires_its_own_certificates_and_nobody_elses() {
+fn a_node_renews_and_retires_only_its_own_certificates() {
     let mut replica = Replica::populated();
     let renew = |node_id, name: &str| {
         let certificate = der(name);

@@ -118,7 +118,7 @@ fn delete_der(der: &[u8]) -> Command {
 }
 
 #[test]
-fn a_well_known_admin_is_one_while_a_member_declares_it() {
+fn a_well_known_admin_is_valid_while_a_member_declares_it() {
     let mut replica = Replica::populated();
     replica.no(Cert("x"), create("a", &[], 0), "CERTIFICATE_UNKNOWN", "");
     replica.ok(Cert("n1"), declare(1, &["x"]));
@@ -143,7 +143,7 @@ fn a_well_known_admin_is_one_while_a_member_declares_it() {
 }
 
 #[test]
-fn a_removed_node_declares_nothing_any_more() {
+fn removing_a_node_drops_its_declarations() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n3"), declare(3, &["x"]));
     replica.ok(Cert("x"), create("a", &["n1"], 0));
@@ -157,7 +157,7 @@ fn a_removed_node_declares_nothing_any_more() {
 }
 
 #[test]
-fn a_registered_certificate_decides_over_a_declaration() {
+fn a_registered_certificate_overrides_a_declaration() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), declare(1, &["alice", "x"]));
     let registry = replica.registry();
@@ -173,7 +173,7 @@ fn a_registered_certificate_decides_over_a_declaration() {
 }
 
 #[test]
-fn a_record_in_the_registry_stands_before_a_declaration_whatever_it_says() {
+fn any_registry_record_takes_precedence_over_a_declaration() {
     let disable = |name| (Cert("root"), switch(name, true));
     type Steps<'a> = Vec<(By, Command)>;
     let rows: [(&str, &str, Steps<'_>, Option<&str>); 6] = [
@@ -255,7 +255,7 @@ fn only_a_member_declares_and_only_for_itself() {
 }
 
 #[test]
-fn the_policy_is_for_cluster_admins_and_refuses_nonsense() {
+fn policy_changes_require_cluster_admin_and_valid_values() {
     let mut replica = Replica::populated();
     assert_eq!(*replica.registry().policy(), SecurityPolicy::default());
     for by in ["op", "alice"] {
@@ -318,7 +318,7 @@ fn renewal_is_off_until_the_policy_says_otherwise() {
 }
 
 #[test]
-fn renewal_takes_the_same_key_and_the_same_issuer_in_force_and_nothing_less() {
+fn renewal_requires_an_active_certificate_with_the_same_key_and_issuer() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let line = Lineage::new("CA one");
@@ -342,7 +342,7 @@ fn renewal_takes_the_same_key_and_the_same_issuer_in_force_and_nothing_less() {
 }
 
 #[test]
-fn cluster_admins_renew_only_where_the_policy_says_so_and_nodes_never() {
+fn cluster_admins_renew_only_if_the_policy_allows_and_nodes_never() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let (admin, node) = (Lineage::new("CA"), Lineage::new("CA"));
@@ -355,7 +355,7 @@ fn cluster_admins_renew_only_where_the_policy_says_so_and_nodes_never() {
 }
 
 #[test]
-fn a_deleted_certificates_key_never_comes_back_by_itself() {
+fn the_key_of_a_deleted_certificate_is_never_renewed() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let line = Lineage::new("CA");
@@ -375,7 +375,7 @@ fn a_deleted_certificates_key_never_comes_back_by_itself() {
 
 /// Every way to remove or disable a certificate blocks its key. This applies to each certificate of an entry.
 #[test]
-fn a_key_ends_with_each_certificate_that_is_taken_away() {
+fn revoking_any_certificate_blocks_renewal_of_its_key() {
     let set_state = |der: &[u8], disabled| {
         let thumbprint = Thumbprint::of(der).as_bytes().to_vec();
         Command::SetCertificateState(SetCertificateState {
@@ -444,7 +444,7 @@ fn a_key_ends_with_each_certificate_that_is_taken_away() {
 }
 
 #[test]
-fn to_clear_away_an_expired_certificate_that_was_followed_leaves_its_key_alone() {
+fn deleting_an_expired_certificate_after_renewal_does_not_block_its_key() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let line = Lineage::new("CA");
@@ -456,7 +456,7 @@ fn to_clear_away_an_expired_certificate_that_was_followed_leaves_its_key_alone()
 }
 
 #[test]
-fn a_renewed_certificate_shares_whatever_is_done_to_its_entry() {
+fn a_renewed_certificate_follows_every_change_to_its_entry() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let line = Lineage::new("CA");
@@ -497,7 +497,7 @@ fn an_upload_with_somebody_elses_key_neither_deletes_nor_lowers_their_certificat
 }
 
 #[test]
-fn five_certificates_of_a_key_are_kept_those_that_expire_last() {
+fn the_five_latest_expiring_certificates_of_a_key_are_kept() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let line = Lineage::new("CA");
@@ -532,7 +532,7 @@ fn a_renewed_certificate_lasts_no_longer_than_the_registered_one() {
 }
 
 #[test]
-fn a_renewal_does_not_make_a_well_known_admin_leave() {
+fn a_renewal_does_not_evict_a_well_known_admin() {
     let (line, mut replica) = (Lineage::new("CA one"), Replica::populated());
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     replica.ok(Cert("root"), put_der(&line.until(2040), USER, &[]));
@@ -548,7 +548,7 @@ fn a_renewal_does_not_make_a_well_known_admin_leave() {
 }
 
 #[test]
-fn uses_are_recorded_outside_the_revision() {
+fn recording_a_use_does_not_change_the_revision() {
     let mut replica = Replica::populated();
     let before = replica.registry();
     replica.ok(Cert("n2"), record(2, &[("alice", NOW - 60_000), ("root", NOW + DAY), ("x", NOW)]));
@@ -576,7 +576,7 @@ fn uses_are_recorded_outside_the_revision() {
 }
 
 #[test]
-fn notices_of_expiry_are_noted_once_and_keep_the_last_use() {
+fn expiry_notices_are_recorded_once_and_keep_the_last_use() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), record(1, &[("alice", NOW)]));
     let revision = replica.registry().revision;
@@ -592,7 +592,7 @@ fn notices_of_expiry_are_noted_once_and_keep_the_last_use() {
 }
 
 #[test]
-fn the_owner_of_a_node_gets_back_in_when_no_administrator_is_left() {
+fn node_owner_regains_access_when_no_admin_is_left() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), delete("root2"));
     replica.no(Cert("n2"), owner_delete("root", false), "LAST_CLUSTER_ADMIN", "");
@@ -607,7 +607,7 @@ fn the_owner_of_a_node_gets_back_in_when_no_administrator_is_left() {
 }
 
 #[test]
-fn the_owner_of_a_node_cannot_touch_members_nor_be_played_by_others() {
+fn the_node_owner_cannot_change_members_or_be_impersonated() {
     let mut replica = Replica::populated();
     replica.no(Cert("n1"), owner_put("carol", NODE), "INVALID_ARGUMENT", "put.clearance");
     replica.no(Cert("n1"), owner_delete("n2", true), "MANAGE_FORBIDDEN", "");
@@ -635,7 +635,7 @@ fn the_owner_of_a_node_cannot_touch_members_nor_be_played_by_others() {
 }
 
 #[test]
-fn what_may_take_rights_away_is_acknowledged_by_every_node() {
+fn possible_revocations_are_acknowledged_by_every_node() {
     let registry = Replica::populated().registry();
     let takes =
         |command: Command| takes_rights_away(&registry, &ClusterCommand { command: Some(command) });
@@ -647,7 +647,7 @@ fn what_may_take_rights_away_is_acknowledged_by_every_node() {
 }
 
 #[test]
-fn the_guard_of_the_last_administrator_does_not_count_well_known_ones() {
+fn the_last_administrator_check_ignores_well_known_admins() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), declare(1, &["x"]));
     replica.ok(Cert("root"), delete("root2"));
@@ -659,7 +659,7 @@ fn the_guard_of_the_last_administrator_does_not_count_well_known_ones() {
 
 /// The golden bytes of these commands and records, on disk and on the wire.
 #[test]
-fn commands_and_records_keep_their_bytes() {
+fn trust_command_and_record_encodings_are_stable() {
     let hex =
         |command: Command| hex::encode(ClusterCommand { command: Some(command) }.encode_to_vec());
     let short = vec![9];

@@ -29,13 +29,13 @@ impl Command for OwnerCommand {
             && self.reason.len() <= limits::OWNER_REASON_BYTES_MAX
             && self.reason.bytes().all(plain);
         if !sound {
-            return Err(check::invalid("reason", "must be a few words"));
+            return Err(check::invalid("reason", "must be a short plain-text description"));
         }
         match &self.command {
             Some(owner_command::Command::Put(put)) => {
                 check::check_put(put, "put.")?;
                 if check::clearance("put.clearance", put.clearance)? == Clearance::ClusterNode {
-                    let why = "nodes become members with a join token, not over the admin socket";
+                    let why = "nodes cannot be added over the admin socket; use a join token";
                     return Err(check::invalid("put.clearance", why));
                 }
                 Ok(())
@@ -43,7 +43,7 @@ impl Command for OwnerCommand {
             Some(owner_command::Command::Delete(delete)) => {
                 check::thumbprint(&delete.thumbprint).map(drop)
             }
-            None => Err(check::invalid("command", "there is no command")),
+            None => Err(check::invalid("command", "the command is missing")),
         }
     }
 
@@ -56,7 +56,7 @@ impl Command for OwnerCommand {
         match &self.command {
             Some(owner_command::Command::Put(put)) => put.apply(state),
             Some(owner_command::Command::Delete(delete)) => state.owner_delete(author, delete),
-            None => Err(check::invalid("command", "there is no command").into()),
+            None => Err(check::invalid("command", "the command is missing").into()),
         }
     }
 }

@@ -25,17 +25,20 @@ impl Command for SetSecurityPolicy {
         if Renewal::of(policy.renewal).is_none() {
             return Err(check::invalid(
                 "policy.renewal",
-                "is none of explicit, same-key-same-issuer",
+                "must be explicit or same-key-same-issuer",
             ));
         }
         let mut last = 0;
         for (place, number) in policy.second_factor_required_for.iter().enumerate() {
             let field = format!("policy.second_factor_required_for[{place}]");
             if check::clearance(&field, *number)? == Clearance::ClusterNode {
-                return Err(check::invalid(field, "nodes are no people and have no second factor"));
+                return Err(check::invalid(
+                    field,
+                    "a second factor cannot be required for Cluster Nodes",
+                ));
             }
             if *number <= last {
-                return Err(check::invalid(field, "stands twice, or out of order"));
+                return Err(check::invalid(field, "is duplicated or out of order"));
             }
             last = *number;
         }
@@ -47,7 +50,7 @@ impl Command for SetSecurityPolicy {
         let policy = self.policy.as_ref().ok_or_else(|| check::invalid("policy", "is missing"))?;
         let current = state.registry.trust.policy.revision;
         if self.expected_revision != 0 && self.expected_revision != current {
-            let message = "the policy was changed since it was read; read it again";
+            let message = "the policy has been modified since it was read; reload it and try again";
             let refused = refusal_at("CONCURRENCY", "expected_revision", message);
             return Err(with(refused, "current_revision", current).into());
         }
@@ -71,7 +74,7 @@ impl Command for DeclareWellKnownAdmins {
         for bytes in &self.thumbprints {
             check::thumbprint(bytes)?;
             if last.is_some_and(|last| last >= bytes.as_slice()) {
-                return Err(check::invalid("thumbprints", "one stands twice, or out of order"));
+                return Err(check::invalid("thumbprints", "must be sorted, without duplicates"));
             }
             last = Some(bytes);
         }
@@ -132,8 +135,8 @@ impl Applying<'_, '_> {
 }
 
 fn well_known(thumbprint: &Thumbprint) -> Refusal {
-    let message = "this thumbprint is a well-known admin: it stands in the configuration of nodes \
-                   (authorization.well_known_admins). Take it out there and restart them";
+    let message = "this thumbprint is configured as a well-known admin; remove it from \
+        authorization.well_known_admins on the nodes that list it, then restart them";
     with(refusal_at("WELL_KNOWN", "thumbprint", message), "thumbprint", thumbprint)
 }
 
@@ -141,6 +144,8 @@ fn well_known(thumbprint: &Thumbprint) -> Refusal {
 pub(super) fn own_node(author: &Registration, node_id: u64) -> Result<NodeId, Refusal> {
     match author.node {
         Some(node) if node.0 == node_id => Ok(node),
-        Some(_) | None => Err(refusal("NOT_A_MEMBER", "a node speaks for itself only")),
+        Some(_) | None => {
+            Err(refusal("NOT_A_MEMBER", "a node cannot act on behalf of another node"))
+        }
     }
 }

@@ -67,18 +67,20 @@ fn refused(why: &str) -> Refusal {
 pub fn renewable(registry: &Registry, der: &[u8], at: Timestamp) -> Result<Renewable, Refusal> {
     let policy = registry.policy();
     if policy.renewal == Renewal::Explicit {
-        return Err(refused("certificates are registered by administrators only"));
+        return Err(refused(
+            "the security policy allows only administrators to register certificates",
+        ));
     }
     let parsed = check::certificate("der", der)?;
     let key = certificates::key_digest(der).map_err(|e| check::invalid("der", e))?;
     if registry.identity(&parsed.thumbprint).is_some() {
-        return Err(refused("this certificate is registered already"));
+        return Err(refused("this certificate is already registered"));
     }
     if parsed.not_before.0 > at.0.saturating_add(SKEW_MS) || parsed.not_after < at {
-        return Err(refused("the certificate is not in force at this moment"));
+        return Err(refused("the certificate has expired or is not valid yet"));
     }
     if registry.was_revoked(&key) {
-        return Err(refused("a certificate of this key was deleted or disabled"));
+        return Err(refused("a certificate with this key was deleted or disabled"));
     }
     let heirs: Vec<_> =
         registry.siblings(&key, der).filter(|it| hands_on(&it.registration, at)).collect();
@@ -86,21 +88,28 @@ pub fn renewable(registry: &Registry, der: &[u8], at: Timestamp) -> Result<Renew
         .iter()
         .copied()
         .max_by_key(|sibling| (sibling.registration.not_after, sibling.registration.thumbprint));
-    let sibling = sibling.ok_or_else(|| {
-        refused("no certificate of this key and issuer is registered and in force")
-    })?;
+    let sibling = sibling
+        .ok_or_else(|| refused("no active certificate with this key and issuer is registered"))?;
     if heirs.iter().any(|other| other.primary != sibling.primary) {
-        return Err(refused("several entries hold certificates of this key and issuer"));
+        return Err(refused("several entries contain certificates with this key and issuer"));
     }
     match sibling.registration.clearance {
         Clearance::User | Clearance::Operator => {}
         Clearance::ClusterAdmin if policy.renewal_for_cluster_admin => {}
-        Clearance::ClusterAdmin => return Err(refused("the policy does not renew Cluster Admins")),
-        Clearance::ClusterNode => return Err(refused("Cluster Nodes are never renewed")),
+        Clearance::ClusterAdmin => {
+            return Err(refused(
+                "the security policy does not allow automatic renewal of Cluster Admin certificates",
+            ));
+        }
+        Clearance::ClusterNode => {
+            return Err(refused("Cluster Node certificates cannot be renewed automatically"));
+        }
     }
     let life_ms = parsed.not_after.0.saturating_sub(at.0);
     if life_ms > accepted_life_ms(registry, sibling) {
-        return Err(refused("it would last longer than the certificate that was registered first"));
+        return Err(refused(
+            "its remaining validity exceeds the lifetime of the original certificate",
+        ));
     }
     let leaves = room(registry, sibling, &parsed, &key)?;
     Ok(Renewable { parsed, sibling: Arc::clone(sibling), key, leaves })
@@ -128,12 +137,12 @@ fn room(
     let leaves = match kept.first() {
         Some((not_after, first)) if kept.len() >= limits::RENEWALS_PER_KEY_MAX => {
             if parsed.not_after <= *not_after {
-                let why = "enough certificates of this key that expire later are registered";
+                let why = "the limit of certificates for this key has been reached, and this one does not expire \
+                    later than any of them";
                 return Err(refused(why));
             }
             if registry.is_declared(first) {
-                let why =
-                    "a well-known admin would lose its registration, and be a Cluster Admin again";
+                let why = "a well-known admin would lose its registration and become a Cluster Admin again";
                 return Err(refused(why));
             }
             Some(*first)
@@ -142,7 +151,7 @@ fn room(
     };
     let others = sibling.entry.secondaries.len();
     if leaves.is_none() && 1 + others >= limits::ENTRY_CERTIFICATES_MAX {
-        return Err(refused("the entry has as many certificates as one may have"));
+        return Err(refused("the entry already has the maximum number of certificates"));
     }
     Ok(leaves)
 }
@@ -199,8 +208,9 @@ impl Applying<'_, '_> {
         if !self.registry.is_declared(&gone.registration.thumbprint) {
             return Ok(());
         }
-        let message = "nodes declare this certificate as a well-known admin, and without its registration it would be \
-                       a Cluster Admin: take it out of their configuration first, or disable it here";
+        let message = "this certificate is configured as a well-known admin, so deleting its registration would \
+            make it a Cluster Admin; remove it from the node configuration first, or disable it \
+            instead";
         Err(refusal("WELL_KNOWN", message))
     }
 

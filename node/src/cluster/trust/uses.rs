@@ -83,7 +83,10 @@ impl Command for NoteExpiry {
         for notice in &self.notices {
             check::thumbprint(&notice.thumbprint)?;
             if !THRESHOLDS.contains(&notice.days) {
-                return Err(check::invalid("notices.days", "is no threshold"));
+                return Err(check::invalid(
+                    "notices.days",
+                    "is not a valid expiry warning threshold",
+                ));
             }
         }
         Ok(())

@@ -276,7 +276,7 @@ fn not_itemised(actor: Option<Thumbprint>) -> Denial {
         operation: "various".to_owned(),
         reason: "NOT_ITEMISED".to_owned(),
         actor,
-        details: "more different denials than are kept; these were only counted".to_owned(),
+        details: "too many distinct denials; these were only counted".to_owned(),
         ..Denial::default()
     }
 }
@@ -355,16 +355,16 @@ impl Consensus {
             Err(error) if is_of_removed_node(&error) => {
                 tracing::info!(
                     denials = batch.denials.len(),
-                    "denials of a removed node were not recorded"
+                    "failed to record the denials of a removed node"
                 );
                 None
             }
             Err(error @ Error::Refused(_)) => {
-                tracing::warn!(%error, denials = batch.denials.len(), "denials were not recorded");
+                tracing::warn!(%error, denials = batch.denials.len(), "failed to record denials");
                 None
             }
             Err(error) => {
-                tracing::debug!(%error, "denials wait for the log");
+                tracing::debug!(%error, "cannot record denials yet; will retry");
                 Some(batch)
             }
         }
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_without_a_count_and_a_flood_is_bounded() {
+    fn dropped_denials_are_counted_and_a_flood_is_bounded() {
         const FLOOD: usize = 20_000;
         let denials = Denials::default();
         for number in 0..FLOOD {
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_is_a_burst_and_then_a_trickle() {
+    fn denial_budget_allows_a_burst_and_then_refills_slowly() {
         let denials = Denials::default();
         let mut records = 0;
         for second in 0..100 {
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flood_hides_who_else_was_denied() {
+    fn flood_does_not_hide_denials_of_other_actors() {
         let victim = Thumbprint::of(b"victim");
         let registered: Vec<_> =
             (0..40u32).map(|it| Some(Thumbprint::of(&it.to_be_bytes()))).collect();
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn each_actor_has_a_record_an_hour_whatever_the_others_spend() {
+    fn each_actor_is_guaranteed_one_record_per_hour() {
         let denials = Denials::default();
         let actors: Vec<_> =
             (0..limits::DENIALS_ACTORS_MAX).map(|it| Thumbprint::of(&it.to_be_bytes())).collect();
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn more_actors_than_there_are_places_are_counted() {
+    fn actors_over_the_limit_are_counted() {
         let denials = Denials::default();
         for actor in 0..=limits::DENIALS_ACTORS_MAX {
             denials.note(of(Thumbprint::of(&actor.to_be_bytes()), 0), true, at(1));

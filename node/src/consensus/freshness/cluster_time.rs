@@ -179,7 +179,7 @@ mod tests {
     const YEAR: i64 = 365 * 24 * 3_600_000;
 
     #[test]
-    fn one_wrong_clock_of_three_is_never_the_time() {
+    fn one_wrong_clock_of_three_does_not_affect_cluster_time() {
         let check = |own: i64, others: &[i64], expected: i64| {
             let time = ClusterTime::default();
             let boot = Duration::from_secs(100);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_goes_on_with_the_time_of_the_last_until_it_has_heard_others() {
+    fn new_leader_keeps_the_previous_time_until_peers_report() {
         let time = ClusterTime::default();
         let wrong = Timestamp(RIGHT + YEAR);
         time.follow(Timestamp(RIGHT), Duration::ZERO);
@@ -214,11 +214,11 @@ mod tests {
         time.hear(NodeId(3), Timestamp(RIGHT + 1003), soon);
         assert_eq!(time.now(wrong, soon, 3).time, Timestamp(RIGHT + 1002));
         let late = soon + limits::CLOCK_HEARD_FOR + soon;
-        assert_eq!(time.now(wrong, late, 3).time, wrong, "nobody was heard for long");
+        assert_eq!(time.now(wrong, late, 3).time, wrong, "no recent clock reports");
     }
 
     #[test]
-    fn after_a_cold_start_one_wrong_clock_is_waited_out_and_nothing_lasting_is_made_of_it() {
+    fn one_wrong_clock_has_no_lasting_effect_after_a_cold_start() {
         let boot = Duration::from_secs(100);
         let wrong = Timestamp(RIGHT + YEAR);
         let ms = Duration::from_millis;
@@ -228,12 +228,16 @@ mod tests {
             let told = time.may_be_told(now, boot + after);
             (now.time.0 - RIGHT - millis(after) < YEAR / 2, now.agreed, told)
         };
-        assert_eq!(look(ms(0), 3), (false, false, false), "nobody was heard");
+        assert_eq!(look(ms(0), 3), (false, false, false), "no clock reports");
         time.hear(NodeId(2), Timestamp(RIGHT), boot);
-        assert_eq!(look(ms(300), 3), (false, false, false), "of two nobody can say which is right");
+        assert_eq!(
+            look(ms(300), 3),
+            (false, false, false),
+            "two clocks cannot show which one is right"
+        );
         time.hear(NodeId(3), Timestamp(RIGHT), boot);
         assert_eq!(look(ms(400), 3), (true, true, true));
-        // A leader that has announced a time continues, even if it receives no other clock readings any more.
+        // A leader that has announced a time continues, even if it stops receiving other clock readings.
         let alone = limits::CLOCK_HEARD_FOR + ms(1);
         assert_eq!(look(alone, 3), (false, false, true));
         // If the third clock never comes, the wait ends, but still nothing permanent is derived from the time.
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_were_not_heard_lately_do_not_count_and_time_has_a_floor() {
+    fn stale_clock_reports_are_ignored_and_time_has_a_lower_bound() {
         let time = ClusterTime::default();
         time.hear(NodeId(2), Timestamp(RIGHT), Duration::ZERO);
         time.hear(NodeId(3), Timestamp(RIGHT), Duration::ZERO);

@@ -21,7 +21,7 @@ impl Consensus {
             if !matches!(*self.state.borrow(), State::Removed)
                 && let Err(error) = self.renew_freshness().await
             {
-                tracing::debug!(%error, "freshness was not renewed");
+                tracing::debug!(%error, "failed to renew the registry lease");
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;
             }

@@ -40,7 +40,7 @@ const HASH_BYTES: usize = 32;
 /// The applied position of a group, for its status and for tasks that wait for an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AppliedState {
-    /// Log index of the last applied entry, or 0 if there is none.
+    /// Log index of the last applied entry, or 0 if nothing was applied yet.
     pub index: u64,
     /// Log position of that entry.
     pub log_id: Option<LogId>,
@@ -78,11 +78,11 @@ impl Applied {
     fn decode(bytes: &[u8]) -> Result<(u32, Self), &'static str> {
         let (version, rest) = bytes.split_first().ok_or("is empty")?;
         if *version != VERSION {
-            return Err("was written by another version of the program");
+            return Err("was written by a different version of Rookery");
         }
         let (generation, rest) = rest.split_first_chunk().ok_or("is too short")?;
         let (hash, rest) = rest.split_first_chunk::<HASH_BYTES>().ok_or("is too short")?;
-        let meta = log::SnapshotMeta::decode(rest).map_err(|_| "is no message")?;
+        let meta = log::SnapshotMeta::decode(rest).map_err(|_| "cannot be decoded")?;
         let meta = snapshot_meta_from(&meta).map_err(|_| "has a malformed membership")?;
         let applied = Self {
             log_id: meta.last_log_id,
@@ -225,8 +225,10 @@ impl GroupState {
     /// Begins a new generation for a snapshot. If another snapshot is being received, discards it.
     pub(in crate::consensus) fn stage(self: &Arc<Self>) -> Result<Staging, snapshot::Error> {
         let mut slot = self.staging.lock();
-        let generation =
-            slot.highest.checked_add(1).ok_or(snapshot::Error::Refused("no generation is left"))?;
+        let generation = slot
+            .highest
+            .checked_add(1)
+            .ok_or(snapshot::Error::Refused("generation numbers are exhausted"))?;
         let mut batch = Batch::default();
         if let Some(superseded) = slot.active {
             batch.delete_range(self.space_of(superseded), [], None);

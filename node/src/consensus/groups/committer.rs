@@ -116,7 +116,7 @@ pub struct Committer {
     /// Free space in the queue, in KiB.
     room: Arc<Semaphore>,
     failure: Arc<OnceLock<String>>,
-    /// When the current write began; `None` while there is none.
+    /// When the current write began; `None` while idle.
     writing: Arc<Mutex<Option<Instant>>>,
     /// Bytes of recent entries that the logs keep in memory.
     cached_bytes: AtomicUsize,
@@ -163,7 +163,7 @@ impl Committer {
         self.failure.get().map(String::as_str)
     }
 
-    /// Returns when the current write began, or `None` if there is none.
+    /// Returns when the current write began, or `None` if no write is in progress.
     #[must_use]
     pub fn writing_since(&self) -> Option<Instant> {
         *self.writing.lock()

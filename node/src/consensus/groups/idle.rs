@@ -263,14 +263,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_starts_again_is_another_process() {
+    fn restarted_node_counts_as_a_new_process() {
         let presence = Presence::default();
         let (node, long) = (NodeId(2), Duration::from_secs(60));
         let hello = |id: u8| {
             let sessions = vec![FolderSession { id: vec![id; 16], ticks: 1 }];
             presence.note_process(node, Some(&FolderAge { sessions, ..FolderAge::default() }));
         };
-        assert!(presence.runs_for(node, long), "nothing is known of a start");
+        assert!(presence.runs_for(node, long), "no start is known yet");
         hello(1);
         assert!(!presence.runs_for(node, long));
         let first = presence.nodes.lock()[&node].first_heard;

@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_held_for_followers_that_answer_and_not_for_ever() {
+    fn entries_are_retained_for_responsive_followers_for_a_limited_time() {
         let check = |snapshot, purged, matched: &[u64], upto| {
             let held_max = limits::LOG_ENTRIES_HELD_MAX;
             let log = Log { snapshot, aged: snapshot, purged, matched: matched.to_vec(), held_max };
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_held_for_whoever_is_sent_a_snapshot_until_it_had_time_to_catch_up() {
+    fn entries_are_retained_while_a_snapshot_recipient_catches_up() {
         let sent = SnapshotsSent::default();
         let later = |time| Instant::now() + time;
         let needs = |node, now| sent.needs_entries(node, now);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_kept_for_a_while_whoever_leads() {
+    fn recent_entries_are_retained_regardless_of_the_leader() {
         let (start, hold) = (Instant::now(), Duration::from_secs(30));
         let mut seen = SnapshotHistory::default();
         let mut check = |seconds, snapshot, upto| {

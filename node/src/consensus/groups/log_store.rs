@@ -165,7 +165,7 @@ fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     let last = last.max(purged);
     let first = first_index(read, group)?.unwrap_or(next_index(last));
     if purged.is_some() && first != next_index(purged) {
-        return Err(malformed("the entries do not begin where the purged ones end"));
+        return Err(malformed("the first entry does not follow the last purged entry"));
     }
     Ok(Tail {
         vote: vote.as_ref().map(vote_from),
@@ -191,7 +191,7 @@ fn decode_entry(index: u64, value: Vec<u8>) -> io::Result<Entry> {
     let entry = log::Entry::decode(bytes::Bytes::from(value)).map_err(|_| malformed("entry"))?;
     let entry = entry_from(entry)?;
     if entry.log_id.index != index {
-        return Err(malformed("entry in the place of another"));
+        return Err(malformed("entry stored at the wrong index"));
     }
     Ok(entry)
 }
@@ -269,7 +269,7 @@ impl Log {
             }
             return Ok(entries);
         }
-        Err(io::Error::other("the log was cut again and again while it was read"))
+        Err(io::Error::other("the log was truncated repeatedly during the read"))
     }
 
     fn part(&self, range: &std::ops::Range<u64>, bytes_max: usize) -> Part {
@@ -342,7 +342,7 @@ impl Log {
             if last.is_some_and(|last| last.index.checked_add(1) != Some(index)) {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidInput,
-                    format!("entry {index} would leave a hole in the log, or overwrite it"),
+                    format!("entry {index} would leave a gap in the log or overwrite an entry"),
                 ));
             }
             let value = entry_to(&entry).encode_to_vec();
@@ -507,7 +507,7 @@ impl RaftLogStorage<Types> for LogStore {
             let result = result.and_then(|()| fault_point!("flush-callback-before"));
             callback.io_completed(result);
             if let Err(error) = fault_point!("flush-callback-after") {
-                tracing::warn!(%error, "nothing is left to fail after the callback");
+                tracing::warn!(%error, "nothing can fail after the callback");
             }
         });
         let mark = Mark::Appended(position);

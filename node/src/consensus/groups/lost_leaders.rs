@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_follower_after_the_other_starts_elections() {
+    fn followers_start_elections_in_turn() {
         let voters = BTreeSet::from([1, 2, 3]);
         let places = |group| {
             [1, 2, 3].map(|node| {

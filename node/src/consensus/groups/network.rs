@@ -179,10 +179,10 @@ impl Network {
         let ((channel_response::Body::PreVote(answer), true)
         | (channel_response::Body::Vote(answer), false)) = (answer, pre)
         else {
-            return Err(malformed("a vote was answered with something else"));
+            return Err(malformed("unexpected response to a vote request"));
         };
         let vote = answer.vote.as_ref().map(vote_from);
-        let vote = vote.ok_or_else(|| malformed("an answer without vote"))?;
+        let vote = vote.ok_or_else(|| malformed("response has no vote"))?;
         let last_log_id = answer.last_log_id.as_ref().map(log_id_from);
         Ok(VoteResponse::new(vote, last_log_id, answer.granted))
     }
@@ -260,9 +260,13 @@ impl RaftNetworkV2<Types> for Network {
         });
         let answer = self.call(RPCTypes::TransferLeader, body, option.soft_ttl()).await?;
         let channel_response::Body::TransferLeader(answer) = answer else {
-            return Err(malformed("a leadership transfer was answered with something else"));
+            return Err(malformed("unexpected response to a leadership transfer"));
         };
-        if answer.accepted { Ok(Ok(())) } else { Err(malformed("the peer declined to lead")) }
+        if answer.accepted {
+            Ok(Ok(()))
+        } else {
+            Err(malformed("the peer declined the leadership transfer"))
+        }
     }
 
     /// Sends the snapshot over a separate connection. The timeouts are those of `limits`, because openraft's timeout
@@ -450,7 +454,7 @@ where
         answer: Result<channel_response::Body, CallError>,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
         let Some(Sent { previous, last, bytes, .. }) = self.sent.pop_front() else {
-            return Err(malformed("an answer without a question"));
+            return Err(malformed("response without a matching request"));
         };
         self.sent_bytes -= bytes;
         let answer = answer.map_err(|error| self.error(error))?;
@@ -459,12 +463,13 @@ where
             AppendEntriesResponse::Success => Ok(last),
             AppendEntriesResponse::PartialSuccess(matching) => {
                 if matching > last || matching < previous {
-                    return Err(malformed("a partial success outside of what was sent"));
+                    return Err(malformed("partial success outside the range of entries sent"));
                 }
                 Ok(matching)
             }
             AppendEntriesResponse::Conflict => {
-                let conflict = previous.ok_or_else(|| malformed("a conflict before any entry"))?;
+                let conflict = previous
+                    .ok_or_else(|| malformed("conflict reported before the first entry"))?;
                 Err(StreamAppendError::Conflict(conflict))
             }
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
@@ -481,7 +486,7 @@ fn append_response_from(
 ) -> Result<AppendEntriesResponse<Types>, RpcError> {
     use peer::append_response::Result as Kind;
     let channel_response::Body::Append(answer) = answer else {
-        return Err(malformed("an append was answered with something else"));
+        return Err(malformed("unexpected response to an append request"));
     };
     match answer.result() {
         Kind::Success => Ok(AppendEntriesResponse::Success),
@@ -493,9 +498,9 @@ fn append_response_from(
         Kind::HigherVote => {
             let vote = answer.higher_vote.as_ref().map(vote_from);
             vote.map(AppendEntriesResponse::HigherVote)
-                .ok_or_else(|| malformed("a higher vote that is missing"))
+                .ok_or_else(|| malformed("higher-vote response has no vote"))
         }
-        Kind::Unspecified => Err(malformed("an answer without result")),
+        Kind::Unspecified => Err(malformed("response has no result")),
     }
 }
 
@@ -507,7 +512,7 @@ impl Network {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let rpc_error = |error| self.rpc_error(error, RPCTypes::InstallSnapshot, Duration::ZERO);
         let SnapshotData::Outgoing(source) = snapshot.snapshot else {
-            return Err(malformed("a received snapshot cannot be sent on").into());
+            return Err(malformed("a received snapshot cannot be forwarded").into());
         };
         let channel = self.channel().map_err(rpc_error)?;
         let connection = channel.connect_apart().await.map_err(rpc_error)?;
@@ -531,17 +536,17 @@ impl Network {
         match reading.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(malformed("reading the snapshot was cut short").into()),
+            Err(_) => return Err(malformed("reading the snapshot was interrupted").into()),
         }
         let answer = answer.map_err(|status| {
             StreamingError::Unreachable(Unreachable::from_string(format!(
-                "the peer did not take the snapshot: {}",
+                "the peer rejected the snapshot: {}",
                 status.message()
             )))
         })?;
         transfer.taken();
         let vote = answer.into_inner().vote.as_ref().map(vote_from);
-        vote.map(SnapshotResponse::new).ok_or_else(|| malformed("an answer without vote").into())
+        vote.map(SnapshotResponse::new).ok_or_else(|| malformed("response has no vote").into())
     }
 }
 
@@ -579,7 +584,7 @@ fn unreadable(error: snapshot::Error) -> StreamingError<Types> {
             StreamingError::StorageError(StorageError::read_snapshot(None, source))
         }
         snapshot::Error::Refused(_) | snapshot::Error::Superseded => {
-            tracing::error!(%error, "a snapshot cannot be sent");
+            tracing::error!(%error, "failed to send a snapshot");
             StreamingError::Unreachable(Unreachable::new(&error))
         }
     }

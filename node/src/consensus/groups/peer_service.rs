@@ -66,22 +66,22 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefused {
     /// No member has this certificate.
-    #[error("its certificate belongs to no member")]
+    #[error("its certificate does not belong to a cluster member")]
     NotAMember,
     /// Hello names another cluster.
-    #[error("it says it belongs to another cluster")]
+    #[error("it claims to belong to another cluster")]
     OtherCluster,
     /// Hello names another node than the owner of the certificate.
-    #[error("it says it is another node than its certificate's")]
+    #[error("its node ID does not match its certificate")]
     OtherNode,
     /// The node's data folder is not the one that the cluster knows.
-    #[error("its data folder is not the one that the cluster knows for this node")]
+    #[error("its data folder is not the one registered for that node")]
     OtherIncarnation,
     /// This node belongs to no cluster.
-    #[error("this node belongs to no cluster")]
+    #[error("this node does not belong to a cluster")]
     NotFormed,
     /// The node's data folder is an older copy of itself.
-    #[error("its data folder is an older copy of itself: it was seen at {0}")]
+    #[error("its data folder was rolled back to an older copy: it was previously seen at {0}")]
     RolledBack(KnownFolder),
 }
 
@@ -237,7 +237,7 @@ impl<H: PeerHandler> PeerService<H> {
 
     fn admit(&self, certificate: &PeerCertificate, hello: &Hello) -> Result<NodeId, Status> {
         if hello.version != PROTOCOL_VERSION {
-            return Err(Status::failed_precondition("another version of the peer protocol"));
+            return Err(Status::failed_precondition("unsupported peer protocol version"));
         }
         let thumbprint = &certificate.thumbprint;
         self.handler.admit(thumbprint, hello).map_err(|why| {
@@ -279,7 +279,7 @@ fn certificate<T>(request: &Request<T>) -> Result<PeerCertificate, Status> {
 async fn next_message<T>(messages: &mut Streaming<T>, limit: Duration) -> Result<T, Status> {
     match timeout(limit, messages.message()).await {
         Ok(message) => message?.ok_or_else(|| Status::invalid_argument("the stream ended early")),
-        Err(_) => Err(Status::deadline_exceeded("no message in time")),
+        Err(_) => Err(Status::deadline_exceeded("timed out waiting for a message")),
     }
 }
 
@@ -337,7 +337,7 @@ impl<H: PeerHandler> Service for PeerService<H> {
             .installs
             .clone()
             .try_acquire_owned()
-            .map_err(|_| Status::resource_exhausted("too many snapshots at once"))?;
+            .map_err(|_| Status::resource_exhausted("too many concurrent snapshots"))?;
         let install = Install {
             handler: self.handler.clone(),
             node,
@@ -345,7 +345,8 @@ impl<H: PeerHandler> Service for PeerService<H> {
             header,
         };
         let vote = timeout(limits::SNAPSHOT_TIMEOUT, install.run(messages)).await;
-        let vote = vote.map_err(|_| Status::deadline_exceeded("the snapshot took too long"))??;
+        let vote =
+            vote.map_err(|_| Status::deadline_exceeded("the snapshot transfer timed out"))??;
         Ok(Response::new(InstallSnapshotResponse { vote: Some(vote_to(&vote)) }))
     }
 
@@ -414,7 +415,7 @@ impl<H: PeerHandler> Session<H> {
         use channel_request::Body;
         let ChannelRequest { call, body } = frame;
         if call == 0 {
-            return Err(Status::invalid_argument("a call without number"));
+            return Err(Status::invalid_argument("missing call number"));
         }
         match body {
             None | Some(Body::Hello(_)) => return Err(Status::invalid_argument("not a call")),
@@ -459,7 +460,7 @@ impl<H: PeerHandler> Session<H> {
         };
         if worker.try_send(append).is_err() {
             // Waiting here would also delay the heartbeats of all other groups.
-            let error = peer_error(ErrorKind::Unspecified, "too many appends wait");
+            let error = peer_error(ErrorKind::Unspecified, "too many pending appends");
             answer(&self.answers, call, Err(error)).await;
         }
     }
@@ -478,7 +479,7 @@ impl<H: PeerHandler> Session<H> {
         work: impl Future<Output = Result<channel_response::Body, peer::PeerError>> + Send + 'static,
     ) {
         let Ok(permit) = bound.try_acquire_owned() else {
-            let error = peer_error(ErrorKind::Unspecified, "too many calls at once");
+            let error = peer_error(ErrorKind::Unspecified, "too many concurrent calls");
             return answer(&self.answers, call, Err(error)).await;
         };
         while self.tasks.try_join_next().is_some() {} // Under load, `serve` does not remove them.
@@ -505,11 +506,11 @@ fn malformed(error: &Malformed) -> peer::PeerError {
 }
 
 fn no_group(group: GroupId) -> peer::PeerError {
-    peer_error(ErrorKind::NoGroup, format!("no group {group} here"))
+    peer_error(ErrorKind::NoGroup, format!("group {group} not found on this node"))
 }
 
 fn stopped(error: &dyn std::fmt::Display) -> peer::PeerError {
-    tracing::debug!(%error, "a group that has stopped was called");
+    tracing::debug!(%error, "received a call for a stopped group");
     peer_error(ErrorKind::Stopped, "the group has stopped on this node")
 }
 
@@ -525,7 +526,7 @@ async fn feed_appends(raft: Raft, mut queue: mpsc::Receiver<Append>, answers: An
     // Answer the remaining appends. Otherwise the leader would wait for these answers until its timeout.
     queue.close();
     while let Some(Append { call, .. }) = queue.recv().await {
-        answer(&answers, call, Err(stopped(&"its appends are not taken any more"))).await;
+        answer(&answers, call, Err(stopped(&"it no longer accepts appends"))).await;
     }
 }
 
@@ -564,7 +565,7 @@ async fn feed_until_rejected(
         }
         if !accepted {
             for call in calls {
-                let error = peer_error(ErrorKind::Unspecified, "behind a rejected append");
+                let error = peer_error(ErrorKind::Unspecified, "an earlier append was rejected");
                 answer(answers, call, Err(error)).await;
             }
             return if rejected { Feeding::GoesOn } else { Feeding::Ended };
@@ -622,7 +623,7 @@ async fn control<H: PeerHandler>(
             Ok(Answer::Presence(peer::PresenceResponse {}))
         }
         Ask::Hello(_) | Ask::Append(_) | Ask::Forward(_) => {
-            Err(malformed(&Malformed("a frame in the wrong place")))
+            Err(malformed(&Malformed("unexpected frame")))
         }
     }
 }
@@ -693,10 +694,10 @@ fn check_vote(
 ) -> Result<Vote, Malformed> {
     let vote = vote.ok_or(Malformed("no vote"))?;
     if vote.node_id != sender.0 {
-        return Err(Malformed("a vote of another node than the sender"));
+        return Err(Malformed("the vote does not belong to the sender"));
     }
     if vote.committed != (committed == Committed::Yes) {
-        return Err(Malformed("a candidate's vote where a leader's belongs, or the reverse"));
+        return Err(Malformed("expected a leader's vote but got a candidate's, or vice versa"));
     }
     Ok(vote_from(vote))
 }
@@ -714,12 +715,12 @@ pub(crate) fn check_append(
             return Err(Malformed("entries with a gap"));
         }
         if previous.is_some_and(|previous| previous.leader_id > entry.log_id.leader_id) {
-            return Err(Malformed("entries with falling terms"));
+            return Err(Malformed("entries with decreasing terms"));
         }
         previous = Some(entry.log_id);
     }
     if previous.is_some_and(|last| last.leader_id > append.vote.leader_id) {
-        return Err(Malformed("entries of a later leader than the sender"));
+        return Err(Malformed("entries from a later leader than the sender"));
     }
     Ok(append)
 }
@@ -733,10 +734,10 @@ struct SnapshotHeader {
 impl SnapshotHeader {
     fn parse(header: &peer::SnapshotHeader, sender: NodeId) -> Result<Self, Malformed> {
         let vote = check_vote(header.vote.as_ref(), sender, Committed::Yes)?;
-        let meta = header.meta.as_ref().ok_or(Malformed("snapshot without meta"))?;
+        let meta = header.meta.as_ref().ok_or(Malformed("snapshot without metadata"))?;
         let meta = snapshot_meta_from(meta)?;
         snapshot::check_meta(&meta, &vote, None)
-            .map_err(|_| Malformed("snapshot's position or membership"))?;
+            .map_err(|_| Malformed("snapshot position or membership"))?;
         Ok(Self { group: GroupId(header.group), vote, meta })
     }
 }
@@ -752,7 +753,8 @@ struct Install<H> {
 impl<H: PeerHandler> Install<H> {
     async fn run(self, messages: Streaming<InstallSnapshotRequest>) -> Result<Vote, Status> {
         let group = self.header.group;
-        let missing = || Status::not_found("no such group here, or busy with another snapshot");
+        let missing =
+            || Status::not_found("the group is not on this node or is busy with another snapshot");
         let raft = self.handler.raft(group).ok_or_else(missing)?;
         self.check_against(&raft)?;
         let handler = self.handler.clone();
@@ -786,7 +788,7 @@ impl<H: PeerHandler> Install<H> {
     ) -> Result<SnapshotData, Status> {
         loop {
             match self.next_part(&mut messages).await? {
-                Part::Header(_) => return Err(Status::invalid_argument("a second header")),
+                Part::Header(_) => return Err(Status::invalid_argument("duplicate header")),
                 Part::Chunk(chunk) => {
                     sink = blocking(move || sink.write(&chunk.data).map(|()| sink)).await?;
                 }
@@ -806,7 +808,7 @@ impl<H: PeerHandler> Install<H> {
         if !self.handler.still_member(self.node, &self.thumbprint) {
             return Err(Status::permission_denied("not a member"));
         }
-        message.part.ok_or_else(|| Status::invalid_argument("an empty message"))
+        message.part.ok_or_else(|| Status::invalid_argument("empty message"))
     }
 }
 
@@ -817,11 +819,11 @@ async fn blocking<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|_| Status::unavailable("stopping"))?.map_err(|error| match error {
         snapshot::Error::Refused(_) | snapshot::Error::Superseded => {
-            tracing::warn!(%error, "a snapshot that was sent to this node is not used");
+            tracing::warn!(%error, "discarding a received snapshot");
             Status::data_loss(error.to_string())
         }
         snapshot::Error::Storage(_) => {
-            tracing::error!(%error, "a snapshot cannot be stored");
+            tracing::error!(%error, "failed to store a snapshot");
             Status::unavailable("the snapshot cannot be stored")
         }
     })

@@ -137,7 +137,7 @@ async fn stop(nodes: &Nodes, id: u64, raft: Raft, data: &Data) {
 async fn until(what: &str, mut so: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !so() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(Instant::now() < deadline, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -160,7 +160,7 @@ async fn write(raft: &Raft, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_after_a_purge_gets_the_state_and_restarts_go_on_from_it() {
+async fn node_that_joins_after_a_purge_gets_the_state_and_keeps_it_across_restarts() {
     let (first_data, second_data) = (Data::new(), Data::new());
     let nodes = Nodes::default();
     let state = |id| Arc::clone(&nodes.lock()[&id].1);

@@ -48,10 +48,10 @@ impl Consensus {
         };
         let found = match looked.await {
             Ok(found) => found,
-            Err(error) => return tracing::error!(%group, %error, "the look at the state ended"),
+            Err(error) => return tracing::error!(%group, %error, "state scrub aborted"),
         };
         if let Ok(Finding::Whole(records)) = &found {
-            tracing::debug!(%group, records, "the state is what its log made");
+            tracing::debug!(%group, records, "state scrub passed");
         }
         // If the group was deleted in the meantime, its state does not matter.
         if let Some(why) = fatal(&found)
@@ -64,13 +64,12 @@ impl Consensus {
 
 /// Returns why the node must stop after a check, or `None` if the state is correct.
 fn fatal(found: &Result<Finding, MachineError>) -> Option<String> {
-    const WHAT_TO_DO: &str = "Something else than this node changed the store, or its disk is damaged: delete the whole \
-                              data folder and let the node join anew";
+    const WHAT_TO_DO: &str = "The store was modified externally or the disk is damaged: delete the whole data folder \
+                              and rejoin the cluster";
     match found {
         Ok(Finding::Whole(_)) => None,
         Ok(Finding::Other(index)) => Some(format!(
-            "its records are not those that the log made up to index {index}, because their hash differs from the one \
-             that was kept with them. {WHAT_TO_DO}"
+            "its records do not match the stored state hash at log index {index}. {WHAT_TO_DO}"
         )),
         Err(error) => Some(format!("{error}. {WHAT_TO_DO}")),
     }
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_does_not_open_is_fatal() {
+    fn undecryptable_record_is_fatal() {
         let data = Data::new();
         let store: Arc<dyn Store> = data.open();
         let state = GroupState::open(store.clone(), GROUP).unwrap();
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_value_put_back_under_its_key_is_found() {
+    fn rolled_back_value_is_detected() {
         let data = Data::new();
         let store: Arc<dyn Store> = data.open();
         let state = GroupState::open(store.clone(), GROUP).unwrap();
@@ -159,6 +158,6 @@ mod tests {
         let mut batch = Batch::default();
         batch.delete(state.space(), b"other");
         store.write(batch, Durability::Buffered).unwrap();
-        assert_eq!(look(&state).unwrap(), Finding::Other(0), "a record that is gone");
+        assert_eq!(look(&state).unwrap(), Finding::Other(0), "a missing record");
     }
 }

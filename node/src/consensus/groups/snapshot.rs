@@ -44,10 +44,10 @@ pub enum Error {
     #[error(transparent)]
     Storage(#[from] storage::Error),
     /// The received data is not a valid and complete snapshot. Nothing was changed.
-    #[error("the snapshot is refused: it {0}")]
+    #[error("the snapshot was rejected: it {0}")]
     Refused(&'static str),
     /// Another snapshot of the group has started to arrive.
-    #[error("another snapshot took the place of this one")]
+    #[error("the snapshot was superseded by another one")]
     Superseded,
 }
 
@@ -83,19 +83,19 @@ pub fn check_meta(
 ) -> Result<(), Error> {
     let last = meta.last_log_id.as_ref().ok_or(Error::Refused("has no position"))?;
     if meta.last_membership.log_id().as_ref() > Some(last) {
-        return Err(Error::Refused("has a membership from after its own position"));
+        return Err(Error::Refused("has a membership that is newer than its log position"));
     }
     if meta.last_membership.membership().get_joint_config().is_empty() {
         return Err(Error::Refused("has no membership"));
     }
     if last.leader_id > vote.leader_id {
-        return Err(Error::Refused("is from after the term of the leader that sends it"));
+        return Err(Error::Refused("has a later term than the leader that sent it"));
     }
     if let Some(committed) = committed
         && last > committed
         && last.index <= committed.index
     {
-        return Err(Error::Refused("contradicts entries that are committed here"));
+        return Err(Error::Refused("conflicts with entries committed on this node"));
     }
     Ok(())
 }
@@ -359,16 +359,16 @@ impl SnapshotSink {
     ) -> Result<SnapshotData, Error> {
         let applied = self.expected.ok_or(Error::Refused("has no header"))?;
         if chunks != self.chunks {
-            return Err(Error::Refused("lacks chunks"));
+            return Err(Error::Refused("is missing chunks"));
         }
         if digest != self.digest.finalize().as_slice() {
-            return Err(Error::Refused("was changed on its way"));
+            return Err(Error::Refused("was modified in transit"));
         }
         if *meta != applied.meta() {
             return Err(Error::Refused("is not the one that was announced"));
         }
         if self.hash != applied.hash {
-            return Err(Error::Refused("does not have the state hash of its sender"));
+            return Err(Error::Refused("does not match the sender's state hash"));
         }
         Ok(SnapshotData::Incoming(Staged { staging: self.staging, applied }))
     }
@@ -386,25 +386,25 @@ pub(in crate::consensus) fn copy(
     let (chunks, digest) = source.trailer();
     match sink.finish(chunks, &digest, &source.meta())? {
         SnapshotData::Incoming(staged) => Ok(staged),
-        SnapshotData::Outgoing(_) => Err(Error::Refused("is not a received one")),
+        SnapshotData::Outgoing(_) => Err(Error::Refused("is not an incoming snapshot")),
     }
 }
 
 fn take_header(rest: &mut &[u8], group: GroupId) -> Result<Applied, Error> {
     const SHORT: Error = Error::Refused("has a header that is too short");
     if take(rest, MAGIC.len()) != Some(MAGIC) {
-        return Err(Error::Refused("begins with no header that this version knows"));
+        return Err(Error::Refused("has an unsupported header"));
     }
     let sent_group = take(rest, 8).and_then(|bytes| bytes.try_into().ok()).ok_or(SHORT)?;
     if u64::from_be_bytes(sent_group) != group.0 {
-        return Err(Error::Refused("is of another group"));
+        return Err(Error::Refused("belongs to another group"));
     }
     let hash: &[u8; HASH_BYTES] =
         take(rest, HASH_BYTES).and_then(|bytes| bytes.try_into().ok()).ok_or(SHORT)?;
     let meta_bytes = take_length(rest).ok_or(SHORT)?;
     let meta = take(rest, meta_bytes).ok_or(SHORT)?;
-    let meta = log::SnapshotMeta::decode(meta).map_err(|_| Error::Refused("has no meta data"))?;
-    let meta = snapshot_meta_from(&meta).map_err(|_| Error::Refused("has malformed meta data"))?;
+    let meta = log::SnapshotMeta::decode(meta).map_err(|_| Error::Refused("has no metadata"))?;
+    let meta = snapshot_meta_from(&meta).map_err(|_| Error::Refused("has malformed metadata"))?;
     Ok(Applied {
         log_id: meta.last_log_id,
         membership: meta.last_membership,
@@ -413,7 +413,7 @@ fn take_header(rest: &mut &[u8], group: GroupId) -> Result<Applied, Error> {
 }
 
 fn take_record<'a>(rest: &mut &'a [u8]) -> Result<(&'a [u8], &'a [u8]), Error> {
-    const CUT: Error = Error::Refused("has a record that is cut off");
+    const CUT: Error = Error::Refused("has a truncated record");
     let key_bytes = take_length(rest).ok_or(CUT)?;
     let value_bytes = take_length(rest).ok_or(CUT)?;
     check_record(key_bytes, value_bytes)?;

@@ -57,7 +57,7 @@ pub enum MachineError {
         why: String,
     },
     /// The record of the applied state cannot be decoded.
-    #[error("the record of what group {group} has applied {why}")]
+    #[error("the applied-state record of group {group} {why}")]
     Record {
         /// The group.
         group: GroupId,
@@ -175,12 +175,12 @@ impl StateMachine {
         overlay: &mut Overlay<'_>,
     ) -> Result<Outcome, MachineError> {
         let Ok(command) = log::Command::decode(command.0.clone()) else {
-            return Ok(self.poison(index, "it is no command"));
+            return Ok(self.poison(index, "it is not a valid command"));
         };
         if command.version != COMMAND_VERSION {
             let why = format!(
-                "it has version {}, and this program knows version {COMMAND_VERSION} only; install the program that \
-                 the other nodes run",
+                "it has version {}, but this node supports only version {COMMAND_VERSION}; install the Rookery \
+                 version that the other nodes run",
                 command.version
             );
             return Err(MachineError::Entry { index, why });
@@ -199,7 +199,7 @@ impl StateMachine {
     /// every start.
     fn poison(&self, index: u64, why: &str) -> Outcome {
         let group = self.state.group();
-        tracing::error!(%group, index, why, "an entry of the log cannot be applied; it is refused on every node");
+        tracing::error!(%group, index, why, "cannot apply a log entry; every node rejects it");
         let refusal = log::Refusal {
             reason: "ENTRY_REFUSED".to_owned(),
             message: "The entry could not be applied; nothing was changed.".to_owned(),
@@ -302,9 +302,7 @@ impl RaftStateMachine<Types> for StateMachine {
             SnapshotData::Outgoing(source) => source.meta(),
         };
         if carried != *meta {
-            return Err(
-                snapshot::Error::Refused("is not the one that its meta data tell of").into()
-            );
+            return Err(snapshot::Error::Refused("does not match its metadata").into());
         }
         // The synced write of the installation blocks other tasks. This is acceptable because it is rare.
         self.install(snapshot)?;

@@ -338,14 +338,14 @@ impl StoreBuilder<Types, LogStore, StateMachine, Data> for Builder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_of_openraft_passes_on_the_encrypted_store() {
+async fn openraft_suite_passes_on_the_encrypted_store() {
     Suite::test_all(Builder).await.unwrap();
 }
 
 // ---- the committer ----
 
 #[tokio::test(flavor = "multi_thread")]
-async fn appends_that_come_during_a_write_share_the_next_one() {
+async fn appends_during_a_write_are_batched_into_the_next() {
     let data = Data::new();
     let watched = Watched::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
@@ -379,7 +379,7 @@ async fn appends_that_come_during_a_write_share_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_come_in_the_order_of_the_jobs_and_only_some_need_a_sync() {
+async fn jobs_complete_in_order_and_only_some_need_a_sync() {
     let data = Data::new();
     let watched = Watched::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
@@ -405,7 +405,7 @@ async fn answers_come_in_the_order_of_the_jobs_and_only_some_need_a_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_whose_queue_is_drained_loses_its_key_without_harm() {
+async fn key_of_a_drained_group_can_be_destroyed_safely() {
     let data = Data::new();
     let watched = Watched::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
@@ -419,7 +419,7 @@ async fn a_group_whose_queue_is_drained_loses_its_key_without_harm() {
         async move { committer.drained().await }
     });
     let early = tokio::time::timeout(std::time::Duration::from_millis(50), &mut drained).await;
-    assert!(early.is_err(), "an entry still waits");
+    assert!(early.is_err(), "an entry is still pending");
     watched.release();
     drained.await.unwrap().unwrap();
     store.destroy_key(GROUP).unwrap();
@@ -447,7 +447,7 @@ async fn the_first_failed_write_is_final() {
     append(&mut log, vec![blank(1, 2)]).await.unwrap_err();
     log.save_vote(&Vote::new(3, 1)).await.unwrap_err();
     log.truncate_after(None).await.unwrap_err();
-    assert_eq!(watched.count(), written, "nothing is tried again");
+    assert_eq!(watched.count(), written, "nothing is retried");
     assert_eq!(*told.lock(), ["storage failed: injected"]);
     assert_eq!(committer.failure(), Some("storage failed: injected"));
 }
@@ -476,7 +476,7 @@ impl Watermarks for Notes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sentinel_learns_of_a_cut_before_it_and_after_what_it_keeps() {
+async fn sentinel_is_updated_after_retained_entries_and_before_truncation() {
     let data = Data::new();
     let watched = Watched::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
@@ -514,7 +514,7 @@ async fn the_sentinel_learns_of_a_cut_before_it_and_after_what_it_keeps() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_was_shortened_behind_the_sentinel_is_found_and_a_cut_is_not() {
+async fn external_log_truncation_is_detected_and_raft_truncation_is_allowed() {
     let data = Data::new();
     let start = || {
         let keyring = data.keyring();
@@ -551,7 +551,7 @@ async fn a_log_that_was_shortened_behind_the_sentinel_is_found_and_a_cut_is_not(
 
 /// Compares random appends, truncations, purges, votes and restarts with a simple model.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_is_what_was_written_whatever_the_order_of_operations() {
+async fn log_matches_its_writes_for_any_order_of_operations() {
     for seed in [1, 2, 3, 4] {
         use rand::{RngExt, SeedableRng};
         let mut random = rand::rngs::StdRng::seed_from_u64(seed);
@@ -707,7 +707,7 @@ async fn a_damaged_log_is_an_error_and_never_a_panic_or_a_shorter_log() {
 
 /// A read during a truncation returns the log from before or after it, never a mixture.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_during_cuts_is_consistent() {
+async fn read_during_truncation_is_consistent() {
     let data = Data::new();
     let store: Arc<dyn Store> = data.open();
     let mut log = open_log(&store);
@@ -741,7 +741,7 @@ async fn a_read_during_cuts_is_consistent() {
 // ---- the state machine ----
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_state_machine_goes_on_where_it_was() {
+async fn restarted_state_machine_resumes_where_it_stopped() {
     let data = Data::new();
     let first = vec![membership(0), put(1, "a", b"1"), put(2, "b", b"1")];
     let second = vec![put(3, "a", b"2"), blank(1, 4)];
@@ -852,7 +852,7 @@ async fn a_poisoned_entry_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cleared_group_is_a_new_one() {
+async fn cleared_group_starts_empty() {
     let data = Data::new();
     let store: Arc<dyn Store> = data.open();
     let (state, mut machine) = open_state(&store);
@@ -901,7 +901,7 @@ fn receive(state: &Arc<GroupState>, source: &mut SnapshotSource) -> SnapshotData
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_makes_an_equal_state_of_another_one() {
+async fn installed_snapshot_reproduces_the_source_state() {
     let (from, to) = (Data::new(), Data::new());
     let store: Arc<dyn Store> = from.open();
     let (sender, mut leader) = open_state(&store);
@@ -929,7 +929,7 @@ async fn a_snapshot_makes_an_equal_state_of_another_one() {
     assert_eq!(receiver.progress(), expected);
     assert_eq!(hash_of(&receiver.read(records)), expected.hash);
     assert_eq!(records(&*target, old_space), []);
-    assert_eq!(records(&*old_view.0, old_view.1).len(), 1, "an open view is not taken away");
+    assert_eq!(records(&*old_view.0, old_view.1).len(), 1, "an open view stays valid");
 
     // The next entries are applied on top, and a restart finds everything.
     apply(&mut follower, vec![put(21, "later", b"1")]).await.unwrap();
@@ -987,7 +987,7 @@ async fn an_interrupted_snapshot_leaves_the_old_state_and_nothing_else() {
         let (receiver, mut follower) = open_state(&target);
         assert_eq!(receiver.progress(), before);
         assert_eq!(receiver.read(records), [(b"old".to_vec(), b"1".to_vec())]);
-        assert_eq!(records(&*target, staged), [], "what was left is deleted at the start");
+        assert_eq!(records(&*target, staged), [], "leftovers are deleted at startup");
         let mut source = source(&mut leader).await;
         let data = receive(&receiver, &mut source);
         follower.install_snapshot(&source.meta(), data).await.unwrap();
@@ -996,7 +996,7 @@ async fn an_interrupted_snapshot_leaves_the_old_state_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_whole_and_true_snapshot_is_refused() {
+async fn incomplete_or_corrupt_snapshot_is_refused() {
     let (from, to) = (Data::new(), Data::new());
     let store: Arc<dyn Store> = from.open();
     let (_, mut leader) = open_state(&store);
@@ -1025,8 +1025,8 @@ async fn what_is_no_whole_and_true_snapshot_is_refused() {
         ("another format", edited(&|chunk| chunk[3] = b'2')),
         ("another group", edited(&|chunk| chunk[11] ^= 1)),
         ("another state hash", edited(&|chunk| chunk[12] ^= 1)),
-        ("meta data beyond the end", edited(&|chunk| chunk[44] = 0xff)),
-        ("garbled meta data", edited(&|chunk| chunk[48..60].fill(0xff))),
+        ("metadata beyond the end", edited(&|chunk| chunk[44] = 0xff)),
+        ("garbled metadata", edited(&|chunk| chunk[48..60].fill(0xff))),
         ("a header that is cut off", vec![good[..30].to_vec()]),
         ("a record that is cut off", vec![good[..good.len() - 1].to_vec()]),
         ("the last record missing", vec![good[..good.len() - 10].to_vec()]),
@@ -1045,7 +1045,7 @@ async fn what_is_no_whole_and_true_snapshot_is_refused() {
         let mut sink = SnapshotSink::begin(&receiver).unwrap();
         let result = chunks.iter().try_for_each(|chunk| sink.write(chunk));
         let result = result.and_then(|()| sink.finish(chunks.len() as u64, &digest, &meta));
-        let Err(error) = result else { panic!("{what} was taken") };
+        let Err(error) = result else { panic!("{what} was accepted") };
         assert!(matches!(error, snapshot::Error::Refused(_)), "{what}: {error}");
     }
     let trailers = [(2, None, &meta), (0, None, &meta), (1, Some([0; 32]), &meta)];
@@ -1067,7 +1067,7 @@ async fn what_is_no_whole_and_true_snapshot_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_newest_snapshot_that_begins_supersedes_the_others() {
+async fn newest_incoming_snapshot_supersedes_the_others() {
     let (from, to) = (Data::new(), Data::new());
     let store: Arc<dyn Store> = from.open();
     let (_, mut leader) = open_state(&store);
@@ -1106,7 +1106,7 @@ async fn a_staged_snapshot_that_openraft_drops_is_deleted() {
 }
 
 #[test]
-fn meta_data_that_openraft_would_assert_on_are_refused() {
+fn metadata_that_would_panic_openraft_is_refused() {
     let voters = |term, index| {
         let nodes = BTreeMap::from([(1, Member::default())]);
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes).unwrap();

@@ -86,7 +86,7 @@ impl Consensus {
                 continue;
             }
             tracing::info!(
-                "this node leads the cluster and answers most of the others too late; another node is to lead"
+                "this node is the cluster leader but responds too slowly to most other nodes; transferring leadership"
             );
             match self.hand_over_but(&group, &tried).await {
                 Some(to) => drop(tried.insert(to)),
@@ -122,12 +122,12 @@ impl Consensus {
             }
             handed_over = Some(Instant::now());
             let why = match self.room.level() {
-                Level::None => "has no room on its disk for the registry of certificates",
-                Level::Low | Level::Enough => "hears no leader of the cluster",
+                Level::None => "has no disk space for the certificate registry",
+                Level::Low | Level::Enough => "has lost contact with the cluster leader",
             };
             tracing::info!(
                 databases = led.len(),
-                "this node {why}, so it may decide nothing; the databases that it leads are handed over"
+                "this node {why}, so it cannot authorize requests; transferring leadership of its databases"
             );
             for group in led {
                 let before = tried.entry(group.id).or_default();
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_most_hear_too_late_hands_over() {
+    fn leader_that_is_too_slow_for_a_majority_hands_over() {
         let at = Duration::from_millis;
         let long = limits::ANSWERS_LATE;
         let now = at(60_000);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_are_handed_over_after_a_while_and_not_in_circles() {
+    fn databases_are_handed_over_after_a_delay_without_flapping() {
         let (short, long) = (limits::STALE_LEADER_TIMEOUT / 2, limits::STALE_LEADER_TIMEOUT);
         for (stale, since_the_last, due) in [
             (Duration::ZERO, None, false),

@@ -25,7 +25,7 @@ impl Consensus {
             handed_over = Some(Instant::now());
             tracing::warn!(
                 waited_ms = waited.unwrap_or_default().as_millis(),
-                "the disk of this node stands still; what it leads is handed over"
+                "the disk of this node is stalled; transferring leadership of its groups"
             );
             let groups = self.groups.all();
             join_all(groups.iter().map(|group| self.hand_over(group))).await;
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leadership_is_handed_over_after_a_stall_and_not_in_circles() {
+    fn leadership_is_handed_over_after_a_stall_without_flapping() {
         let (short, long) = (limits::DISK_STALL / 2, limits::DISK_STALL);
         for (waited, since_the_last, due) in [
             (None, None, false),

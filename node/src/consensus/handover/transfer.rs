@@ -57,9 +57,9 @@ impl Consensus {
         };
         let to = best?;
         match self.transfer_leader(group.id, NodeId(to), Instant::now() + HAND_OVER).await {
-            Ok(()) => tracing::info!(group = %group.id, to, "handed leadership over"),
+            Ok(()) => tracing::info!(group = %group.id, to, "transferred leadership"),
             Err(error) => {
-                tracing::info!(group = %group.id, %error, "leadership was not handed over")
+                tracing::info!(group = %group.id, %error, "leadership transfer failed")
             }
         }
         Some(to)

@@ -27,7 +27,7 @@ impl Consensus {
         id: NodeId,
     ) -> Result<(), Error> {
         let Some(member) = member_of(registry, id) else { return Ok(()) };
-        tracing::info!(node = %id, "taking in a new member");
+        tracing::info!(node = %id, "adding a new member");
         let added = group.raft.add_learner(id.0, member, false);
         within(added).await?.map_err(stopped)?;
         self.taking_in.lock().insert(id);
@@ -111,7 +111,7 @@ impl Consensus {
         if !group.raft.voter_ids().any(|voter| voter == to.0) {
             return Err(Error::refused(
                 "FAILED_PRECONDITION",
-                format!("node {to} has no vote in this group, so it cannot lead it"),
+                format!("node {to} is not a voter in this group, so it cannot become the leader"),
             ));
         }
         group.raft.trigger().transfer_leader(to.0).await.map_err(stopped)?;
@@ -154,11 +154,12 @@ impl Consensus {
         if gone.is_empty() {
             return Ok(());
         }
-        tracing::info!(group = %group.id, nodes = ?gone, "letting removed nodes go");
+        tracing::info!(group = %group.id, nodes = ?gone, "dropping removed nodes from the group");
         let voters: BTreeSet<u64> = group.raft.voter_ids().collect();
         let leaving: BTreeSet<u64> = gone.intersection(&voters).copied().collect();
         if leaving.len() == voters.len() {
-            tracing::warn!(group = %group.id, "all voters of a group are removed nodes; it is left as it is");
+            tracing::warn!(group = %group.id, "all voters of a group were removed from the cluster; leaving the \
+                                               group unchanged");
             return Ok(());
         }
         if leaving.is_empty() {
@@ -180,23 +181,22 @@ fn not_changed(
         // `UncommittedLeaderLog` means that the leader was elected just now.
         Why::InProgress(_) | Why::UncommittedLeaderLog(_) => Error::refused(
             "CHANGE_UNDER_WAY",
-            "the votes of the group are being changed already, or its leader is new; try again in a moment",
+            "a membership change is already in progress, or the leader was just elected; try again in a moment",
         ),
         Why::EmptyMembership(_) => Error::refused(
             "LAST_VOTER",
-            "this is the only node with a vote in the group, and without one nothing could be decided any more; give \
-             another node a vote first",
+            "cannot demote the only voter in the group; promote another node first",
         ),
         Why::LearnerNotFound(missing) => Error::refused(
             "NOT_A_FOLLOWER",
             format!(
-                "node {} does not follow the group yet; try again in a moment",
+                "node {} is not replicating the group yet; try again in a moment",
                 missing.node_id
             ),
         ),
         Why::UnsupportedMembershipTransition(_) | Why::NodeMetadataChanged(_) => Error::refused(
             "CHANGE_REFUSED",
-            format!("the group does not take this change: {error}"),
+            format!("the group rejected the membership change: {error}"),
         ),
     }
 }

@@ -94,13 +94,13 @@ pub enum CallError {
     #[error("the peer is unreachable: {0}")]
     Unreachable(Arc<str>),
     /// The deadline expired. The call may have been carried out.
-    #[error("the peer did not answer in time")]
+    #[error("the peer did not respond in time")]
     Timeout,
     /// The peer answered that it could not serve the call.
     #[error("the peer refused the call: {}", .0.message)]
     Refused(peer::PeerError),
     /// The channel ended before the answer arrived. The call may have been carried out.
-    #[error("the channel to the peer closed before it answered")]
+    #[error("the channel closed before the peer responded")]
     Closed,
 }
 
@@ -132,7 +132,7 @@ async fn connect_seen(
     let once = Mutex::new(Some(TokioIo::new(stream)));
     // The connector works only once, so that tonic cannot reconnect without the caller's knowledge.
     let connector = tower::service_fn(move |_: http::Uri| {
-        let stream = once.lock().take().ok_or_else(|| io::Error::other("the connection has ended"));
+        let stream = once.lock().take().ok_or_else(|| io::Error::other("the connection is closed"));
         async move { stream }
     });
     let connection = Endpoint::from_static("http://peer")
@@ -390,7 +390,7 @@ impl Channel {
         let mut state = self.state.clone();
         let settled = state.wait_for(|state| !matches!(state, State::Connecting)).await;
         let settled = settled.map_err(|_| unreachable("the node is stopping"))?;
-        ready_link(&settled).unwrap_or_else(|| Err(unreachable("the peer is being dialled")))
+        ready_link(&settled).unwrap_or_else(|| Err(unreachable("still connecting to the peer")))
     }
 }
 
@@ -418,7 +418,7 @@ impl Dialler {
         match timeout(limits::PEER_CONNECT_TIMEOUT, Link::open(self, shown, renews)).await {
             Ok(Ok(opened)) => Ok(opened),
             Ok(Err(error)) => Err(error.to_string().into()),
-            Err(_) => Err("no answer".into()),
+            Err(_) => Err("no response".into()),
         }
     }
 
@@ -460,7 +460,7 @@ impl Dialler {
                     return why;
                 }
             }
-            tracing::info!(peer = %self.target.node, "channel renewed after a change of certificates");
+            tracing::info!(peer = %self.target.node, "channel reopened after a certificate change");
             state.send_replace(State::Up(new.clone()));
             let old = std::mem::replace(&mut link, new);
             tokio::spawn(old.drain(std::mem::replace(&mut answers, new_answers)));
@@ -608,7 +608,7 @@ impl Link {
         let mut request = ChannelRequest { call: 0, body: Some(body) };
         let length = request.encoded_len();
         if length > limits::PEER_MESSAGE_BYTES_MAX {
-            return Err(unreachable("the message is larger than peers accept"));
+            return Err(unreachable("the message exceeds the size limit for peer messages"));
         }
         let room = async {
             let length = u32::try_from(length).unwrap_or(u32::MAX);
@@ -636,7 +636,7 @@ impl Link {
             return Err(unreachable("the channel closed"));
         }
         if waiting.calls.len() >= limits::PEER_CALLS_MAX {
-            return Err(unreachable("too many calls wait for this peer"));
+            return Err(unreachable("too many pending calls to this peer"));
         }
         waiting.last_call += 1;
         let call = waiting.last_call;
@@ -656,13 +656,13 @@ impl Link {
                 Err(status) => return status_text(&status),
             };
             let answer = match body {
-                None | Some(channel_response::Body::Hello(_)) => return "a malformed answer",
+                None | Some(channel_response::Body::Hello(_)) => return "malformed response",
                 Some(channel_response::Body::Error(error)) => Err(error),
                 Some(body) => Ok(body),
             };
             let mut waiting = self.waiting.lock();
             if call == 0 || call > waiting.last_call {
-                return "an answer to a call that was never made";
+                return "response to an unknown call";
             }
             waiting.appends.remove(&call);
             // A caller that gave up has removed its number. Its answer is dropped.
@@ -717,7 +717,7 @@ fn status_text(status: &tonic::Status) -> &'static str {
     if matches!(code, Code::PermissionDenied | Code::Unauthenticated) {
         "the peer refused this node"
     } else if code == Code::InvalidArgument {
-        "the peer found a frame malformed"
+        "the peer reported a malformed frame"
     } else {
         "the connection failed"
     }
@@ -734,25 +734,25 @@ fn check_hello(
 ) -> Result<(), &'static str> {
     let Some(ChannelResponse { call: 0, body: Some(channel_response::Body::Hello(hello)) }) = first
     else {
-        return Err("the peer did not say Hello first");
+        return Err("the peer did not send Hello first");
     };
     if hello.version != PROTOCOL_VERSION {
-        return Err("the peer speaks another version of the protocol");
+        return Err("the peer uses a different protocol version");
     }
     if hello.cluster_id != identity.cluster_id {
         return Err("the peer belongs to another cluster");
     }
     if hello.node_id != target.node.0 {
-        return Err("another member answers at this address");
+        return Err("another member is listening at this address");
     }
     let known = target.incarnation.as_ref();
     if known.is_some_and(|known| known.as_bytes().as_slice() != hello.incarnation) {
-        return Err("the peer's data folder is not the one that the cluster knows");
+        return Err("the peer's data folder is not the one registered for it");
     }
     identity
         .ages
         .hear(target.node, &hello.incarnation, hello.age.as_ref())
-        .map_err(|_| "the peer's data folder is an older copy of itself")
+        .map_err(|_| "the peer's data folder was rolled back to an older copy")
 }
 
 /// A call that was sent. Dropping it discards the answer, but does not cancel the call.

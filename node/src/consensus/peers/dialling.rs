@@ -33,7 +33,7 @@ impl Consensus {
             if id != me
                 && let Err(error) = channels.set_member(id, &member)
             {
-                tracing::error!(node = %id, %error, "a member cannot be dialled");
+                tracing::error!(node = %id, %error, "cannot connect to a member");
             }
         }
     }

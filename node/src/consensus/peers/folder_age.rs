@@ -127,7 +127,7 @@ impl Ages {
             ControlFlow::Continue(())
         })?;
         if damaged {
-            let why = "a record of another node's folder is damaged".to_owned();
+            let why = "the record of another node's data folder is damaged".to_owned();
             return Err(storage::Error::Folder(why));
         }
         Ok(Self {
@@ -200,9 +200,9 @@ impl Ages {
             return;
         }
         (self.on_rolled_back)(format!(
-            "this data folder is an older copy of itself: node {by} has seen it at {seen}, and what came since is missing \
-             here. A node that lost what it acknowledged may neither vote nor store for the others: remove it (`rookery \
-             cluster remove`), delete the data folder, and join anew with a token"
+            "this data folder was rolled back to an older copy: node {by} has seen it at {seen}, which is later than \
+             its current state. A node that lost acknowledged writes must not vote or hold replicas: remove it \
+             (`rookery cluster remove`), delete the data folder, and rejoin with a join token"
         ));
     }
 
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn another_folder_under_the_same_id_is_another_matter() {
+    fn different_folder_with_the_same_node_id_is_tracked_separately() {
         let peer = Ages::fresh();
         let old = session(session(FolderAge::default(), 1), 2);
         peer.hear(NodeId(2), &FOLDER, Some(&old)).unwrap();
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_tells_of_so_many_sessions_and_no_more() {
+    fn folder_reports_a_bounded_number_of_sessions() {
         let old = session(FolderAge::default(), 1);
         let long = (0..200).fold(old.clone(), session);
         assert_eq!(long.sessions.len(), limits::FOLDER_SESSIONS_TOLD);
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_accused_believes_only_what_its_own_folder_cannot_refute() {
+    fn rollback_claim_is_accepted_only_if_the_folder_cannot_refute_it() {
         let told = Arc::new(Mutex::new(Vec::new()));
         let own = session(session(FolderAge::default(), 1), 2);
         let mut ages = Ages::fresh();

@@ -81,7 +81,7 @@ impl Consensus {
             call: Some(call),
         });
         let channel = self.channels().ok().and_then(|channels| channels.peer(to));
-        let channel = channel.ok_or_else(|| CallError::Unreachable("no member is there".into()))?;
+        let channel = channel.ok_or_else(|| CallError::Unreachable("no such member".into()))?;
         let answer = channel.call(body, deadline.into()).await?;
         let channel_response::Body::Forward(response) = answer else {
             return Err(Unserved::Unexpected);
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_is_given_up_when_another_node_leads_and_not_before() {
+    async fn call_is_abandoned_only_when_the_leader_changes() {
         let (first, second) = (NodeId(1), NodeId(2));
         let leads = Cell::new(Some(first));
         let slow = tokio::time::sleep(3 * limits::LEADER_LOOK_INTERVAL);

@@ -95,7 +95,7 @@ impl Introductions {
             let unknown = !known.contains(id) && !registry.is_removed(id);
             let entry = Entry { member: member_from(&peer), voucher, learned };
             if unknown && members.len() < limits::NODES_MAX && members.insert(id, entry).is_none() {
-                tracing::info!(node = %id, "a member vouches for a node that joined while this one was away");
+                tracing::info!(node = %id, "a member vouched for a node that joined while this node was offline");
             }
         }
     }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn until_its_own_registration_is_applied_a_node_goes_by_what_its_join_was_told() {
+    fn node_uses_the_join_response_until_its_registration_is_applied() {
         let [old, new, gone, joining, root] =
             ["old", "new", "gone", "joining", "root"].map(identity);
         let root_der = root.certificate_der().to_vec();

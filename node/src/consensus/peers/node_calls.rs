@@ -52,16 +52,16 @@ pub enum Silence {
     #[error("it cannot be reached")]
     Unreachable,
     /// The node did not answer in time.
-    #[error("it did not answer in time")]
+    #[error("it did not respond in time")]
     Late,
     /// The registry of the node is stale, so the node cannot authorize anybody at the moment.
-    #[error("it cannot confirm at the moment that its registry of certificates is fresh")]
+    #[error("it cannot currently confirm that its certificate registry is up to date")]
     Stale,
     /// The node runs another version, or is starting or stopping.
-    #[error("it could not serve the call")]
+    #[error("it could not process the request")]
     Failed,
     /// The node refused the call.
-    #[error("it refused: {0}")]
+    #[error("it refused the request: {0}")]
     Refused(String),
 }
 
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_hear_why_a_node_is_silent_and_nothing_of_its_address() {
+    fn callers_see_why_a_node_is_unavailable_but_not_its_address() {
         let error = |kind: Kind| {
             let message = "secret 10.0.0.7:7444".to_owned();
             CallError::Refused(peer::PeerError { kind: kind.into(), message, leader_id: 0 })
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_of_a_call_are_whole_and_few() {
+    fn certificates_in_a_call_must_be_well_formed_and_bounded() {
         let check = |named: &[Vec<u8>], expected: Option<usize>| {
             assert_eq!(thumbprints(named).ok().map(|it| it.len()), expected);
         };

@@ -37,7 +37,7 @@ impl Budget {
         self.left
     }
 
-    /// Takes a token; returns false if there is none.
+    /// Takes a token; returns false if the budget is exhausted.
     pub(in crate::consensus) fn take(&mut self, now: Duration) -> bool {
         let left = self.left(now);
         self.left = left.saturating_sub(1);
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_budget_is_a_burst_and_then_a_trickle() {
+    fn budget_allows_a_burst_and_then_refills_slowly() {
         let second = Duration::from_secs;
         let mut budget = Budget::new(Rate { burst: 3, refill: second(5) });
         let mut taken =
@@ -67,7 +67,11 @@ mod tests {
         assert_eq!(taken(100, 10), 3);
         assert_eq!(taken(104, 10), 0);
         assert_eq!(taken(105, 10), 1);
-        assert_eq!(taken(109, 10), 0, "a refill counts from the last one, not from the last look");
+        assert_eq!(
+            taken(109, 10),
+            0,
+            "refills are timed from the last refill, not from the last check"
+        );
         assert_eq!(taken(110, 10), 1);
         assert_eq!(taken(100_000, 10), 3);
         assert!(!budget.is_full(second(100_000)));

@@ -40,7 +40,7 @@ pub(in crate::consensus) struct IneffectiveCommands {
 }
 
 impl IneffectiveCommands {
-    /// Takes a token before the outcome of the command is known. Returns false if there is none.
+    /// Takes a token before the outcome of the command is known. Returns false if the budget is exhausted.
     fn take(&self, author: Thumbprint, now: Duration) -> bool {
         let mut budgets = self.budgets.lock();
         if budgets.len() >= limits::INEFFECTIVE_COMMANDS_ACTORS_MAX
@@ -179,8 +179,8 @@ impl Consensus {
 }
 
 fn too_many() -> Refusal {
-    let message = "Too many commands of this certificate were refused or changed nothing, so the cluster takes no more \
-                   of them for the moment. Wait some seconds, and check what repeats them.";
+    let message = "This certificate is temporarily rate-limited because too many of its commands were refused or \
+                   changed nothing. Wait a few seconds, and check for a client that keeps retrying them.";
     let refused = results::refusal("TOO_MANY_REFUSED", message);
     results::with(refused, "retry_after_ms", limits::INEFFECTIVE_COMMANDS_REFILL.as_millis())
 }

@@ -268,7 +268,7 @@ impl Consensus {
             Err(_) => Err(Error::Timeout),
             Ok(Ok(response)) => match response.data.0 {
                 Some(applied) => Ok((*applied, response.log_id.leader_id.term)),
-                None => Err(Error::Stopped("an entry was applied without an answer".to_owned())),
+                None => Err(Error::Stopped("an entry was applied without a response".to_owned())),
             },
             Ok(Err(RaftError::Fatal(e))) => Err(Error::Stopped(e.to_string())),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
@@ -372,8 +372,7 @@ impl Consensus {
             )
             .map_err(unfit);
         }
-        let why =
-            "the join token is unknown, used, expired or wrong; ask an administrator for another";
+        let why = "the join token is invalid, expired or already used; ask an administrator for a new one";
         Err(Error::refused("JOIN_TOKEN_REFUSED", why))
     }
 
@@ -392,10 +391,11 @@ impl Consensus {
             let staying = group.voters.iter().filter(|id| up.contains(id)).count();
             if staying <= group.voters.len() / 2 {
                 let why = format!(
-                    "without node {leaving} only {staying} of {} voters of the group `{}` answer, which is no majority: \
-                     bring the others back first, demote the node (`rookery cluster demote`), or delete the database",
-                    group.voters.len(),
-                    group.group
+                    "without node {leaving}, group `{}` would lose its quorum (only {staying} of {} voters online): \
+                     bring any offline nodes back first, demote the node (`rookery cluster demote`), or delete the \
+                     database",
+                    group.group,
+                    group.voters.len()
                 );
                 return Err(Error::refused("NODE_IN_USE", why));
             }
@@ -504,7 +504,7 @@ fn check(proposal: &Proposal) -> Result<(), Error> {
     let checked = match &proposal.command {
         Some(proposal::Command::Cluster(command)) => cluster::check(command),
         Some(proposal::Command::Database(command)) => database::check(command),
-        None => return Err(Error::refused("INVALID_ARGUMENT", "there is no command")),
+        None => return Err(Error::refused("INVALID_ARGUMENT", "the command is missing")),
     };
     checked.map_err(|refusal| Error::Refused(Box::new(refusal)))
 }

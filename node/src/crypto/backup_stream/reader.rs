@@ -94,7 +94,7 @@ impl<R: Read> BackupReader<R> {
         match self.state {
             State::End if self.given == self.buffer.len() => Ok(WholeBackup::new(self.header)),
             State::End | State::Chunks => {
-                Err(BackupError::Failed("it was not read to its end".to_owned()).into())
+                Err(BackupError::Failed("it was not read completely".to_owned()).into())
             }
             State::Failed(error) => Err(error.into()),
         }

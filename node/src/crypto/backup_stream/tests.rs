@@ -51,12 +51,12 @@ fn read_full(stream: &[u8]) -> (Vec<u8>, Result<WholeBackup, BackupError>) {
 /// Returns the error of reading a stream. Checks that the content before the error is a prefix of `written`.
 fn refused(stream: &[u8], written: &[u8], why: &str) -> BackupError {
     let (given, ended) = read_full(stream);
-    assert!(written.starts_with(&given), "{why}: gave out what was never written");
+    assert!(written.starts_with(&given), "{why}: returned data that was never written");
     ended.expect_err(why)
 }
 
 #[test]
-fn the_bytes_of_a_stream_do_not_change() {
+fn stream_format_is_stable() {
     let (stream, whole) = full(b"content");
     // An independent implementation computed the same bytes.
     assert_eq!(
@@ -77,7 +77,7 @@ fn the_bytes_of_a_stream_do_not_change() {
 }
 
 #[test]
-fn what_was_written_is_read_at_every_length_around_a_chunk() {
+fn content_round_trips_at_every_length_near_a_chunk_boundary() {
     for bytes in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK - 1, 2 * CHUNK, 3 * CHUNK + 17] {
         let written = content(bytes);
         let (stream, whole) = full(&written);
@@ -88,7 +88,7 @@ fn what_was_written_is_read_at_every_length_around_a_chunk() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_is_refused_where_it_is() {
+fn flipped_bit_is_reported_at_its_position() {
     let written = content(2 * CHUNK + 100);
     let (stream, _) = full(&written);
     let body = stream.len() - BACKUP_HEADER_BYTES;
@@ -103,7 +103,7 @@ fn a_flipped_bit_anywhere_is_refused_where_it_is() {
         let mut flipped = stream.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let (given, ended) = read_full(&flipped);
-        let error = ended.expect_err("a flipped bit is read");
+        let error = ended.expect_err("a flipped bit went undetected");
         match (bit / 8).checked_sub(BACKUP_HEADER_BYTES) {
             None => assert!(given.is_empty(), "bit {bit}"),
             Some(at) => {
@@ -116,7 +116,7 @@ fn a_flipped_bit_anywhere_is_refused_where_it_is() {
 }
 
 #[test]
-fn a_stream_that_was_cut_anywhere_is_refused() {
+fn truncated_stream_is_refused() {
     let written = content(2 * CHUNK + 100);
     let (stream, _) = full(&written);
     for len in 0..stream.len() {
@@ -174,7 +174,7 @@ fn no_content_ends_with_an_empty_chunk() {
 }
 
 #[test]
-fn what_is_not_the_expected_backup_is_refused_by_name() {
+fn unexpected_backup_is_refused_with_the_mismatching_field() {
     let (stream, whole) = full(b"content");
     let (second_stream, second) = write(&Position::After(&whole), b"more");
     let (third_stream, third) = write(&Position::After(&second), b"yet more");
@@ -190,13 +190,13 @@ fn what_is_not_the_expected_backup_is_refused_by_name() {
     let full = Expected::Full(DATABASE);
     for (stream, key, expected, why) in [
         (&stream, &other_key, full, "encrypted with key"),
-        (&other_database, &key(), full, "its database is 8, expected is 7"),
-        (&second_stream, &key(), full, "its sequence is 1, expected is 0"),
-        (&third_stream, &key(), Expected::After(&whole), "its sequence is 2, expected is 1"),
-        (&second_stream, &key(), Expected::After(&second), "its sequence is 1, expected is 2"),
+        (&other_database, &key(), full, "its database is 8, expected 7"),
+        (&second_stream, &key(), full, "its sequence is 1, expected 0"),
+        (&third_stream, &key(), Expected::After(&whole), "its sequence is 2, expected 1"),
+        (&second_stream, &key(), Expected::After(&second), "its sequence is 1, expected 2"),
         (&second_stream, &key(), Expected::After(&other), "its chain is 0303"),
         (&third_stream, &key(), Expected::After(&again), "its predecessor is"),
-        (&stream, &key(), Expected::After(&whole), "its sequence is 0, expected is 1"),
+        (&stream, &key(), Expected::After(&whole), "its sequence is 0, expected 1"),
     ] {
         let (given, ended) = read(stream, key, expected);
         let error = ended.expect_err(why).to_string();
@@ -214,7 +214,7 @@ fn what_is_not_the_expected_backup_is_refused_by_name() {
 }
 
 #[test]
-fn the_key_id_is_proven_with_the_header() {
+fn key_id_is_authenticated_with_the_header() {
     // The key id in the header is that of the given key, but the stream was written with another key.
     let (stream, _) = full(b"content");
     let other = BackupKey { key: SecretKey::take(&mut [8; 32]), id: key().id() };
@@ -248,7 +248,7 @@ fn data_keys_encrypt_backups_and_old_ones_still_open_them() {
 }
 
 #[test]
-fn chunks_out_of_bounds_are_refused_before_memory_is_taken() {
+fn invalid_chunk_sizes_are_refused_before_allocation() {
     for bytes in [0, CHUNK - 1, limits::BACKUP_CHUNK_BYTES_MAX + 1, usize::MAX] {
         let error = BackupWriter::full(Vec::new(), &key(), DATABASE, bytes).map(drop).unwrap_err();
         assert_eq!(error.downcast::<BackupError>().unwrap(), BackupError::ChunkBytes(bytes));
@@ -285,7 +285,7 @@ impl<R: Read> Read for Limited<R> {
 }
 
 #[test]
-fn a_file_that_fails_ends_writing_and_reading_for_good() {
+fn io_error_permanently_fails_the_writer_and_reader() {
     let written = content(3 * CHUNK);
     for left in [BACKUP_HEADER_BYTES, BACKUP_HEADER_BYTES + 10, BACKUP_HEADER_BYTES + SEALED_CHUNK]
     {
@@ -312,14 +312,14 @@ fn a_file_that_fails_ends_writing_and_reading_for_good() {
 }
 
 #[test]
-fn a_backup_is_whole_only_when_it_was_read_to_its_end() {
+fn backup_is_complete_only_after_it_is_fully_read() {
     let (stream, _) = full(&content(2 * CHUNK));
     for read in [0, 1, CHUNK, CHUNK + 1, 2 * CHUNK - 1] {
         let mut reader =
             BackupReader::open(Cursor::new(&stream), &key(), Expected::Full(DATABASE)).unwrap();
         let mut buffer = vec![0; read];
         reader.read_exact(&mut buffer).unwrap();
-        assert!(reader.finish().unwrap_err().to_string().contains("not read to its end"), "{read}");
+        assert!(reader.finish().unwrap_err().to_string().contains("not read completely"), "{read}");
     }
     // The writer is dropped before `finish`.
     let mut out = Vec::new();
@@ -333,7 +333,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn any_split_of_writes_and_reads_gives_the_same(
+    fn result_is_independent_of_write_and_read_sizes(
         pieces in prop::collection::vec(0..3 * CHUNK, 0..8),
         reads in prop::collection::vec(1..2 * CHUNK, 1..8),
     ) {
@@ -348,7 +348,7 @@ proptest! {
             rest = later;
         }
         let (stream, whole) = writer.finish().unwrap();
-        prop_assert_eq!(&stream, &full(&written).0, "how it was written shows in the stream");
+        prop_assert_eq!(&stream, &full(&written).0, "the stream depends on how the writes were split");
         let mut reader =
             BackupReader::open(Cursor::new(&stream), &key(), Expected::Full(DATABASE)).unwrap();
         let mut given = Vec::new();

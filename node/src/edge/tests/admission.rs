@@ -61,7 +61,7 @@ fn framed(flag: u8, message: &[u8]) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_are_refused_before_their_message_is_read_and_noted_once() {
+async fn callers_are_refused_before_their_message_is_read_and_audited_once() {
     let fixture = Fixture::start();
     for who in [None, Some(identity("stranger"))] {
         let mut client = fixture.connect(who.as_ref()).await;
@@ -103,7 +103,7 @@ async fn refusals_whose_messages_arrive_late_leave_the_connection_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_size_of_a_message_depends_on_rpc_and_caller() {
+async fn message_size_limit_depends_on_rpc_and_caller() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let (reader, writer) = (identity("reader"), identity("writer"));
@@ -139,7 +139,7 @@ async fn the_size_of_a_message_depends_on_rpc_and_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_arrives_whole_however_it_is_sent() {
+async fn message_is_reassembled_regardless_of_framing() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let client = fixture.as_root().await;
@@ -180,7 +180,7 @@ async fn a_message_arrives_whole_however_it_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_connections_of_a_certificate_share_its_rate() {
+async fn all_connections_of_a_certificate_share_its_rate_limit() {
     let fixture = Fixture::with_rates(Clients { calls_per_second: 1, mib_per_second: 0 });
     let began = Instant::now();
     let clients = [fixture.as_root().await, fixture.as_root().await];

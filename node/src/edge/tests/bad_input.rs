@@ -38,7 +38,7 @@ async fn sent(fixture: &Fixture, bytes: &[u8]) -> (Vec<u8>, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_speaks_no_tls_is_closed_without_a_byte() {
+async fn plaintext_connection_is_closed_without_a_reply() {
     let fixture = Fixture::start();
     let random: Vec<u8> = (0..4096_u32).map(|n| (n * 31 % 251) as u8).collect();
     let inputs: [(&str, &[u8]); 6] = [
@@ -58,7 +58,7 @@ async fn what_speaks_no_tls_is_closed_without_a_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_speaks_bad_tls_gets_an_alert_and_no_more() {
+async fn invalid_tls_gets_only_an_alert() {
     let fixture = Fixture::start();
     let garbage = [[0x16, 3, 1, 0, 32].as_slice(), &[0xff; 32]].concat();
     let huge = [0x16, 3, 1, 0xff, 0xff].to_vec();
@@ -74,7 +74,7 @@ async fn what_speaks_bad_tls_gets_an_alert_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handshake_has_a_deadline_however_slow_its_bytes() {
+async fn slow_handshake_times_out() {
     let fixture = Fixture::start();
     for bytes in [&[][..], &[0x16], &[0x16, 3, 1]] {
         let (back, took) = sent(&fixture, bytes).await;
@@ -94,7 +94,7 @@ async fn a_handshake_has_a_deadline_however_slow_its_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_open_handshakes_shut_nobody_out() {
+async fn half_open_handshakes_do_not_block_other_clients() {
     let fixture = Fixture::start();
     let mut held = Vec::new();
     for _ in 0..BOUNDS.handshakes_max * 3 {
@@ -110,7 +110,7 @@ async fn half_open_handshakes_shut_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_decide_and_alpn_does_not() {
+async fn access_depends_on_the_certificate_and_not_on_alpn() {
     let fixture = Fixture::start();
     let call = "rookery.database.v1.DatabaseService/ListDatabases";
     let stranger = identity("stranger");
@@ -127,7 +127,7 @@ async fn certificates_decide_and_alpn_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn headers_are_no_identity() {
+async fn headers_cannot_set_the_identity() {
     let fixture = Fixture::start();
     let root = fixture.root.thumbprint().to_string();
     let client = fixture.connect(None).await;
@@ -216,7 +216,7 @@ async fn malformed_messages_get_a_documented_status_without_schema() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_are_for_people_without_a_certificate_and_hold_no_state() {
+async fn public_pages_need_no_certificate_and_reveal_no_state() {
     let fixture = Fixture::start();
     for who in [None, Some(&fixture.root)] {
         let stream = fixture.tls(who, &[b"http/1.1"]).await;

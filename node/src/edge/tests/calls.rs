@@ -53,7 +53,7 @@ async fn who_am_i(client: &Client) -> security::WhoAmIResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_document_goes_in_and_comes_out_byte_for_byte() {
+async fn document_round_trips_byte_for_byte() {
     let fixture = Fixture::start();
     fixture.create_database("Sales").await;
     let client = fixture.as_root().await;
@@ -64,7 +64,7 @@ async fn a_document_goes_in_and_comes_out_byte_for_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_meets_the_same_words_at_a_closed_door_and_at_no_door() {
+async fn user_gets_the_same_error_for_forbidden_and_missing_databases() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     fixture.create_database("wages").await;
@@ -87,7 +87,7 @@ async fn a_user_meets_the_same_words_at_a_closed_door_and_at_no_door() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disabled_database_says_so_to_those_with_access_only() {
+async fn only_callers_with_access_learn_that_a_database_is_disabled() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let (alice, bob) = (identity("alice"), identity("bob"));
@@ -111,7 +111,7 @@ async fn a_disabled_database_says_so_to_those_with_access_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_hold_what_the_caller_may_see_page_by_page() {
+async fn lists_are_filtered_by_access_and_paginated() {
     let fixture = Fixture::start();
     for name in ["c", "a", "B", "d"] {
         fixture.create_database(name).await;
@@ -142,7 +142,7 @@ async fn lists_hold_what_the_caller_may_see_page_by_page() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_generated_package_holds_a_certificate_that_opens_what_was_granted() {
+async fn generated_certificate_has_the_granted_access() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let request = security::GenerateCertificateRequest {
@@ -185,18 +185,18 @@ async fn a_generated_package_holds_a_certificate_that_opens_what_was_granted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_am_i_answers_everybody_and_tells_strangers_nothing_of_the_cluster() {
+async fn who_am_i_is_public_and_hides_the_cluster_from_unknown_callers() {
     let fixture = Fixture::start();
     let stranger = identity("stranger");
-    let nobody = who_am_i(&fixture.connect(None).await).await;
+    let anonymous = who_am_i(&fixture.connect(None).await).await;
     let unknown = who_am_i(&fixture.connect(Some(&stranger)).await).await;
-    assert_eq!((nobody.registered, nobody.thumbprint.as_str()), (false, ""));
+    assert_eq!((anonymous.registered, anonymous.thumbprint.as_str()), (false, ""));
     assert_eq!(
         (unknown.registered, unknown.thumbprint),
         (false, stranger.thumbprint().to_string())
     );
     assert_eq!((unknown.cluster_id.as_str(), unknown.registry_revision), ("", 0));
-    assert_eq!((nobody.node.as_str(), unknown.node.as_str()), ("", ""));
+    assert_eq!((anonymous.node.as_str(), unknown.node.as_str()), ("", ""));
     let root = who_am_i(&fixture.as_root().await).await;
     assert_eq!((root.registered, root.clearance()), (true, Clearance::ClusterAdmin));
     fixture.fake.be(Mood::Passive);
@@ -204,7 +204,7 @@ async fn who_am_i_answers_everybody_and_tells_strangers_nothing_of_the_cluster()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_with_a_private_key_keeps_the_certificate_alone() {
+async fn upload_discards_the_private_key() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     let certificate = crate::certificates::certificate_pem(alice.certificate_der());
@@ -246,7 +246,7 @@ async fn an_upload_with_a_private_key_keeps_the_certificate_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_cannot_reach_above_an_operator() {
+async fn operator_cannot_manage_higher_clearances() {
     let fixture = Fixture::start();
     let operator = identity("operator");
     fixture.register(&operator, Clearance::Operator, &[]).await;
@@ -272,7 +272,7 @@ async fn an_operator_cannot_reach_above_an_operator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edits_expect_the_etag_they_are_given() {
+async fn edits_check_the_expected_etag() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
@@ -316,7 +316,7 @@ async fn edits_expect_the_etag_they_are_given() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revocation_ends_streams_at_once_explains_itself_and_closes_the_connection() {
+async fn revocation_ends_streams_with_a_reason_and_closes_the_connection() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     fixture.register(&alice, Clearance::Operator, &[]).await;
@@ -351,7 +351,7 @@ async fn a_revocation_ends_streams_at_once_explains_itself_and_closes_the_connec
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_certainty_nothing_is_decided() {
+async fn calls_are_refused_without_a_fresh_registry() {
     let fixture = Fixture::start();
     let client = fixture.as_root().await;
     let list = "rookery.database.v1.DatabaseService/ListDatabases";
@@ -360,7 +360,8 @@ async fn without_certainty_nothing_is_decided() {
         answer.unwrap().into_inner().status()
     };
     assert_eq!(health().await, ServingStatus::Serving);
-    for (mood, why) in [(Mood::Full, "its disk is full"), (Mood::Stale, "it hears no leader")] {
+    for (mood, why) in [(Mood::Full, "its disk is full"), (Mood::Stale, "it cannot reach a leader")]
+    {
         fixture.fake.be(mood);
         let request = database::ListDatabasesRequest::default();
         let status = client.databases().list_databases(request).await.unwrap_err();
@@ -378,7 +379,7 @@ async fn without_certainty_nothing_is_decided() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deadline_ends_a_call_and_leaves_its_outcome_open() {
+async fn exceeded_deadline_reports_an_unknown_outcome() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     fixture.fake.be(Mood::Silent);
@@ -402,7 +403,7 @@ async fn a_deadline_ends_a_call_and_leaves_its_outcome_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fields_that_cannot_be_are_named_by_their_path() {
+async fn invalid_fields_are_reported_with_their_path() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let client = fixture.as_root().await;
@@ -455,7 +456,7 @@ async fn fields_that_cannot_be_are_named_by_their_path() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operators_get_one_answer_for_unknown_certificates_and_those_of_administrators() {
+async fn operators_get_the_same_error_for_unknown_and_admin_certificates() {
     let fixture = Fixture::start();
     let operator = identity("operator");
     fixture.register(&operator, Clearance::Operator, &[]).await;
@@ -488,7 +489,7 @@ async fn operators_get_one_answer_for_unknown_certificates_and_those_of_administ
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_tokens_are_shown_once_and_let_one_node_in() {
+async fn join_tokens_are_shown_once_and_admit_one_node() {
     let fixture = Fixture::start();
     let root = fixture.as_root().await;
     let create = cluster::CreateJoinTokenRequest::default();
@@ -523,7 +524,7 @@ async fn join_tokens_are_shown_once_and_let_one_node_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_only_a_leader_can_do_names_the_leader() {
+async fn leader_only_operations_report_the_leader() {
     let fixture = Fixture::start();
     let root = fixture.as_root().await;
     let demote = cluster::DemoteNodeRequest { node_id: 1, request_id: String::new() };
@@ -560,5 +561,5 @@ async fn calls_and_decisions_are_counted() {
     ] {
         assert!(page.contains(line), "{line} is missing in\n{page}");
     }
-    assert!(!page.contains("made.up"), "a client made a label");
+    assert!(!page.contains("made.up"), "a client created a label");
 }

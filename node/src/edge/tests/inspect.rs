@@ -13,7 +13,7 @@ async fn inspect(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_is_looked_at_and_nothing_is_registered() {
+async fn inspecting_a_file_registers_nothing() {
     let fixture = Fixture::start();
     let operator = identity("operator");
     fixture.register(&operator, Clearance::Operator, &[]).await;
@@ -47,7 +47,7 @@ async fn a_file_is_looked_at_and_nothing_is_registered() {
 
 /// Tests a certificate like the ones that `openssl req -x509` creates by default.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_self_signed_ca_certificate_is_shown_as_refused_with_the_option_that_helps() {
+async fn self_signed_ca_certificate_is_shown_as_refused_with_a_hint() {
     let fixture = Fixture::start();
     let root = fixture.as_root().await;
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
@@ -60,7 +60,7 @@ async fn a_self_signed_ca_certificate_is_shown_as_refused_with_the_option_that_h
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_is_in_no_answer_and_a_wrong_one_is_blamed() {
+async fn password_is_never_echoed_and_a_wrong_one_is_reported() {
     let fixture = Fixture::start();
     let root = fixture.as_root().await;
     let password = "correct horse".to_owned();
@@ -83,7 +83,7 @@ async fn a_password_is_in_no_answer_and_a_wrong_one_is_blamed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_operators_inspect() {
+async fn inspecting_requires_operator_clearance() {
     let fixture = Fixture::start();
     let user = identity("user");
     fixture.register(&user, Clearance::User, &[]).await;

@@ -44,7 +44,7 @@ async fn who_am_i(client: &Client) -> security::WhoAmIResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_ends_streams_at_once_and_takes_nothing_away() {
+async fn closing_connections_ends_streams_and_keeps_permissions() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
@@ -61,14 +61,18 @@ async fn a_cut_ends_streams_at_once_and_takes_nothing_away() {
     let end = end.unwrap_err();
     assert_eq!((end.code(), reason(&end).as_str()), (Code::Unavailable, "CONNECTION_CUT"));
     // The connection stays open for two more seconds. It is listed as closing and still serves calls.
-    assert_eq!(list(&root, &thumbprint(&alice)).await[0].closing, "cut by an administrator");
+    assert_eq!(list(&root, &thumbprint(&alice)).await[0].closing, "closed by an administrator");
     assert!(who_am_i(&client).await.registered);
-    assert_eq!(cut(&root, &thumbprint(&alice), "n1", open[0].id).await.unwrap(), 0, "it is cut");
+    assert_eq!(
+        cut(&root, &thumbprint(&alice), "n1", open[0].id).await.unwrap(),
+        0,
+        "the connection is closed"
+    );
     assert!(who_am_i(&fixture.connect(Some(&alice)).await).await.registered);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_may_disable_a_certificate_may_cut_its_connections() {
+async fn closing_connections_requires_permission_to_disable_the_certificate() {
     let fixture = Fixture::start();
     let (operator, other, user, admin) =
         (identity("operator"), identity("other"), identity("user"), identity("admin"));
@@ -100,7 +104,7 @@ async fn whoever_may_disable_a_certificate_may_cut_its_connections() {
     check(as_admin, &fixture.server, Err("MANAGE_FORBIDDEN")).await;
     let denials: Vec<String> =
         fixture.fake.denials.lock().iter().map(|it| it.reason.clone()).collect();
-    assert_eq!(denials.len(), 6, "each denial is noted: {denials:?}");
+    assert_eq!(denials.len(), 6, "each denial is recorded: {denials:?}");
     check(as_operator, &other, Ok(1)).await;
     check(as_operator, &user, Ok(1)).await;
     check(as_operator, &stranger, Ok(1)).await;
@@ -108,7 +112,7 @@ async fn whoever_may_disable_a_certificate_may_cut_its_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_names_what_there_is() {
+async fn closing_connections_validates_the_target() {
     let fixture = Fixture::start();
     let root = fixture.as_root().await;
     let alice = thumbprint(&identity("alice"));
@@ -158,7 +162,7 @@ async fn counted(fixture: &Fixture) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_is_counted_as_a_page_and_its_calls_as_calls() {
+async fn pages_and_their_calls_are_counted_separately() {
     let fixture = Fixture::start();
     let root = fixture.as_root().await;
     let (status, page) = get(&root, "/studio").await;
@@ -186,11 +190,11 @@ async fn a_page_is_counted_as_a_page_and_its_calls_as_calls() {
     };
     let text = counted(&fixture).await;
     let timed = format!("rookery_request_seconds_count {}", calls(&text));
-    assert!(text.contains(&timed), "a page has no time of its own: {timed}\n{text}");
+    assert!(text.contains(&timed), "latency is not recorded for pages: {timed}\n{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_of_a_certificate_shows_its_connections_and_who_may_cut_them() {
+async fn certificate_page_lists_connections_and_restricts_closing_them() {
     let fixture = Fixture::start();
     let (operator, user) = (identity("operator"), identity("user"));
     fixture.register(&operator, Clearance::Operator, &[]).await;

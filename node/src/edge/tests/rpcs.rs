@@ -57,10 +57,10 @@ async fn check(who: &str, client: &Client, clearance: Option<Clearance>, certifi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_rpc_is_decided_for_every_caller() {
+async fn every_rpc_is_authorized_for_every_kind_of_caller() {
     use rookery_proto::security::v1::Clearance as Number;
     let fixture = Fixture::start();
-    check("nobody", &fixture.connect(None).await, None, false).await;
+    check("anonymous", &fixture.connect(None).await, None, false).await;
     let stranger = identity("stranger");
     check("a stranger", &fixture.connect(Some(&stranger)).await, None, true).await;
     for (number, clearance) in
@@ -75,7 +75,7 @@ async fn every_rpc_is_decided_for_every_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_peers_and_owners_say_is_not_heard_on_the_client_listener() {
+async fn peer_and_admin_rpcs_are_not_served_on_the_client_listener() {
     let fixture = Fixture::start();
     let client = fixture.as_root().await;
     for rpc in [
@@ -95,7 +95,7 @@ async fn what_peers_and_owners_say_is_not_heard_on_the_client_listener() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_query_in_the_path_changes_nothing_about_the_decision() {
+async fn query_string_does_not_affect_authorization() {
     let fixture = Fixture::start();
     let rpc = "rookery.security.v1.SecurityService/ListCertificates?x=1";
     let answer = fixture.connect(None).await.empty(rpc).await;

@@ -146,7 +146,7 @@ async fn get(client: &Client) -> Result<Vec<u8>, tonic::Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_bootstrapped_serves_stops_and_remembers() {
+async fn bootstrapped_node_keeps_its_data_across_a_restart() {
     let site = Site::new();
     let root = identity("root");
     let run = site.run().await;
@@ -248,7 +248,7 @@ async fn repeated_commands_leave_no_trail(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_does_not_start_without_what_it_needs() {
+async fn node_does_not_start_if_a_prerequisite_is_missing() {
     let refused = async |change: &dyn Fn(&mut Site), expected: &str| {
         let mut site = Site::new();
         change(&mut site);

@@ -34,7 +34,7 @@ async fn is_under_way(client: &Client) -> bool {
 /// The node has not registered a sealing key, so its new private key cannot be encrypted for it. The replacement must
 /// not start.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_place_for_the_new_key_is_told_of_up_front() {
+async fn replacement_is_refused_if_a_node_has_no_sealing_key() {
     let fixture = Fixture::start();
     let client = fixture.as_root().await;
     let revision = fixture.fake.registry().revision;

@@ -114,7 +114,7 @@ async fn unread_responses_are_bounded_and_end_at_their_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fast_reader_gets_more_at_once_than_may_stay_unread() {
+async fn fast_reader_can_fetch_more_than_the_unread_limit() {
     let fixture = fixture_with_large_document().await;
     let client = fixture.as_root().await;
     let expected = large_document();

@@ -141,7 +141,7 @@ const LINK: [(&str, &str); 2] = [("sec-fetch-mode", "navigate"), ("sec-fetch-des
 const MULTIPART: (&str, &str) = ("content-type", "multipart/form-data; boundary=b");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_answer_is_a_page_and_keeps_other_sites_out() {
+async fn every_response_is_a_page_with_security_headers() {
     let fixture = Fixture::start();
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let long = format!("t={}", "a".repeat(crate::limits::STUDIO_FORM_BYTES_MAX));
@@ -163,16 +163,23 @@ async fn every_answer_is_a_page_and_keeps_other_sites_out() {
         ("POST", "/studio/certificate/delete", &[OWN, FORM], "t=%ff%fe", 400, "thumbprint"),
         ("POST", "/studio/certificate/delete", &[OWN], "t=ab", 415, "Invalid request"),
         ("POST", "/studio/certificate/delete", &[OWN, FORM], &long, 413, "Too large"),
-        ("POST", "/studio/certificates/upload", &[OWN, FORM], "a=b", 415, "not a form with files"),
+        ("POST", "/studio/certificates/upload", &[OWN, FORM], "a=b", 415, "not a multipart form"),
         (
             "POST",
             "/studio/certificates/upload",
             &[OWN, MULTIPART],
             "--b\r\n",
             400,
-            "not received completely",
+            "form data is incomplete",
         ),
-        ("POST", "/studio/certificate/delete", &[FORM], "t=ab", 403, "which page sent this form"),
+        (
+            "POST",
+            "/studio/certificate/delete",
+            &[FORM],
+            "t=ab",
+            403,
+            "origin of this form could not be verified",
+        ),
         ("POST", "/studio/certificate/delete", &[OTHER, FORM], "t=ab", 403, "another site"),
         ("GET", "/studio", &[OTHER], "", 403, "in the background"),
         ("GET", "/studio/audit/live", &[OTHER, LINK[0]], "", 403, "in the background"),
@@ -190,13 +197,13 @@ async fn every_answer_is_a_page_and_keeps_other_sites_out() {
     }
     let style = crate::studio::assets::style();
     is_guarded(root.get(&style).await.has(200, ":root"), true);
-    is_guarded(root.get("/studio/assets/nothing.css").await.has(404, "No such file"), false);
+    is_guarded(root.get("/studio/assets/nothing.css").await.has(404, "File not found"), false);
 }
 
 /// Requests that any website can make a browser send with the user's certificate: without a content type, or with one
 /// that needs no CORS preflight.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_page_of_any_site_reaches_a_service() {
+async fn browser_requests_cannot_reach_grpc_services() {
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
     let fixture = Fixture::start();
     let alice = identity("alice");
@@ -228,7 +235,7 @@ async fn no_page_of_any_site_reaches_a_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_not_let_in_reads_why_and_changes_nothing() {
+async fn denied_visitor_sees_the_reason_and_cannot_change_anything() {
     let fixture = Fixture::start();
     let (stranger, alice) = (identity("stranger"), identity("alice"));
     fixture.register(&alice, Clearance::Operator, &[]).await;
@@ -273,11 +280,11 @@ async fn who_is_not_let_in_reads_why_and_changes_nothing() {
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     root.get("/studio").await.has(409, "does not belong to a cluster yet");
     fixture.fake.be(Mood::Stale);
-    root.get("/studio").await.has(503, "hears no leader");
+    root.get("/studio").await.has(503, "cannot reach a leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_neither_hide_nor_break_out_and_go_back_as_they_were() {
+async fn names_are_escaped_and_round_trip_unchanged() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
@@ -373,7 +380,7 @@ fn between<'t>(text: &'t str, before: &str, after: &str) -> &'t str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_factor_is_made_confirmed_logged_in_with_and_removed() {
+async fn second_factor_is_set_up_activated_used_and_removed() {
     let fixture = Fixture::start();
     with_sealing_key(&fixture).await;
     let alice = identity("alice");
@@ -389,7 +396,7 @@ async fn a_second_factor_is_made_confirmed_logged_in_with_and_removed() {
     // The second factor is not active until the first code was entered.
     browser.get("/studio").await.has(200, "Overview");
     let wrong = browser.post("/studio/second-factor/confirm", "code=000000").await;
-    wrong.has(403, "more wrong ones lock");
+    wrong.has(403, "Attempts left before");
     assert!(!wrong.text().contains(&secret), "the secret is shown once");
     let first = code(&secret, -1);
     let form = format!("code={}+{}", &first[..3], &first[3..]);
@@ -427,9 +434,9 @@ async fn a_second_factor_is_made_confirmed_logged_in_with_and_removed() {
         .await
         .has(200, "autocomplete=\"one-time-code\"")
         .has(200, "inputmode=\"numeric\"");
-    thief.post("/studio/log-in", "code=000000&to=/studio").await.has(403, "more wrong ones lock");
+    thief.post("/studio/log-in", "code=000000&to=/studio").await.has(403, "Attempts left before");
     thief.post("/studio/log-in", "code=12").await.has(400, "six digits");
-    thief.post("/studio/log-in", &format!("code={first}")).await.has(409, "used already");
+    thief.post("/studio/log-in", &format!("code={first}")).await.has(409, "already been used");
 
     // A correct code sets the cookie and leads to the requested page.
     let right = format!("code={}&minutes=30&to=%2Fstudio%2Fcertificates%3Fq%3Da", code(&secret, 0));
@@ -467,7 +474,7 @@ async fn a_second_factor_is_made_confirmed_logged_in_with_and_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_must_have_a_second_factor_may_make_one_and_nothing_else() {
+async fn required_second_factor_blocks_everything_but_its_setup() {
     let fixture = Fixture::start();
     with_sealing_key(&fixture).await;
     let alice = identity("alice");

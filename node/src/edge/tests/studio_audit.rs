@@ -32,7 +32,7 @@ fn sequences(text: &str) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_followed_goes_on_where_the_page_ends() {
+async fn live_stream_starts_after_the_last_record_of_the_page() {
     let (fixture, root) = started().await;
     let page = root.get("/studio/audit").await;
     let newest = sequences(&page.text)[0];

@@ -16,7 +16,7 @@ async fn new_id(root: &Browser) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_only_looked_for_changes_nothing_and_the_page_does_not_say_so() {
+async fn failed_read_does_not_report_a_change_outcome() {
     let (fixture, root) = started().await;
     for (path, http) in [
         ("/studio/database?db=missing", 404),
@@ -43,20 +43,20 @@ async fn what_is_only_looked_for_changes_nothing_and_the_page_does_not_say_so() 
         assert_eq!(shown.text.matches(NOTHING).count(), 1, "{path}: {}", shown.text);
     }
     fixture.fake.be(Mood::Stale);
-    root.get("/studio").await.check(503, &["hears no leader"], &[NOTHING]);
+    root.get("/studio").await.check(503, &["cannot reach a leader"], &[NOTHING]);
     let fields = [("db", "sales"), ("to", "disabled")];
     root.post("/studio/database/state", &fields).await.check(503, &[NOTHING], &[UNKNOWN]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_nobody_knows_the_page_says_so_and_the_same_form_is_done_once() {
+async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     let (fixture, root) = started().await;
     let id = new_id(&root).await;
     let create = [("name", "new"), ("node:n1", "on"), ("request_id", id.as_str())];
     fixture.fake.be(Mood::Unanswered);
     let told = root.post("/studio/databases/create", &create).await;
     told.check(504, &[UNKNOWN, "/studio/databases\"", AGAIN], &[NOTHING, "same request_id"]);
-    assert_eq!(told.value("request_id"), id, "the form is sent again as the same");
+    assert_eq!(told.value("request_id"), id, "the retry keeps the request ID");
     fixture.fake.be(Mood::Serving);
     let again = root.post("/studio/databases/create", &create).await;
     again.check(303, &[], &[]);
@@ -67,13 +67,13 @@ async fn where_nobody_knows_the_page_says_so_and_the_same_form_is_done_once() {
     let put = [("db", "sales"), ("id", "a"), ("json", "{\"n\":1}"), ("request_id", id.as_str())];
     fixture.fake.be(Mood::Unanswered);
     let told = root.post("/studio/document", &put).await;
-    told.check(504, &[UNKNOWN, AGAIN, "kept below"], &[NOTHING]);
+    told.check(504, &[UNKNOWN, AGAIN, "preserved below"], &[NOTHING]);
     assert_eq!(told.value("request_id"), id);
     fixture.fake.be(Mood::Serving);
     let page = "/studio/document?db=sales&id=a";
     let etag = root.get(page).await.value("etag");
     root.post("/studio/document", &put).await.check(303, &[], &[]);
-    assert_eq!(root.get(page).await.value("etag"), etag, "it is still the first that was stored");
+    assert_eq!(root.get(page).await.value("etag"), etag, "the first version is still stored");
 
     // Without a request id, as in a page of an older version, the page does not offer to submit the form again.
     fixture.fake.be(Mood::Unanswered);
@@ -90,11 +90,11 @@ async fn where_nobody_knows_the_page_says_so_and_the_same_form_is_done_once() {
     told.check(504, &[UNKNOWN, "can be revoked"], &[NOTHING, AGAIN]);
     fixture.fake.be(Mood::Serving);
     root.get("/studio/databases").await.check(200, &["disabled"], &["db=new"]);
-    root.get("/studio/cluster").await.check(200, &["Open join token"], &[]);
+    root.get("/studio/cluster").await.check(200, &["Active join token"], &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_form_that_comes_twice_is_done_once_and_answered_as_the_first_time() {
+async fn resubmitted_form_is_applied_once_and_gets_the_same_response() {
     let (fixture, root) = started().await;
     let ann = identity("ann");
     fixture.register(&ann, Clearance::User, &[]).await;
@@ -111,7 +111,7 @@ async fn a_form_that_comes_twice_is_done_once_and_answered_as_the_first_time() {
             }
         }
         versions.dedup();
-        assert!(versions.len() <= 1, "{path} was done twice: {versions:?}");
+        assert!(versions.len() <= 1, "{path} was applied twice: {versions:?}");
         id
     };
     let document = "/studio/document?db=sales&id=a";
@@ -120,11 +120,11 @@ async fn a_form_that_comes_twice_is_done_once_and_answered_as_the_first_time() {
     // The same request id with other content is refused.
     let other = [("db", "sales"), ("id", "b"), ("json", "{}"), ("request_id", id.as_str())];
     let told = root.post("/studio/document", &other).await;
-    told.check(400, &["already submitted with other content", NOTHING], &[UNKNOWN]);
+    told.check(400, &["already submitted with different values", NOTHING], &[UNKNOWN]);
     assert_ne!(told.value("request_id"), id, "the form that is shown again counts as a new one");
     root.get("/studio/document?db=sales&id=b").await.check(404, &[], &[]);
     // Without a request id, the second submission is a conflict.
-    root.post("/studio/document", &put).await.check(409, &["Somebody else saved"], &[]);
+    root.post("/studio/document", &put).await.check(409, &["Someone else saved"], &[]);
 
     let etag = root.get(document).await.value("etag");
     let change = [("db", "sales"), ("id", "a"), ("json", "{\"n\":2}"), ("etag", etag.as_str())];

@@ -136,7 +136,7 @@ async fn a_document_is_created_changed_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_slower_sees_both_versions_and_chooses() {
+async fn edit_conflict_shows_both_versions() {
     let (_fixture, root) = started().await;
     root.put("a", "{\"n\":1,\"same\":true}", "").await.check(303, &[], &[]);
     let seen = root.get("/studio/document?db=sales&id=a").await.value("etag");
@@ -146,7 +146,7 @@ async fn who_was_slower_sees_both_versions_and_chooses() {
     conflict.check(
         409,
         &[
-            "Somebody else saved this document",
+            "Someone else saved this document",
             "Differences",
             "&#34;ours&#34;",
             "&#34;theirs&#34;",
@@ -156,7 +156,7 @@ async fn who_was_slower_sees_both_versions_and_chooses() {
         &["<bdi>same</bdi>"],
     );
     let current = conflict.value("etag");
-    assert_ne!(current, seen, "a save from here is held to the version that was shown");
+    assert_ne!(current, seen, "the next save is conditional on the version shown");
     // Viewing the conflict changed nothing. Deleting the old version is refused in the same way.
     let gone = [("db", "sales"), ("id", "a"), ("etag", seen.as_str())];
     let refused = root.post("/studio/document/delete", &gone).await;
@@ -175,16 +175,16 @@ async fn who_was_slower_sees_both_versions_and_chooses() {
     root.put("a", "{\"n\":4}", "").await.check(303, &[], &[]);
     // An invalid document is reported, and the entered text is kept.
     let wrong = root.put("b", "{\"a\":1,\"a\":2}", "").await;
-    wrong.check(400, &["a second member of this name", "&#34;a&#34;:2"], &["Stored version"]);
+    wrong.check(400, &["duplicate field name", "&#34;a&#34;:2"], &["Stored version"]);
     let wrong = root.put("a", "{", &etag).await;
-    wrong.check(400, &["kept below", ">\n{</textarea>"], &["Metadata", "Download", "Delete"]);
+    wrong.check(400, &["preserved below", ">\n{</textarea>"], &["Metadata", "Download", "Delete"]);
     // Deleting without the version of the document is refused.
     let blind = root.post("/studio/document/delete", &[("db", "sales"), ("id", "a")]).await;
     blind.check(400, &["not contain the version"], &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn markup_and_characters_that_nobody_sees_are_shown_as_what_they_are() {
+async fn markup_and_invisible_characters_are_escaped() {
     let (_fixture, root) = started().await;
     let id = "<script>alert(1)</script>\"'&\u{202e}gpj";
     let json = "{\"<img src=x onerror=a>\":\"</textarea><script>\u{202e}\",\"b\":\"a\\u0000b\"}";
@@ -192,7 +192,7 @@ async fn markup_and_characters_that_nobody_sees_are_shown_as_what_they_are() {
     let never = &["<script>alert", "<img src=x", "</textarea><script>"];
     let list = root.get("/studio/documents?db=sales").await;
     list.check(200, &["U+202E", "U+0000", "&#60;script&#62;alert(1)"], never);
-    assert!(!list.text.contains(['\u{202e}', '\0']), "a list has them by their numbers alone");
+    assert!(!list.text.contains(['\u{202e}', '\0']), "the list shows only their code points");
     let path = list.link("<tbody>").unwrap();
     let page = root.get(&path).await;
     page.check(200, &["invisible characters", "line 2, character", "U+202E"], never);
@@ -213,7 +213,7 @@ async fn markup_and_characters_that_nobody_sees_are_shown_as_what_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_sees_what_they_may_and_why_not_the_rest() {
+async fn read_only_user_sees_why_other_actions_are_disabled() {
     let (fixture, root) = started().await;
     fixture.create_database("wages").await;
     root.put("a", "{\"n\":1}", "").await.check(303, &[], &[]);
@@ -231,7 +231,7 @@ async fn a_reader_sees_what_they_may_and_why_not_the_rest() {
     let list = reader.get("/studio/documents?db=sales").await;
     list.check(
         200,
-        &["1 in sales", "disabled title=\"Needs ReadWrite access", "Export this page"],
+        &["1 in sales", "disabled title=\"Needs Read/Write access", "Export this page"],
         &[],
     );
     let page = reader.get("/studio/document?db=sales&id=a").await;
@@ -272,7 +272,7 @@ async fn a_reader_sees_what_they_may_and_why_not_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_lead_on_and_back_and_an_export_holds_the_shown_rows() {
+async fn pagination_works_both_ways_and_export_contains_the_shown_rows() {
     let (fixture, root) = started().await;
     let client = fixture.as_root().await;
     let write = |number: usize| rookery_proto::document::v1::Write {
@@ -326,7 +326,7 @@ async fn pages_lead_on_and_back_and_an_export_holds_the_shown_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_document_too_large_for_a_form_is_offered_as_a_file_and_a_form_too_large_is_told() {
+async fn large_document_is_offered_as_a_download_and_oversized_form_is_rejected() {
     let (fixture, root) = started().await;
     let large = format!("{{\"a\":\"{}\"}}", "x".repeat(300 * 1024));
     let client = fixture.as_root().await;
@@ -350,7 +350,7 @@ async fn a_document_too_large_for_a_form_is_offered_as_a_file_and_a_form_too_lar
     refused.check(
         429,
         &["larger than 4194304 bytes", "not shown here"],
-        &["<textarea", "kept below"],
+        &["<textarea", "preserved below"],
     );
     assert!(refused.text.len() < 20_000);
     let form = vec![b'a'; crate::limits::STUDIO_FORM_BYTES_MAX + 1];
@@ -367,7 +367,7 @@ async fn a_document_too_large_for_a_form_is_offered_as_a_file_and_a_form_too_lar
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn access_is_given_and_taken_from_the_side_of_the_database() {
+async fn access_is_granted_and_removed_on_the_database_page() {
     let (fixture, root) = started().await;
     let (ann, op) = (identity("ann"), identity("op"));
     fixture.register(&ann, Clearance::User, &[]).await;
@@ -375,7 +375,7 @@ async fn access_is_given_and_taken_from_the_side_of_the_database() {
     let t = ann.thumbprint().to_string();
     let found = root.get("/studio/database/grant?db=sales&q=some").await;
     found.check(200, &["somebody", &t], &[&op.thumbprint().to_string()]);
-    root.get("/studio/database/grant?db=sales&q=nobody").await.check(
+    root.get("/studio/database/grant?db=sales&q=no-match").await.check(
         200,
         &["No matching User"],
         &[&t],
@@ -404,10 +404,14 @@ async fn access_is_given_and_taken_from_the_side_of_the_database() {
         held || (access == "none" && page.text.contains("No User has access"))
     };
     let asked = send(give("read-write", &etag, "")).await;
-    asked.check(200, &["gives the holder more rights", "Read/Write", "Nothing was changed"], &[]);
+    asked.check(
+        200,
+        &["grants the holder more permissions", "Read/Write", "Nothing was changed"],
+        &[],
+    );
     assert!(holds("none").await, "it waits for the confirmation");
     // A confirmation for another version of the registration is not valid.
-    send(give("read-write", &etag, "1")).await.check(200, &["more rights"], &[]);
+    send(give("read-write", &etag, "1")).await.check(200, &["more permissions"], &[]);
     assert!(holds("none").await);
     send(give("read-write", &etag, &asked.value("confirmed"))).await.check(303, &[], &[]);
     assert!(holds("Read/Write").await);
@@ -422,11 +426,15 @@ async fn access_is_given_and_taken_from_the_side_of_the_database() {
     let found = root.get("/studio/database/grant?db=sales&q=some").await;
     found.check(200, &["<option value=\"read-write\" selected>"], &["\"read\" selected"]);
     for (access, words, held) in
-        [("read", "reduces the access", "Read"), ("none", "removes all access to sales", "none")]
+        [("read", "reduces access", "Read"), ("none", "removes all access to sales", "none")]
     {
         let etag = root.get("/studio/database?db=sales").await.value("etag");
         let asked = send(give(access, &etag, "")).await;
-        asked.check(200, &[words, "Nothing was changed yet", "s access</span>"], &["more rights"]);
+        asked.check(
+            200,
+            &[words, "Nothing was changed yet", "s access</span>"],
+            &["more permissions"],
+        );
         assert!(!holds(held).await, "it waits for the confirmation");
         send(give(access, &etag, &asked.value("confirmed"))).await.check(303, &[], &[]);
         assert!(holds(held).await);
@@ -435,7 +443,7 @@ async fn access_is_given_and_taken_from_the_side_of_the_database() {
     let fields = [("db", "sales"), ("t", operator.as_str()), ("access", "read")];
     root.post("/studio/database/access", &fields).await.check(
         409,
-        &["Only Users have access to single databases"],
+        &["Per-database access applies only to Users"],
         &[],
     );
 }

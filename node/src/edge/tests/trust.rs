@@ -47,7 +47,7 @@ fn issued(ca: &str, key: &rcgen::KeyPair, from: i32, to: i32) -> TlsIdentity {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_well_known_admin_is_held_to_the_dates_of_its_certificate() {
+async fn validity_dates_apply_to_well_known_admins() {
     let fixture = Fixture::start();
     let key = rcgen::KeyPair::generate().unwrap();
     let expired = issued("CA", &key, 2000, 2001);
@@ -98,7 +98,7 @@ async fn by_node_as_admin(fixture: &Fixture, set: log::SetSecurityPolicy) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_use_waits_once_a_minute_and_only_for_those_who_were_accepted() {
+async fn use_is_recorded_once_a_minute_and_only_for_accepted_certificates() {
     let fixture = Fixture::start();
     let (user, stranger) = (identity("user"), identity("stranger"));
     fixture.register(&user, Clearance::User, &[]).await;
@@ -123,7 +123,7 @@ async fn a_use_waits_once_a_minute_and_only_for_those_who_were_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_admin_socket_registers_with_care() {
+async fn admin_socket_validates_registrations() {
     let fixture = Fixture::start();
     let service = admin::Service::new(&Services::new(fixture.edge.clone(), None));
     let trust = |der: &[u8], name: &str, clearance: i32| {
@@ -149,7 +149,8 @@ async fn the_admin_socket_registers_with_care() {
         let refused = trust(der, name, clearance).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{field}: {refused:?}");
         assert!(
-            refused.message().starts_with(field) || refused.message().contains("nodes become"),
+            refused.message().starts_with(field)
+                || refused.message().contains("nodes cannot be added"),
             "{field}: {refused:?}"
         );
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, panic::catch_unwind};
 use super::*;
 
 #[test]
-fn seeds_reach_what_administrators_do() {
+fn seeds_cover_administrative_commands() {
     let mut applied = BTreeSet::new();
     let mut refused = BTreeSet::new();
     for (_, command, reply) in seeds().iter().flat_map(|seed| run(seed).0) {
@@ -43,7 +43,7 @@ fn seeds_reach_what_administrators_do() {
 
 /// Attributes a legitimate change to a different author, and expects `judge` to detect the violation.
 #[test]
-fn the_judge_finds_what_must_not_be() {
+fn the_checker_detects_invariant_violations() {
     let put = |clearance| {
         let put = PutCertificate {
             der: vec![7],

@@ -25,7 +25,7 @@ pub(super) struct Filter {
 impl Filter {
     pub(super) fn parse(given: &FilterMessage) -> Result<Self, Status> {
         let outcome = AuditOutcome::try_from(given.outcome)
-            .map_err(|_| convert::invalid("filter.outcome", "is none"))?;
+            .map_err(|_| convert::invalid("filter.outcome", "is not a valid outcome"))?;
         let request = match given.request_id.as_str() {
             "" => None,
             text => {
@@ -64,7 +64,7 @@ impl Filter {
 
 fn text(field: &'static str, given: &str) -> Result<Option<String>, Status> {
     if given.len() > 4 * limits::AUDIT_TEXT_CHARS_MAX {
-        return Err(convert::invalid(field, "is longer than any record's"));
+        return Err(convert::invalid(field, "is too long"));
     }
     Ok((!given.is_empty()).then(|| given.to_owned()))
 }

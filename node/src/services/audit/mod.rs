@@ -87,7 +87,7 @@ impl Service {
         let extensions = call.extensions().clone();
         let Call { message: asked, permit, context, .. } = call;
         let place = self.tails.clone().try_acquire_owned();
-        let place = place.map_err(|_| busy("streams of audit records"))?;
+        let place = place.map_err(|_| busy("audit log streams"))?;
         let filter = Filter::parse(asked.filter.as_ref().unwrap_or(&Default::default()))?;
         let after = match asked.after_sequence {
             0 => {
@@ -111,7 +111,7 @@ impl Service {
     pub async fn verify(&self, call: Call<VerifyRequest>) -> Result<VerifyResponse, Status> {
         let Call { permit, context, .. } = call;
         let walk = self.walks.clone().try_acquire_owned();
-        let walk = walk.map_err(|_| busy("walks along the audit log"))?;
+        let walk = walk.map_err(|_| busy("audit log scans"))?;
         let view = self.services.engine.audit(permit, context.deadline).await;
         let view = Arc::new(view.map_err(convert::status)?);
         let walked = spawn_blocking({
@@ -136,7 +136,7 @@ impl Service {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
         let walk = self.walks.clone().try_acquire_owned();
-        let walk = walk.map_err(|_| busy("walks along the audit log"))?;
+        let walk = walk.map_err(|_| busy("audit log scans"))?;
         self.services.audited_as(&context, Some(id), operation, "audit log", "").await?;
         let view = self.services.engine.audit(permit, context.deadline).await;
         let view = view.map_err(convert::status)?;
@@ -166,7 +166,10 @@ fn answers<T: Send + 'static>(
         match end {
             Ok(Ok(())) => None,
             Ok(Err(status)) => Some(Err(status)),
-            Err(_) => Some(Err(convert::internal("The stream ended", "its task is gone"))),
+            Err(_) => Some(Err(convert::internal(
+                "The stream ended unexpectedly",
+                "its task has stopped",
+            ))),
         }
     });
     Box::pin(ReceiverStream::new(queue).map(Ok).chain(end))
@@ -174,7 +177,8 @@ fn answers<T: Send + 'static>(
 
 fn sequence(position: &[u8]) -> Result<u64, Status> {
     let position = <[u8; 8]>::try_from(position);
-    let position = position.map_err(|_| convert::invalid("page_token", "is of another list"))?;
+    let position =
+        position.map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
     Ok(u64::from_be_bytes(position))
 }
 
@@ -186,13 +190,13 @@ fn busy(what: &str) -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         "TOO_MANY",
-        format!("This node serves as many {what} as it may. Wait, or ask another node."),
+        format!("This node has reached its limit of concurrent {what}. Retry later, or use another node."),
     )
     .status()
 }
 
 fn too_slow(what_to_do: &str) -> Status {
-    let message = format!("This stream had to wait too long for its reader. {what_to_do}");
+    let message = format!("The stream was closed because the client read too slowly. {what_to_do}");
     convert::Answer::new(Code::ResourceExhausted, "READER_TOO_SLOW", message).status()
 }
 
@@ -292,7 +296,7 @@ impl Tail {
         let sent = self.records.send(TailRecordsResponse { records });
         match timeout(limits::AUDIT_TAIL_PATIENCE, sent).await {
             Ok(_) => Ok(true), // `run` detects that the reader has disconnected.
-            Err(_) => Err(too_slow("Begin again after the last sequence that arrived.")),
+            Err(_) => Err(too_slow("Resume from the last sequence number you received.")),
         }
     }
 }

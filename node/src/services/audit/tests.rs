@@ -20,7 +20,7 @@ fn record() -> AuditRecord {
 }
 
 #[test]
-fn a_record_fits_where_every_field_that_is_set_fits() {
+fn record_matches_if_all_filter_fields_match() {
     let check = |change: fn(&mut FilterMessage), fits: bool| {
         let mut filter = FilterMessage::default();
         change(&mut filter);
@@ -51,7 +51,7 @@ fn a_record_fits_where_every_field_that_is_set_fits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_does_not_wait_for_a_reader_that_takes_nothing() {
+async fn export_does_not_wait_for_a_stalled_reader() {
     let (lines, mut reader) = mpsc::channel(1);
     let patience = Duration::from_millis(50);
     let write = move || {

@@ -36,8 +36,8 @@ pub(super) fn told(node_id: u64, walk: AuditWalk, heads: Vec<PeerHead>) -> Verif
             && wrong.is_none()
         {
             let why = match hash.is_empty() {
-                true => format!("node {} has no such record", head.name),
-                false => format!("node {} has another record there", head.name),
+                true => format!("node {} does not have this record", head.name),
+                false => format!("node {} has a different record at this position", head.name),
             };
             wrong = Some(ChainError::at(walk.last, why));
         }
@@ -156,7 +156,7 @@ pub(super) fn send(
         Ok(()) => Ok(true),
         Err(SendTimeoutError::Closed(_)) => Ok(false),
         Err(SendTimeoutError::Timeout(_)) => {
-            Err(super::too_slow("Export again, and read it without a pause."))
+            Err(super::too_slow("Restart the export and read it without pausing."))
         }
     }
 }

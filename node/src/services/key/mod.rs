@@ -57,7 +57,7 @@ impl Service {
         if let Subject::Group(group) = subject
             && !keys.holds(group)
         {
-            let message = format!("The node {} holds no copy of that database.", self.0.node.name);
+            let message = format!("Node {} has no replica of this database.", self.0.node.name);
             let answer = convert::Answer::new(Code::FailedPrecondition, "NOT_HELD_HERE", message);
             return Err(answer.status());
         }
@@ -79,7 +79,7 @@ impl Service {
         work: impl FnOnce() -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Status> {
         let done = tokio::task::spawn_blocking(work).await;
-        let done = done.map_err(|error| convert::internal("The keys could not be used", error))?;
+        let done = done.map_err(|error| convert::internal("The key operation failed", error))?;
         done.map_err(|error| status(&error))
     }
 }
@@ -114,9 +114,9 @@ fn subject(
         Some(asked::Subject::Cluster(true)) => {
             Ok((Subject::Group(GroupId::CLUSTER), "data key of the cluster group".to_owned()))
         }
-        Some(asked::Subject::Files(true)) => Ok((Subject::Files, "key of the files".to_owned())),
+        Some(asked::Subject::Files(true)) => Ok((Subject::Files, "storage file key".to_owned())),
         Some(asked::Subject::Cluster(false) | asked::Subject::Files(false)) | None => {
-            let why = "names nothing: give a database, cluster, or files";
+            let why = "is required: set database, cluster or files";
             Err(convert::invalid("subject", why))
         }
     }

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_code_of_a_certificate_is_checked_at_a_time_and_few_of_all() {
+    fn concurrent_code_checks_are_limited_per_certificate_and_in_total() {
         let checks = Arc::new(CodeChecks::default());
         let alice = Thumbprint::of(b"alice");
         let first = checks.begin(alice);

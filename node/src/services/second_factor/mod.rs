@@ -54,7 +54,7 @@ impl Service {
         let (thumbprint, account) = (target.primary, target.registration.name.clone());
         let mut random = Zeroizing::new([0; Enrolment::RANDOM_BYTES]);
         crypto::random(&mut *random)
-            .map_err(|why| convert::internal("No randomness could be had", why))?;
+            .map_err(|why| convert::internal("The random number generator failed", why))?;
         let enrolment = Enrolment::new(&random);
         let secrets = Secrets::new(self.0.engine.as_ref(), &self.0.node.sealing);
         let secret = secrets.current(context.deadline).await?;
@@ -94,7 +94,12 @@ impl Service {
         let proof = match asked.proof {
             Some(log_in_request::Proof::Code(text)) => code(text)?,
             Some(log_in_request::Proof::RecoveryCode(text)) => recovery_code(text)?,
-            None => return Err(convert::invalid("code", "give a code or a recovery code")),
+            None => {
+                return Err(convert::invalid(
+                    "code",
+                    "a one-time code or a recovery code is required",
+                ));
+            }
         };
         let wish = SessionRequest {
             proof,
@@ -217,7 +222,7 @@ fn duration_ms(seconds: u64) -> Result<u64, Status> {
         seconds if seconds <= longest => Ok(seconds * 1000),
         _ => Err(convert::invalid(
             "session_seconds",
-            format!("must be at most {longest}, which is {} hours", longest / 3600),
+            format!("must be at most {longest} ({} hours)", longest / 3600),
         )),
     }
 }
@@ -267,7 +272,7 @@ async fn open_session(
     let (mut token, mut digest) = (Zeroizing::new(String::new()), Vec::new());
     if !wish.no_limits {
         crypto::random(&mut *random)
-            .map_err(|why| convert::internal("No randomness could be had", why))?;
+            .map_err(|why| convert::internal("The random number generator failed", why))?;
         token = second_factor::token(&random);
         digest.extend(second_factor::token_digest(&token).into_iter().flatten());
     }
@@ -288,7 +293,7 @@ fn busy() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         "CODE_CHECK_UNDER_WAY",
-        "A code of this certificate is being checked at this moment, or too many of others are. Try again.",
+        "Another code for this certificate is being checked, or the node is checking too many codes. Try again.",
     )
     .retry()
     .status()
@@ -304,13 +309,13 @@ fn in_force<'f>(
     let record = fresh.registry.second_factor(holder);
     if wish.confirms && record.is_some_and(|record| record.confirmed) {
         let message =
-            "The second factor of this certificate is confirmed already. Log in with a code.";
+            "The second factor of this certificate is already confirmed. Log in with a code.";
         let (code, reason) = (Code::AlreadyExists, "ALREADY_EXISTS");
         return Err(convert::Answer::new(code, reason, message).status());
     }
     let Some(record) = record.filter(|record| record.confirmed != wish.confirms) else {
-        let message = "This certificate has no confirmed second factor. Make one (`rookery second-factor enrol`) and \
-                       confirm it with a code (`rookery second-factor confirm`).";
+        let message = "This certificate has no confirmed second factor. Set one up (`rookery second-factor enrol`) \
+             and confirm it with a code (`rookery second-factor confirm`).";
         let reason = "SECOND_FACTOR_NOT_ENROLLED";
         return Err(convert::Answer::new(Code::FailedPrecondition, reason, message).status());
     };
@@ -360,10 +365,11 @@ async fn wrong_code(services: &Services, holder: &Thumbprint, deadline: Instant)
     let then = match noted.attempts_left {
         0 => format!("The second factor is locked on every node for {LOCK_MINUTES} minutes."),
         left => {
-            format!("{left} more wrong ones lock the second factor for {LOCK_MINUTES} minutes.")
+            format!("Attempts left before a {LOCK_MINUTES}-minute lockout: {left}.")
         }
     };
-    let message = format!("This code is wrong. Check the clock of the authenticator. {then}");
+    let message =
+        format!("The code is incorrect. Check the clock on your authenticator device. {then}");
     convert::Answer::new(Code::PermissionDenied, reason, message)
         .with("attempts_left", noted.attempts_left)
         .status()

@@ -35,8 +35,7 @@ pub async fn server_certificates(
         certificates::collection(entries, &password)
     };
     let pfx = edge.work.run(packing).await?;
-    let pfx =
-        pfx.map_err(|error| convert::internal("The certificates could not be packed", error))?;
+    let pfx = pfx.map_err(|error| convert::internal("Could not export the certificates", error))?;
     let file_name =
         format!("{}-servers.pfx", certificates::file_stem(&context.registry.cluster_id));
     Ok(ExportServerCertificatesResponse { pfx, pem, thumbprints, file_name })

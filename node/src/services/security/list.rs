@@ -26,7 +26,7 @@ pub(super) fn page(
         None => None,
         Some(bytes) => Some(
             Position::from_bytes(&bytes, query.sort)
-                .ok_or_else(|| convert::invalid("page_token", "is no token of this list"))?,
+                .ok_or_else(|| convert::invalid("page_token", "is not valid for this list"))?,
         ),
     };
     let page = context.registry.list(&query, after.as_ref(), page_size(asked.page_size)?);
@@ -46,7 +46,7 @@ fn query(asked: &ListCertificatesRequest, context: &CallContext) -> Result<Query
         Ok(_) | Err(_) => Some(parse::clearance(asked.clearance)?),
     };
     if asked.name_contains.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
-        return Err(convert::invalid("name_contains", "is longer than a name can be"));
+        return Err(convert::invalid("name_contains", "is too long"));
     }
     let within = i64::try_from(asked.expiring_within_seconds).ok();
     let within_ms = within.and_then(|seconds| seconds.checked_mul(1000));
@@ -90,7 +90,7 @@ fn state(number: i32) -> Result<Option<State>, Status> {
         Ok(CertificateState::Expired) => Ok(Some(State::Expired)),
         Ok(CertificateState::NotYetValid) => Ok(Some(State::NotYetValid)),
         Ok(CertificateState::Disabled) => Ok(Some(State::Disabled)),
-        Err(_) => Err(convert::invalid("state", "is no state of certificates")),
+        Err(_) => Err(convert::invalid("state", "is not a valid certificate state")),
     }
 }
 
@@ -99,7 +99,7 @@ fn sort(number: i32) -> Result<Sort, Status> {
         Ok(CertificateSort::Unspecified | CertificateSort::Name) => Ok(Sort::Name),
         Ok(CertificateSort::Expiry) => Ok(Sort::Expiry),
         Ok(CertificateSort::Created) => Ok(Sort::Created),
-        Err(_) => Err(convert::invalid("sort", "is no order of certificates")),
+        Err(_) => Err(convert::invalid("sort", "is not a valid sort order")),
     }
 }
 

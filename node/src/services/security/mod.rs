@@ -163,7 +163,7 @@ impl Service {
         };
         let expected_revision = parse::revision(&asked.expected_etag)?;
         if expected_revision != 0 && !asked.overwrite {
-            return Err(convert::invalid("expected_etag", "is for an overwrite only"));
+            return Err(convert::invalid("expected_etag", "can be used only with overwrite"));
         }
         let upload = upload::read(&self.0, asked.certificate, asked.password).await?;
         let parsed = upload::judge(&upload, usage, context.at)?;
@@ -452,8 +452,8 @@ fn well_known() -> Status {
     convert::Answer::new(
         tonic::Code::FailedPrecondition,
         "WELL_KNOWN",
-        "This thumbprint is a well-known admin: it stands in the configuration of nodes \
-         (authorization.well_known_admins) and not in the registry. Take it out there and restart them.",
+        "This thumbprint is a well-known admin, which is defined in the node configuration and not in the registry. \
+         Remove it from authorization.well_known_admins and restart the affected nodes.",
     )
     .status()
 }

@@ -70,7 +70,8 @@ pub fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
         let protection = if asked.pfx_compat { Protection::Compatible } else { Protection::Modern };
         return Ok(Key::New { password, protection });
     }
-    let without = "is for a PFX, and none is made for a request: the key stays with its owner";
+    let without =
+        "cannot be used with a certificate signing request, because no PFX file is created";
     if password.is_some() {
         return Err(convert::invalid("password", without));
     }
@@ -95,7 +96,9 @@ pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<T
         (seconds, 0) if (least..=most).contains(&seconds) => {
             Ok(after(Duration::from_secs(seconds)))
         }
-        (_, 0) => Err(convert::invalid("lifetime_seconds", format!("must be {least} to {most}"))),
+        (_, 0) => {
+            Err(convert::invalid("lifetime_seconds", format!("must be between {least} and {most}")))
+        }
         (0, moment) if moment <= now.0 => {
             Err(convert::invalid("not_after_unix_ms", "must be in the future"))
         }
@@ -105,11 +108,11 @@ pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<T
             Ok(Timestamp(moment))
         }
         (0, _) => {
-            let why = format!("must be {least} to {most} seconds from now");
+            let why = format!("must be between {least} and {most} seconds from now");
             Err(convert::invalid("not_after_unix_ms", why))
         }
         (_, _) => {
-            let why = "cannot be given together with lifetime_seconds";
+            let why = "cannot be combined with lifetime_seconds";
             Err(convert::invalid("not_after_unix_ms", why))
         }
     }
@@ -127,12 +130,12 @@ pub fn password(text: String) -> Result<Secret, Status> {
         return invalid(&format!("must not be longer than {max} characters"));
     }
     if chosen.expose().chars().any(char::is_control) {
-        return invalid("must not hold control characters");
+        return invalid("must not contain control characters");
     }
     // The key derivation of PKCS#12 supports only characters of the Basic Multilingual Plane.
     if chosen.expose().chars().any(|c| u32::from(c) > 0xffff) {
         return invalid(
-            "must not hold characters beyond U+FFFF, such as emoji: a PFX cannot carry them",
+            "must not contain characters beyond U+FFFF, such as emoji: PFX files do not support them",
         );
     }
     Ok(chosen)
@@ -157,7 +160,7 @@ pub async fn make(
         move || made(&node, wish, Cluster { addresses, node_thumbprints, cluster_id, ca_pem }, now);
     // The key derivation for the PFX file takes tens of milliseconds of CPU time.
     let made = edge.work.run(making).await?;
-    made.map_err(|error| convert::internal("The package could not be made", error))
+    made.map_err(|error| convert::internal("Could not create the certificate package", error))
 }
 
 /// Information about the cluster for a package.

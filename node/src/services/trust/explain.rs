@@ -21,7 +21,7 @@ pub fn subject(text: &str, context: &CallContext) -> Result<Thumbprint, Status> 
     if !text.is_empty() {
         return parse::thumbprint(text);
     }
-    context.thumbprint().ok_or_else(|| convert::invalid("thumbprint", "is needed"))
+    context.thumbprint().ok_or_else(|| convert::invalid("thumbprint", "is required"))
 }
 
 /// An operation on the server or on a database.
@@ -35,7 +35,7 @@ fn operation(name: &str) -> Result<Operation, Status> {
     let server = ServerOperation::named(name).map(Operation::Server);
     let found = server.or_else(|| DatabaseOperation::named(name).map(Operation::Database));
     found.ok_or_else(|| {
-        let why = "is no operation; explain without one lists them all";
+        let why = "is not a known operation; run `rookery cert effective` without an operation to list them all";
         convert::invalid("operation", why)
     })
 }
@@ -83,7 +83,7 @@ pub fn explain(
             vec![of_database(caller, operation, database, context)]
         }
         (Some(Operation::Database(_)), None) => {
-            return Err(convert::invalid("database", "is needed for an operation on a database"));
+            return Err(convert::invalid("database", "is required for database operations"));
         }
         (None, database) => all(caller, database.as_ref(), context),
     };
@@ -117,7 +117,7 @@ fn all(
 fn of_server(caller: Caller<'_>, operation: ServerOperation, context: &CallContext) -> Explanation {
     let told = explain_server(caller, operation, context.at);
     let note = match told.filtered && told.allowed {
-        true => "the answer holds only what the caller may see or manage",
+        true => "the response includes only what the caller may see or manage",
         false => "",
     };
     shown("server", told, caller, "", note)
@@ -132,9 +132,9 @@ fn of_database(
     let told = explain_database(caller, operation, database.id, context.at);
     let note = match (told.allowed, told.filtered, database.enabled) {
         (true, _, false) => {
-            "the database is disabled: it answers DATABASE_DISABLED until it is enabled"
+            "the database is disabled: calls fail with DATABASE_DISABLED until it is enabled"
         }
-        (true, true, true) => "the answer holds only what the caller may see",
+        (true, true, true) => "the response includes only what the caller may see",
         (true, false, true) | (false, _, _) => "",
     };
     shown("database", told, caller, database.asked, note)
@@ -178,11 +178,11 @@ pub fn who_may(asked: &WhoMayRequest, context: &CallContext) -> Result<WhoMayRes
     let after = page_start(&binding, &asked.page_token)?
         .map(|position| Thumbprint::from_bytes(&position))
         .transpose()
-        .map_err(|_| convert::invalid("page_token", "is no token of this list"))?;
+        .map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
     let size = page_size(asked.page_size)?;
     let id = match (operation, &database) {
         (Operation::Database(_), None) => {
-            return Err(convert::invalid("database", "is needed for an operation on a database"));
+            return Err(convert::invalid("database", "is required for database operations"));
         }
         (_, database) => database.as_ref().and_then(|database| database.id),
     };

@@ -31,7 +31,7 @@ impl Page {
         let after = page_start(&binding, token)?
             .map(|position| Thumbprint::from_bytes(&position))
             .transpose()
-            .map_err(|_| convert::invalid("page_token", "is no token of this list"))?;
+            .map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
         Ok(Self { binding, after, size: page_size(size)? })
     }
 
@@ -52,7 +52,7 @@ pub fn unused(
 ) -> Result<ListUnusedResponse, Status> {
     let since = Timestamp(asked.since_unix_ms);
     if since.0 <= 0 || since > context.at {
-        return Err(convert::invalid("since_unix_ms", "must be a moment in the past"));
+        return Err(convert::invalid("since_unix_ms", "must be in the past"));
     }
     let binding = Binding::new(context.thumbprint(), "unused").field(&since.0.to_be_bytes());
     let page = Page::parse(binding, &asked.page_token, asked.page_size)?;

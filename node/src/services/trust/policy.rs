@@ -36,7 +36,7 @@ fn renewal(number: i32) -> Result<cluster::Renewal, Status> {
         Ok(RenewalNumber::Explicit) => Ok(cluster::Renewal::Explicit),
         Ok(RenewalNumber::SameKeySameIssuer) => Ok(cluster::Renewal::SameKeySameIssuer),
         Ok(RenewalNumber::Unspecified) | Err(_) => {
-            let why = "must be written out: explicit or same-key-same-issuer";
+            let why = "must be explicit or same-key-same-issuer";
             Err(convert::invalid("policy.renewal", why))
         }
     }
@@ -60,7 +60,7 @@ pub async fn set(
     asked: SetSecurityPolicyRequest,
 ) -> Result<SecurityPolicy, Status> {
     let id = request_id(&asked.request_id)?;
-    let policy = asked.policy.ok_or_else(|| convert::invalid("policy", "is missing"))?;
+    let policy = asked.policy.ok_or_else(|| convert::invalid("policy", "is required"))?;
     let record = log::SecurityPolicyRecord {
         renewal: renewal(policy.renewal)?.number(),
         renewal_for_cluster_admin: policy.renewal_for_cluster_admin,

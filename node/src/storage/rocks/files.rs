@@ -139,7 +139,7 @@ mod tests {
     };
 
     #[test]
-    fn after_a_rotation_and_a_restart_no_file_names_the_older_key() {
+    fn no_file_uses_the_old_key_after_rotation_and_restart() {
         let data = Data::new();
         let rocks = data.open();
         let at = state(A);

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_are_waited_for_that_began_before_and_no_others() {
+    fn waits_only_for_earlier_readers() {
         let readers = Readers::default();
         let first = Reading::begin(&readers);
         let line = readers.next();

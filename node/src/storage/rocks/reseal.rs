@@ -152,7 +152,7 @@ impl Rocks {
 
 fn version_of(space: Space, sealed: &[u8]) -> Result<u32> {
     sealed_key_version(sealed)
-        .map_err(|_| Error::Corrupt { space, why: "the record names no key version" })
+        .map_err(|_| Error::Corrupt { space, why: "the record has no key version" })
 }
 
 impl Inner {

@@ -121,7 +121,7 @@ fn a_large_value_shares_no_block_with_a_small_one() {
 }
 
 #[test]
-fn what_is_written_is_read_after_restarts_with_and_without_a_flush() {
+fn writes_survive_restarts_with_and_without_a_flush() {
     let data = Data::new();
     for round in 0..4_u8 {
         let rocks = data.open();
@@ -278,7 +278,7 @@ fn the_keyring_of_another_folder_is_refused_by_its_file_key() {
 }
 
 #[test]
-fn a_store_that_is_gone_is_not_made_anew() {
+fn missing_store_is_not_recreated() {
     let data = Data::new();
     drop(data.open());
     fs::remove_dir_all(data.store()).unwrap();
@@ -289,7 +289,7 @@ fn a_store_that_is_gone_is_not_made_anew() {
     drop(sentinel);
     drop(data.open());
     fs::remove_dir_all(data.store()).unwrap();
-    assert!(data.refused().contains("is gone"));
+    assert!(data.refused().contains("is missing"));
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn a_store_without_its_newest_log_is_refused() {
 }
 
 #[test]
-fn a_first_start_that_was_cut_short_is_repeated() {
+fn interrupted_first_start_is_repeated() {
     let data = Data::new();
     drop(data.keyring());
     fs::create_dir(data.folder.join("store.new")).unwrap();
@@ -312,7 +312,7 @@ fn a_first_start_that_was_cut_short_is_repeated() {
 }
 
 #[test]
-fn folders_that_others_may_enter_are_refused() {
+fn folders_accessible_to_other_users_are_refused() {
     let data = Data::new();
     put(&data.open(), state(A), b"key", b"value");
     let open = fs::Permissions::from_mode(0o755);
@@ -321,7 +321,7 @@ fn folders_that_others_may_enter_are_refused() {
 }
 
 #[test]
-fn a_changed_swapped_or_moved_record_is_never_an_answer() {
+fn modified_swapped_or_moved_record_is_never_returned() {
     let data = Data::new();
     let rocks = data.open();
     for group in [A, B] {
@@ -406,7 +406,7 @@ fn a_destroyed_key_shreds_its_group_only() {
 }
 
 #[test]
-fn no_file_holds_a_word_of_what_was_stored() {
+fn no_file_contains_plaintext() {
     let data = Data::new();
     let rocks = data.open();
     let hex_key = |i: usize| format!("PLANTED-KEY-{i:06}");
@@ -439,7 +439,7 @@ fn no_file_holds_a_word_of_what_was_stored() {
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         for word in words {
             let found = content.windows(word.len()).any(|window| window == word.as_bytes());
-            assert!(!found, "{word} stands in {}", path.display());
+            assert!(!found, "{word} appears in {}", path.display());
         }
         assert!(!name.starts_with("LOG"), "the engine's own log is on the disk: {name}");
         kinds.insert(name.trim_matches(|c: char| c.is_ascii_digit() || c == '-').to_owned());
@@ -529,7 +529,7 @@ fn killed_with_two_logs(data: &Data) -> (usize, BTreeMap<PathBuf, Vec<u8>>) {
 }
 
 #[test]
-fn a_cut_or_missing_log_before_the_newest_is_refused() {
+fn truncated_or_missing_older_log_is_refused() {
     let data = Data::new();
     let (records, files) = killed_with_two_logs(&data);
     let restore = || {
@@ -646,7 +646,7 @@ fn value_after_flips(env: &rocksdb::Env, frame_overhead_bytes: usize) -> Result<
 }
 
 #[test]
-fn flips_that_the_checksums_of_the_engine_do_not_notice_are_refused() {
+fn bit_flips_that_pass_the_engine_checksums_are_refused() {
     let plain = value_after_flips(&rocksdb::Env::new().unwrap(), 0).unwrap();
     assert_eq!(plain, b"enabled", "the flips no longer deceive the engine alone");
     let data = Data::new();
@@ -656,7 +656,7 @@ fn flips_that_the_checksums_of_the_engine_do_not_notice_are_refused() {
 }
 
 #[test]
-fn a_log_under_the_name_of_another_is_refused() {
+fn renamed_log_is_refused() {
     let data = Data::new();
     copy_while_open(&data, hundred);
     let path = newest_log(&data.store()).unwrap().unwrap();
@@ -680,7 +680,7 @@ fn the_files_of_the_store_are_private() {
 }
 
 #[test]
-fn an_end_of_the_log_that_never_reached_the_disk_is_forgiven() {
+fn unwritten_log_tail_is_tolerated() {
     let data = Data::new();
     copy_while_open(&data, |rocks| {
         hundred(rocks);
@@ -697,7 +697,7 @@ fn an_end_of_the_log_that_never_reached_the_disk_is_forgiven() {
 }
 
 #[test]
-fn a_torn_end_of_the_log_is_forgiven() {
+fn torn_log_tail_is_tolerated() {
     let data = Data::new();
     copy_while_open(&data, hundred);
     let path = newest_log(&data.store()).unwrap().unwrap();
@@ -731,7 +731,7 @@ fn a_newest_log_that_was_never_written_is_empty() {
 }
 
 #[test]
-fn flipped_bits_in_tables_and_the_manifest_are_never_an_answer() {
+fn flipped_bits_in_tables_and_the_manifest_never_yield_wrong_data() {
     let data = Data::new();
     let rocks = data.open();
     hundred(&rocks);

@@ -174,7 +174,7 @@ fn verify_filters(
 ) {
     for begin in begins {
         if let Err(error) = database.get_pinned_cf(handle, begin) {
-            found.fail(format!("table {}, a lookup", table.name()), error.to_string());
+            found.fail(format!("table {}, point lookup", table.name()), error.to_string());
         }
     }
 }
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_store_is_counted_and_not_changed() {
+    fn intact_store_is_counted_and_not_modified() {
         let data = filled();
         let before = data.files();
         let found = verified(&data);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_in_another_place_is_named_by_table_and_group() {
+    fn misplaced_record_is_reported_with_table_and_group() {
         let data = filled();
         data.edit(|database| {
             let handle = database.cf_handle("state").unwrap();

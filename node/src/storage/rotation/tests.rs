@@ -58,7 +58,7 @@ fn wait_for(rotation: &Rotation, subject: Subject, phase: impl Fn(&Phase) -> boo
 }
 
 #[test]
-fn a_rotation_comes_to_its_end_and_counts_its_records() {
+fn rotation_completes_and_counts_its_records() {
     let data = Data::new();
     let (rocks, keyring) = data.open();
     fill(&rocks, A, 1_000);
@@ -74,7 +74,7 @@ fn a_rotation_comes_to_its_end_and_counts_its_records() {
 }
 
 #[test]
-fn a_rotation_goes_on_after_a_stop_and_is_not_begun_twice() {
+fn rotation_resumes_after_a_stop_and_does_not_start_twice() {
     let data = Data::new();
     let (rocks, _) = data.open();
     fill(&rocks, A, 2_000);
@@ -82,7 +82,7 @@ fn a_rotation_goes_on_after_a_stop_and_is_not_begun_twice() {
     let view = rocks.view();
     let rotation = Rotation::start(rocks.clone(), none()).unwrap();
     assert!(rotation.rotate(subject).unwrap());
-    assert!(!rotation.rotate(subject).unwrap(), "it is under way");
+    assert!(!rotation.rotate(subject).unwrap(), "the rotation is in progress");
     // Some records may be resealed, but the view prevents the completion.
     wait_for(&rotation, subject, |phase| *phase != Phase::Queued);
     drop(rotation);
@@ -95,7 +95,7 @@ fn a_rotation_goes_on_after_a_stop_and_is_not_begun_twice() {
 }
 
 #[test]
-fn the_nodes_own_key_waits_for_what_is_sealed_beside_the_tables() {
+fn node_key_rotation_waits_for_data_sealed_outside_the_tables() {
     let data = Data::new();
     let (rocks, keyring) = data.open();
     fill(&rocks, GroupId::CLUSTER, 10);
@@ -118,7 +118,7 @@ fn the_nodes_own_key_waits_for_what_is_sealed_beside_the_tables() {
 }
 
 #[test]
-fn the_key_of_files_is_rotated_at_the_next_start() {
+fn file_key_is_rotated_at_the_next_start() {
     let data = Data::new();
     let (rocks, _) = data.open();
     fill(&rocks, A, 100);

@@ -24,9 +24,9 @@ pub(super) fn check_keyring(folder: &Path, keyring: &Keyring, expected: u32) -> 
         return Ok(());
     }
     Err(Error::Folder(format!(
-        "the keyring of {} is an older copy: its revision is {found}, but it was {expected} already. It lacks keys that \
-         records need, or holds some that were destroyed. Restore the newest copy of the file `keyring`, or delete the \
-         whole data folder and let the node join anew",
+        "the keyring of {} is an older copy: its revision is {found}, expected at least {expected}. It is missing \
+         required keys or contains destroyed ones. Restore the newest copy of the file `keyring`, or delete the \
+         whole data folder and rejoin the cluster",
         folder.display()
     )))
 }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_rotation_no_slot_names_the_older_key() {
+    fn no_slot_uses_the_old_key_after_rotation() {
         let parent = tempfile::tempdir().unwrap();
         let folder = parent.path().join("data");
         let keyring = Keyring::open(&folder, &MasterKey::random().unwrap()).unwrap();
@@ -105,6 +105,6 @@ mod tests {
         fs::copy(other.join(KEYRING_FILE), own.join(KEYRING_FILE)).unwrap();
         let keyring = Keyring::open(&own, &master).unwrap();
         let Err(error) = Sentinel::open(&own, &keyring) else { unreachable!("opened") };
-        assert!(error.to_string().contains("no slot of the sentinel"), "{error}");
+        assert!(error.to_string().contains("has no valid slot"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-// Comfort only: every page works without it.
+// Progressive enhancement: every page works without this script.
 "use strict";
 
 for (const button of document.querySelectorAll("button[data-copy]")) {
@@ -18,14 +18,14 @@ for (const button of document.querySelectorAll("button[data-copy]")) {
   });
 }
 
-// A choice in a filter applies at once.
+// Applies a filter as soon as an option is selected.
 for (const form of document.querySelectorAll("form[data-apply]")) {
   for (const select of form.querySelectorAll("select")) {
     select.addEventListener("change", () => form.requestSubmit());
   }
 }
 
-// "/" goes to the search field of the page.
+// "/" focuses the search field.
 document.addEventListener("keydown", (event) => {
   const typing = event.target.closest("input, textarea, select");
   const search = document.querySelector("input[type=search]");
@@ -35,7 +35,7 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-// New rows of the audit log on top, at most 500, until paused. Nothing is left out: each stream begins after the last record
+// Prepends new audit records until paused, keeping at most 500 rows. There are no gaps: each stream begins after the last record
 // that is shown.
 const live = document.querySelector("#live[data-live]");
 if (live) {
@@ -63,7 +63,7 @@ if (live) {
       }
       document.querySelector("#no-records")?.remove();
     });
-    source.addEventListener("ended", (event) => stop(`Ended: ${event.data}`));
+    source.addEventListener("ended", (event) => stop(`Stopped: ${event.data}`));
     source.addEventListener("error", () => {
       if (source.readyState === EventSource.CLOSED) {
         stop("Live updates are not available. Reload the page for details.");
@@ -76,7 +76,7 @@ if (live) {
   live.addEventListener("click", () => (source ? stop("Paused") : follow()));
 }
 
-// Progress as the server tells it; the page comes anew when it has ended.
+// Shows progress updates from the server, and reloads the page when the stream ends.
 const progress = document.querySelector("[data-progress]");
 if (progress) {
   const source = new EventSource(progress.dataset.progress);

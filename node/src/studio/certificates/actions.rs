@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_rules_refuse_is_told_for_each_target() {
+    fn denied_actions_name_their_rule_for_each_target() {
         let operations: Vec<&str> =
             ALL.iter().flat_map(|act| act.operations()).flat_map(|it| [it.0, it.1]).collect();
         let own = WhoAmIResponse { thumbprint: "own".to_owned(), ..Default::default() };

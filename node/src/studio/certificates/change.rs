@@ -30,11 +30,12 @@ pub async fn disable_form(visit: Visit, Query(which): Query<Which>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let mut consequences = vec![
-        "All nodes refuse this certificate from then on, and close its connections.".to_owned(),
-        "Clearance and database access are kept, and apply again when you enable it.".to_owned(),
+        "All nodes will reject this certificate and close its connections.".to_owned(),
+        "Its clearance and database access are preserved, and apply again if you re-enable it."
+            .to_owned(),
     ];
     if !c.it.secondaries.is_empty() {
-        consequences.push(format!("This also disables the {} of this entry.", c.further()));
+        consequences.push(format!("This also disables the {} in this entry.", c.further()));
     }
     let used = match c.it.last_used_unix_ms {
         0 => "never used".to_owned(),

@@ -35,7 +35,7 @@ const CONTROL: [&str; 5] = [CONFIRMED, CHANGE, FROM, ETAG, super::once::FIELD];
 pub enum Why {
     /// The holder gets more rights.
     Widens,
-    /// Somebody else changed the certificate in the meantime.
+    /// Someone else changed the certificate in the meantime.
     Stale,
     /// An entry is overwritten.
     Overwrites,
@@ -198,7 +198,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_confirmation_is_of_what_was_shown_and_of_nothing_else() {
+    fn confirmation_covers_only_the_reviewed_values() {
         let frame = |thumbprint: &str| {
             let thumbprint = thumbprint.to_owned();
             Frame::for_visitor(WhoAmIResponse { thumbprint, ..Default::default() }, &[])
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_do_not_run_into_each_other() {
+    fn digest_preserves_field_boundaries() {
         let digest = |pairs: &[(&str, &str)]| digest("v", "7", &fields(pairs), false);
         assert_ne!(
             digest(&[("name", "ab"), ("owner", "c")]),

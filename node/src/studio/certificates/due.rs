@@ -18,7 +18,7 @@ pub struct Due {
     pub class: &'static str,
     /// The first certificates in this state.
     pub rows: Vec<Row>,
-    /// The number of further certificates in words; empty if there are none.
+    /// A label with the number of omitted certificates; empty if all are shown.
     pub more: String,
     /// The path of the list of all certificates in this state.
     pub path: &'static str,
@@ -90,7 +90,7 @@ impl Kind {
         let more = match (left, unfinished) {
             (0, _) => String::new(),
             (left, false) => format!("and {left} more"),
-            (left, true) => format!("and more than {left} more"),
+            (left, true) => format!("and {left}+ more"),
         };
         let rows = certificates.iter().take(ROWS_MAX).map(|it| self.row(it, now)).collect();
         Due { class: self.class, rows, more, path: self.path }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_counted_and_led_to() {
+    fn omitted_certificates_are_counted_and_linked() {
         let [expired, expiring] = KINDS;
         let many: Vec<_> =
             (0..8).map(|at| certificate(&format!("c{at}"), "expiring", 3 + at)).collect();
@@ -138,7 +138,7 @@ mod tests {
             (0, false, 0, ""),
             (5, false, 5, ""),
             (6, false, 5, "and 1 more"),
-            (8, true, 5, "and more than 3 more"),
+            (8, true, 5, "and 3+ more"),
         ] {
             let due = expiring.due(&many[..count], unfinished, NOW);
             assert_eq!((due.rows.len(), due.more.as_str()), (rows, more));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_told_by_the_certificate_of_it_that_is_to_be_renewed() {
+    fn entry_shows_the_certificate_that_needs_renewal() {
         let [expired, expiring] = KINDS;
         let secondary = SecondaryCertificate {
             state: "expired".to_owned(),

@@ -34,7 +34,7 @@ struct EditPage {
     sheet: Sheet,
     /// The version that the form is based on.
     etag: String,
-    /// Whether somebody else changed the certificate after the form was opened, to the same values as in the form.
+    /// Whether someone else changed the certificate after the form was opened, to the same values as in the form.
     stale: bool,
 }
 
@@ -115,7 +115,7 @@ fn doubt(
     if confirmed != Answered::Nothing {
         return None;
     }
-    // Without this check, the form would undo what somebody else changed in the meantime.
+    // Without this check, the form would undo what someone else changed in the meantime.
     if fields.other("etag") != before.etag {
         return Some(Why::Stale);
     }
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stays_is_not_sent() {
+    fn unchanged_fields_are_not_sent() {
         let grant = Grant { database: "sales".to_owned(), access: Access::Read.into() };
         let before = Certificate {
             name: "alice".to_owned(),

@@ -47,7 +47,7 @@ impl FieldError {
     pub fn of(status: &Status, fields: &Fields) -> Self {
         // The gRPC message is written for programs, and names fields that a page does not show.
         let (path, why) = if status.code() == Code::DeadlineExceeded {
-            (String::new(), "The cluster did not answer in time.".to_owned())
+            (String::new(), "The cluster did not respond in time.".to_owned())
         } else {
             answer::field(status)
         };
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_knows_is_not_called_unchanged() {
+    fn unknown_outcome_is_not_reported_as_unchanged() {
         for (status, unknown) in [
             (Status::deadline_exceeded("late"), true),
             (Status::unavailable("gone"), true),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_refused_is_told_by_the_node_that_it_is_for() {
+    fn rejected_file_is_labelled_with_its_node() {
         let nodes = [String::new(), "n2".to_owned()];
         for (path, label) in [
             ("certificates[0].content", "File"),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_the_contract_are_told_by_the_labels_of_the_form() {
+    fn api_fields_map_to_form_labels() {
         let grant = |database: &str| Grant { database: database.to_owned(), access: 1 };
         let grants = [grant("sales"), grant("stock")];
         for (path, why, id, label, said) in [

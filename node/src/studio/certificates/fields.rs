@@ -84,7 +84,7 @@ impl Fields {
             return Some(FieldError::at("name", "must not be empty."));
         }
         (self.clearance() == Clearance::Unspecified)
-            .then(|| FieldError::at("clearance", "choose one of these."))
+            .then(|| FieldError::at("clearance", "select an option."))
     }
 
     /// Returns another field of the form; empty if it is missing.
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_shows_what_it_changes_and_what_it_widens() {
+    fn edit_lists_changes_and_flags_added_permissions() {
         let alice =
             registered(Clearance::User, &[("sales", Access::Read), ("stock", Access::Admin)]);
         let check = |after: &Fields, expected: &[(&str, &str, &str, bool)]| {
@@ -303,14 +303,17 @@ mod tests {
         let demoted = differences(&admin, &fields("user", &[("sales", "admin")]));
         assert_eq!(demoted.iter().filter(|it| it.widens).count(), 0, "{demoted:?}");
         assert_eq!(demoted.len(), 2);
-        let nobody = fields("root", &[("sales", "owner")]);
-        assert_eq!(nobody.missing().map(|it| it.id), Some("clearance"));
+        let forged = fields("root", &[("sales", "owner")]);
+        assert_eq!(forged.missing().map(|it| it.id), Some("clearance"));
         assert_eq!(
-            Fields { name: " ".into(), ..nobody.clone() }.missing().map(|it| it.id),
+            Fields { name: " ".into(), ..forged.clone() }.missing().map(|it| it.id),
             Some("name")
         );
         assert_eq!(fields("cluster-node", &[]).missing(), None);
-        assert_eq!(nobody.clearance(), Clearance::Unspecified, "a forged value is no clearance");
-        assert!(fields("user", &[("sales", "owner")]).grants().is_empty(), "and no access");
+        assert_eq!(forged.clearance(), Clearance::Unspecified, "a forged clearance is ignored");
+        assert!(
+            fields("user", &[("sales", "owner")]).grants().is_empty(),
+            "a forged access level is ignored"
+        );
     }
 }

@@ -165,8 +165,9 @@ fn request(fields: &Fields, lifetime_seconds: u64) -> GenerateCertificateRequest
 fn lifetime(days: &str) -> Result<u64, FieldError> {
     let days = days.trim().parse::<u64>().ok().filter(|days| (1..=DAYS_MAX).contains(days));
     let seconds = days.map(|days| days.saturating_mul(DAY_SECONDS));
-    seconds
-        .ok_or_else(|| FieldError::at("days", format!("must be a whole number, 1 to {DAYS_MAX}.")))
+    seconds.ok_or_else(|| {
+        FieldError::at("days", format!("must be a whole number from 1 to {DAYS_MAX}."))
+    })
 }
 
 #[derive(Template)]
@@ -254,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_life_is_bounded_before_anything_is_asked() {
+    fn lifetime_is_validated_before_the_call() {
         assert_eq!(DAYS_MAX, 7300);
         for (days, seconds) in
             [("1", Some(86_400)), (" 30 ", Some(2_592_000)), ("7300", Some(630_720_000))]

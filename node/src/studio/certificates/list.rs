@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heading_turns_the_order_round_that_there_is() {
+    fn column_heading_reverses_the_current_sort_order() {
         let check = |sort: &str, column: &str, expected: &str| {
             let asked = ListRequest { sort: sort.to_owned(), ..ListRequest::default() };
             assert_eq!(asked.by(column), format!("/studio/certificates?sort={expected}"), "{sort}");

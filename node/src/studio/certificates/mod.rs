@@ -188,7 +188,7 @@ mod tests {
 
     /// A disabled button must contain its reason as text, because not everybody can see tooltips.
     #[test]
-    fn every_disabled_button_tells_its_reason_in_words() {
+    fn every_disabled_button_has_a_text_reason() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/studio/templates");
         let macros = fs::read_to_string(folder.join("macros.html")).unwrap();
         let pages = fs::read_dir(folder.join("certificates")).unwrap();

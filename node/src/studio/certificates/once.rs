@@ -3,7 +3,7 @@
 //!
 //! The cluster stores the result of each request ID for a day, and returns it if the same request is sent again. This
 //! does not work for packages, because their private keys are never stored. If such a form is submitted twice, the
-//! visitor is told where to look for the certificate.
+//! page explains where to find the certificate.
 
 use askama::Template;
 use axum::{http::StatusCode, response::Response};
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_stays_where_nobody_knows_what_became_of_it() {
+    fn request_id_is_kept_if_the_outcome_is_unknown() {
         let id = fresh();
         for (code, stays) in [
             (Code::DeadlineExceeded, true),

@@ -164,7 +164,7 @@ impl Progress {
         }
         if self.it.not_before_unix_ms > self.frame.now() {
             return format!(
-                "The new certificate is valid from {} UTC. The nodes switch then.",
+                "The new certificate is valid from {} UTC. The nodes will switch to it at that time.",
                 words::date(self.it.not_before_unix_ms)
             );
         }
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_for_the_nodes_that_their_fields_name() {
+    fn files_are_assigned_to_nodes_by_field_name() {
         let mut form = WithFiles::default();
         for (field, password) in [("file", "password"), ("file:n2", "password:n2"), ("other", "x")]
         {

@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overwrite_tells_which_certificates_come_and_go() {
+    fn overwrite_lists_added_and_removed_certificates() {
         let certificate = |thumbprint: &str| Certificate {
             thumbprint: thumbprint.to_owned(),
             ..Default::default()

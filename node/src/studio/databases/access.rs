@@ -72,7 +72,7 @@ impl GrantPage {
 /// A User with or without access.
 struct User {
     it: Certificate,
-    /// The access to this database; unspecified if there is none.
+    /// The access to this database; unspecified without a grant.
     access: i32,
 }
 
@@ -85,7 +85,7 @@ impl User {
         words::access(self.access)
     }
 
-    /// Returns whether the form preselects this access: the current one, or Read if there is none.
+    /// Returns whether the form preselects this access: the current one, or Read by default.
     fn begins_with(&self, access: Access) -> bool {
         let none = self.access == i32::from(Access::Unspecified);
         self.access == i32::from(access) || (none && access == Access::Read)
@@ -100,7 +100,7 @@ impl User {
     }
 }
 
-/// Returns the access level of a certificate's grant for a database; unspecified if there is none.
+/// Returns the access level of a certificate's grant for a database; unspecified without a grant.
 fn access(certificate: &Certificate, database: &str) -> i32 {
     let grant = certificate.grants.iter().find(|it| it.database.eq_ignore_ascii_case(database));
     grant.map_or(0, |grant| grant.access)
@@ -225,7 +225,7 @@ async fn wanted(visit: &Visit, change: &Change) -> Result<Wanted, Status> {
 impl Change {
     fn on(&self, certificate: Certificate, after: i32) -> Result<Wanted, Status> {
         if certificate.clearance != i32::from(Clearance::User) {
-            let why = "Only Users have access to single databases. All other clearances have access to all databases.";
+            let why = "Per-database access applies only to Users. All other clearances have access to all databases.";
             return Err(Status::failed_precondition(why));
         }
         let is_so = after == access(&certificate, &self.db);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn an_access_that_does_not_exist_takes_none_away() {
+    fn unknown_access_level_does_not_remove_access() {
         for access in ["", "owner", "None", "Read", "4"] {
             assert!(change("sales", access, "", "").access().is_err(), "{access}");
         }
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_is_of_the_registration_that_was_shown() {
+    fn confirmation_is_bound_to_the_reviewed_registration() {
         for (confirmed, expected) in [("7", true), ("6", false), ("", false)] {
             assert_eq!(change("new", "read", "7", confirmed).is_confirmed(&alice()), expected);
         }
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gives_or_takes_is_confirmed_and_a_copy_of_the_form_is_answered_as_the_first() {
+    fn access_changes_need_confirmation_and_are_idempotent() {
         let check = |change: Change, expected: Result<&str, Code>| {
             let wanted = change.access().and_then(|after| change.on(alice(), after));
             let wanted = wanted.map(|it| match it {
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_is_for_a_name_or_the_beginning_of_a_thumbprint() {
+    fn search_matches_a_name_or_a_thumbprint_prefix() {
         for (q, name, thumbprint) in [
             (" Ann ", "Ann", ""),
             ("deadbeef", "", "deadbeef"),

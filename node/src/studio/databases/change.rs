@@ -42,8 +42,9 @@ pub async fn disable_form(visit: Visit, Query(which): Query<Which>) -> Answer {
     let found = calls.databases().get_database(asked).await.map_err(Refused::on(&frame))?;
     let name = found.into_inner().database.unwrap_or_default().name;
     let mut consequences = vec![
-        "All calls to its documents are refused until the database is enabled again.".to_owned(),
-        "Documents and access are kept.".to_owned(),
+        "All document reads and writes will be rejected until the database is enabled again."
+            .to_owned(),
+        "Documents and permissions are preserved.".to_owned(),
     ];
     if let Some(users) = grants(&calls, &frame, &name).await {
         consequences.push(format!("This affects {users}."));

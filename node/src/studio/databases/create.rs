@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chosen_nodes_count_before_a_number_of_replicas() {
+    fn selected_nodes_override_the_replica_count() {
         let entered = |replicas: &str, nodes: &[&str]| Entered {
             name: " sales ".to_owned(),
             replicas: replicas.to_owned(),

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_lags_by_what_the_newest_log_has_more() {
+    fn replica_lag_is_relative_to_the_newest_log() {
         let node = |id: u64, last_log_index: u64, applied_index: u64| NodeStatus {
             node: Some(Node { id, name: format!("n{id}"), ..Node::default() }),
             groups: vec![GroupStatus {

@@ -120,11 +120,10 @@ async fn refused(
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
-/// Replaces the byte offset in a JSON error with the line and column.
+/// Converts the position in a JSON error to the line and column in the editor, which may show the document formatted.
 fn located(mut wrong: FormError, page: &Show) -> FormError {
-    let Some((offset, rule)) =
-        wrong.why.strip_prefix("at byte ").and_then(|it| it.split_once(": "))
-    else {
+    let position = wrong.why.strip_prefix("line ").and_then(|it| it.split_once(" (byte "));
+    let Some((offset, rule)) = position.and_then(|(_, rest)| rest.split_once("): ")) else {
         return wrong;
     };
     wrong.why = match offset.parse() {
@@ -186,7 +185,7 @@ pub async fn delete(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answe
             Ok(notice::done(&path, Notice::DocumentDeleted, &entered.id))
         }
         Err(status) if is_conflict(&status) => {
-            let why = "Somebody else changed this document after you opened it. This is the current version.";
+            let why = "Someone else changed this document after you opened it. This is the current version.";
             show::stored(visit, which, Some(Status::aborted(why))).await
         }
         Err(status) => Err(Refused::of_form(&visit.frame, &entered.request_id)(status)),
@@ -222,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_names_the_collection_too_and_large_documents_only_differ() {
+    fn conflict_includes_the_collection_and_skips_the_diff_of_large_documents() {
         let document = |collection: &str, json: String| Document {
             collection: collection.to_owned(),
             json: json.into_bytes(),

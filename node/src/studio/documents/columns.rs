@@ -18,7 +18,7 @@ const PATH_BYTES_MAX: usize = 256;
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Returns the requested columns from a comma-separated list; empty if there are none.
+/// Returns the requested columns from a comma-separated list, which may be empty.
 #[must_use]
 pub fn chosen(asked: &str) -> Vec<String> {
     let mut columns: Vec<String> = Vec::new();
@@ -95,7 +95,7 @@ impl<'de: 'a, 'a> serde::Deserialize<'de> for Ordered<'a> {
 /// Maximum number of parts of a path.
 const PARTS_MAX: usize = 8;
 
-/// Returns the value at a path of a document, as a table shows it; empty if there is none.
+/// Returns the value at a path of a document, as a table shows it; empty if the path does not exist.
 ///
 /// A field whose whole name is the path comes first, even if the name contains dots. Otherwise the part before the
 /// first dot is a field, and the rest is searched in its value.
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_holds_what_is_stored_under_its_path() {
+    fn cell_shows_the_value_at_its_path() {
         let document = r#"{"name":"Ann","n":12345678901234567890123,"address":{"city":"Åbo","a.b":1},"a.b":2,
             "tags":["x"],"nothing":null,"escaped":"a\u202eb\n","ad\u0064ress2":true,"":0}"#;
         for (path, expected) in [
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_those_chosen_or_those_that_most_documents_have() {
+    fn columns_default_to_the_most_common_fields() {
         for (asked, expected) in
             [("", &[][..]), (" , ,", &[]), ("name, address.city ,name", &["name", "address.city"])]
         {

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_differ_where_their_values_do() {
+    fn versions_are_compared_by_value() {
         let check = |ours: &str, theirs: &str, expected: &[(&str, &str, &str)]| {
             let (found, more) = differences(ours, theirs);
             let text = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());

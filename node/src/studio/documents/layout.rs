@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_spread_and_comes_back_byte_for_byte() {
+    fn pretty_printing_round_trips_byte_for_byte() {
         let check = |json: &str, expected: &str| {
             let spread = spread(json, 1000).unwrap();
             assert_eq!(spread, expected);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_and_what_grows_too_long_is_left_alone() {
+    fn invalid_or_oversized_json_is_not_reformatted() {
         assert_eq!(on_one_line("{\"a\": 1 2}"), None);
         assert_eq!(on_one_line("tr ue"), None);
         assert_eq!(spread("{\"a\":", 1000), None);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_quotes_and_backslashes_end_no_string_too_early() {
+    fn escaped_quotes_and_backslashes_do_not_end_a_string() {
         for json in [r#"["\\","a"]"#, r#"["\"","b"]"#, r#"["\\\"",":"]"#, r#"["\u0022",1]"#] {
             assert_eq!(on_one_line(&spread(json, 1000).unwrap()).unwrap(), json);
         }

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shown_rows_are_told_apart_by_ids_and_versions() {
+    fn shown_rows_are_identified_by_ids_and_versions() {
         let of = |rows: &[(&str, &str)]| {
             let rows: Vec<_> = rows.iter().map(|(id, etag)| document(id, etag, "{}")).collect();
             digest(&rows)
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_bounded_and_shows_what_cannot_be_seen() {
+    fn row_is_truncated_and_shows_invisible_characters() {
         let long = format!("{{\"s\":\"{}\",\"x\":\"a\u{202e}b\"}}", "y".repeat(100_000));
         let row = row("sales", &document(&"i".repeat(512), "1", &long), &["s".into(), "x".into()]);
         let chars =
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(chars(&row.cells[0]), CELL_CHARS_MAX + 1);
         assert_eq!(row.cells[1].iter().filter(|piece| piece.odd).count(), 1);
         assert_eq!(chars(&row.id), ID_CHARS_MAX + 1);
-        assert!(row.path.ends_with(&"i".repeat(512)), "the link is whole");
+        assert!(row.path.ends_with(&"i".repeat(512)), "the link is not truncated");
         assert_eq!(row.bytes, "97.7 KiB");
     }
 }

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn links_lead_forward_and_back_again() {
+    fn pagination_links_go_forward_and_back() {
         const HERE: &str = "/studio/documents?db=sales&prefix=a%26b";
         for (page, back, next, expected_next, expected_previous) in [
             ("", "", "t1", "&page=t1&back=.", ""),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn another_database_begins_without_the_filters_of_the_last_one() {
+    fn switching_databases_resets_the_filters() {
         for (of, kept) in [("", true), ("sales", true), ("SALES", true), ("stock", false)] {
             let (collection, columns) = ("C".to_owned(), "name".to_owned());
             let asked = PageRequest { collection, columns, of: of.to_owned(), ..asked("t1", ".") };
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_back_is_bounded() {
+    fn page_history_is_bounded() {
         let many: Vec<String> = (0..40).map(|n| format!("t{n}")).collect();
         let next = asked("here", &many.join(",")).next("after");
         assert!(
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_stays_in_every_link_and_nothing_else() {
+    fn links_preserve_only_the_requested_parameters() {
         let asked = PageRequest {
             columns: "name,address.city".to_owned(),
             collection: "Ö \"<".to_owned(),

@@ -55,13 +55,13 @@ pub(super) struct Show {
     /// Whether the text is stored on one line, and formatted over several lines for editing.
     pub one_line: bool,
     pub wrong: Option<FormError>,
-    /// What somebody else changed in the meantime.
+    /// What someone else changed in the meantime.
     pub conflict: Option<Conflict>,
     /// The request ID of the form.
     pub request_id: String,
 }
 
-/// A conflict with a change by somebody else.
+/// A conflict with a change by someone else.
 pub(super) struct Conflict {
     /// The document that is stored now; `None` if it was deleted.
     pub now: Option<Document>,
@@ -212,7 +212,7 @@ pub(super) async fn found(calls: &Calls, database: &str, id: &str) -> Result<Doc
     let asked =
         GetDocumentRequest { database: database.to_owned(), id: id.to_owned(), stale_ok: false };
     let found = calls.documents().get_document(asked).await?.into_inner().document;
-    found.ok_or_else(|| Status::not_found("The answer holds no document."))
+    found.ok_or_else(|| Status::not_found("The response does not contain a document."))
 }
 
 /// `GET /studio/document?db=&id=`.

@@ -69,7 +69,7 @@ fn all_certificates_of_an_entry_share_a_second_factor_and_its_session() {
 }
 
 #[test]
-fn an_upload_over_an_entry_leaves_its_second_factor_alone() {
+fn overwriting_an_entry_keeps_its_second_factor() {
     let mut replica = with_an_entry("carol");
     let put = PutCertificate { overwrite: true, ..put_all(&["carol", "n4"], USER, &[]) };
     replica.ok(Cert("op"), upload(put));
@@ -110,7 +110,7 @@ fn demanded_of(numbers: &[u32]) -> cluster_command::Command {
 }
 
 #[test]
-fn the_policy_demands_a_second_factor_of_the_clearances_it_names() {
+fn the_policy_requires_a_second_factor_for_the_listed_clearances() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), secret(0, &[1, 2, 3]));
     let key = replica.index;
@@ -140,7 +140,7 @@ fn the_policy_demands_a_second_factor_of_the_clearances_it_names() {
 }
 
 #[test]
-fn the_policy_leaves_open_the_ways_back_in() {
+fn the_policy_does_not_block_access_recovery() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), secret(0, &[1, 2, 3]));
     let key = replica.index;

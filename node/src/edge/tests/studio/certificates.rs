@@ -93,7 +93,7 @@ fn pem(who: &TlsIdentity) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edit_that_differs_from_what_was_confirmed_is_asked_about_again() {
+async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
     let fixture = Fixture::start();
     fixture.create_database("sales").await;
     let alice = identity("alice");
@@ -109,11 +109,11 @@ async fn an_edit_that_differs_from_what_was_confirmed_is_asked_about_again() {
         ("grant:sales", "admin"),
     ]));
     let asked = root.send(EDIT, &entered).await;
-    asked.has(200, "This gives the holder more rights").has(200, "Nothing was changed");
+    asked.has(200, "This grants the holder more permissions").has(200, "Nothing was changed");
     let main = asked.text();
     let main = between(&main, "<main", "</main>");
     for kind in ["type=\"text\"", "type=\"radio\"", "<select", "<textarea"] {
-        assert!(!main.contains(kind), "{kind} can be changed beside the confirmation");
+        assert!(!main.contains(kind), "{kind} is editable on the confirmation page");
     }
 
     // If the submitted values differ from the ones shown for confirmation, they must be confirmed again. Nothing is
@@ -153,11 +153,11 @@ async fn an_edit_that_differs_from_what_was_confirmed_is_asked_about_again() {
     root.get(&page).await.has(200, "Certificate “somebody” saved.");
     // A confirmation is not valid for another version of the certificate.
     let stale = root.send(EDIT, &asked.hidden()).await;
-    stale.has(409, "Somebody else made the same changes");
+    stale.has(409, "Someone else made the same changes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_somebody_else_changed_is_not_undone_after_a_look_back_at_the_form() {
+async fn going_back_to_the_form_does_not_undo_a_concurrent_change() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
@@ -172,7 +172,7 @@ async fn what_somebody_else_changed_is_not_undone_after_a_look_back_at_the_form(
     };
     fixture.as_root().await.security().edit_certificate(theirs).await.unwrap();
     let asked = root.send(EDIT, &mine).await;
-    asked.has(409, "Somebody changed this certificate").has(409, "<td class=\"wrap\">theirs");
+    asked.has(409, "Someone else changed this certificate").has(409, "<td class=\"wrap\">theirs");
     // The form keeps the version that it was opened with, so the conflict is reported again.
     let mut back = asked.hidden();
     back.extend(fields(&[("change", "yes")]));
@@ -187,7 +187,7 @@ async fn what_somebody_else_changed_is_not_undone_after_a_look_back_at_the_form(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_loses_their_own_rights_by_confirming_something_else() {
+async fn self_demotion_needs_its_own_confirmation() {
     let fixture = Fixture::start();
     let boss = identity("boss");
     fixture.register(&boss, Clearance::ClusterAdmin, &[]).await;
@@ -196,18 +196,18 @@ async fn nobody_loses_their_own_rights_by_confirming_something_else() {
     let mut entered = browser.get(&format!("{EDIT}?t={t}")).await.hidden();
     entered.extend(fields(&[("name", "boss"), ("clearance", "operator")]));
     let asked = browser.send(EDIT, &entered).await;
-    asked.has(200, "You are reducing your own rights");
+    asked.has(200, "You are reducing your own permissions");
     let mut lower = asked.hidden();
     lower.extend(fields(&[("clearance", "user")]));
     let again = browser.send(EDIT, &lower).await;
-    again.has(200, "You are reducing your own rights").has(200, "<td class=\"wrap\">User");
+    again.has(200, "You are reducing your own permissions").has(200, "<td class=\"wrap\">User");
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::ClusterAdmin));
     browser.send(EDIT, &asked.hidden()).await.leads_to(&format!("/studio/certificate?t={t}"));
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::Operator));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_what_differs_is_changed_so_what_the_rules_allow_is_possible() {
+async fn edit_sends_only_changed_fields_so_restricted_edits_succeed() {
     let fixture = Fixture::start();
     let (operator, node) = (identity("operator"), identity("foreign"));
     fixture.register(&operator, Clearance::Operator, &[]).await;
@@ -222,7 +222,7 @@ async fn only_what_differs_is_changed_so_what_the_rules_allow_is_possible() {
     assert_eq!(fixture.certificate(&t).await.name, "renamed");
     let mut entered = browser.get(&format!("{EDIT}?t={t}")).await.hidden();
     entered.extend(fields(&[("name", "renamed"), ("clearance", "operator"), ("note", "x")]));
-    browser.send(EDIT, &entered).await.has(403, "nothing else");
+    browser.send(EDIT, &entered).await.has(403, "change only the name");
     for (field, value, id) in [("name", " ", "name"), ("clearance", "root", "clearance")] {
         let mut empty = entered.clone();
         empty.extend(fields(&[(field, value)]));
@@ -254,7 +254,7 @@ async fn only_what_differs_is_changed_so_what_the_rules_allow_is_possible() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_says_what_its_dates_mean_and_what_was_left_out() {
+async fn upload_reports_validity_and_ignored_content() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
@@ -297,7 +297,7 @@ async fn an_upload_says_what_its_dates_mean_and_what_was_left_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overwrite_is_shown_and_confirmed_as_an_edit_is() {
+async fn overwrite_is_reviewed_and_confirmed_like_an_edit() {
     let fixture = Fixture::start();
     let (alice, boss) = (identity("alice"), identity("boss"));
     fixture.register(&alice, Clearance::User, &[]).await;
@@ -315,7 +315,7 @@ async fn an_overwrite_is_shown_and_confirmed_as_an_edit_is() {
     let before = fixture.certificate(&t).await;
     let mut plain = form(&alice, "alice");
     plain.remove("overwrite");
-    browser.send(REGISTER, &plain).await.has(409, "registered already");
+    browser.send(REGISTER, &plain).await.has(409, "is already registered as");
     let asked = browser.send(REGISTER, &form(&alice, "alice")).await;
     asked
         .has(200, "This certificate is already registered")
@@ -334,7 +334,7 @@ async fn an_overwrite_is_shown_and_confirmed_as_an_edit_is() {
     let t = boss.thumbprint().to_string();
     let asked = browser.send(REGISTER, &form(&boss, "boss")).await;
     let own = browser.send(REGISTER, &asked.hidden()).await;
-    own.has(200, "You are reducing your own rights");
+    own.has(200, "You are reducing your own permissions");
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::ClusterAdmin));
     browser.send(REGISTER, &own.hidden()).await.has(200, "“boss” registered");
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::Operator));
@@ -386,7 +386,7 @@ async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_rule()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_banner_names_the_soonest_and_counts_the_rest() {
+async fn banner_lists_the_first_certificates_to_expire_and_counts_the_rest() {
     let fixture = Fixture::start();
     let client = fixture.as_root().await;
     for days in [9, 4, 7, 3, 8, 5, 6] {
@@ -469,7 +469,7 @@ async fn a_form_that_is_sent_twice_generates_once_and_says_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_package_for_a_signing_request_promises_no_key() {
+async fn package_for_a_signing_request_is_described_as_having_no_key() {
     let fixture = Fixture::start();
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let key = KeyPair::generate().unwrap();
@@ -514,7 +514,7 @@ async fn the_form_says_which_databases_it_leaves_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_server_certificate_again_is_told_to_change_nothing() {
+async fn uploading_the_current_server_certificate_reports_no_change() {
     let fixture = Fixture::start();
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let key = crate::certificates::pem("PRIVATE KEY", fixture.server.expose_key_der());
@@ -528,7 +528,7 @@ async fn the_same_server_certificate_again_is_told_to_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_is_disabled_after_a_question_and_each_change_is_confirmed_once() {
+async fn disabling_needs_confirmation_and_each_notice_is_shown_once() {
     let fixture = Fixture::start();
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
@@ -539,13 +539,13 @@ async fn a_certificate_is_disabled_after_a_question_and_each_change_is_confirmed
     root.get(&page).await.has(200, &format!("href=\"{disable}\""));
     let question = root.get(&disable).await;
     question.has(200, "<h1 class=\"wrap\">Disable somebody?</h1>").has(200, &t);
-    assert!(!fixture.certificate(&t).await.disabled, "a question changes nothing");
+    assert!(!fixture.certificate(&t).await.disabled, "the confirmation page changes nothing");
     root.send("/studio/certificate/state", &question.hidden()).await.leads_to(&page);
     assert!(fixture.certificate(&t).await.disabled);
     let notice = "Certificate “somebody” disabled.";
     let shown = root.get(&page).await;
     let enable = shown.has(200, notice).hidden();
-    assert!(!root.get(&page).await.text().contains(notice), "a reload confirms nothing again");
+    assert!(!root.get(&page).await.text().contains(notice), "a reload does not repeat the notice");
     root.send("/studio/certificate/state", &enable).await.leads_to(&page);
     root.get(&page).await.has(200, "Certificate “somebody” enabled.");
     assert!(!fixture.certificate(&t).await.disabled);
@@ -568,7 +568,7 @@ async fn changes_of_documents_access_and_databases_are_confirmed() {
     confirmed.insert("confirmed".to_owned(), confirmed["etag"].clone());
     root.send("/studio/database/access", &confirmed).await.leads_to(page);
     let shown = root.get(page).await;
-    shown.has(200, "Access of “somebody” saved.");
+    shown.has(200, "Access for “somebody” saved.");
 
     let disable = "/studio/database/disable?db=sales";
     shown.has(200, &format!("href=\"{disable}\""));

@@ -55,7 +55,7 @@ fn every_record_of_the_group_and_no_other_gets_the_new_key() {
     put(&rocks, state(A), b"new", b"sealed with the new key");
     assert_eq!(rocks.older_records(A).unwrap(), Named::By(903));
     assert_eq!(reseal(&rocks, A), 903);
-    assert_eq!(reseal(&rocks, A), 0, "a second walk passes over what is done");
+    assert_eq!(reseal(&rocks, A), 0, "a second pass skips resealed records");
     assert_eq!(rocks.destroy_older_keys(&unused(&rocks, A)).unwrap(), 0);
     let new = versions(&rocks, A);
     assert!(new.len() == 1 && new[0] > old[0], "{old:?} {new:?}");
@@ -72,7 +72,7 @@ fn every_record_of_the_group_and_no_other_gets_the_new_key() {
 }
 
 #[test]
-fn a_reader_who_began_before_keeps_the_older_key_alive() {
+fn earlier_reader_keeps_the_old_key_alive() {
     let data = Data::new();
     let rocks = data.open();
     put(&rocks, state(A), b"key", b"value");
@@ -100,7 +100,7 @@ fn a_reader_who_began_before_keeps_the_older_key_alive() {
 }
 
 #[test]
-fn no_write_is_lost_or_undone_beside_a_rotation() {
+fn no_write_is_lost_or_undone_during_a_rotation() {
     let data = Data::new();
     let rocks = data.open();
     for key in 0..200_u8 {
@@ -149,7 +149,7 @@ fn no_write_is_lost_or_undone_beside_a_rotation() {
             }
         }
     });
-    assert!(writes.load(Ordering::Relaxed) > 400, "writes went on meanwhile");
+    assert!(writes.load(Ordering::Relaxed) > 400, "writes continued during the rotation");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_damaged_record_stops_a_rotation_and_the_older_key_stays() {
 
 /// An attacker combines a copy of the store from before a deletion with the keyring from after it.
 #[test]
-fn a_copy_of_the_store_does_not_open_with_the_keyring_of_after_a_deletion() {
+fn store_copy_cannot_be_decrypted_with_the_post_deletion_keyring() {
     let data = Data::new();
     let rocks = data.open();
     put(&rocks, state(A), b"key", b"value");
