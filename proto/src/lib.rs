@@ -31,6 +31,9 @@ area!(security);
 
 pub mod codec;
 
+/// Version of the peer protocol. Peers with another version are refused.
+pub const PROTOCOL_VERSION: u32 = 2;
+
 /// A request from a client.
 pub trait Request: Clone {
     /// Returns the request id, the idempotency key of the call. `None` if the request type has none.

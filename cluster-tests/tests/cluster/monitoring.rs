@@ -472,7 +472,7 @@ async fn forward_as_member(
         cluster_id: topology.cluster_id,
         node_id: second.id,
         incarnation: second.incarnation,
-        version: 1,
+        version: rookery_proto::PROTOCOL_VERSION,
         ..peer::Hello::default()
     };
     let forward = peer::ForwardRequest {

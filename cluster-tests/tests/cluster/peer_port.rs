@@ -35,7 +35,7 @@ fn forgeries(
         cluster_id: cluster_id.to_owned(),
         node_id: victim,
         incarnation: vec![7; 16],
-        version: 1,
+        version: rookery_proto::PROTOCOL_VERSION,
         renews: false,
     };
     let vote = Some(log::Vote { term: FORGED_TERM, node_id: victim, committed: false });

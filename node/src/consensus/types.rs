@@ -18,8 +18,7 @@ openraft::declare_raft_types!(
         Node = Member,
 );
 
-/// Version of the peer protocol. Peers with another version are refused.
-pub const PROTOCOL_VERSION: u32 = 2;
+pub use rookery_proto::PROTOCOL_VERSION;
 
 /// A log position: the index of an entry, and the term and leader that created it.
 pub type LogId = alias::LogIdOf<Types>;
