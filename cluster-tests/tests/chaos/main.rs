@@ -1,5 +1,5 @@
-//! The short variant of the chaos test, and a separate test for a broken link between two leaders. The chaos test
-//! covers this fault only if the cluster group and the database happen to have different leaders.
+//! The short variant of the chaos test, and separate tests for faults that it covers only by chance: a broken link
+//! between two leaders, and flapping links of a leader.
 //!
 //! The short variant injects every kind of fault once, in an order that depends on a fixed seed. It runs the same
 //! checks as the long variant, but allows three times the limits of L1 and L2 (docs/testing.md), because the machine
@@ -19,6 +19,7 @@ use cluster_tests::{
         run::{Length, Plan, run},
     },
     cluster::{FAILOVER_LIMIT, HEAL_LIMIT},
+    fault_proxy::{self, Attributes, Stream, Toxic},
     machine::not_run,
     net::{self, Fate},
     wait::eventually,
@@ -97,5 +98,31 @@ async fn database_leader_cut_off_from_the_cluster_leader_hands_over() -> Result<
     arena.cluster.ready().await?;
     let leader = arena.cluster.leader(DATABASE).await?;
     anyhow::ensure!(leader == third, "n{} leads", leader + 1);
+    arena.finish().await
+}
+
+/// Every connection of the leader closes after 30 KB. Heartbeats still arrive, but a larger entry never does.
+#[tokio::test]
+async fn leader_with_flapping_links_is_replaced() -> Result<()> {
+    if let Err(why) = net::available() {
+        not_run("flapping links of a leader", &format!("{why:#}"));
+        return Ok(());
+    }
+    let mut arena = Arena::start().await?;
+    let cast = arena.cast(Group::Database).await?;
+    let limit = Attributes { bytes: 30_000, ..Attributes::default() };
+    for follower in &cast.followers {
+        let toxic = Toxic::new(fault_proxy::Kind::LimitData, Stream::Upstream, limit);
+        arena.act(&Action::Poison(cast.leader, *follower, toxic)).await?;
+    }
+    let caller = arena.cluster.admin(cast.followers[0])?;
+    let document = format!(r#"{{"text":"{}"}}"#, "x".repeat(40_000));
+    eventually("a write while the links flap", 2 * FAILOVER_LIMIT, async || {
+        Ok(caller.put(DATABASE, "large", &document).await?)
+    })
+    .await?;
+    arena.heal().await?;
+    arena.cluster.ready().await?;
+    arena.cluster.same_state().await?;
     arena.finish().await
 }

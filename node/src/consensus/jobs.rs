@@ -22,6 +22,7 @@ jobs! {
     "stalled disk" "every 375 ms" watch_disk;
     "stale registry on a leader" "every 250 ms" watch_freshness;
     "slow cluster leader" "every 250 ms" watch_answers;
+    "flapping links of a leader" "every 100 ms" watch_links;
     "lost leaders" "every 50 ms" replace_lost_leaders;
     "idle databases" "every second" rest_idle_databases;
     "presence for followers of idle databases" "every heartbeat" show_presence;

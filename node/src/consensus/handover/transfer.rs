@@ -21,7 +21,7 @@ const HAND_OVER: Duration = Duration::from_secs(3);
 
 impl Consensus {
     /// Transfers the leadership of a group from this node to another voter. Prefers voters that answer, then voters
-    /// with free disk space, then the voter with the longest log.
+    /// with a stable link, then voters with free disk space, then the voter with the longest log.
     pub(in crate::consensus) async fn hand_over(&self, group: &Group) {
         self.hand_over_but(group, &BTreeSet::new()).await;
     }
@@ -36,7 +36,7 @@ impl Consensus {
         if !group.is_leader() {
             return None;
         }
-        let (me, full) = (self.node_id().0, self.full_nodes());
+        let (me, full, flapping) = (self.node_id().0, self.full_nodes(), self.flapping_peers());
         let best = {
             let metrics = group.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -50,7 +50,13 @@ impl Consensus {
                     .filter(|(id, _)| **id != me && voters.contains(id) && !not.contains(id))
                     .max_by_key(|(id, matched)| {
                         let has_room = !full.contains(&NodeId(**id));
-                        (answers(**id), has_room, matched.as_ref().map(|log_id| log_id.index))
+                        let is_stable = !flapping.contains(id);
+                        (
+                            answers(**id),
+                            is_stable,
+                            has_room,
+                            matched.as_ref().map(|log_id| log_id.index),
+                        )
                     })
                     .map(|(id, _)| *id)
             })

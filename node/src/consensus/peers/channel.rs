@@ -18,7 +18,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
     time::Duration,
@@ -44,7 +44,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::{self, Endpoint};
 
-use super::folder_age::Ages;
+use super::{flapping::Disconnects, folder_age::Ages};
 use crate::{
     consensus::types::PROTOCOL_VERSION,
     consensus::types::{Malformed, Member},
@@ -297,6 +297,8 @@ pub struct Channel {
     certificates: Arc<ArcSwap<Vec<Thumbprint>>>,
     identity: Arc<PeerIdentity>,
     state: watch::Receiver<State>,
+    disconnects: Arc<Disconnects>,
+    suspended: AtomicBool,
     closed: CancellationToken,
     _close_on_drop: DropGuard,
 }
@@ -310,14 +312,25 @@ impl Channel {
         let closed = CancellationToken::new();
         let (sender, state) = watch::channel(State::Connecting);
         let certificates = Arc::new(ArcSwap::from_pointee(certificates));
+        let disconnects = Arc::new(Disconnects::default());
         let dialler = Dialler {
+            disconnects: disconnects.clone(),
             identity: identity.clone(),
             target: target.clone(),
             certificates: certificates.clone(),
         };
         tokio::spawn(keep_open(dialler, sender, closed.clone()));
         let _close_on_drop = closed.clone().drop_guard();
-        Arc::new(Self { target, certificates, identity, state, closed, _close_on_drop })
+        Arc::new(Self {
+            target,
+            certificates,
+            identity,
+            state,
+            disconnects,
+            suspended: AtomicBool::new(false),
+            closed,
+            _close_on_drop,
+        })
     }
 
     /// Returns the member to which the channel connects.
@@ -330,6 +343,17 @@ impl Channel {
     #[must_use]
     pub fn is_up(&self) -> bool {
         matches!(*self.state.borrow(), State::Up(_))
+    }
+
+    /// Returns whether the connections of this channel keep breaking.
+    #[must_use]
+    pub fn is_flapping(&self) -> bool {
+        self.disconnects.is_flapping(std::time::Instant::now())
+    }
+
+    /// Suspends or resumes the channel. While it is suspended, new calls fail with [`CallError::Unreachable`].
+    pub fn set_suspended(&self, suspended: bool) {
+        self.suspended.store(suspended, Ordering::Relaxed);
     }
 
     /// Sends a call and waits for its answer until `deadline`.
@@ -352,6 +376,11 @@ impl Channel {
     /// The call could not be sent.
     pub async fn begin(&self, body: channel_request::Body) -> Result<Pending, CallError> {
         let link = self.link().await?;
+        if self.suspended.load(Ordering::Relaxed) {
+            return Err(unreachable(
+                "the channel is suspended because its connections keep breaking",
+            ));
+        }
         link.begin(body).await
     }
 
@@ -405,6 +434,7 @@ fn ready_link(state: &State) -> Option<Result<Arc<Link>, CallError>> {
 
 /// Opens the streams to one member.
 struct Dialler {
+    disconnects: Arc<Disconnects>,
     identity: Arc<PeerIdentity>,
     target: Target,
     certificates: Arc<ArcSwap<Vec<Thumbprint>>>,
@@ -509,6 +539,7 @@ async fn keep_open(dialler: Dialler, state: watch::Sender<State>, closed: Cancel
                     state.send_replace(State::Up(opened.0.clone()));
                     let why = dialler.serve(opened, &state).await;
                     tracing::info!(peer = %target.node, why, "channel ended");
+                    dialler.disconnects.record(std::time::Instant::now());
                     if since.elapsed() >= pause_max {
                         pause = pause_min;
                         continue;
@@ -572,7 +603,7 @@ struct Link {
 
 impl Link {
     async fn open(dialler: &Dialler, shown: Arc<TlsIdentity>, renews: bool) -> io::Result<Opened> {
-        let Dialler { identity, target, certificates } = dialler;
+        let Dialler { identity, target, certificates, .. } = dialler;
         let expected = certificates.load_full();
         let (connection, seen) = connect_seen(&target.address, shown.clone(), &expected).await?;
         let (frames, queue) = mpsc::channel(limits::PEER_QUEUE_FRAMES_MAX);

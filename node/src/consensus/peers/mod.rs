@@ -2,6 +2,7 @@
 
 pub mod channel;
 mod dialling;
+mod flapping;
 pub mod folder_age;
 mod folder_ages;
 pub(super) mod forwarding;

@@ -1,0 +1,77 @@
+//! Makes a leader step down if its connections to most voters keep breaking.
+//!
+//! Each new connection delivers a heartbeat before it breaks, so the followers start no election, although entries and
+//! forwarded calls are lost. A leadership transfer does not work either, because its target needs the complete log. The
+//! leader therefore stops sending on these channels until its lease has expired and the followers have elected another
+//! node. For Raft, this is the same as a short partition.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use crate::{consensus::Consensus, limits, names::NodeId};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Consensus {
+    /// Suspends flapping channels if their peers can replace this node as a leader. Runs until the node stops.
+    pub(in crate::consensus) async fn watch_links(&self) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let flapping = self.flapping_peers();
+            let must_step_down = !flapping.is_empty()
+                && self.groups.all().iter().any(|group| {
+                    group.is_leader() && is_majority(&flapping, &group.raft.voter_ids().collect())
+                });
+            if !must_step_down {
+                continue;
+            }
+            tracing::info!(peers = ?flapping, "connections to most voters keep breaking; stepping down as leader");
+            self.set_suspended(&flapping, true);
+            tokio::time::sleep(2 * self.config.raft.leader_lease()).await;
+            self.set_suspended(&flapping, false);
+            // If all links flap, no other leader is better. The pause leaves time for writes between elections.
+            tokio::time::sleep(limits::HANDOVER_PAUSE).await;
+        }
+    }
+
+    /// Returns the ids of the members whose channels are flapping.
+    pub(super) fn flapping_peers(&self) -> BTreeSet<u64> {
+        let Ok(channels) = self.channels() else { return BTreeSet::new() };
+        let all = channels.members().into_iter().filter_map(|node| channels.peer(node));
+        all.filter(|channel| channel.is_flapping()).map(|channel| channel.node().0).collect()
+    }
+
+    fn set_suspended(&self, nodes: &BTreeSet<u64>, suspended: bool) {
+        let Ok(channels) = self.channels() else { return };
+        for channel in nodes.iter().filter_map(|node| channels.peer(NodeId(*node))) {
+            channel.set_suspended(suspended);
+        }
+    }
+}
+
+fn is_majority(nodes: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
+    nodes.intersection(voters).count() > voters.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_steps_down_only_if_the_flapping_peers_can_elect_another() {
+        for (voters, flapping, expected) in [
+            (3, &[2, 3][..], true),
+            (3, &[2], false),
+            (3, &[2, 9], false), // Node 9 is a learner.
+            (2, &[2], false),
+            (5, &[2, 3], false),
+            (5, &[2, 3, 4], true),
+        ] {
+            let nodes = flapping.iter().copied().collect();
+            assert_eq!(
+                is_majority(&nodes, &(1..=voters).collect()),
+                expected,
+                "{flapping:?} of {voters}"
+            );
+        }
+    }
+}

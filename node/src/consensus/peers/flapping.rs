@@ -1,0 +1,43 @@
+//! Detects a flapping channel: one whose connections break again and again.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::limits;
+
+/// The times at which the last two streams of a channel broke, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Disconnects(Mutex<[Option<Instant>; 2]>);
+
+impl Disconnects {
+    /// Records that an open stream broke. Failed connection attempts do not count.
+    pub(super) fn record(&self, now: Instant) {
+        let mut times = self.0.lock();
+        *times = [times[1], Some(now)];
+    }
+
+    /// Returns whether two streams broke within [`limits::PEER_FLAPPING_WINDOW`]. A restart of the peer breaks only one.
+    pub(super) fn is_flapping(&self, now: Instant) -> bool {
+        let [older, _] = *self.0.lock();
+        older.is_some_and(|at| now.saturating_duration_since(at) < limits::PEER_FLAPPING_WINDOW)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn channel_flaps_only_after_two_recent_disconnects() {
+        let (start, window) = (Instant::now(), limits::PEER_FLAPPING_WINDOW);
+        let disconnects = Disconnects::default();
+        disconnects.record(start);
+        assert!(!disconnects.is_flapping(start));
+        disconnects.record(start + window / 2);
+        assert!(disconnects.is_flapping(start + window / 2));
+        assert!(!disconnects.is_flapping(start + window));
+        disconnects.record(start + 2 * window);
+        assert!(!disconnects.is_flapping(start + 2 * window));
+    }
+}
