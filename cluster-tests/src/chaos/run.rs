@@ -199,7 +199,8 @@ impl Run<'_> {
             after.operations - before.operations,
             after.changes - before.changes,
         ));
-        tokio::time::sleep(Duration::from_millis(step.calm_ms)).await;
+        let calm = tokio::time::sleep(Duration::from_millis(step.calm_ms));
+        tokio::join!(calm, self.work.resolve_unknown());
         self.close_interval("calm");
         self.note_deaths("calm");
         Ok(())

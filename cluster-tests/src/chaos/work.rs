@@ -46,6 +46,8 @@ pub struct Work {
     nodes: Arc<Nodes>,
     load: Load,
     administrators: Administrators,
+    /// Number of unknown writes that were resolved between faults.
+    resolved: usize,
 }
 
 /// The result of the checkers.
@@ -87,7 +89,7 @@ impl Work {
             ..Plan::default()
         };
         let load = Load::start(&nodes, &recorder, plan, seed);
-        Ok(Self { recorder, nodes, load, administrators })
+        Ok(Self { recorder, nodes, load, administrators, resolved: 0 })
     }
 
     /// Returns the progress so far.
@@ -101,24 +103,27 @@ impl Work {
         self.recorder.mode(name);
     }
 
+    /// Retries the writes with an unknown outcome. Call it while the cluster is healthy.
+    pub async fn resolve_unknown(&mut self) {
+        self.resolved += self.load.resolve_unknown().await;
+    }
+
     /// Stops the workloads, reads all documents on every node, and checks the history.
     ///
     /// # Errors
     /// The final reads fail.
     pub async fn finish(self, arena: &Arena) -> Result<Verdict> {
-        let Self { recorder, nodes, load, administrators } = self;
+        let Self { recorder, nodes, load, administrators, mut resolved } = self;
         let decisions = administrators.finish().await.context("the administrators")?;
         let answers = load.finish().await.context("the document clients")?;
-        let resolved = settle(&nodes, &arena.admins()?, &recorder, &answers).await?;
+        resolved += settle(&nodes, &arena.admins()?, &recorder, &answers).await?;
         let history = recorder.finish();
         let mut verdict = Verdict::default();
         let gate = authorization::Gate { revocations_min: 1, near_min_by_node: NEAR_MIN };
         verdict.add_decisions(decisions.judge(&history.modes, &gate));
         let gate = Gate { final_nodes: MEMBERS, known_min_by_mode: 0, ..Gate::default() };
         verdict.add_documents(judge(&history, &gate));
-        verdict
-            .coverage
-            .push(format!("{resolved} writes with unknown outcome were resolved at the end"));
+        verdict.coverage.push(format!("{resolved} unknown writes were resolved by a retry"));
         Ok(verdict)
     }
 }

@@ -211,6 +211,15 @@ impl Load {
         self.shared.pace.set(operations_per_second);
     }
 
+    /// Retries the writes whose outcome is unknown so far, and returns how many were resolved. The others stay unknown.
+    ///
+    /// Long runs must call this regularly. After a clock jump, nodes remember only the request ids of their last 65,536
+    /// entries, so a retry at the end could apply a write twice.
+    pub async fn resolve_unknown(&self) -> usize {
+        let unresolved = std::mem::take(&mut *self.shared.unresolved.lock());
+        settle::resolve(&self.shared.nodes, &self.shared.recorder, &unresolved).await
+    }
+
     /// Stops the load, after each client has finished its current operation.
     ///
     /// # Errors

@@ -63,7 +63,11 @@ pub async fn settle(
 }
 
 /// Retries unknown writes and returns the number of writes whose outcome is now known.
-async fn resolve(nodes: &Nodes, recorder: &Recorder, unresolved: &[UnresolvedWrite]) -> usize {
+pub(super) async fn resolve(
+    nodes: &Nodes,
+    recorder: &Recorder,
+    unresolved: &[UnresolvedWrite],
+) -> usize {
     let until = Instant::now() + RESOLVE_LIMIT;
     let mut resolved = 0;
     for some in unresolved.chunks(AT_ONCE) {
