@@ -30,8 +30,16 @@ use crate::{
     storage::{self, Overlay, Read, Space},
 };
 
-/// The version of `Command` that this build writes and applies.
+/// The command version that every build supports.
+pub const FIRST_COMMAND_VERSION: u32 = 1;
+/// The highest command version that this build supports.
 pub const COMMAND_VERSION: u32 = 1;
+
+/// Returns whether this build can apply entries with this command version.
+#[must_use]
+pub fn is_supported(version: u32) -> bool {
+    (FIRST_COMMAND_VERSION..=COMMAND_VERSION).contains(&version)
+}
 
 const RESULT: u8 = 0x70;
 const RESULT_BY_TIME: u8 = 0x71;
@@ -161,7 +169,7 @@ pub(crate) fn once(
     revision: u64,
     apply: impl FnOnce(&Entry<'_>, &mut Overlay<'_>) -> Result<(applied::Outcome, u64), Stop>,
 ) -> Result<Applied, Error> {
-    if command.version != COMMAND_VERSION {
+    if !is_supported(command.version) {
         return Err(Error::UnknownVersion { index, version: command.version });
     }
     let answer =

@@ -5,7 +5,7 @@ mod connections;
 mod expiry_notices;
 mod last_used;
 mod metrics;
-mod sealing_key;
+mod node_record;
 mod well_known_admins;
 
 use std::{sync::Arc, time::Duration};
@@ -47,7 +47,7 @@ jobs! {
     "ended sessions" "every 500 ms" Drop connections::end_sessions;
     "connection slots for members" "every 30 seconds" Drop connections::prefer_members;
     "cluster secret" "every second" Drop cluster_secret::keep;
-    "sealing key" "after a change of the registry" Drop sealing_key::keep_registered;
+    "sealing key and command version" "after a change of the registry" Drop node_record::keep_current;
     "well-known admins" "once" Drop well_known_admins::declare;
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
     "last use of certificates" "every minute, and at shutdown" Finish last_used::record_regularly;

@@ -3,7 +3,7 @@
 use rookery_proto::log::v1::{ClusterCommand, Refusal, cluster_command};
 
 use super::{Applying, Outcome, Registry};
-use crate::authz::ServerOperation;
+use crate::{authz::ServerOperation, results::FIRST_COMMAND_VERSION};
 
 /// The kind of author that a command requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +37,11 @@ pub(super) trait Command {
     /// Returns the kind of author that the command requires.
     fn authority(&self) -> Authority {
         Authority::Clearance
+    }
+
+    /// Returns the command version that introduced the command (see [`super::versions`]).
+    fn since(&self) -> u32 {
+        FIRST_COMMAND_VERSION
     }
 
     /// Validates the fields without the registry. These rules are part of the log format.

@@ -43,6 +43,7 @@ mod registry;
 mod second_factor;
 mod server_certificates;
 mod trust;
+mod versions;
 
 use std::sync::{
     Arc,
@@ -71,8 +72,9 @@ pub use self::{
         LastUse, Renewal, SecurityPolicy, THRESHOLDS, WellKnownAdmin, expiry_threshold,
         renewal::{Renewable, renewable},
     },
+    versions::supported_version,
 };
-pub use crate::results::Error;
+pub use crate::results::{COMMAND_VERSION, Error};
 
 use crate::{
     authz::{self, Denied, Registration, ServerOperation},
@@ -263,6 +265,12 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
 #[must_use]
 pub fn operation(command: &ClusterCommand) -> ServerOperation {
     typed(command).map_or(ServerOperation::PeerCall, Command::operation)
+}
+
+/// Returns the command version that all members must support before a command is proposed.
+#[must_use]
+pub fn since(command: &ClusterCommand) -> u32 {
+    typed(command).map_or(results::FIRST_COMMAND_VERSION, Command::since)
 }
 
 /// Returns whether a command may revoke rights. The answer to the client must then wait until no node uses an older

@@ -143,8 +143,10 @@ impl Command for JoinNode {
             client_address: self.client_address.clone(),
             peer_address: self.peer_address.clone(),
             incarnation: self.incarnation.clone(),
+            command_version: self.command_version,
             ..NodeRecord::default()
         };
+        state.registry.check_compatible(&node)?;
         settings.next_node_id += 1;
         records::put(state.overlay, &settings)?;
         records::delete::<JoinTokenRecord>(state.overlay, self.token_id.as_bytes())?;

@@ -5,6 +5,7 @@ mod own_node;
 mod second_factor;
 mod server_certificates;
 mod trust;
+mod versions;
 
 use std::{collections::BTreeMap, ops::Deref, sync::LazyLock, time::Instant};
 
@@ -199,6 +200,7 @@ fn join_inner(token: &str, name: &str, certificate: &str) -> JoinNode {
         peer_address: node.peer_address,
         incarnation: node.incarnation,
         certificate: der(certificate),
+        ..JoinNode::default()
     }
 }
 
@@ -970,6 +972,7 @@ fn command_and_record_encodings_are_stable() {
         peer_address: "p".into(),
         incarnation: vec![2],
         certificate: vec![3],
+        ..JoinNode::default()
     };
     let token = CreateJoinToken { id: "t".into(), secret_digest: vec![1], expires_unix_ms: 300 };
     use cluster_command::Command as C;

@@ -287,6 +287,7 @@ impl Consensus {
             peer_address: self.config.advertise.peer.clone(),
             incarnation: self.identity().incarnation.as_bytes().to_vec(),
             request_id,
+            command_version: crate::results::COMMAND_VERSION,
         };
         let asked = async {
             let connection =

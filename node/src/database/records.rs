@@ -23,10 +23,19 @@ use crate::{
     storage::{Overlay, Space},
 };
 
-pub(super) const DOCUMENT: u8 = 0x10;
-pub(super) const BY_COLLECTION: u8 = 0x11;
-pub(super) const SIZE: u8 = 0x12;
-pub(super) const COLLECTION_SIZE: u8 = 0x13;
+/// The first byte of each kind of key. The compiler rejects two variants with the same value.
+#[repr(u8)]
+enum Prefix {
+    Document = 0x10,
+    ByCollection = 0x11,
+    Size = 0x12,
+    CollectionSize = 0x13,
+}
+
+pub(super) const DOCUMENT: u8 = Prefix::Document as u8;
+pub(super) const BY_COLLECTION: u8 = Prefix::ByCollection as u8;
+pub(super) const SIZE: u8 = Prefix::Size as u8;
+pub(super) const COLLECTION_SIZE: u8 = Prefix::CollectionSize as u8;
 
 /// Number and size of documents.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

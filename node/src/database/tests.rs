@@ -2,10 +2,15 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use proptest::prelude::*;
-use rookery_proto::log::v1::{DeleteDocument, document_write::Condition};
+use prost::Message as _;
+use rookery_proto::log::v1::{
+    DeleteDocument, DocumentRecord, DocumentResult, PutDocument,
+    document_write::{self, Condition},
+};
 
 use super::*;
 use crate::{
+    names::{CollectionName, DatabaseId},
     results::testing::{Memory, refused, request_id, space},
     storage::StateHash,
 };

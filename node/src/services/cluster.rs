@@ -276,6 +276,7 @@ fn joining(asked: JoinRequest, context: &CallContext) -> Result<log::JoinNode, S
         client_address: asked.client_address,
         peer_address: asked.peer_address,
         incarnation: asked.incarnation,
+        command_version: asked.command_version,
         certificate,
     })
 }

@@ -445,6 +445,7 @@ fn a_node_that_shares_its_certificate_seals_the_log_too() {
         peer_address: "n2.example:7444".into(),
         incarnation: vec![2; 16],
         certificate: second.certificate_der().to_vec(),
+        ..JoinNode::default()
     };
     assert_eq!(refused(&fixture.apply(None, C::JoinNode(join))), "");
     let certificate = fixture.node.certificate_der().to_vec();

@@ -38,7 +38,7 @@ use crate::{
     fault::fault_point,
     limits,
     names::GroupId,
-    results::COMMAND_VERSION,
+    results::{self, COMMAND_VERSION},
     storage::{self, Batch, Overlay, Read, Space},
 };
 
@@ -177,7 +177,7 @@ impl StateMachine {
         let Ok(command) = log::Command::decode(command.0.clone()) else {
             return Ok(self.poison(index, "it is not a valid command"));
         };
-        if command.version != COMMAND_VERSION {
+        if !results::is_supported(command.version) {
             let why = format!(
                 "it has version {}, but this node supports only version {COMMAND_VERSION}; install the Rookery \
                  version that the other nodes run",

@@ -216,6 +216,7 @@ mod tests {
             peer_address: "n3.example:7444".into(),
             incarnation: vec![3; 16],
             certificate: joining.certificate_der().to_vec(),
+            ..JoinNode::default()
         };
         replica.apply(None, C::JoinNode(join));
         replica.check(&me, 1, &before, &now);

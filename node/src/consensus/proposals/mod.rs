@@ -35,7 +35,6 @@ use crate::{
     cluster::{self, Registry},
     database, limits,
     names::{DatabaseId, GroupId, NodeId, RequestId, Timestamp},
-    results,
 };
 
 /// Pause before a proposal is retried if its leader is unknown or not ready.
@@ -103,6 +102,8 @@ impl Consensus {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<Applied, Error> {
+        // An older leader could not even decode the command, so the version is checked before it is forwarded.
+        self.check_version(&proposal)?;
         let mut sent = false;
         let mut tries = 0;
         loop {
@@ -206,6 +207,7 @@ impl Consensus {
     ) -> Result<Applied, Error> {
         let group = self.group(GroupId(proposal.group))?;
         group.note_use();
+        self.check_version(&proposal)?;
         check(&proposal)?;
         let passed = match self.check_nodes(&group, &proposal, deadline).await {
             Ok(()) => self.gate(&group, author, &proposal, deadline).await,
@@ -222,6 +224,18 @@ impl Consensus {
         let written = self.propose_checked(&group, author, proposal, deadline).await;
         self.settle(token, &written);
         written
+    }
+
+    /// Refuses a command that a member could not apply because it runs an older build.
+    fn check_version(&self, proposal: &Proposal) -> Result<(), Error> {
+        let version = match &proposal.command {
+            Some(proposal::Command::Cluster(command)) => cluster::since(command),
+            Some(proposal::Command::Database(command)) => database::since(command),
+            None => return Ok(()),
+        };
+        self.registry()
+            .require_version(version)
+            .map_err(|refusal| Error::Refused(Box::new(refusal)))
     }
 
     async fn propose_checked(
@@ -278,17 +292,18 @@ impl Consensus {
         }
     }
 
-    /// Adds the cluster's time and the size limit of the database to the command. `apply` uses only these values, so
-    /// that all replicas get the same result.
+    /// Adds the cluster's time, its command version and the size limit of the database to the command. `apply` uses only
+    /// these values, so that all replicas get the same result.
     fn stamp(&self, author: Author, proposal: Proposal) -> log::Command {
-        let database = self.registry().database_by_id(DatabaseId(proposal.group)).cloned();
+        let registry = self.registry();
+        let database = registry.database_by_id(DatabaseId(proposal.group));
         let (author, internal_reason) = match author {
             Author::Certificate(thumbprint) => (thumbprint.as_bytes().to_vec(), String::new()),
             Author::Internal(reason) => (Vec::new(), reason.to_owned()),
             Author::Anonymous => (Vec::new(), String::new()),
         };
         log::Command {
-            version: results::COMMAND_VERSION,
+            version: registry.command_version(),
             request_id: proposal.request_id,
             author,
             internal_reason,

@@ -512,6 +512,7 @@ async fn join_tokens_are_shown_once_and_admit_one_node() {
         peer_address: format!("{name}.example:7444"),
         incarnation: vec![2; 16],
         request_id: String::new(),
+        command_version: 1,
     };
     let new = fixture.connect(Some(&identity("n2.example"))).await;
     let refused = new.cluster().join(join("n2", &[9; 32])).await;

@@ -40,6 +40,7 @@ pub(in crate::fuzzing) fn seeds() -> Vec<Vec<u8>> {
         peer_address: joining.peer_address,
         incarnation: joining.incarnation,
         certificate: vec![9],
+        ..JoinNode::default()
     };
     let sealed = |node_id| SealedFor { node_id, sealed: vec![1; 90] };
     let secret = PutClusterSecret { replaces: 0, sealed: vec![sealed(1), sealed(2)] };

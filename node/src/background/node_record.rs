@@ -1,0 +1,77 @@
+//! Keeps this node's record up to date: the public key with which other nodes encrypt secrets for it, and the highest
+//! command version that it supports.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rookery_proto::log::v1::{
+    ClusterCommand, DeclareCommandVersion, NodeRecord, RegisterSealingKey, cluster_command::Command,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::Background;
+use crate::cluster::{self, COMMAND_VERSION};
+
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Updates this node's record if it differs from the data folder or the build.
+pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
+    let consensus = &node.consensus;
+    let key = node.edge.node.sealing.public();
+    let mut changes = consensus.registry_changes();
+    loop {
+        let record = consensus.registry().node(consensus.node_id()).cloned();
+        if let Some((what, command)) = record.and_then(|it| next_update(&it, key.as_bytes())) {
+            let command = ClusterCommand { command: Some(command) };
+            match consensus.propose_as_member(command, Instant::now() + PROPOSAL_TIMEOUT).await {
+                Ok(_) => tracing::info!("registered this node's {what}"),
+                Err(error) => {
+                    if error.is_unavailable() {
+                        tracing::debug!(%error, "the {what} is not registered yet");
+                    } else {
+                        tracing::warn!(%error, "cannot register the {what}; retrying");
+                    }
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            }
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the name of an outdated field, and the command that updates it.
+fn next_update(record: &NodeRecord, key: &[u8; 32]) -> Option<(&'static str, Command)> {
+    let node_id = record.id;
+    if record.sealing_key != key {
+        let command = RegisterSealingKey { node_id, key: key.to_vec() };
+        return Some(("sealing key", Command::RegisterSealingKey(command)));
+    }
+    if cluster::supported_version(record) != COMMAND_VERSION {
+        let command = DeclareCommandVersion { node_id, command_version: COMMAND_VERSION };
+        return Some(("command version", Command::DeclareCommandVersion(command)));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_outdated_fields_are_updated() {
+        let outdated = |key, command_version| {
+            let record =
+                NodeRecord { sealing_key: vec![key; 32], command_version, ..NodeRecord::default() };
+            next_update(&record, &[7; 32]).map(|(what, _)| what)
+        };
+        assert_eq!(outdated(7, COMMAND_VERSION), None);
+        assert_eq!(outdated(8, COMMAND_VERSION), Some("sealing key"));
+        assert_eq!(outdated(7, COMMAND_VERSION + 1), Some("command version"));
+    }
+}
