@@ -159,9 +159,9 @@ impl Rocks {
         Ok(Arc::new(Self { inner, _watch: watch }))
     }
 
-    /// Sets the callback for the first failed write, flush, compaction, or change of the keyring by
-    /// [`Store::create_key`] or [`Store::destroy_key`]. It is called once, on another thread, or immediately if there
-    /// was a failure already. The process must then end, because it is unknown which data is on the disk.
+    /// Sets the callback for the first failed write, flush, compaction, or change of the keyring. It is called once, on
+    /// another thread, or immediately if there was a failure already. The process must then end, because it is unknown
+    /// which data is on the disk.
     pub fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
         self.inner.failing.on_failure(callback);
     }

@@ -27,9 +27,9 @@ impl Rocks {
     /// Creates a new file key. All files that are created after this use it.
     ///
     /// # Errors
-    /// [`crate::storage::Error::Folder`] if the keyring cannot be written.
+    /// [`crate::storage::Error::Engine`] if the keyring cannot be written.
     pub fn rotate_file_key(&self) -> Result<()> {
-        Ok(self.inner.keyring.rotate_files()?)
+        self.inner.keyring(self.inner.keyring.rotate_files())
     }
 
     /// Rewrites logs and tables with the newest key. Takes as long as reading and writing the whole store.
@@ -71,12 +71,12 @@ impl Rocks {
     /// Destroys the older file keys if no file uses them any more. Returns the number of files that still use one.
     ///
     /// # Errors
-    /// Same as for [`Rocks::files_by_key`]; [`crate::storage::Error::Folder`] if the keyring cannot be written.
+    /// Same as for [`Rocks::files_by_key`]; [`crate::storage::Error::Engine`] if the keyring cannot be written.
     pub fn retire_file_keys(&self) -> Result<u64> {
         let newest = self.inner.keyring.keys().file_versions().last().unwrap_or_default();
         let older = self.files_by_key()?.range(..newest).map(|(_, files)| files).sum();
         if older == 0 {
-            self.inner.keyring.destroy_older_of_files()?;
+            self.inner.keyring(self.inner.keyring.destroy_older_of_files())?;
         }
         Ok(older)
     }

@@ -80,10 +80,10 @@ impl Rocks {
     /// Creates a new data key for a group. All later writes use it.
     ///
     /// # Errors
-    /// [`Error::NoKey`]; [`Error::Folder`] if the keyring cannot be written.
+    /// [`Error::NoKey`]; [`Error::Engine`] if the keyring cannot be written.
     pub fn rotate_key(&self, group: GroupId) -> Result<()> {
         let _alone = self.inner.gate.write();
-        Ok(self.inner.keyring.rotate(group)?)
+        self.inner.keyring(self.inner.keyring.rotate(group))
     }
 
     /// Reseals the next few records of a group that use an older key.
@@ -131,13 +131,13 @@ impl Rocks {
     /// these readers.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail; [`Error::Folder`] if the keyring cannot be written.
+    /// [`Error::Engine`], after which all further writes fail.
     pub fn destroy_older_keys(&self, unused: &Unused) -> Result<usize> {
         let readers = self.inner.readers.before(unused.line);
         if readers == 0 {
             // Otherwise a power cut could restore records that are sealed with an older key.
             self.inner.database.flush_wal(true).map_err(|error| self.inner.fail(&error))?;
-            self.inner.keyring.destroy_older(unused.group)?;
+            self.inner.keyring(self.inner.keyring.destroy_older(unused.group))?;
         }
         Ok(readers)
     }

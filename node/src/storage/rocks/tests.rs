@@ -781,3 +781,17 @@ fn the_end_of_the_prefix_space_has_no_successor() {
     let all_ones = prefix(space(Table::State, GroupId(5), u32::MAX));
     assert_eq!(after_prefix(&all_ones), Some(vec![0, 0, 0, 0, 0, 0, 0, 6]));
 }
+
+#[test]
+fn failed_keyring_write_during_a_rotation_fails_the_store() {
+    let rotations: [fn(&Rocks) -> bool; 2] =
+        [|rocks| rocks.rotate_file_key().is_ok(), |rocks| rocks.rotate_key(A).is_ok()];
+    for rotate in rotations {
+        let data = Data::new();
+        let rocks = data.open();
+        // A folder in the place of the temporary file makes the write fail.
+        fs::create_dir(data.folder.join(crypto::KEYRING_FILE).with_extension("new")).unwrap();
+        assert!(!rotate(&rocks));
+        assert!(rocks.has_failed());
+    }
+}
