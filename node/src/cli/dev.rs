@@ -17,7 +17,10 @@ use std::{
 
 use clap::Args;
 use rookery_client::admin;
-use tokio::process::{Child, Command};
+use tokio::{
+    process::{Child, Command},
+    signal::unix::{SignalKind, signal},
+};
 
 use super::{
     Failed, Result, Row, Session,
@@ -70,7 +73,15 @@ impl Dev {
         let store = Store::of_user()?;
         let before = store.current()?;
         let mut running = Vec::new();
-        let ended = self.play(session, &folder, &store, &mut running).await;
+        // The handlers are installed before the first node starts. Otherwise an early signal would leave it running.
+        let listen = |kind| signal(kind).map_err(|e| Failed::unexpected(e.to_string()));
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let mut terminate = listen(SignalKind::terminate())?;
+        let ended = tokio::select! {
+            ended = self.play(session, &folder, &store, &mut running) => ended,
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+        };
         stop(&mut running).await;
         if !self.keep {
             store.forget(CONTEXT, before.as_deref())?;
@@ -100,7 +111,7 @@ impl Dev {
         store.import(&bytes, Some(CONTEXT), true)?;
         store.set_current(CONTEXT)?;
         print(session, running, folder)?;
-        until_told(running).await
+        Err(first_exit(running).await)
     }
 }
 
@@ -251,21 +262,13 @@ fn program_name() -> String {
     program.map_or_else(|| "rookery".to_owned(), |program| program.display().to_string())
 }
 
-/// Waits for Ctrl-C or SIGTERM, or until a node exits.
-async fn until_told(running: &mut [Running]) -> Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate =
-        signal(SignalKind::terminate()).map_err(|e| Failed::unexpected(e.to_string()))?;
+/// Waits until a node exits, and returns the error that reports it.
+async fn first_exit(running: &mut [Running]) -> Failed {
     loop {
-        tokio::select! {
-            _ = tokio::signal::ctrl_c() => return Ok(()),
-            _ = terminate.recv() => return Ok(()),
-            () = tokio::time::sleep(Duration::from_millis(500)) => {
-                for node in running.iter_mut() {
-                    if let Ok(Some(exit)) = node.process.try_wait() {
-                        return Err(node.failed(&format!("exited ({exit})")));
-                    }
-                }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        for node in running.iter_mut() {
+            if let Ok(Some(exit)) = node.process.try_wait() {
+                return node.failed(&format!("exited ({exit})"));
             }
         }
     }
