@@ -201,7 +201,6 @@ impl Row {
     #[must_use]
     pub fn actor(&self) -> String {
         match (self.it.actor_name.as_str(), self.it.actor.as_slice()) {
-            ("form the cluster", []) => "(setup)".to_owned(),
             ("", []) => words::NONE.to_owned(),
             ("", actor) => words::short(&hex::encode(actor)).to_owned(),
             (name, _) => name.to_owned(),
