@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use prost::Message as _;
 use rookery_proto::log::v1::{
-    DeleteDocument, DocumentRecord, DocumentResult, PutDocument,
+    DeleteDocument, DocumentRecord, PutDocument,
     document_write::{self, Condition},
 };
 

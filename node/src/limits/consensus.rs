@@ -88,8 +88,8 @@ pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shortest and longest pause between attempts to connect to a peer.
 pub const PEER_RECONNECT_PAUSE: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_secs(1));
-/// A peer channel is flapping if two of its connections broke within this time. Longer than the longest reconnect pause.
-pub const PEER_FLAPPING_WINDOW: Duration = Duration::from_secs(2);
+/// A peer channel is flapping if two of its connections broke within this time. It spans more than two reconnect pauses.
+pub const PEER_FLAPPING_WINDOW: Duration = Duration::from_secs(3);
 /// Largest message of a probe in bytes. Any caller with a certificate may send one.
 pub const PROBE_BYTES_MAX: usize = 4 * 1024;
 /// Interval of HTTP/2 pings on a peer connection, idle or not.
