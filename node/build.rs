@@ -2,7 +2,7 @@
 
 use std::{env, fs, path::PathBuf};
 
-/// The private struct of RocksDB's C interface that the shim mirrors.
+/// The private struct in RocksDB's C interface that the shim mirrors.
 const MIRRORED: &str = "struct rocksdb_env_t {\n  Env* rep;\n  bool is_default;\n};\n";
 
 fn main() {
@@ -17,7 +17,7 @@ fn main() {
         "RocksDB's struct rocksdb_env_t is not what src/storage/env_shim.cc mirrors: \
          compare both, and only then change the pinned versions"
     );
-    // The macros that RocksDB's own build sets, because its headers look at them.
+    // Define the same macros as RocksDB's own build, because its headers depend on them.
     cc::Build::new()
         .cpp(true)
         .std("c++20")

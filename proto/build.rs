@@ -1,4 +1,4 @@
-//! Compiles the .proto files without protoc (protox) into client and server code.
+//! Compiles the .proto files into client and server code, using protox instead of protoc.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,12 @@ use protox::prost_reflect::{
     Value,
 };
 
-/// Areas of the contract. Each one is a module of this crate.
+/// The protobuf packages. Each one becomes a module of this crate.
 const AREAS: &[&str] =
     &["admin", "audit", "cluster", "database", "document", "log", "monitoring", "peer", "security"];
 /// The options that this build script reads. They are not part of the descriptors for clients.
 const OPTIONS: &str = "rookery/options/v1/options.proto";
-/// Default maximum size of a request, in KiB.
+/// Default maximum request size, in KiB.
 const REQUEST_KIB: u32 = 64;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -63,7 +63,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// The contract, including its custom options.
+/// The protobuf definitions, including custom options.
 struct Contract {
     pool: DescriptorPool,
 }
@@ -91,7 +91,7 @@ impl Contract {
 
 /// The declared options of an RPC.
 struct Options {
-    /// The list of the `rpcs` macro in which the RPC appears; one of [`LISTS`].
+    /// The list in the `rpcs` macro that this RPC belongs to; one of [`LISTS`].
     list: &'static str,
     /// Variant of `ServerOperation` or `DatabaseOperation`.
     operation: String,
@@ -183,7 +183,7 @@ fn row(contract: &Contract, options: &Options, rpc: &MethodDescriptor) -> String
     )
 }
 
-/// Generates the trait implementations of a request type: its request id, its page token and its database.
+/// Generates the trait implementations for a request type: its request ID, its page token and its database.
 fn request(area: &str, options: &Options, rpc: &MethodDescriptor) -> Result<String> {
     let input = rpc.input();
     let path = format!("{area}::v1::{}", input.name());
@@ -229,7 +229,7 @@ fn commands(contract: &Contract) -> Result<String> {
     ))
 }
 
-/// Returns the comment of an RPC as a single line.
+/// Returns an RPC's comment as a single line.
 fn comment(rpc: &MethodDescriptor) -> String {
     let file = rpc.parent_file();
     let info = file.file_descriptor_proto().source_code_info.as_ref();

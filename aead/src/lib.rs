@@ -1,12 +1,13 @@
 //! XChaCha20-Poly1305, with one function to encrypt and one to decrypt.
 //!
 //! The construction follows draft-irtf-cfrg-xchacha, section 2.3. HChaCha20 derives a subkey from the key and the first
-//! 16 bytes of the nonce. The ChaCha20-Poly1305 implementation of AWS-LC, which TLS also uses, then encrypts with this
-//! subkey. The tests check that the output is the same as that of the crate `chacha20poly1305`. For small records, this
-//! crate is four times as fast as that one.
+//! 16 bytes of the nonce. AWS-LC's ChaCha20-Poly1305 implementation, which TLS also uses, then encrypts with this
+//! subkey. The tests check that the output matches the `chacha20poly1305` crate. For small records, this crate is four
+//! times as fast as that one.
 //!
-//! This is a separate crate so that it is optimized in every build profile, because a node encrypts all stored data
-//! more than once: first the records, then the files. `node/src/crypto` chooses the keys, nonces and associated data.
+//! This is a separate crate so that it is optimized in every build profile. That matters because a node encrypts all
+//! stored data more than once: first the records, then the files. `node/src/crypto` chooses the keys, nonces and
+//! associated data.
 
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use chacha20::{R20, hchacha};

@@ -1,4 +1,4 @@
-//! Client of the admin socket of a node on this machine, for local administration without a certificate.
+//! A client for a local node's admin socket, for administration without a certificate.
 
 use std::{path::Path, time::Duration};
 
@@ -12,10 +12,10 @@ use tonic::{Response, Status, transport::Channel};
 
 use crate::{Error, connect, error::Attempt};
 
-/// Default timeout of a call.
+/// Default call timeout.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 
-/// A client of one admin socket. Calls are never retried.
+/// A client for one admin socket. Calls are never retried.
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: AdminServiceClient<Channel>,
@@ -30,7 +30,7 @@ pub fn connect(path: &Path) -> Admin {
 }
 
 impl Admin {
-    /// Returns the same client with another timeout.
+    /// Returns a copy of this client with a different timeout.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -70,8 +70,8 @@ impl Admin {
         self.limited(client.join_cluster(request)).await
     }
 
-    /// Exports a recovery file that unlocks the node's data folder without its master key. If there was an export
-    /// before, `force` is required.
+    /// Exports a recovery file that unlocks the node's data folder without its master key. Requires `force` if one has
+    /// already been exported.
     ///
     /// # Errors
     /// Returns an [`Error`] if the call fails.
@@ -80,7 +80,7 @@ impl Admin {
         self.limited(client.export_recovery(ExportRecoveryRequest { force })).await
     }
 
-    /// Registers a certificate. This restores access if no administrator has a valid certificate any more.
+    /// Registers a certificate. This restores access if no administrator has a valid certificate left.
     ///
     /// # Errors
     /// Returns an [`Error`] if the call fails.

@@ -1,4 +1,4 @@
-//! One method for each RPC of the services of the client listener.
+//! One method for each client-facing RPC.
 
 use rookery_proto::{
     Page, PageRequest, Request, audit::v1 as audit, cluster::v1 as cluster,
@@ -11,8 +11,8 @@ use crate::{
     client::{Kind, message_bytes_max},
 };
 
-/// Returns how a request can be retried. If the request has an empty request id field, this sets a new id first. A
-/// request with an id that is not a UUID can be retried like a read: nodes refuse it and never apply it.
+/// Classifies a request for retries, first generating a request ID if that field is empty. A request whose ID is not a
+/// UUID is treated as a read, because nodes reject it without applying it.
 fn kind(request: &mut impl Request, secret: bool, next: impl FnOnce() -> Uuid) -> Kind {
     let Some(field) = request.request_id() else { return Kind::Read };
     if field.is_empty() {
@@ -67,7 +67,7 @@ macro_rules! methods {
 
 rookery_proto::rpcs!(methods);
 
-/// Streams of the audit log. Retries and timeouts apply only until the stream has started.
+/// Audit log streams. Retries and timeouts apply only until the stream has started.
 impl Client {
     /// Streams audit records as they are written.
     ///
@@ -110,7 +110,7 @@ impl Client {
     /// Reads all pages of a list. Calls `list` to request each page, and `each` with each response.
     ///
     /// # Errors
-    /// Returns the first error of `list`.
+    /// Returns the first error from `list`.
     pub async fn all_pages<Q: PageRequest, A: Page>(
         &self,
         mut request: Q,
@@ -197,7 +197,7 @@ impl Client {
         .await
     }
 
-    /// Returns the identity and the permissions of the caller.
+    /// Returns the caller's identity and permissions.
     ///
     /// # Errors
     /// Returns an [`Error`] if the call fails.

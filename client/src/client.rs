@@ -1,4 +1,4 @@
-//! The client of a cluster. A call selects a node and retries until it succeeds, fails permanently or times out.
+//! The cluster client. A call selects a node and retries until it succeeds, fails permanently or times out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,26 +24,26 @@ use crate::{
     tls,
 };
 
-/// Default timeout of a call.
+/// Default call timeout.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-/// Timeout of a topology request.
+/// Timeout for topology requests.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time between two automatic topology requests.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of known addresses.
 const ADDRESSES_MAX: usize = 128;
-/// Maximum size of a message in either direction: the limit of the nodes, plus some space for the frame.
+/// Maximum message size in either direction: the server-side limit plus framing overhead.
 const MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
 
-/// Options of a client.
+/// Client options.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Timeout of a call, including all attempts.
+    /// Overall call timeout, including retries.
     pub timeout: Duration,
     /// Retry policy.
     pub policy: Policy,
-    /// Idempotency key of the first change that has no request id of its own. Set it to the id of an earlier call with
-    /// an unknown outcome, so that the change is applied only once. `None` generates a new id.
+    /// Idempotency key for the first write that has no request ID of its own. To safely retry a call whose outcome is
+    /// unknown, set this to that call's ID. `None` generates a new ID.
     pub request_id: Option<Uuid>,
 }
 
@@ -53,7 +53,7 @@ impl Default for Options {
     }
 }
 
-/// A client of a cluster. Cheap to clone; clones share connections.
+/// A cluster client. Cheap to clone; clones share connections.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -61,14 +61,14 @@ pub struct Client {
     pinned: Option<Arc<str>>,
     /// The address to try first, unless its last call failed.
     preferred: Option<Arc<str>>,
-    /// The token of the second-factor session.
+    /// The second-factor session token.
     session: Option<MetadataValue<Ascii>>,
 }
 
 struct Shared {
     trust: Trust,
     nodes: Mutex<Nodes>,
-    /// Request id for the next change.
+    /// Request ID for the next write.
     request_id: Mutex<Option<Uuid>>,
 }
 
@@ -96,7 +96,7 @@ impl std::fmt::Debug for Client {
 pub(crate) enum Kind {
     /// Changes nothing: any retry is safe.
     Read,
-    /// Applied once per request id: a retry with the same id is safe.
+    /// Applied once per request ID: a retry with the same ID is safe.
     Write(Uuid),
     /// Same as `Write`, but the response contains a secret that is returned only once. Not retried if the request may
     /// have been applied.
@@ -132,37 +132,37 @@ impl Client {
         Ok(Self { shared: Arc::new(shared), options, pinned: None, preferred: None, session })
     }
 
-    /// Returns the same client, restricted to this address.
+    /// Returns a copy of this client, restricted to this address.
     #[must_use]
     pub fn pinned(&self, address: &str) -> Self {
         Self { pinned: Some(Arc::from(address)), ..self.clone() }
     }
 
-    /// Returns the same client, which tries this address first as long as it answers.
+    /// Returns a client that prefers this address as long as it is reachable.
     #[must_use]
     pub fn preferring(&self, address: &str) -> Self {
         Self { preferred: Some(Arc::from(address)), ..self.clone() }
     }
 
-    /// Returns the same client with a second-factor session.
+    /// Returns a copy of this client with a second-factor session.
     #[must_use]
     pub fn with_session(&self, session: &Session) -> Self {
         Self { session: session.metadata(), ..self.clone() }
     }
 
-    /// Returns the same client with another timeout for its calls.
+    /// Returns a copy of this client with a different timeout for its calls.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { options: Options { timeout, ..self.options.clone() }, ..self.clone() }
     }
 
-    /// Returns the same client with another retry policy.
+    /// Returns a copy of this client with a different retry policy.
     #[must_use]
     pub fn with_policy(&self, policy: Policy) -> Self {
         Self { options: Options { policy, ..self.options.clone() }, ..self.clone() }
     }
 
-    /// Returns the same client with its own connections, which are not shared with other clones.
+    /// Returns a copy of this client with its own connections, which are not shared with other clones.
     #[must_use]
     pub fn with_own_connections(&self) -> Self {
         let nodes = Nodes {
@@ -179,7 +179,7 @@ impl Client {
         Self { shared: Arc::new(shared), ..self.clone() }
     }
 
-    /// Returns the known addresses, in the order in which they would be tried.
+    /// Returns the known addresses, in the order they would be tried.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.candidates().iter().map(ToString::to_string).collect()
@@ -202,13 +202,13 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the call fails.
     pub async fn refresh_topology(&self) -> Result<GetTopologyResponse, Error> {
-        // Boxed because of recursion: a call may request the topology, which is a call itself.
+        // Boxed to allow recursion: a call may trigger a topology request, which is itself a call.
         let topology = Box::pin(self.get_topology(GetTopologyRequest {})).await?;
         self.nodes().learn(&topology);
         Ok(topology)
     }
 
-    /// Makes one call. Tries one node after the other until one answers, no attempt is left, or the deadline has passed.
+    /// Makes one call, trying each node in turn until one responds, the attempts run out or the deadline passes.
     pub(crate) async fn call<Q, R, F>(
         &self,
         kind: Kind,
@@ -292,8 +292,8 @@ impl Client {
         }
     }
 
-    /// Returns the pause before the next attempt. There is no pause if this node will not be tried again, or if it did
-    /// not answer and there is another node to try. Otherwise, the retry policy determines the pause.
+    /// Returns the backoff delay from the retry policy. There is no delay if this node will not be tried again, or if
+    /// it did not respond and another node is available.
     fn pause(&self, attempt: u32, ended: &Attempt, another: bool) -> Duration {
         match ended {
             Attempt::Tls(_) | Attempt::Passive(_) => Duration::ZERO,
@@ -358,7 +358,7 @@ impl Client {
         Ok(channel)
     }
 
-    /// Returns the configured request id for the first change, and a new one for all others.
+    /// Returns the configured request ID for the first write, and a new one for all others.
     pub(crate) fn next_request_id(&self) -> Uuid {
         let given = self.shared.request_id.lock().unwrap_or_else(PoisonError::into_inner).take();
         given.unwrap_or_else(Uuid::now_v7)
@@ -370,7 +370,7 @@ impl Client {
 }
 
 impl Nodes {
-    /// Returns the addresses that did not fail, then the others, starting with the oldest failure.
+    /// Returns the healthy addresses first, then the failed ones, oldest failure first.
     fn in_order(&self) -> Vec<Arc<str>> {
         let mut addresses = self.addresses.clone();
         addresses.sort_by_key(|address| self.failed.get(address).copied());

@@ -14,14 +14,14 @@ use tonic::transport::{Channel, Endpoint};
 const TCP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the TLS handshake.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of HTTP/2 keepalive pings. Nodes accept pings at this rate.
+/// Interval between HTTP/2 keepalive pings. Nodes accept pings at this rate.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// A connection is closed if a ping gets no answer within this time.
+/// A connection is closed if a ping is not acknowledged within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Receive window of a stream and of a connection, large enough for a page of documents.
+/// Stream and connection receive window, large enough for a page of documents.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// The settings to verify servers.
+/// Server verification settings.
 #[derive(Clone)]
 pub(crate) struct Trust {
     /// TLS configuration with the trust anchors and the client's certificate.
@@ -32,7 +32,7 @@ pub(crate) struct Trust {
     pub(crate) ca: Arc<str>,
 }
 
-/// The reason why a connection failed. No part of the call was sent.
+/// A connection failure. No part of the request was sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The address is not `host:port`.
@@ -47,7 +47,7 @@ pub(crate) enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// A certificate was refused, or the other side does not speak TLS.
+    /// A certificate was rejected, or the other side does not speak TLS.
     #[error("{0}")]
     Tls(String),
     /// The connection timed out.
@@ -62,10 +62,11 @@ pub(crate) enum Error {
     },
 }
 
-/// Returns a channel to one node. It connects on first use and reconnects after a loss.
+/// Returns a channel to one node. It connects on first use and reconnects if the connection drops.
 pub(crate) fn channel(address: &str, trust: &Trust) -> Result<Channel, Error> {
     let bad = || Error::Address(address.to_owned());
-    // The endpoint uses http because this module does the TLS, not tonic. The requests themselves have an https origin.
+    // The endpoint uses http because TLS is handled by this module rather than by tonic. The requests themselves have
+    // an https origin.
     let origin: Uri = format!("https://{address}").parse().map_err(|_| bad())?;
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| bad())?;
     let (host, port) = (origin.host(), origin.port_u16());
@@ -121,7 +122,8 @@ async fn connect(
         .map_err(|e| tls_error(address, &trust.ca, e))
 }
 
-/// Distinguishes a refused certificate, which an administrator must fix, from a broken connection, which can be retried.
+/// Distinguishes a rejected certificate, which an administrator must fix, from a broken connection, which can be
+/// retried.
 fn tls_error(address: &str, ca: &str, error: std::io::Error) -> Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(problem) => Error::Tls(tls_problem(address, ca, problem)),

@@ -1,4 +1,4 @@
-//! The context of a client: its addresses, certificate and trusted CA, stored in `context.toml` or in a package.
+//! A client context: addresses, certificate and trusted CA, stored in `context.toml` or in a package.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::session::Session;
 
-/// Maximum size of each file of a context or package, in bytes.
+/// Maximum size of each file in a context or package, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Maximum number of files in a package.
 const PACKAGE_FILES_MAX: usize = 32;
@@ -23,7 +23,7 @@ const ADDRESSES_MAX: usize = 64;
 /// Name of the file that describes a context.
 pub const CONTEXT_FILE: &str = "context.toml";
 
-/// The reason why a context or a package cannot be used.
+/// An error loading a context or package.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file cannot be read.
@@ -63,12 +63,12 @@ pub struct ContextFile {
     pub certificate: PathBuf,
     /// PEM file of the private key, relative to this file.
     pub key: PathBuf,
-    /// PEM bundle that servers are verified with, relative to this file.
+    /// PEM bundle used to verify servers, relative to this file.
     pub ca: PathBuf,
     /// SHA-256 of the certificate, for information only.
     #[serde(default)]
     pub thumbprint: String,
-    /// The cluster's id, for information only.
+    /// The cluster ID, for information only.
     #[serde(default)]
     pub cluster_id: String,
 }
@@ -78,15 +78,15 @@ pub struct ContextFile {
 pub struct Context {
     /// Name of the certificate.
     pub name: String,
-    /// `host:port` of the client listeners, in the order in which they are tried.
+    /// `host:port` of the client listeners, in the order they are tried.
     pub addresses: Vec<String>,
-    /// The cluster's id, if the context contains it.
+    /// The cluster ID, if the context contains it.
     pub cluster_id: String,
     /// Name in the servers' certificates, if it differs from the host in the address.
     pub server_name: Option<String>,
     /// The second-factor session that is sent with each call.
     pub session: Option<Session>,
-    /// Folder of the context's files and of its session; `None` if the context is not stored in a folder.
+    /// Folder that holds the context and session files; `None` if the context is not stored in a folder.
     pub folder: Option<PathBuf>,
     certificate: Vec<CertificateDer<'static>>,
     key_pem: Zeroizing<Vec<u8>>,
@@ -104,7 +104,7 @@ impl fmt::Debug for Context {
 }
 
 impl Context {
-    /// Loads `context.toml` and the files that it names.
+    /// Loads `context.toml` and the files it references.
     ///
     /// # Errors
     /// [`Error`], which names the affected file.
@@ -121,7 +121,7 @@ impl Context {
     ///
     /// # Errors
     /// Returns an [`Error`] if the package is malformed. If any file name in it contains a path, the whole package is
-    /// refused.
+    /// rejected.
     pub fn from_package(bytes: &[u8]) -> Result<Self, Error> {
         let files = package_files(bytes)?;
         let text = files
@@ -134,7 +134,7 @@ impl Context {
         })
     }
 
-    /// Creates a context from PEM data. An empty `certificate` creates one without a certificate.
+    /// Creates a context from PEM data. If `certificate` is empty, the context is anonymous.
     ///
     /// # Errors
     /// [`Error::Credential`] if a certificate or the key is not valid PEM.
@@ -166,7 +166,7 @@ impl Context {
         Ok(context)
     }
 
-    /// Returns the same context without a certificate, for anonymous calls.
+    /// Returns a copy of this context without a certificate, for anonymous calls.
     #[must_use]
     pub fn anonymous(&self) -> Self {
         Self {
@@ -177,13 +177,14 @@ impl Context {
         }
     }
 
-    /// Returns the same context in a second-factor session.
+    /// Returns a copy of this context with a second-factor session.
     #[must_use]
     pub fn with_session(&self, session: Session) -> Self {
         Self { session: Some(session), ..self.clone() }
     }
 
-    /// Returns the same context for servers whose certificates contain this name instead of the host in the address.
+    /// Returns a copy of this context that verifies server certificates against `name` instead of the host in the
+    /// address.
     #[must_use]
     pub fn with_server_name(&self, name: &str) -> Self {
         Self { server_name: Some(name.to_owned()), ..self.clone() }
@@ -195,7 +196,7 @@ impl Context {
         &self.certificate
     }
 
-    /// Returns the CA certificates that servers are verified with.
+    /// Returns the CA certificates used to verify servers.
     #[must_use]
     pub fn ca(&self) -> &[CertificateDer<'static>] {
         &self.ca
@@ -248,7 +249,7 @@ impl ContextFile {
         Ok(file)
     }
 
-    /// Returns the text of the file.
+    /// Serializes the context file as TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
         toml::to_string(self).unwrap_or_default()
@@ -277,11 +278,11 @@ fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'st
     Ok(found)
 }
 
-/// Returns the files of a package by name. Their number and size are bounded.
+/// Returns the files in a package, keyed by name. File count and size are limited.
 ///
 /// # Errors
 /// [`Error::Package`] if the package is malformed or too large. If any file name in it contains a path, the whole
-/// package is refused.
+/// package is rejected.
 pub fn package_files(bytes: &[u8]) -> Result<BTreeMap<String, Zeroizing<Vec<u8>>>, Error> {
     let refused = |e: zip::result::ZipError| Error::Package(e.to_string());
     let mut archive = zip::ZipArchive::new(Cursor::new(bytes)).map_err(refused)?;
@@ -309,7 +310,7 @@ pub fn package_files(bytes: &[u8]) -> Result<BTreeMap<String, Zeroizing<Vec<u8>>
     Ok(files)
 }
 
-/// Checks that a name is a plain file name on every operating system, so that the file cannot leave its target folder.
+/// Checks that a name is a plain file name on every operating system, so that the file cannot escape its target folder.
 fn plain_name(name: &str) -> Result<&str, Error> {
     let plain = !name.is_empty()
         && name.len() <= 200

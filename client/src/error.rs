@@ -1,4 +1,4 @@
-//! The errors of a call, with one variant for each case that callers handle differently.
+//! Call errors, with one variant for each case that callers handle differently.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::{connect, context};
 
-/// The error response of a node, taken from `google.rpc.Status`.
+/// An error response from a node, decoded from `google.rpc.Status`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// The gRPC code.
@@ -19,7 +19,7 @@ pub struct Failure {
     pub message: String,
     /// Additional details, such as `required`, `have` and `rule`.
     pub metadata: BTreeMap<String, String>,
-    /// The invalid fields of the request.
+    /// The invalid request fields.
     pub violations: Vec<FieldViolation>,
     /// Time to wait before a retry.
     pub retry_after: Option<Duration>,
@@ -32,7 +32,7 @@ impl From<&Status> for Error {
     }
 }
 
-/// An invalid field of a request.
+/// An invalid request field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldViolation {
     /// The field's path, such as `writes[3].id`.
@@ -65,19 +65,19 @@ impl Failure {
         }
     }
 
-    /// Returns the permission that the call requires, if a permission was missing.
+    /// For a permission error, returns the required permission.
     #[must_use]
     pub fn required(&self) -> Option<&str> {
         self.metadata.get("required").map(String::as_str)
     }
 
-    /// Returns the permission that the caller has, if a permission was missing.
+    /// For a permission error, returns the permission that the caller has.
     #[must_use]
     pub fn have(&self) -> Option<&str> {
         self.metadata.get("have").map(String::as_str)
     }
 
-    /// Returns the id of the permission rule that refused the call, if a permission was missing.
+    /// For a permission error, returns the ID of the rule that denied the call.
     #[must_use]
     pub fn rule(&self) -> Option<&str> {
         self.metadata.get("rule").map(String::as_str)
@@ -119,7 +119,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The reason why a call failed.
+/// The error from a failed call.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The context cannot be used; nothing was sent.
@@ -128,7 +128,7 @@ pub enum Error {
     /// The TLS handshake failed: one side does not accept the other's certificate.
     #[error("{0}")]
     Tls(String),
-    /// The node does not know the caller, or its certificate is expired or disabled.
+    /// The caller's certificate is unregistered, expired or disabled.
     #[error("{0}")]
     Unauthenticated(Box<Failure>),
     /// The caller lacks a permission.
@@ -158,21 +158,21 @@ pub enum Error {
     /// The call timed out without changing anything.
     #[error("{0}")]
     Timeout(Box<Failure>),
-    /// The write may or may not have been applied. To find out, retry it with the same request id within an hour.
+    /// The write may or may not have been applied. To find out, retry it with the same request ID within an hour.
     #[error("the outcome of request {request_id} is unknown: {last}")]
     Unknown {
-        /// Request id for the retry.
+        /// Request ID for the retry.
         request_id: Uuid,
-        /// The error of the last attempt.
+        /// The error from the last attempt.
         last: Box<Failure>,
     },
-    /// Any other error of a node, such as `UNIMPLEMENTED` or `INTERNAL`.
+    /// Any other server error, such as `UNIMPLEMENTED` or `INTERNAL`.
     #[error("{0}")]
     Server(Box<Failure>),
 }
 
 impl Error {
-    /// Returns the error for a status that ended a call.
+    /// Converts a failed call's status to an error.
     #[must_use]
     pub fn from_status(status: &Status) -> Self {
         Attempt::of(status).into_error()
@@ -210,7 +210,7 @@ impl Error {
         self.failure().map_or(Code::Unknown, |f| f.code)
     }
 
-    /// Returns the kind of error as one stable word, for programs.
+    /// Returns the error kind as a stable, machine-readable word.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -237,15 +237,15 @@ impl Error {
 pub(crate) enum Attempt {
     /// No connection: nothing was sent.
     NotSent(Failure),
-    /// TLS failed: nothing was sent, and a retry does not help.
+    /// TLS failed: nothing was sent, and a retry will not help.
     Tls(String),
     /// The connection was lost or the attempt timed out. The request may have been sent.
     Lost(Failure),
-    /// The node belongs to no cluster: nothing was applied, and another node may serve the call.
+    /// The node is not part of a cluster: nothing was applied, and another node may serve the call.
     Passive(Failure),
     /// The node cannot serve the call now.
     Busy(Failure),
-    /// The node's answer is final.
+    /// The node's response is final.
     Answered(Failure),
 }
 
@@ -268,7 +268,7 @@ impl Attempt {
             Code::Unavailable => Self::Busy(failure),
             Code::ResourceExhausted if failure.retry_after.is_some() => Self::Busy(failure),
             Code::DeadlineExceeded | Code::Cancelled => Self::Lost(failure),
-            // Nodes always set a reason. Without one, the status is caused by a broken connection.
+            // Nodes always set a reason. A status without one indicates a broken connection.
             Code::Unknown | Code::Internal if failure.reason.is_empty() => Self::Lost(failure),
             Code::Ok
             | Code::Unknown
@@ -318,7 +318,7 @@ impl Attempt {
         }
     }
 
-    /// Returns whether this node cannot serve the call at all, so that it must not be tried again.
+    /// Returns whether this node cannot serve the call at all and must not be tried again.
     pub(crate) fn is_unfit(&self) -> bool {
         match self {
             Self::Tls(_) | Self::Passive(_) => true,
@@ -326,7 +326,7 @@ impl Attempt {
         }
     }
 
-    /// Returns whether the attempt ended without an answer from a node.
+    /// Returns whether the attempt ended without a response from a node.
     pub(crate) fn is_silence(&self) -> bool {
         match self {
             Self::NotSent(failure) | Self::Lost(failure) => failure.reason.is_empty(),
@@ -334,9 +334,9 @@ impl Attempt {
         }
     }
 
-    /// Returns whether the error is the result of a log entry. It is then the final outcome, even if an earlier attempt
-    /// may have been applied. Refusals before the log (permissions, limits) do not show what happened to an earlier
-    /// attempt.
+    /// Returns whether the error came from applying a log entry. Such an error is final, even if an earlier attempt was
+    /// ambiguous. A rejection before the request reaches the log (permissions, limits) says nothing about earlier
+    /// attempts.
     pub(crate) fn settles(&self) -> bool {
         match self {
             Self::Answered(failure) => matches!(
@@ -397,7 +397,7 @@ enum Transport {
     Lost(String),
 }
 
-/// Searches the causes of a status for a transport error.
+/// Searches the status's source chain for a transport error.
 fn transport(status: &Status) -> Option<Transport> {
     let mut cause = std::error::Error::source(status);
     let mut found = None;
@@ -413,7 +413,7 @@ fn transport(status: &Status) -> Option<Transport> {
         if let Some(io) = error.downcast_ref::<std::io::Error>() {
             let inner = io.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
             // In TLS 1.3, the client finishes its handshake before the server checks the client's certificate. A
-            // refusal arrives later, as an alert.
+            // rejection arrives later, as an alert.
             if let Some(refused @ rustls::Error::AlertReceived(_)) = inner {
                 return Some(Transport::Tls(format!("the node closed the connection: {refused}")));
             }

@@ -1,4 +1,4 @@
-//! The Rust client of Rookery: mutual TLS, topology, retries with request ids, typed errors.
+//! The Rust client for Rookery: mutual TLS, topology, retries with request IDs, typed errors.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,13 +15,13 @@
 //! | --- | --- |
 //! | [`context`] | a client's addresses, certificate and trusted CA; packages |
 //! | [`error`] | errors, with one variant for each case that callers handle differently |
-//! | [`retry`] | the retry policy: attempts, timeouts and pauses |
+//! | [`retry`] | the retry policy: attempts, timeouts and backoff |
 //! | [`session`] | the second-factor session of a context |
 //! | [`Client`] | the calls |
 //! | [`admin`] | the admin socket of a node on this machine |
 //!
-//! **A write is never applied twice**: every write has a request id, and retries reuse it. If the outcome is still
-//! unknown at the deadline, the error is [`Error::Unknown`], which contains the request id for a later retry.
+//! **A write is never applied twice**: every write has a request ID, and retries reuse it. If the outcome is still
+//! unknown at the deadline, the error is [`Error::Unknown`], which contains the request ID for a later retry.
 
 pub mod admin;
 mod api;

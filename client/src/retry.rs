@@ -1,19 +1,19 @@
-//! The retry policy of a call: attempts, timeouts and pauses.
+//! The retry policy: attempts, timeouts and backoff.
 
 use std::time::Duration;
 
-/// Limits for the attempts of one call.
+/// Retry limits for one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     /// Maximum number of attempts, including the first.
     pub attempts_max: u32,
-    /// Timeout of one attempt, after which the next node is tried.
+    /// Per-attempt timeout, after which the next node is tried.
     pub attempt_timeout: Duration,
-    /// Pause before the second attempt. It doubles with each further attempt.
+    /// Backoff before the first retry. It doubles with each retry.
     pub pause_min: Duration,
-    /// Maximum pause that the client chooses.
+    /// Upper bound on the exponential backoff.
     pub pause_max: Duration,
-    /// Maximum pause that a node can request.
+    /// Upper bound on a retry delay requested by a node.
     pub asked_pause_max: Duration,
 }
 
@@ -36,9 +36,9 @@ impl Policy {
         Self { attempts_max: 1, attempt_timeout: Duration::MAX, ..Self::default() }
     }
 
-    /// Returns the pause after attempt number `attempt` (starting at 1). The pause doubles with each attempt.
-    /// `fraction` (0 to 1) adds jitter: the result is between half and the full pause. If the node requested a longer
-    /// pause, that one is used, up to `asked_pause_max`.
+    /// Returns the exponential backoff after attempt number `attempt` (starting at 1). `fraction` (0 to 1) adds jitter,
+    /// scaling the delay to between 50% and 100%. A longer delay requested by the node takes precedence, up to
+    /// `asked_pause_max`.
     #[must_use]
     pub fn pause(&self, attempt: u32, asked: Option<Duration>, fraction: f64) -> Duration {
         let doubled = self.pause_min.saturating_mul(1 << attempt.saturating_sub(1).min(16));

@@ -20,7 +20,7 @@ use crate::context::Error;
 
 /// Name of the session file, next to `context.toml`.
 pub const SESSION_FILE: &str = "session.toml";
-/// Metadata key of the token in each call.
+/// Metadata key that carries the session token.
 pub const SESSION_HEADER: &str = "rookery-session";
 /// Maximum size of a session file in bytes.
 const FILE_BYTES_MAX: u64 = 4 * 1024;
@@ -29,7 +29,7 @@ const FILE_BYTES_MAX: u64 = 4 * 1024;
 #[derive(Clone)]
 pub struct Session {
     token: Zeroizing<String>,
-    /// Time of expiry, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_unix_ms: i64,
 }
 
@@ -54,7 +54,7 @@ impl Session {
         Self { token: Zeroizing::new(token.to_owned()), expires_unix_ms }
     }
 
-    /// Loads the session that is stored in the folder of a context. An expired or malformed session is deleted.
+    /// Loads the session from a context folder. An expired or malformed session is deleted.
     #[must_use]
     pub fn load(folder: &Path) -> Option<Self> {
         let path = folder.join(SESSION_FILE);
@@ -72,7 +72,7 @@ impl Session {
         kept
     }
 
-    /// Stores the session in the folder of a context, readable by its owner only.
+    /// Stores the session in a context folder, readable by its owner only.
     ///
     /// # Errors
     /// [`Error::Read`] with the path of the file if it cannot be written.

@@ -15,10 +15,10 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{connect::Trust, context, context::Context};
 
-/// Maximum number of CAs that an error names.
+/// Maximum number of CAs listed in an error message.
 const ANCHORS_NAMED_MAX: usize = 3;
 
-/// Returns the settings to verify the servers of a context.
+/// Returns the server verification settings for a context.
 pub(crate) fn trust(context: &Context) -> Result<Trust, context::Error> {
     let short = |ca: &CertificateDer<'_>| hex::encode(&Sha256::digest(ca)[..6]);
     let ca: Vec<String> = context.ca().iter().take(ANCHORS_NAMED_MAX).map(short).collect();
@@ -30,7 +30,7 @@ pub(crate) fn trust(context: &Context) -> Result<Trust, context::Error> {
     })
 }
 
-/// Returns the TLS configuration of a context: TLS 1.3 only, ALPN h2, no session resumption. Without resumption, the
+/// Returns the TLS configuration for a context: TLS 1.3 only, ALPN h2, no session resumption. Without resumption, the
 /// client proves on each connection that it has its private key.
 fn client_config(context: &Context) -> Result<Arc<ClientConfig>, context::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
@@ -57,11 +57,11 @@ fn client_config(context: &Context) -> Result<Arc<ClientConfig>, context::Error>
     Ok(Arc::new(config))
 }
 
-/// Verifies servers like `WebPKI`, but also accepts every certificate that is itself a trust anchor.
+/// Verifies servers like `WebPKI`, but also accepts any certificate that is itself a trust anchor.
 ///
-/// webpki alone refuses two kinds of them: a self-signed certificate with `CA:TRUE` (the default of `openssl req
-/// -x509`), because a CA is not an end entity, and a certificate whose issuing CA is not a trust anchor. Accepting a
-/// certificate that equals a trust anchor is at least as strict as accepting a signature by that anchor.
+/// On its own, webpki rejects two kinds of such certificates: a self-signed certificate with `CA:TRUE` (the default of
+/// `openssl req -x509`), because a CA is not an end entity, and a certificate whose issuing CA is not a trust anchor.
+/// Accepting a certificate that equals a trust anchor is at least as strict as accepting a signature by that anchor.
 #[derive(Debug)]
 struct AnchorsVerifier {
     anchors: Vec<CertificateDer<'static>>,
@@ -83,7 +83,7 @@ impl AnchorsVerifier {
         Ok(Self { anchors: anchors.to_vec(), webpki })
     }
 
-    /// Returns whether webpki refused a trust anchor only because of its issuer or because it is a CA. webpki checks
+    /// Returns whether webpki rejected a trust anchor only because of its issuer or because it is a CA. webpki checks
     /// both after the validity period, so the certificate has not expired.
     fn is_refused_anchor(&self, end_entity: &CertificateDer<'_>, error: &rustls::Error) -> bool {
         let rustls::Error::InvalidCertificate(error) = error else { return false };

@@ -1,4 +1,4 @@
-//! One-time codes of an authenticator app (TOTP, RFC 6238: SHA-1, six digits, 30 seconds).
+//! Generates one-time codes like an authenticator app (TOTP, RFC 6238: SHA-1, six digits, 30 seconds).
 
 use anyhow::{Context as _, Result};
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -6,7 +6,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 /// Length of a time step in seconds. Each step has its own code.
 const STEP: i64 = 30;
 
-/// Returns the code of a base32 secret for the current time step plus `offset`. Spaces in the secret are ignored.
+/// Returns the code for a base32 secret at the current time step plus `offset`. Spaces in the secret are ignored.
 ///
 /// # Errors
 /// The secret is not valid base32.
@@ -22,7 +22,7 @@ pub fn code_of(secret: &[u8], offset: i64) -> Result<String> {
     at(secret, time::OffsetDateTime::now_utc().unix_timestamp() / STEP + offset)
 }
 
-/// Returns the code of a time step (RFC 4226, section 5.3).
+/// Returns the code for a time step (RFC 4226, section 5.3).
 fn at(secret: &[u8], step: i64) -> Result<String> {
     let mut mac = Hmac::<sha1::Sha1>::new_from_slice(secret)?;
     mac.update(&step.to_be_bytes());

@@ -1,12 +1,12 @@
-//! The exact checker of authorization histories: can the versions of a permission explain every recorded decision?
+//! An exact checker for authorization histories: can the versions of a permission explain every recorded decision?
 //!
 //! One history covers one permission of one certificate. Its **versions** are in the order in which one administrator
-//! created them, each with the times of its invocation and its acknowledgement. **Requests** come from any number of
-//! clients. A version explains a request if
+//! created them, each with its invocation and acknowledgement times. **Requests** come from any number of clients. A
+//! version explains a request if
 //! 1. the version was invoked before the request ended,
 //! 2. no later version was acknowledged before the request started,
 //! 3. the version allows the request if and only if the node allowed it, and
-//! 4. no earlier request on the same node was explained by a later version: the registry of a node never goes back.
+//! 4. no earlier request on the same node was explained by a later version: a node's registry never moves backwards.
 //!
 //! Nodes may apply a new version at different times until it is acknowledged. Rule 4 therefore applies to each node
 //! separately.
@@ -21,12 +21,13 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 /// Time since the start of the history.
 pub type Moment = Duration;
 
-/// Maximum time between the acknowledgement of a revocation and a request that counts as close to it.
+/// A request counts as close to a revocation if it starts within this time after the acknowledgement.
 pub const NEAR: Duration = Duration::from_millis(100);
 
-/// Time after the acknowledgement of a grant during which nodes may still deny requests. The acknowledgement waits only
-/// briefly for all nodes. A node that did not respond may deny requests until its registry is no longer fresh (after
-/// one second by default) and it asks the leader for a new one. Only later denials are violations.
+/// Time after the acknowledgement of a grant during which nodes may still deny requests. The leader waits only briefly
+/// for the other nodes before acknowledging a grant. A node that did not respond may deny requests until its registry
+/// is no longer fresh (after one second by default) and it asks the leader for a new one. Only later denials are
+/// violations.
 pub const GRANT_LAG: Duration = Duration::from_millis(1_500);
 
 /// One version of the permission.
@@ -53,7 +54,7 @@ pub struct Request {
     pub allowed: bool,
 }
 
-/// Statistics of a valid history, which show how much it has tested.
+/// Statistics that show how much a valid history has tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Coverage {
     /// Number of requests with a decision.
@@ -65,7 +66,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Adds the numbers of `other`.
+    /// Adds the counts from `other`.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -111,8 +112,7 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// All versions. `next[i]` contains the index of the first version from `i` on that denies, and of the first one that
-/// allows.
+/// All versions. `next[i]` holds the indexes of the first denying and the first allowing version at or after `i`.
 struct Versions<'a> {
     versions: &'a [Version],
     next: Vec<[usize; 2]>,
@@ -135,8 +135,7 @@ impl<'a> Versions<'a> {
     }
 }
 
-/// An event of the sweep. At equal times, starts are processed first, because rules 2 and 4 only affect requests that
-/// start later.
+/// A sweep event. On a tie, starts are processed first, because rules 2 and 4 only affect requests that start later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Start(usize),
@@ -161,7 +160,7 @@ pub fn check(versions: &[Version], requests: &[Request]) -> Result<Coverage, Vio
 }
 
 /// Same as [`check`], but without rule 4. Use it for requests that more than one node authorizes: writes, which the
-/// leader checks again, and forwarded reads, because the next one may be forwarded to another node.
+/// leader checks again, and forwarded reads, because each read may go to a different node.
 ///
 /// # Errors
 /// The first request that no version explains.
@@ -249,8 +248,8 @@ mod tests {
         Duration::from_millis(moment)
     }
 
-    /// Builds versions from `(invoked, acknowledged, allows)`. If `acknowledged` is 0, the version was never
-    /// acknowledged, except for the first one.
+    /// Builds versions from `(invoked, acknowledged, allows)`. For every version but the first, an `acknowledged` of 0
+    /// means "never acknowledged".
     fn versions(all: &[(u64, u64, bool)]) -> Vec<Version> {
         let version = |(at, (invoked, acknowledged, allows)): (usize, &(u64, u64, bool))| Version {
             invoked: ms(*invoked),
@@ -328,7 +327,7 @@ mod tests {
         let (mut legal, mut illegal) = (0, 0);
         for round in 0..30_000 {
             let (versions, mut requests) = random_history(&mut dice);
-            // Each request is on a node of its own, so rule 4 has no effect.
+            // Each request is on a different node, so rule 4 has no effect.
             for (at, request) in requests.iter_mut().enumerate() {
                 request.node = at;
             }
@@ -384,7 +383,7 @@ mod tests {
         search(versions, requests, &mut Vec::new())
     }
 
-    /// A small random number generator (xorshift64*) with the same results on every machine.
+    /// A small random number generator (xorshift64*) that yields the same sequence on every machine.
     struct Dice(u64);
 
     impl Dice {

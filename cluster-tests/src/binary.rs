@@ -40,7 +40,7 @@ pub fn path() -> Result<PathBuf> {
 /// The result of a command.
 #[derive(Debug)]
 pub struct Output {
-    /// Exit code, or -1 if a signal ended the command.
+    /// Exit code, or -1 if the command was killed by a signal.
     pub code: i32,
     /// Standard output.
     pub stdout: String,
@@ -48,7 +48,7 @@ pub struct Output {
     pub stderr: String,
 }
 
-/// Runs `rookery` with `arguments` in `folder`. Does not inherit `ROOKERY_` variables of this process.
+/// Runs `rookery` with `arguments` in `folder`. Does not inherit this process's `ROOKERY_` variables.
 ///
 /// # Errors
 /// The binary is missing, or the command does not exit within a minute.
@@ -91,7 +91,7 @@ pub async fn succeed(
     Ok(output.stdout)
 }
 
-/// Returns a command of the binary that inherits no `ROOKERY_` variables.
+/// Returns a command that runs the binary without inheriting any `ROOKERY_` variables.
 ///
 /// # Errors
 /// The binary is missing.

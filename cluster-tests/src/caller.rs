@@ -29,49 +29,49 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Returns a client of the document service.
+    /// Returns a client for the document service.
     #[must_use]
     pub fn documents(&self) -> DocumentServiceClient<Channel> {
         DocumentServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
-    /// Returns a client of the database service.
+    /// Returns a client for the database service.
     #[must_use]
     pub fn databases(&self) -> DatabaseServiceClient<Channel> {
         DatabaseServiceClient::new(self.channel.clone())
     }
 
-    /// Returns a client of the security service.
+    /// Returns a client for the security service.
     #[must_use]
     pub fn security(&self) -> SecurityServiceClient<Channel> {
         SecurityServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
-    /// Returns a client of the trust service.
+    /// Returns a client for the trust service.
     #[must_use]
     pub fn trust(&self) -> TrustServiceClient<Channel> {
         TrustServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
-    /// Returns a client of the cluster service.
+    /// Returns a client for the cluster service.
     #[must_use]
     pub fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone())
     }
 
-    /// Returns a client of the key service.
+    /// Returns a client for the key service.
     #[must_use]
     pub fn keys(&self) -> KeyServiceClient<Channel> {
         KeyServiceClient::new(self.channel.clone())
     }
 
-    /// Returns a client of the monitoring service.
+    /// Returns a client for the monitoring service.
     #[must_use]
     pub fn monitoring(&self) -> MonitoringServiceClient<Channel> {
         MonitoringServiceClient::new(self.channel.clone())
     }
 
-    /// Returns a client of the audit service.
+    /// Returns a client for the audit service.
     #[must_use]
     pub fn audit(&self) -> AuditServiceClient<Channel> {
         AuditServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
@@ -176,7 +176,7 @@ impl Caller {
     }
 }
 
-/// Returns a request that stores `json` under `id`, with a new request id.
+/// Returns a request that stores `json` under `id`, with a new request ID.
 #[must_use]
 pub fn put_request(database: &str, id: &str, json: &str) -> document::PutDocumentRequest {
     document::PutDocumentRequest {
@@ -201,7 +201,7 @@ pub fn granted(grants: &[(&str, Access)]) -> Vec<Grant> {
         .collect()
 }
 
-/// Returns a new request id.
+/// Returns a new request ID.
 #[must_use]
 pub fn request_id() -> String {
     uuid::Uuid::new_v4().to_string()
@@ -216,7 +216,7 @@ pub enum Decision {
     Unauthenticated(String),
     /// The certificate is registered but lacks the permission, with the reason.
     Denied(String),
-    /// No decision: the node was unavailable, or does not have this method.
+    /// No decision: the node was unavailable, or does not implement this method.
     None(Code),
 }
 

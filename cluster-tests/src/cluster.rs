@@ -24,7 +24,7 @@ use crate::{
     wait::eventually,
 };
 
-/// Maximum time from the start of all processes until the cluster is ready, on a busy machine.
+/// Timeout for the cluster to become ready after its processes start. Allows for a busy machine.
 pub const START_LIMIT: Duration = Duration::from_secs(30);
 /// Maximum time until all nodes are ready again after a fault has ended (promise L2 in `docs/testing.md`).
 pub const HEAL_LIMIT: Duration = Duration::from_secs(10);
@@ -34,11 +34,11 @@ pub const FAILOVER_LIMIT: Duration = Duration::from_millis(2 * 1200 + 1000);
 
 /// A cluster of real processes, which are killed on drop. [`Cluster::finish`] also checks their logs.
 pub struct Cluster {
-    /// The nodes, ordered by name. Those that `rookery init` created come first, with ids from 1.
+    /// The nodes, ordered by name. Those that `rookery init` created come first, with IDs starting at 1.
     pub nodes: Vec<Node>,
     /// The first Cluster Admin, created by `rookery init`.
     pub administrator: Identity,
-    /// The client package of the administrator.
+    /// The administrator's client package.
     pub package: PathBuf,
     expected_log_lines: Vec<String>,
     former_logs: Vec<PathBuf>,
@@ -133,7 +133,7 @@ impl Cluster {
         self.former_logs.push(node.log());
     }
 
-    /// Returns a client of one node that authenticates as the administrator.
+    /// Returns an administrator client for one node.
     ///
     /// # Errors
     /// The key cannot be loaded.
@@ -188,7 +188,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the positions of the running nodes.
+    /// Returns the indexes of the running nodes.
     pub fn running(&mut self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&at| self.nodes[at].running()).collect()
     }
@@ -202,7 +202,7 @@ impl Cluster {
         self.ready_within(START_LIMIT).await
     }
 
-    /// Same as [`Cluster::ready`], with another time limit.
+    /// Same as [`Cluster::ready`], with a custom timeout.
     ///
     /// # Errors
     /// A node is not ready within `limit`, or has exited unexpectedly.
@@ -242,7 +242,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns a description of every unexpected exit of a process since the last call.
+    /// Describes every unexpected process exit since the last call.
     #[must_use]
     pub fn take_deaths(&mut self) -> Vec<String> {
         self.nodes.iter_mut().flat_map(Node::take_deaths).collect()
@@ -269,7 +269,7 @@ impl Cluster {
             .with_context(|| format!("{} does not hold {group}", self.nodes[node].name))
     }
 
-    /// Returns the position of a group's leader, once all running nodes agree on it and the leader is running.
+    /// Returns the node index of a group's leader, once all running nodes agree on it and the leader is running.
     ///
     /// # Errors
     /// The nodes do not agree within [`HEAL_LIMIT`].
@@ -325,10 +325,10 @@ impl Cluster {
         .await
     }
 
-    /// Adds a node that belongs to no cluster, with its own certificate, without starting it. Returns its position.
+    /// Adds a node that belongs to no cluster, with its own certificate, without starting it. Returns its index.
     ///
     /// # Errors
-    /// The folder of the node cannot be written.
+    /// The node's folder cannot be written.
     pub fn add_passive(&mut self, name: &str) -> Result<usize> {
         let ports = self.ports.as_mut().context("a cluster whose addresses were given to it")?;
         let addresses = Addresses::take(ports)?;
@@ -338,7 +338,7 @@ impl Cluster {
     /// Same as [`Cluster::add_passive`], at given addresses and in the given subfolder of the cluster's folder.
     ///
     /// # Errors
-    /// The folder of the node cannot be written.
+    /// The node's folder cannot be written.
     pub fn add_passive_at(
         &mut self,
         name: &str,
@@ -432,8 +432,8 @@ pub async fn local_status(admin: &Caller) -> Result<NodeStatus> {
     answer.into_inner().nodes.into_iter().next().context("a status without nodes")
 }
 
-/// Runs `rookery init`, which creates the keys, certificates and configuration of all members, and the client package
-/// of the administrator.
+/// Runs `rookery init`, which creates the keys, certificates and configuration of all members, and the administrator's
+/// client package.
 async fn init(folder: &Path, out: &Path, members: &[(String, Addresses)]) -> Result<()> {
     let nodes: Vec<String> = members
         .iter()

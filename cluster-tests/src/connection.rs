@@ -163,7 +163,7 @@ pub async fn connect(
     TlsConnector::from(config).connect(ServerName::IpAddress(address.ip().into()), stream).await
 }
 
-/// Returns a gRPC channel to `address`. It connects on the first call and reconnects after a connection has ended.
+/// Returns a gRPC channel to `address`. It connects on the first call and reconnects if the connection closes.
 ///
 /// # Errors
 /// The key cannot be loaded.

@@ -63,8 +63,8 @@ pub fn nested(depth: usize, innermost: Vec<u8>) -> Vec<u8> {
     (0..depth).fold(innermost, |bags, _| bag(6, &tlv(0x30, &[&bags])))
 }
 
-/// Encodes a PKCS#12 file with one unencrypted part and a MAC that is valid under [`PASSWORD`]. The file states
-/// `rounds` iterations for the MAC, which is always computed with 1.
+/// Encodes a PKCS#12 file with one unencrypted part and a MAC that is valid under [`PASSWORD`]. The file claims
+/// `rounds` MAC iterations, but the MAC is always computed with a single iteration.
 #[must_use]
 pub fn pfx(bags: &[Vec<u8>], rounds: u64) -> Vec<u8> {
     let bags = tlv(0x30, &[&bags.concat()]);

@@ -13,7 +13,7 @@ use tonic::{
     transport::Channel,
 };
 
-/// Timeout of one raw call.
+/// Timeout for one raw call.
 const RAW_CALL_LIMIT: Duration = Duration::from_secs(10);
 /// Maximum number of messages that are read from one response.
 const MESSAGES_MAX: usize = 64;

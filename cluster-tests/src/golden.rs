@@ -1,4 +1,4 @@
-//! Golden files: expected results that were reviewed once. Tests compare their results with them.
+//! Golden files: expected results that have been reviewed by hand. Tests compare their results with them.
 //!
 //! `UPDATE_GOLDEN=1` rewrites the files. Review the differences like code.
 

@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 pub struct Identity {
     /// Name in the test output.
     pub name: String,
-    /// Certificate chain of the handshake, leaf first.
+    /// Certificate chain sent in the handshake, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
     /// Private key of the leaf certificate. It does not match if [`Identity::stolen_by`] created this identity.
     pub key: PrivateKeyDer<'static>,
@@ -182,7 +182,7 @@ fn pem(label: &str, der: &[u8]) -> String {
     text
 }
 
-/// Returns parameters of a client certificate that the cluster accepts.
+/// Returns the parameters for a client certificate that the cluster accepts.
 #[must_use]
 pub fn client_params(name: &str) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
@@ -197,7 +197,7 @@ pub fn client_params(name: &str) -> CertificateParams {
     params
 }
 
-/// Returns parameters of a node certificate for 127.0.0.1.
+/// Returns the parameters for a node certificate for 127.0.0.1.
 ///
 /// # Errors
 /// Never: 127.0.0.1 is a valid address.
@@ -215,7 +215,7 @@ fn random_serial() -> rcgen::SerialNumber {
     rcgen::SerialNumber::from_slice(&serial)
 }
 
-/// Returns the content of the file in a package whose name ends with `ending`.
+/// Returns the content of the package entry whose name ends with `ending`.
 ///
 /// # Errors
 /// There is no such file, or the package is not a zip file.

@@ -11,7 +11,7 @@
 //! | [`node`] | one node: its process, signals, log and folder |
 //! | [`cluster`] | several nodes that form a cluster; all waits have deadlines, and every log is checked at the end |
 //! | [`identity`] | client certificates for tests, including those of attackers |
-//! | [`authenticator`] | computes the codes of a second factor |
+//! | [`authenticator`] | computes second-factor codes |
 //! | [`connection`] | TLS connections and gRPC channels to one node, with a chosen certificate |
 //! | [`browser`] | headless Chromium with a client certificate, and the same pages over plain HTTPS |
 //! | [`caller`] | a gRPC client for one node and one identity, and the authorization decision that a status implies |
@@ -20,7 +20,7 @@
 //! | [`disks`] | power cuts, disks that fail, fill up or stall, and damaged data folders |
 //! | [`machine`] | what the test machine supports, and how a test reports what it had to skip |
 //! | [`markers`] | planted marker strings, and the search for them in every file of a folder |
-//! | [`golden`] | golden files: expected results that were reviewed once |
+//! | [`golden`] | golden files: expected results that have been reviewed by hand |
 //! | [`fault_proxy`] | a proxy that injects network faults, with Toxiproxy's API |
 //! | [`probes`] | calls on open connections while a permission is revoked |
 //! | [`lines`] | clients that keep reconnecting to a node, and the outcome of each request |

@@ -41,7 +41,7 @@ use crate::{
     probes::{Call, Target},
 };
 
-/// Timeout of one request. A request that times out has no decision.
+/// Timeout for one request. A request that times out has no decision.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum size of an HTTP/1.1 response.
 const HTTP1_BYTES_MAX: usize = 64 * 1024;
@@ -214,7 +214,7 @@ impl Session {
     }
 }
 
-/// Reads one response to its end and returns its headers.
+/// Reads one complete response and returns its headers.
 async fn answer_headers(stream: &mut TlsStream<TcpStream>) -> Result<HeaderMap> {
     let mut read = Vec::new();
     let mut headers = None;
@@ -273,10 +273,10 @@ pub struct Watch {
 
 impl Watch {
     /// Opens a session for each of `lines` to each of the nodes at `places`, as `identity`. The sessions keep sending
-    /// requests, with a `pause` between them.
+    /// requests, waiting for `pause` between requests.
     ///
     /// # Errors
-    /// The first request of a session is not allowed.
+    /// The first request of a session is refused.
     pub async fn start(
         cluster: &Cluster,
         places: &[usize],

@@ -1,4 +1,4 @@
-//! Checks the logs of nodes: after a test they may contain no WARN, ERROR or panic that the test did not expect.
+//! Checks node logs: after a test they must contain no WARN, ERROR or panic that the test did not expect.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 /// Warnings that every test accepts, because they are about the machine: its disk is shared with other tests and
 /// programs.
-const OF_THE_MACHINE: [&str; 1] = ["the disk of this node is stalled"];
+const OF_THE_MACHINE: [&str; 1] = ["this node's disk is stalled"];
 
 /// Maximum number of lines reported per log.
 const REPORTED_MAX: usize = 20;

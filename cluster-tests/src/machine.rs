@@ -15,7 +15,7 @@ pub fn not_run(fault: &str, why: &str) {
     let Some(path) = env::var_os("ROOKERY_NOT_RUN") else { return };
     let file = OpenOptions::new().create(true).append(true).open(path);
     if let Ok(mut file) = file {
-        // An error is ignored, because the line was already printed.
+        // Errors are ignored, because the line was already printed.
         let _ = writeln!(file, "{line}");
     }
 }

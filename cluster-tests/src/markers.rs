@@ -1,5 +1,4 @@
-//! Planted marker strings, and the search for them in every file of a folder: no stored client data may be readable on
-//! disk.
+//! Searches every file in a folder for planted marker strings. Stored client data must not be readable on disk.
 
 use std::{fs, io::Read as _, path::Path};
 
@@ -28,12 +27,12 @@ pub struct SearchResult {
     pub files: usize,
     /// Number of bytes read.
     pub bytes: usize,
-    /// Every marker with every file in which it was found.
+    /// One hit for each combination of marker and file.
     pub hits: Vec<Hit>,
 }
 
-/// Searches contents and names of all files below `folder` for `markers`: as UTF-8, UTF-16 in both byte orders, hex in
-/// both cases, and base64 at any alignment in both alphabets.
+/// Searches the contents and names of all files below `folder` for `markers`: as UTF-8, UTF-16 in both byte orders, hex
+/// in both cases, and base64 at any alignment in both alphabets.
 ///
 /// # Errors
 /// A file cannot be read. Files that disappear during the search are skipped.
@@ -100,7 +99,7 @@ fn encodings(marker: &str) -> Vec<Vec<u8>> {
 fn inside_base64(engine: &GeneralPurpose, marker: &str, before: usize) -> Vec<u8> {
     let padded = [vec![0; before], marker.as_bytes().to_vec()].concat();
     let letters = engine.encode(&padded).into_bytes();
-    // A letter encodes six bits. Leave out letters that share bits with the surrounding bytes.
+    // Each character encodes six bits. Omit characters that share bits with the surrounding bytes.
     let (first, end) = ((before * 8).div_ceil(6), padded.len() * 8 / 6);
     letters[first..end].to_vec()
 }

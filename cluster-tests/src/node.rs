@@ -23,7 +23,7 @@ use crate::{
 
 /// Maximum time for a graceful shutdown after SIGTERM (fault F6).
 pub const STOP_LIMIT: Duration = Duration::from_secs(10);
-/// Default data folder, relative to the folder of the node.
+/// Default data folder, relative to the node's folder.
 const DATA: &str = "data";
 /// Environment variable that enables fault points.
 const FAULT_POINTS: &str = "FAILPOINTS";
@@ -51,7 +51,7 @@ impl Addresses {
     }
 }
 
-/// A node of a test: its folder, its addresses, and its process while it runs.
+/// A test node: its folder, its addresses, and its process while it runs.
 pub struct Node {
     /// Node name, such as "n1".
     pub name: String,
@@ -121,8 +121,8 @@ impl Node {
         }
     }
 
-    /// Returns a node that uses a copy of this node's folder, at other addresses. The caller copies the files. This
-    /// works only if the node is the only one of its cluster.
+    /// Returns a node that uses a copy of this node's folder, at different addresses. The caller copies the files. This
+    /// works only if the node is the only member of its cluster.
     #[must_use]
     pub fn copied(&self, folder: &Path, addresses: Addresses) -> Self {
         let mut copy = Self::new(&self.name, folder, addresses, self.identity.clone());
@@ -145,7 +145,7 @@ impl Node {
         self.data.clone()
     }
 
-    /// Uses `folder` as the data folder from the next start on, for example on another file system. Does not move any
+    /// Uses `folder` as the data folder at the next startup, for example on another file system. Does not move any
     /// files.
     pub fn keep_data_in(&mut self, folder: &Path) {
         self.set("node.data", &folder.display().to_string());
@@ -158,7 +158,7 @@ impl Node {
         self.data().join("admin.sock")
     }
 
-    /// Returns the path of the log, which holds the output of all starts.
+    /// Returns the path of the log, which holds the node's output across all restarts.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.folder.join("log.txt")
@@ -177,11 +177,11 @@ impl Node {
         self.environment.push((name, value.to_owned()));
     }
 
-    /// Starts the process without waiting until it is ready. If the previous process has exited unexpectedly, this is
+    /// Starts the process without waiting until it is ready. If the previous process exited unexpectedly, that exit is
     /// recorded for [`Node::take_deaths`].
     ///
     /// # Errors
-    /// The process is running already, or cannot be started.
+    /// The process is already running, or cannot be started.
     pub fn start(&mut self) -> Result<()> {
         anyhow::ensure!(!self.running(), "{} runs already", self.name);
         if let Some(status) = self.died() {
@@ -201,7 +201,7 @@ impl Node {
             .stdout(log.try_clone()?)
             .stderr(log);
         let child = command.spawn().with_context(|| format!("starting {}", self.name))?;
-        // The process id helps to clean up after a test run that was itself killed.
+        // The process ID helps to clean up after a test run that was itself killed.
         fs::write(self.folder.join("pid"), child.id().to_string())?;
         self.process = Some(child);
         Ok(())
@@ -213,14 +213,14 @@ impl Node {
         self.process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Returns the process id while the process is running.
+    /// Returns the process ID while the process is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
     /// Returns the exit status if the process exited unexpectedly: not through [`Node::kill`] or [`Node::stop`], and
-    /// without a caller that waited for the exit.
+    /// with no caller waiting for it to exit.
     #[must_use]
     pub fn died(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(|child| child.try_wait().ok().flatten())
@@ -250,8 +250,8 @@ impl Node {
         format!("{} ended by itself ({status}), with the last words\n{tail}", self.name)
     }
 
-    /// Sends SIGKILL and waits until the process has exited. If it had already exited unexpectedly, this is recorded
-    /// for [`Node::take_deaths`].
+    /// Sends SIGKILL and waits until the process has exited. If it had already exited unexpectedly, that exit is
+    /// recorded for [`Node::take_deaths`].
     ///
     /// # Errors
     /// The process is not running.
@@ -266,10 +266,10 @@ impl Node {
         Ok(())
     }
 
-    /// Sends SIGTERM, waits for the exit and returns the exit code.
+    /// Sends SIGTERM, waits for the process to exit and returns the exit code.
     ///
     /// # Errors
-    /// The process is not running, has exited before, or is still running after [`STOP_LIMIT`].
+    /// The process is not running, has already exited, or is still running after [`STOP_LIMIT`].
     pub async fn stop(&mut self) -> Result<i32> {
         if let Some(status) = self.died() {
             anyhow::bail!(self.told_death(status));
@@ -278,7 +278,7 @@ impl Node {
         self.ended(STOP_LIMIT).await
     }
 
-    /// Waits until the process exits. Returns its exit code, or -1 if a signal ended it.
+    /// Waits until the process exits. Returns its exit code, or -1 if it was killed by a signal.
     ///
     /// # Errors
     /// The process is not running, or does not exit within `limit`.
@@ -328,7 +328,7 @@ impl Node {
         Ok(())
     }
 
-    /// Deletes the data folder, as if the disk had been replaced. The configuration stays.
+    /// Deletes the data folder, as if the disk had been replaced. The configuration is kept.
     ///
     /// # Errors
     /// The node is running, or the folder cannot be deleted.
@@ -337,7 +337,7 @@ impl Node {
         fs::remove_dir_all(self.data()).context("wiping a data folder")
     }
 
-    /// Returns a client of this node that authenticates as `identity`, or without a certificate.
+    /// Returns a client for this node that authenticates as `identity`, or without a certificate.
     ///
     /// # Errors
     /// The key cannot be loaded.
@@ -346,7 +346,7 @@ impl Node {
         Ok(Caller { channel })
     }
 
-    /// Runs a command of the `rookery` binary with this node's configuration and environment.
+    /// Runs a `rookery` command with this node's configuration and environment.
     ///
     /// # Errors
     /// The command does not exit in time.
@@ -373,7 +373,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(child) = &mut self.process {
-            // Fails if the process has exited already, which is fine.
+            // Fails if the process has already exited, which is fine.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -418,10 +418,10 @@ mod tests {
         assert!(told.len() == 1 && told[0].contains("n1 ended by itself"), "{told:?}");
         assert_eq!(node.take_deaths(), Vec::<String>::new());
         let mut node = dead(folder.path());
-        node.kill().unwrap(); // The process has exited already.
+        node.kill().unwrap(); // The process has already exited.
         assert_eq!(node.take_deaths().len(), 1);
         let mut node = dead(folder.path());
-        assert_eq!(node.ended(STOP_LIMIT).await.unwrap(), 1); // An exit that is waited for is expected.
+        assert_eq!(node.ended(STOP_LIMIT).await.unwrap(), 1); // An awaited exit counts as expected.
         assert_eq!(node.take_deaths().len(), 0);
     }
 

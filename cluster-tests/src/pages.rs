@@ -13,7 +13,7 @@ use crate::{identity::Identity, node::Node};
 /// Maximum size of a page.
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Start of the session cookie: its name and `=`.
+/// Prefix of the session cookie: its name and `=`.
 const SESSION: &str = "__Host-rookery-session=";
 
 /// A browser that is connected to one node.
@@ -91,7 +91,7 @@ impl Browser {
         self.ask("GET", path, &[("sec-fetch-site", "same-origin")], "").await
     }
 
-    /// Submits a form of a page on the same node.
+    /// Submits a form from a page on the same node.
     ///
     /// # Errors
     /// There is no response.

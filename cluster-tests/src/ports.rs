@@ -1,7 +1,7 @@
 //! Listening ports, reserved so that tests on one machine do not collide.
 //!
-//! The ports are below the kernel's range for outgoing connections, so that no connection takes the port of a node that
-//! restarts. A test owns a block of ports while it holds the lock on the block's file.
+//! The ports are below the kernel's ephemeral range, so that no outgoing connection can take a node's port while the
+//! node restarts. A test owns a block of ports while it holds the lock on the block's file.
 
 use std::{
     fs::File,
@@ -14,7 +14,7 @@ const FIRST: u16 = 12_000;
 const BLOCK: u16 = 40;
 const BLOCKS: u16 = 400;
 
-/// A block of ports of 127.0.0.1, reserved until it is dropped.
+/// A block of ports on 127.0.0.1, reserved until it is dropped.
 #[derive(Debug)]
 pub struct Ports {
     next: u16,
@@ -42,7 +42,7 @@ impl Ports {
         bail!("all {BLOCKS} blocks of test ports are held")
     }
 
-    /// Returns the next free port of the block.
+    /// Returns the next free port in the block.
     ///
     /// # Errors
     /// The block has no free port left.

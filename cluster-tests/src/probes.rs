@@ -39,23 +39,23 @@ pub enum Call {
     Write,
     /// Reads the cluster topology. Every registered certificate may do this.
     Topology,
-    /// Lists certificates. This requires the clearance Operator or higher.
+    /// Lists certificates. This requires Operator clearance or higher.
     Certificates,
-    /// Lists join tokens. This requires the clearance Cluster Admin.
+    /// Lists join tokens. This requires Cluster Admin clearance.
     JoinTokens,
 }
 
 /// The document that probers read. They write to another document in the same database.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
-    /// Database of the document.
+    /// Database that contains the document.
     pub database: &'a str,
-    /// Id of the document.
+    /// ID of the document.
     pub id: &'a str,
 }
 
 impl Call {
-    /// Returns a readable name of the call.
+    /// Returns a readable name for the call.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -97,7 +97,7 @@ impl Call {
     }
 }
 
-/// One call of a prober.
+/// One call made by a prober.
 #[derive(Debug)]
 struct Probe {
     start: Instant,
@@ -116,11 +116,12 @@ pub struct ProbeResult {
     pub took: Duration,
 }
 
-/// Repeats `calls` on every node as `identity` while `revoke` runs. Each prober must be allowed before the revocation.
-/// Each call that starts after the acknowledgement must be refused, and each prober must get one of `reasons`.
+/// Repeats `calls` on every node as `identity` while `revoke` runs. Each prober's call must succeed before the
+/// revocation. Each call that starts after the acknowledgement must be refused, and each prober must get one of
+/// `reasons`.
 ///
 /// # Errors
-/// A call was allowed after the acknowledgement, or failed for another reason.
+/// A call was allowed after the acknowledgement, or failed for a different reason.
 pub async fn through(
     cluster: &Cluster,
     identity: &Identity,

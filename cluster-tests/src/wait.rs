@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-/// Pause between two attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Repeats `attempt` until it succeeds or `limit` has passed.

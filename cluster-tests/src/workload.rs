@@ -1,8 +1,8 @@
 //! Writers that record which writes were acknowledged, and the check that none of them is lost.
 //!
-//! Each value is written once, under its own id and with its own request id. A write without a response is retried on
-//! the next node with the same request id, until it is acknowledged or the load ends. If the load ends first, the
-//! outcome is unknown: the document may or may not exist.
+//! Each value is written once, under its own ID and with its own request ID. A write without a response is retried on
+//! the next node with the same request ID, until it is acknowledged or the workload stops. If the workload stops first,
+//! the outcome is unknown: the document may or may not exist.
 
 use std::{
     collections::BTreeMap,
@@ -20,9 +20,9 @@ use tonic::Code;
 
 use crate::caller::{Caller, put_request};
 
-/// Timeout of one attempt, after which the writer tries the next node.
+/// Timeout for one attempt, after which the writer tries the next node.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
-/// Pause after a failed attempt.
+/// Backoff after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Running writers.
@@ -40,12 +40,12 @@ struct Ack {
     at: Instant,
 }
 
-/// The acknowledged writes of a load.
+/// The acknowledged writes of a workload.
 #[derive(Debug, Default)]
 pub struct AcknowledgedWrites {
-    /// Documents of all acknowledged writes, by id.
+    /// Documents of all acknowledged writes, by ID.
     pub documents: BTreeMap<String, String>,
-    /// Longest time between two successive acknowledgements, over all writers together.
+    /// Longest time between two successive acknowledgements, across all writers.
     pub longest_gap: Duration,
 }
 
@@ -90,7 +90,7 @@ impl Load {
         .await
     }
 
-    /// Stops the load and returns the acknowledged writes.
+    /// Stops the workload and returns the acknowledged writes.
     ///
     /// # Errors
     /// A writer got an error that a retry cannot fix.
@@ -160,7 +160,7 @@ impl AcknowledgedWrites {
     /// byte for byte.
     ///
     /// # Errors
-    /// Documents are missing or changed. The error lists the first ones.
+    /// Documents are missing or changed. The error lists the first few.
     pub async fn check(&self, caller: &Caller, database: &str) -> Result<()> {
         let stored = read_all(caller, database, "load/").await?;
         let lost: Vec<_> = self
@@ -180,7 +180,7 @@ impl AcknowledgedWrites {
     }
 }
 
-/// Reads every document whose id starts with `prefix`, page by page.
+/// Reads every document whose ID starts with `prefix`, page by page.
 ///
 /// # Errors
 /// A call fails, or a document is not valid UTF-8.

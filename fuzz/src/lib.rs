@@ -1,4 +1,4 @@
-//! Shared code of the fuzz programs. The fuzz targets themselves are in `rookery::fuzzing`.
+//! Code shared by the fuzz programs. The fuzz targets themselves are in `rookery::fuzzing`.
 
 #![allow(missing_docs)]
 
@@ -7,7 +7,7 @@ use std::{env, fs, path::Path};
 pub use libfuzzer_sys::fuzz_target;
 use rookery::fuzzing::{self, Target};
 
-/// Defines the fuzz program of one target.
+/// Defines the fuzz program for one target.
 #[macro_export]
 macro_rules! program {
     ($name:literal) => {
@@ -28,7 +28,7 @@ pub fn target(name: &str) -> &'static Target {
     fuzzing::target(name).expect("a target of this name")
 }
 
-/// Writes the seed inputs of a target to the folder in the environment variable `FUZZ_SEEDS`, before libFuzzer reads
+/// Writes a target's seed inputs to the folder named by the environment variable `FUZZ_SEEDS`, before libFuzzer reads
 /// that folder. Does nothing if the variable is not set.
 pub fn write_seeds(name: &str) {
     let Some(folder) = env::var_os("FUZZ_SEEDS") else { return };

@@ -1,4 +1,5 @@
-//! Benchmarks of certificates: generating and packaging them, signing a certificate request, and opening a PFX file.
+//! Certificate benchmarks: generating and packaging certificates, signing a certificate request, and opening a PFX
+//! file.
 
 // criterion's macros create undocumented functions, and a benchmark may panic.
 #![allow(missing_docs, clippy::unwrap_used)]

@@ -1,4 +1,4 @@
-//! Benchmarks of authorization: finding the certificate in the registry, and the access decision.
+//! Authorization benchmarks: looking up the certificate in the registry, and making the access decision.
 
 #![allow(missing_docs)] // criterion's macros create undocumented functions.
 

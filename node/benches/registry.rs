@@ -21,7 +21,7 @@ const CERTIFICATES: u64 = 100_000;
 const DATABASES: u64 = 200;
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const DAY: i64 = 86_400_000;
-/// The page size of the command line.
+/// The page size that the CLI uses.
 const PAGE: usize = 100;
 
 /// Returns a record with 700 bytes of DER, the size of an ECDSA certificate.

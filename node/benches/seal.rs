@@ -1,4 +1,4 @@
-//! Benchmarks of encryption: encrypting and decrypting records, encrypting file frames, and writing through all layers.
+//! Encryption benchmarks: encrypting and decrypting records, encrypting file frames, and writing through all layers.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

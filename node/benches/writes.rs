@@ -1,5 +1,5 @@
-//! Benchmarks of the CPU time for appending, applying and writing database entries, and how much of it is spent on
-//! counting documents. Documents are overwritten either with the same length (the counts do not change) or with another
+//! Measures the CPU time for appending, applying and writing database entries, and how much of it is spent on counting
+//! documents. Documents are overwritten either with the same length (the counts do not change) or with a different
 //! length (two more records are written).
 
 #![allow(missing_docs)] // criterion's macros create undocumented functions.
@@ -92,8 +92,8 @@ fn on_processor() -> Duration {
 
 fn writes(c: &mut Criterion) {
     let mut group = c.benchmark_group("writes, CPU time");
-    // A sample has 64 entries, in one batch or in 64 batches. This takes long enough for a clock with a few hundred
-    // ticks per second.
+    // A sample has 64 entries, in one batch or in 64 batches. That is long enough to measure with a clock that has only
+    // a few hundred ticks per second.
     for (entries, batches) in [(1, 64), (64, 1)] {
         let mut databases = [Database::open(), Database::open()];
         // The document length either stays the same or changes in each round.
@@ -108,7 +108,7 @@ fn writes(c: &mut Criterion) {
                 b.iter_custom(|times| {
                     let mut spent = Duration::ZERO;
                     for _ in 0..times {
-                        // Run both variants alternately, so that other load on the machine affects both.
+                        // Alternate between the two variants, so that other load on the machine affects both.
                         for (which, more) in mores.into_iter().enumerate() {
                             let before = on_processor();
                             for _ in 0..batches {

@@ -6,7 +6,7 @@ use crate::names::Timestamp;
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// Returns the time of the wall clock. It may jump, so use it only for dates.
+    /// Returns the wall-clock time. It may jump, so use it only for dates.
     fn wall(&self) -> Timestamp;
     /// Returns the time since boot, including suspend (`CLOCK_BOOTTIME`). Use it for leases.
     fn boot(&self) -> Duration;

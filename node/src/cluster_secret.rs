@@ -8,7 +8,7 @@
 //! 1. If there is no secret yet, the first node that needs one creates and proposes it. If several nodes do this, the
 //!    first proposal in the log wins.
 //! 2. A new member registers its sealing key. The leader then encrypts the secret for the new member
-//!    ([`Secrets::tend`]). If the leader does not have the secret, any member that has it does this.
+//!    ([`Secrets::tend`]). If the leader does not have the secret, any member that has it takes over.
 //! 3. A removed node still knows the secret. The members therefore create a new secret, re-encrypt everything with it,
 //!    and delete the old one. The removed node can still decrypt data that it copied before its removal, but nothing
 //!    newer.
@@ -32,17 +32,17 @@ use crate::{
     names::Thumbprint,
 };
 
-/// Purpose for which the secret is encrypted for a node (HPKE). It can be decrypted only with the same purpose.
+/// The HPKE purpose label used to encrypt the secret for a node. Decryption requires the same label.
 const PURPOSE: &str = "cluster secret";
-/// Purpose for which second factors are encrypted with the cluster secret.
+/// The purpose label used to encrypt second factors with the cluster secret.
 const SECOND_FACTOR: &str = "second factor";
 /// Maximum number of second factors that are re-encrypted in one round.
 const RESEALED_AT_ONCE: usize = 64;
 
-/// The reason why this node cannot use the cluster secret.
+/// Why this node cannot use the cluster secret.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The secret is not encrypted for this node yet.
+    /// The secret has not been encrypted for this node yet.
     #[error("cluster secret {0} has not been shared with this node yet")]
     NotSealedHere(u64),
     /// The secret cannot be decrypted, or the random number generator failed.
@@ -129,7 +129,7 @@ impl<'a> Secrets<'a> {
         registry: &Registry,
         record: &ClusterSecretRecord,
     ) -> Result<ClusterSecret, Error> {
-        // This node may not know its own id yet, so it finds its record by the sealing key.
+        // This node may not know its own ID yet, so it finds its record by the sealing key.
         let own = self.sealing.public();
         let nodes = registry.nodes().filter(|node| node.sealing_key == own.as_bytes());
         for node in nodes {
@@ -141,7 +141,7 @@ impl<'a> Secrets<'a> {
         Err(Error::NotSealedHere(record.key_id))
     }
 
-    /// Creates a secret that replaces `replaces` and proposes it. It is not an error if another node was first.
+    /// Creates and proposes a successor to the secret `replaces`. Losing the race to another node is not an error.
     async fn make(
         &self,
         registry: &Registry,
@@ -166,7 +166,7 @@ impl<'a> Secrets<'a> {
         }
     }
 
-    /// Performs one round of steps 2 and 3 in the description of this module.
+    /// Performs one round of steps 2 and 3 from the module documentation.
     ///
     /// # Errors
     /// Returns an [`Error`] if a step failed. The next round retries it.

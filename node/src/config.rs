@@ -1,8 +1,8 @@
 //! The configuration of a node: `rookery.toml`, then `ROOKERY_SECTION__KEY`, then `--set`, validated as a whole.
 //!
-//! A later layer overrides an earlier one, and [`Loaded::origin`] returns the layer of each value. Relative paths in
-//! all layers are resolved from the folder of the file. [`Config`] never contains a secret, only the file, variable or
-//! command that provides it.
+//! A later layer overrides an earlier one, and [`Loaded::origin`] returns the layer that each value came from. Relative
+//! paths in all layers are resolved against the configuration file's folder. [`Config`] never contains a secret, only
+//! the file, variable or command that provides it.
 //!
 //! | step | what it does | what it rejects |
 //! | --- | --- | --- |
@@ -31,9 +31,9 @@ use crate::{
 
 /// Prefix of the environment variables.
 const ENV_PREFIX: &str = "ROOKERY_";
-/// Separator between section and key in the name of a variable.
+/// Separator between section and key in an environment variable name.
 const ENV_SEPARATOR: &str = "__";
-/// Longest configuration or formation file in bytes.
+/// Maximum size of a configuration or formation file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Keys that select the master key. Exactly one of them must be set.
 const MASTER_KEY_KEYS: [&str; 6] = [
@@ -62,15 +62,15 @@ pub struct Config {
     pub tls: Tls,
     /// Source of the master key.
     pub encryption: Encryption,
-    /// Settings of the data folder.
+    /// Data folder settings.
     pub storage: Storage,
     /// The formation file, for creating a cluster with all its nodes at once.
     pub formation: FormationSource,
-    /// Settings for individual peers, by node id or name.
+    /// Settings for individual peers, by node ID or name.
     pub peers: BTreeMap<String, Peer>,
-    /// Timing of the Raft groups.
+    /// Raft timing settings.
     pub raft: Raft,
-    /// Freshness of the registry, and other settings for access decisions.
+    /// Registry freshness and other authorization settings.
     pub authorization: Authorization,
     /// Rate limits for clients.
     pub clients: Clients,
@@ -126,15 +126,16 @@ pub struct Advertise {
 pub struct Tls {
     /// The node's certificate in PEM, optionally followed by its chain.
     pub certificate: PathBuf,
-    /// The private key of the certificate in PEM, mode 0600.
+    /// The certificate's private key in PEM, mode 0600.
     pub key: PathBuf,
-    /// A PKCS#12 file with certificate and key, mode 0600. Replaces `certificate` and `key`.
+    /// A PKCS#12 file with the certificate and key, mode 0600. Replaces `certificate` and `key`.
     pub pfx: Option<PathBuf>,
-    /// A file with the password of `pfx`, mode 0600. Not set: there is no password.
+    /// A file with the password for `pfx`, mode 0600. Leave unset if there is no password.
     pub pfx_password_file: Option<PathBuf>,
-    /// A command with its arguments that prints certificate and key in PEM within 30 s. Replaces all files.
+    /// A command (with arguments) that prints the certificate and key in PEM within 30 s. Used instead of the files
+    /// above.
     pub certificate_exec: Option<Vec<String>>,
-    /// The CA with which clients verify this node. It is included in generated certificate packages.
+    /// The CA that clients use to verify this node. It is included in generated certificate packages.
     pub ca: Option<PathBuf>,
     /// Also accept TLS 1.2 on the client listener.
     pub tls12: bool,
@@ -148,13 +149,13 @@ pub struct Encryption {
     pub master_key_file: Option<PathBuf>,
     /// The name of an environment variable with 64 hex digits.
     pub master_key_env: Option<String>,
-    /// A command with its arguments that prints 32 raw bytes or 64 hex digits within 30 s.
+    /// A command (with arguments) that prints 32 raw bytes or 64 hex digits within 30 s.
     pub master_key_exec: Option<Vec<String>>,
     /// A file with a passphrase, mode 0600.
     pub master_passphrase_file: Option<PathBuf>,
-    /// A command with its arguments that prints the passphrase within 30 s.
+    /// A command (with arguments) that prints the passphrase within 30 s.
     pub master_passphrase_exec: Option<Vec<String>>,
-    /// Prompt for the passphrase on the terminal of `rookery start`.
+    /// Prompt for the passphrase on the terminal when `rookery start` runs.
     pub master_passphrase_prompt: bool,
     /// Section `[encryption.next]`: the source of the next master key for `rookery keys rotate --master`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -204,17 +205,17 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Raft {
-    /// Interval between the heartbeats of a leader.
+    /// Interval between leader heartbeats.
     pub heartbeat_ms: u64,
-    /// Shortest time without a heartbeat after which a follower starts an election.
+    /// Minimum time without a heartbeat before a follower starts an election.
     pub election_timeout_min_ms: u64,
-    /// Longest time without a heartbeat after which a follower starts an election.
+    /// Maximum time without a heartbeat before a follower starts an election.
     pub election_timeout_max_ms: u64,
-    /// Number of entries after the last snapshot that trigger the next one.
+    /// Number of entries since the last snapshot at which a new snapshot is taken.
     pub snapshot_after_entries: u64,
     /// How long a node keeps log entries that a snapshot already contains. A leader also keeps entries for a follower
-    /// for this long after its last answer. A follower that returns within this time gets entries; later it gets a
-    /// snapshot.
+    /// for this long after the follower's last response. A follower that returns within this time catches up from the
+    /// log; otherwise it receives a snapshot.
     pub hold_entries_ms: u64,
     /// Time without write attempts after which a database stops its heartbeats. 0: never.
     pub idle_ms: u64,
@@ -252,9 +253,9 @@ pub struct Authorization {
     pub well_known_admins: Vec<String>,
     /// How often this node reports to the cluster which certificates it has accepted, in milliseconds.
     pub last_used_interval_ms: u64,
-    /// Whether validity dates are checked with a time that is never earlier than the last checkpoint of the audit log.
-    /// Expired certificates are then refused even if all clocks were set back. Set it to false to recover a cluster if
-    /// all its clocks were temporarily set to the future.
+    /// Whether to use the time of the last audit log checkpoint as a lower bound on the current time when checking
+    /// validity dates. Expired certificates are then refused even if all clocks are set back. Set this to false to
+    /// recover a cluster whose clocks were all temporarily set to a future date.
     pub log_time_floor: bool,
 }
 
@@ -314,7 +315,7 @@ impl Authorization {
     }
 }
 
-/// Section `[clients]`: rate limits of this node for each certificate. 0: no limit.
+/// Section `[clients]`: per-certificate rate limits on this node. 0: no limit.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clients {
@@ -419,7 +420,7 @@ pub struct Problem {
     pub origin: Origin,
     /// The dotted key.
     pub key: String,
-    /// What is wrong, as text that follows the key.
+    /// What is wrong, worded to follow the key in the message.
     pub problem: String,
     /// How to fix it.
     pub advice: String,
@@ -436,7 +437,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The reason why the configuration could not be loaded.
+/// Why the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
@@ -453,7 +454,7 @@ pub enum Error {
     Parse {
         /// The file.
         path: PathBuf,
-        /// The message of the parser, with line and column.
+        /// The parser's message, with line and column.
         message: String,
     },
     /// Some values are invalid.
@@ -468,9 +469,9 @@ fn lines(problems: &[Problem]) -> String {
 /// The layers that override the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Overrides {
-    /// The environment. Only variables with the name `ROOKERY_SECTION__KEY` are used.
+    /// The environment. Only variables of the form `ROOKERY_SECTION__KEY` are used.
     pub env: Vec<(String, String)>,
-    /// Assignments in the form `section.key=value`, from the option `--set`.
+    /// Assignments in the form `section.key=value`, from the `--set` option.
     pub set: Vec<String>,
 }
 
@@ -484,7 +485,7 @@ impl Overrides {
         Self { env, set: set.to_vec() }
     }
 
-    /// Returns a copy without variables that are not used, because some of them contain secrets.
+    /// Returns a copy without the unused variables, which may contain secrets.
     fn relevant(&self) -> Self {
         let looked_at = |(name, _): &&(String, String)| {
             name.strip_prefix(ENV_PREFIX).is_some_and(|rest| rest.contains(ENV_SEPARATOR))
@@ -533,7 +534,7 @@ pub fn parse(text: &str, path: &Path, overrides: &Overrides) -> Result<Loaded, E
         path: path.to_owned(),
         message: e.to_string().trim_end().to_owned(),
     };
-    // Parse the text as `Config` first, because these errors contain the line number.
+    // Parse the text as `Config` first, because errors from this step include line numbers.
     toml::from_str::<Config>(text).map_err(unparsable)?;
     let mut table: toml::Table = toml::from_str(text).map_err(unparsable)?;
     let mut origins = BTreeMap::new();
@@ -608,7 +609,7 @@ fn typed(key: &str, text: &str) -> Result<toml::Value, String> {
     }
 }
 
-/// Sets a value in the tree. A master key source replaces the sources of lower layers.
+/// Sets a value in the tree. A master key source replaces any source set in lower layers.
 fn set(
     table: &mut toml::Table,
     origins: &mut BTreeMap<String, Origin>,
@@ -663,7 +664,9 @@ fn walk(prefix: &str, table: &toml::Table, visit: &mut dyn FnMut(&str, &toml::Va
 fn read_bounded(path: &Path) -> std::io::Result<String> {
     let length = std::fs::metadata(path)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(std::io::Error::other(format!("the file is too large ({length} bytes)")));
+        return Err(std::io::Error::other(format!(
+            "the file is too large: {length} bytes (maximum {FILE_BYTES_MAX})"
+        )));
     }
     std::fs::read_to_string(path)
 }
@@ -675,7 +678,7 @@ impl Config {
         self.node.data.join("admin.sock")
     }
 
-    /// Returns the configured address for connecting to a peer, by its id or name.
+    /// Returns the configured address for connecting to a peer, by its ID or name.
     #[must_use]
     pub fn dial(&self, id: u64, name: &str) -> Option<&str> {
         let peer = self.peers.get(&id.to_string()).or_else(|| self.peers.get(name))?;
@@ -712,8 +715,8 @@ impl Config {
         if let Some(ca) = &self.tls.ca {
             look("tls.ca", ca, false);
         }
-        // If a next source is configured, the data folder may already use the next key. Only the start of the node
-        // shows which key is needed, so the current file may be missing.
+        // If a next source is configured, the data folder may already use the next key. Which key is needed is only
+        // known at startup, so the current key file is allowed to be missing.
         let current = self.encryption.files().filter(|_| self.encryption.next.is_none());
         for (key, file) in current {
             look(key, file, true);
@@ -914,7 +917,7 @@ fn file_problem(path: &Path, secret: bool) -> Option<(String, String)> {
 /// Splits `host:port`. An IPv6 address must be in brackets, which are removed.
 ///
 /// # Errors
-/// The problem, as text that follows the key.
+/// The problem, worded to follow the key in the message.
 pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let (host, port) = address.rsplit_once(':').ok_or("has no port")?;
     let port = match port.parse::<u16>() {
@@ -946,7 +949,7 @@ pub enum MasterKeySource<'a> {
     Exec(&'a [String]),
     /// A passphrase in a file.
     PassphraseFile(&'a Path),
-    /// A passphrase from a command with its arguments.
+    /// A passphrase printed by a command (program and arguments).
     PassphraseExec(&'a [String]),
     /// A passphrase that the user types.
     PassphrasePrompt,

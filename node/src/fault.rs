@@ -1,15 +1,15 @@
 //! Fault points: places where a test can kill, fail or delay a node, before or after a critical step.
 //!
-//! The environment variable `FAILPOINTS` sets the actions, in the syntax of the crate `fail`. Example:
+//! The environment variable `FAILPOINTS` sets the actions, using the `fail` crate's syntax. Example:
 //! `FAILPOINTS="log-append-after=3*off->return(kill);purge-before=sleep(50)"`. Actions with `return`:
 //!
 //! | action | effect |
 //! | --- | --- |
-//! | `return(kill)` | the process ends as with `kill -9`: no destructors run, nothing is flushed |
+//! | `return(kill)` | the process exits as with `kill -9`: no destructors run, nothing is flushed |
 //! | `return(eio)`, `return(enospc)` | the step fails with this operating system error |
-//! | `return` | the step fails with an error without an error number |
+//! | `return` | the step fails with a generic error (no errno) |
 //!
-//! `panic`, `sleep(ms)`, `delay(ms)`, `pause` and `off` work as in the crate `fail`. Without the cargo feature
+//! `panic`, `sleep(ms)`, `delay(ms)`, `pause` and `off` work as in the `fail` crate. Without the cargo feature
 //! `fault-points`, a fault point is the constant `Ok(())`. A release build with the feature does not compile.
 
 use std::io;
@@ -158,7 +158,7 @@ mod armed {
         }
     }
 
-    /// Ends the process like SIGKILL: no further code runs.
+    /// Terminates the process like SIGKILL: no further code runs.
     fn end_at_once() -> ! {
         let own = rustix::process::getpid();
         // If the signal cannot be sent, `abort` is the closest alternative.

@@ -10,12 +10,12 @@ use std::{fmt::Display, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// What happens to a job when the node stops.
+/// What happens to a job when the node shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AtEnd {
     /// The job is cancelled immediately, even in the middle of its work.
     Drop,
-    /// The job watches its cancellation token and finishes by itself.
+    /// The job watches its cancellation token and finishes on its own.
     Finish,
 }
 
@@ -25,9 +25,9 @@ pub struct Job<T: 'static> {
     pub name: &'static str,
     /// When the job runs.
     pub when: &'static str,
-    /// What happens to the job when the node stops.
+    /// What happens to the job when the node shuts down.
     pub at_end: AtEnd,
-    /// The function of the job.
+    /// The function that runs the job.
     pub run: fn(Arc<T>, CancellationToken) -> BoxFuture<'static, ()>,
 }
 
@@ -52,7 +52,7 @@ impl Jobs {
         }
     }
 
-    /// Starts one more task, which is stopped together with the jobs.
+    /// Starts an additional task, which is stopped together with the jobs.
     pub fn spawn(
         &self,
         name: &'static str,
@@ -83,7 +83,7 @@ impl Jobs {
         self.stop.is_cancelled()
     }
 
-    /// Stops all jobs and waits until they have ended, for at most `patience`.
+    /// Stops all jobs and waits up to `patience` for them to exit.
     pub async fn end(&self, patience: Duration) {
         self.stop.cancel();
         self.tasks.close();
@@ -91,7 +91,8 @@ impl Jobs {
     }
 }
 
-/// Runs `round` immediately, and again after each pause. Errors are logged. The next round is the retry.
+/// Runs `round` immediately and then repeatedly, sleeping for `pause` in between. Errors are logged, and the next round
+/// acts as the retry.
 pub async fn every<F, E: Display>(pause: Duration, mut round: impl FnMut() -> F)
 where
     F: Future<Output = Result<(), E>>,

@@ -13,7 +13,7 @@ use crate::limits;
 pub struct Invalid {
     /// The kind of value, such as "database name".
     pub what: &'static str,
-    /// The violated rule, as text that follows `what`.
+    /// The violated rule, worded to follow `what` in the message.
     pub why: String,
 }
 
@@ -27,15 +27,15 @@ impl Invalid {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(pub i64);
 
-/// The id of a node. Allocated from the log and never reused.
+/// The ID of a node. Allocated from the log and never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u64);
 
-/// The id of a database. Allocated from the log and never reused, not even for a database with the same name.
+/// The ID of a database. Allocated from the log and never reused, not even for a database with the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DatabaseId(pub u64);
 
-/// The id of a Raft group: the cluster group, or the group of one database.
+/// The ID of a Raft group: the cluster group, or the group of one database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);
 
@@ -154,7 +154,7 @@ fn thumbprint_digits(text: &str) -> Result<String, Invalid> {
     Ok(digits.to_ascii_lowercase())
 }
 
-/// A prefix of a thumbprint: 1 to 64 hex digits.
+/// A thumbprint prefix: 1 to 64 hex digits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ThumbprintPrefix(String);
 
@@ -210,7 +210,7 @@ macro_rules! sixteen_bytes {
         pub struct $name([u8; 16]);
 
         impl $name {
-            /// Creates an id from its 16 bytes.
+            /// Creates an ID from its 16 bytes.
             ///
             /// # Errors
             /// The length is not 16 bytes.
@@ -237,7 +237,7 @@ macro_rules! sixteen_bytes {
 }
 
 sixteen_bytes!(
-    /// An idempotency key of a client. A retry with the same key is applied only once.
+    /// A client's idempotency key. A request that is retried with the same key is applied only once.
     RequestId, "request ID"
 );
 sixteen_bytes!(
@@ -246,7 +246,7 @@ sixteen_bytes!(
 );
 
 impl RequestId {
-    /// Returns a new random id (UUID version 7).
+    /// Returns a new random ID (UUID version 7).
     #[must_use]
     pub fn random() -> Self {
         Self(*uuid::Uuid::now_v7().as_bytes())
@@ -367,7 +367,7 @@ macro_rules! text_name {
 }
 
 text_name!(
-    /// A document id: 1 to 512 bytes of UTF-8 without control characters.
+    /// A document ID: 1 to 512 bytes of UTF-8 without control characters.
     DocumentId
 );
 text_name!(
@@ -384,10 +384,10 @@ text_name!(
 );
 
 impl DocumentId {
-    /// Parses an id.
+    /// Parses an ID.
     ///
     /// # Errors
-    /// The first rule that the id violates.
+    /// The first rule that the ID violates.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         const WHAT: &str = "document ID";
         if text.is_empty() {

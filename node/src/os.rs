@@ -1,4 +1,4 @@
-//! System calls that the standard library does not offer: the user, the open files limit, commands and terminals.
+//! System calls that the standard library does not offer: the user, the open file limit, commands and terminals.
 
 use std::io;
 
@@ -6,7 +6,7 @@ pub mod allocator;
 pub mod command;
 pub mod terminal;
 
-/// Returns the effective user id of this process.
+/// Returns the effective user ID of this process.
 #[must_use]
 #[allow(unsafe_code)]
 pub fn effective_user() -> u32 {
@@ -14,7 +14,7 @@ pub fn effective_user() -> u32 {
     unsafe { libc::geteuid() }
 }
 
-/// The limit of open files for this process.
+/// This process's open file limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenFilesLimit {
     /// The current limit.
@@ -23,21 +23,21 @@ pub struct OpenFilesLimit {
     pub hard: u64,
 }
 
-/// Returns the limit of open files (`RLIMIT_NOFILE`). Sockets count as files.
+/// Returns the open file limit (`RLIMIT_NOFILE`). Sockets count as files.
 ///
 /// # Errors
 /// The system call failed.
 #[allow(unsafe_code)]
 pub fn open_files_limit() -> io::Result<OpenFilesLimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` lives through the call, which fills it.
+    // SAFETY: `limit` outlives the call, which writes to it.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(OpenFilesLimit { soft: limit.rlim_cur, hard: limit.rlim_max })
 }
 
-/// Raises the soft limit of open files to `wanted`, or to the hard limit if that is lower. Never lowers it.
+/// Raises the soft open file limit to `wanted`, or to the hard limit if that is lower. Never lowers it.
 ///
 /// # Errors
 /// A system call failed; the limit is unchanged.
@@ -49,26 +49,27 @@ pub fn raise_open_files_limit(wanted: u64) -> io::Result<OpenFilesLimit> {
         return Ok(before);
     }
     let limit = libc::rlimit { rlim_cur: soft, rlim_max: before.hard };
-    // SAFETY: `limit` lives through the call and is only read.
+    // SAFETY: `limit` outlives the call and is only read.
     if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } != 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(OpenFilesLimit { soft, ..before })
 }
 
-/// Configures the allocator to return the memory of large messages to the system.
+/// Configures the allocator to return the memory used by large messages to the system.
 ///
 /// By default, glibc increases its threshold for separately mapped blocks to the size of the largest freed block, up to
-/// 32 MiB. Large blocks are then allocated on the heaps of the threads, which keep the memory. Call this function
-/// before threads are started.
+/// 32 MiB. Large blocks are then allocated on per-thread heaps, which hold on to the memory. Call this function before
+/// threads are started.
 #[allow(unsafe_code)]
 pub fn return_freed_memory() {
     #[cfg(target_env = "gnu")]
     for (parameter, bytes) in [
-        (libc::M_MMAP_THRESHOLD, 256 * 1024), // Blocks from this size are mapped separately.
+        (libc::M_MMAP_THRESHOLD, 256 * 1024), // Blocks this size or larger are mapped separately.
         (libc::M_TRIM_THRESHOLD, 1024 * 1024), // Free memory that is kept at the end of a heap.
     ] {
-        // SAFETY: mallopt takes two integers and touches no memory of ours. If it refuses one, the default stays.
+        // SAFETY: mallopt takes two integers and touches no memory of ours. If it rejects a setting, the default
+        // remains in effect.
         unsafe { libc::mallopt(parameter, bytes) };
     }
 }

@@ -1,21 +1,21 @@
-//! Keeps the results of requests, which makes requests idempotent. Also defines the parts of a log entry that all state
-//! machines share: author, time, refusals.
+//! Stores request results to make requests idempotent. Also defines the parts of a log entry that all state machines
+//! share: author, time, refusals.
 //!
-//! A client that receives no answer retries with the same request id. Only the first entry with this id is applied. Its
-//! result, even a refusal, is kept and returned for all later entries with the same id. It is stored with a digest of
-//! the author and the command: if a request id is reused for another command, that command is refused and does not get
-//! the wrong result.
+//! A client that receives no response retries with the same request ID. Only the first entry with this ID is applied.
+//! Its result, even a refusal, is kept and returned for all later entries with the same ID. It is stored with a digest
+//! of the author and the command: if a request ID is reused for a different command, that command is refused instead of
+//! getting the wrong result.
 //!
 //! A result is kept for an hour if the command wrote one document, and for 24 hours otherwise. This is measured by the
-//! wall clocks of the leaders, which may jump, so every result is also kept for a minimum number of entries. Otherwise
-//! a late copy of a request could be applied again and restore a right that was revoked in the meantime.
+//! leaders' wall clocks, which may jump, so every result is also kept for a minimum number of entries. Otherwise a
+//! delayed duplicate of a request could be applied again and restore a permission that was revoked in the meantime.
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `70` request id (16 bytes) | `KeptResult` |
-//! | `71` log time (8 bytes, sign flipped, big endian) request id | empty; finds the oldest results for pruning |
+//! | `70` request ID (16 bytes) | `KeptResult` |
+//! | `71` log time (8 bytes, sign flipped, big endian) request ID | empty; finds the oldest results for pruning |
 //!
-//! **Invariant:** only the time of the entry is used, never a local clock. All replicas therefore delete the same
+//! **Invariant:** only the entry's timestamp is used, never a local clock. All replicas therefore delete the same
 //! results at the same entry.
 
 use std::ops::{Bound, ControlFlow};
@@ -44,8 +44,8 @@ pub fn is_supported(version: u32) -> bool {
 const RESULT: u8 = 0x70;
 const RESULT_BY_TIME: u8 = 0x71;
 
-/// The reason why an entry could not be applied. The cause is the disk or the build of this node. The node must stop;
-/// otherwise its state would diverge from the other replicas. Client errors are returned as a `Refusal` instead.
+/// Why an entry could not be applied. The cause is this node's disk or software version. The node must stop; otherwise
+/// its state would diverge from the other replicas. Client errors are returned as a `Refusal` instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The storage failed.
@@ -90,7 +90,7 @@ impl Error {
     }
 }
 
-/// The reason why a command ended without an outcome.
+/// Why a command ended without an outcome.
 #[derive(Debug)]
 pub enum Stop {
     /// The command was refused; the refusal is the reply.
@@ -145,19 +145,20 @@ pub(crate) enum Author<'a> {
 pub(crate) struct Entry<'a> {
     /// Position in the group's log.
     pub index: u64,
-    /// The leader's wall clock when it received the command. Apply uses no other time.
+    /// The leader's wall-clock time when it received the command. This is the only time source used during apply.
     pub at: Timestamp,
     /// The author of the entry.
     pub author: Author<'a>,
 }
 
-/// Applies a command only once for each request id, and keeps the result.
+/// Applies a command only once for each request ID, and stores the result.
 ///
 /// 1. An unknown version of `Command` stops the node.
 /// 2. A malformed envelope is refused.
-/// 3. If the request id has a kept result, it is returned. If that result is of another command, the command is refused.
+/// 3. If the request ID has a stored result, that result is returned. If it belongs to a different command, the new
+///    command is refused.
 /// 4. `apply` runs. It must not write anything if it refuses.
-/// 5. The result is kept.
+/// 5. The result is stored.
 /// 6. Old results are pruned.
 ///
 /// `revision` is the registry revision that refusals return. If `apply` succeeds, it returns the revision after the
@@ -227,7 +228,7 @@ fn envelope(index: u64, command: &Command) -> Result<(Entry<'_>, RequestId), Ref
     Ok((Entry { index, at: Timestamp(command.at_unix_ms), author }, request_id))
 }
 
-/// Returns the SHA-256 digest of author and command.
+/// Returns the SHA-256 digest of the author and command.
 fn digest(index: u64, command: &Command) -> Result<[u8; 32], Error> {
     let (kind, body) = match &command.command {
         Some(command::Command::Cluster(cluster)) => (1u8, cluster.encode_to_vec()),
@@ -244,7 +245,7 @@ fn digest(index: u64, command: &Command) -> Result<[u8; 32], Error> {
     Ok(hasher.finalize().into())
 }
 
-/// Returns whether there is a kept result for a request id. It would be returned for the next command with this id.
+/// Returns whether a result is stored for a request ID. The next command with this ID would receive that result.
 ///
 /// # Errors
 /// [`Error::Storage`].
@@ -272,7 +273,7 @@ fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Resu
         .ok_or_else(|| Error::corrupt("request result", "it is empty"))
 }
 
-/// Returns whether a result need not be kept any more: it has expired, and enough entries have followed it.
+/// Returns whether a result can be discarded: it has expired, and enough entries have followed it.
 fn is_past(kept: &KeptResult, index: u64, now: Timestamp) -> bool {
     let kept_at = kept.applied.as_ref().map_or(0, |applied| applied.index);
     let is_behind = kept_at.saturating_add(limits::REQUEST_RESULT_KEPT_ENTRIES) <= index;
@@ -293,7 +294,7 @@ fn kept_ms(command: &Command) -> i64 {
     i64::try_from(kept.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Stores a result and replaces `old`, which has expired. A result and its index entry by time are always written and
+/// Stores a result and replaces `old`, which has expired. A result and its time index entry are always written and
 /// deleted together, so neither has to be read here.
 fn keep(
     state: &mut Overlay<'_>,
@@ -309,9 +310,9 @@ fn keep(
     state.replace(&time_key(kept.expires_unix_ms, id.as_bytes()), None, Some(Vec::new()));
 }
 
-/// Deletes expired results, but only at every `limits::RESULTS_PRUNED_EVERY`th log index. Results are deleted in the
-/// order of their keys, so each scan must first skip the storage engine's tombstones of deleted keys. At every entry,
-/// this would cost more than applying the entry itself.
+/// Deletes expired results, but only at every `limits::RESULTS_PRUNED_EVERY`th log index. Results are deleted in key
+/// order, so each scan must first skip the storage engine's tombstones for deleted keys. Doing this for every entry
+/// would cost more than applying the entry itself.
 fn prune(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
     if !index.is_multiple_of(limits::RESULTS_PRUNED_EVERY) {
         return Ok(());
@@ -345,14 +346,14 @@ fn result_key(id: &[u8]) -> Vec<u8> {
 }
 
 fn time_key(expires_unix_ms: i64, id: &[u8]) -> Vec<u8> {
-    // Flipping the sign bit makes the byte order match the order of time, even before 1970.
+    // Flipping the sign bit makes the byte order match chronological order, even before 1970.
     let ordered = expires_unix_ms.cast_unsigned() ^ (1 << 63);
     [&[RESULT_BY_TIME], ordered.to_be_bytes().as_slice(), id].concat()
 }
 
 #[cfg(test)]
 pub(crate) mod testing {
-    //! An in-memory store for one space, for tests of state machines.
+    //! An in-memory store with a single keyspace, for state machine tests.
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use std::collections::BTreeMap;
@@ -367,7 +368,7 @@ pub(crate) mod testing {
         Space { table: Table::State, group: GroupId(group), generation: 1 }
     }
 
-    /// The records of one space and their hash.
+    /// The records of one keyspace and their hash.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct Memory {
         pub records: BTreeMap<Vec<u8>, Vec<u8>>,

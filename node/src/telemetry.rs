@@ -6,7 +6,7 @@
 //!                      └─ suppressed      └─ dropped        both are counted and reported in the log
 //! ```
 //!
-//! Log calls never wait for the reader of the log. They write to a bounded buffer, and only the log thread may block.
+//! Log calls never wait for the log consumer. They write to a bounded buffer, and only the log thread may block.
 
 mod output;
 mod repeats;
@@ -34,7 +34,7 @@ static OUTPUT: OnceLock<Output> = OnceLock::new();
 /// Starts logging to standard error. `RUST_LOG` is ignored; only the configuration applies.
 ///
 /// # Errors
-/// The log level is invalid, another subscriber is installed already, or the log thread cannot be started.
+/// The log level is invalid, another subscriber is already installed, or the log thread cannot be started.
 pub fn init(log: &Log) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(directives(&log.level))?;
     let repeats = Repeats::default();
@@ -69,22 +69,22 @@ fn log_panic(panic: &std::panic::PanicHookInfo<'_>) {
     }
 }
 
-/// Waits until all lines are written, for at most [`limits::LOG_FLUSH_TIMEOUT`]. Call it before the process ends.
+/// Waits up to [`limits::LOG_FLUSH_TIMEOUT`] for all lines to be written. Call it before the process exits.
 pub fn flush() {
     if let Some(output) = OUTPUT.get() {
         output.flush(limits::LOG_FLUSH_TIMEOUT);
     }
 }
 
-/// Returns how many lines were dropped because the reader of the log did not keep up.
+/// Returns how many lines were dropped because the log consumer did not keep up.
 #[must_use]
 pub fn lines_dropped() -> u64 {
     OUTPUT.get().map_or(0, Output::dropped)
 }
 
-/// Limits openraft to errors of its core, unless the configuration sets a level for it. openraft logs a warning for
-/// every message that an unreachable peer misses. It also logs each call to a stopped group, although the caller gets
-/// an error. Rookery's own peer channel logs once when a peer is lost or returns.
+/// Limits openraft's logging to errors from its core, unless the configuration sets a level for it. openraft logs a
+/// warning for every message that an unreachable peer misses. It also logs each call to a stopped group, although the
+/// caller gets an error. Rookery's own peer channel logs once when a peer disconnects or reconnects.
 fn directives(level: &str) -> Cow<'_, str> {
     if level.contains(ENGINE) || matches!(level, "error" | "off") {
         return Cow::Borrowed(level);

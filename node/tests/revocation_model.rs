@@ -1,15 +1,15 @@
 //! A model of strict revocation, checked exhaustively: the protocol of `consensus/freshness.rs` with three nodes.
 //!
-//! The step numbers are those of `freshness.rs`:
+//! The step numbers match those in `freshness.rs`:
 //!
 //! | step | in the model |
 //! | --- | --- |
-//! | 1. a node records its clock and sends a question | [`Action::Ask`] |
+//! | 1. a node records its clock and sends a freshness request | [`Action::Ask`] |
 //! | 2. the leader records the promise, 3. reads its commit index | [`Action::Receive`] |
-//! | 3. and answers after a quorum has confirmed it as the leader | [`Action::Confirm`] |
-//! | 4. the node has applied the index and is fresh until its question + L | [`Action::Hear`] |
+//! | 3. and responds after a quorum has confirmed it as the leader | [`Action::Confirm`] |
+//! | 4. the node has applied the index and is fresh until its request time + L | [`Action::Hear`] |
 //! | 5. nodes confirm the revocation, or time out | [`Action::Wait`], [`Action::Confirmed`], [`Action::Acknowledge`] |
-//! | 6. a new leader assumes promises that end L after its election | [`Action::Elect`] |
+//! | 6. a new leader assumes promises that expire L after its election | [`Action::Elect`] |
 //!
 //! **Property S3**: no node allows a request that starts after the acknowledgement. Two more properties ensure that S3
 //! is not trivially true: requests are allowed before the acknowledgement, and a revocation is acknowledged while a
@@ -20,13 +20,13 @@
 //!   another one.
 //! - **Pauses** need no action. Every step except the passing of time is optional, so a node that does nothing while
 //!   time passes is paused.
-//! - **Crashes** lose everything in memory: freshness, promises, the waiting times of a leader, and channels with their
+//! - **Crashes** lose everything in memory: freshness, promises, a leader's wait deadlines, and channels with their
 //!   messages. The log and the term survive. A restarted leader may continue to lead in its term, as openraft allows.
 //! - **Clocks**: time is discrete, and [`LEASE`] is L. At most one node has a slow clock. It loses one tick in L + 1,
 //!   so that one lease uses the whole [`MARGIN`].
 //! - **Leaders** change: a candidate wins in a new term if its log is at least as up to date as that of one voter,
 //!   while the old leader may still believe that it leads. Raft itself is not checked: replication is a single step
-//!   between two running nodes, and an election is a single step of a candidate and a voter.
+//!   between two running nodes, and an election is a single step between a candidate and a voter.
 //!
 //! [`Bounds`] limits the search. Two requests are sufficient to check S3, one of them after the acknowledgement,
 //! because requests do not affect each other.
@@ -47,7 +47,7 @@ const MARGIN: u8 = 1;
 const START: u8 = LEASE + MARGIN + 1;
 /// Marks a revocation in a log entry. The other bits are the term.
 const REVOCATION: u8 = 0x80;
-/// Maximum number of log entries: the first one of each leader, and one revocation per leader.
+/// Maximum number of log entries: the initial entry and one revocation for each leader.
 const LOG_MAX: usize = 6;
 
 const S3: &str = "no request that starts after the acknowledgement is allowed";
@@ -59,17 +59,17 @@ const ONE_DEAD: &str = "a revocation is acknowledged while a node is dead";
 enum Fault {
     /// Step 6: a new leader assumes no promises and does not wait for any.
     NewLeaderDoesNotWait,
-    /// Step 4: the lease starts with the answer instead of the question.
+    /// Step 4: the lease starts when the response arrives, instead of when the freshness request is sent.
     LeaseFromAnswer,
-    /// Steps 2 and 3 in the wrong order: the promise is recorded only when the answer is sent.
+    /// Steps 2 and 3 in the wrong order: the promise is recorded only when the response is sent.
     PromiseAfterIndex,
-    /// Step 5: promises end according to the leader's clock, without a safety margin.
+    /// Step 5: promises expire according to the leader's clock, without a safety margin.
     NoMargin,
     /// Step 5: the leader does not wait for nodes that do not confirm.
     SilentNodeIgnored,
     /// Requests read the registry before they check freshness.
     RegistryBeforeCheck,
-    /// Step 3: the leader answers without confirmation by a quorum.
+    /// Step 3: the leader responds without confirmation by a quorum.
     LeaderNotConfirmed,
     /// Step 4: the node is fresh before it has applied the index.
     FreshBeforeApplied,
@@ -78,7 +78,7 @@ enum Fault {
     /// Step 4: the node uses a longer lease than the leader has promised.
     OwnLease,
     /// Step 5: a former leader mistakes another leader's entry for its own, and waits only for the promises that it
-    /// knows.
+    /// knows about.
     OtherLeadersEntry,
 }
 
@@ -102,7 +102,7 @@ const FAULTS: [(Fault, u8); 11] = [
 struct Bounds {
     /// Number of clock ticks.
     ticks: u8,
-    /// Number of questions from all nodes together.
+    /// Total number of freshness requests across all nodes.
     questions: u8,
     /// Number of elections.
     elections: u8,
@@ -142,7 +142,7 @@ impl Log {
     }
 }
 
-/// A question that the leader has received, and for which a quorum has not confirmed the leader yet.
+/// A freshness request that the leader has received. It is pending until a quorum confirms the leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Pending {
     asked: u8,
@@ -181,7 +181,7 @@ impl Node {
         self.log.revocation().is_some_and(|index| index <= self.commit)
     }
 
-    /// Returns whether this node has applied the entry that it proposed itself. An entry of another leader does not
+    /// Returns whether this node has applied the entry that it proposed itself. An entry from another leader does not
     /// count.
     fn has_applied_its_own(&self) -> bool {
         let applied = &self.log.entries()[..usize::from(self.commit)];
@@ -213,8 +213,8 @@ struct State {
     questions: u8,
     crashes: u8,
     acknowledged: bool,
-    /// Used only by [`Fault::RegistryBeforeCheck`]: the node on which a request after the acknowledgement has read a
-    /// registry without the revocation, but has not checked freshness yet.
+    /// Used only by [`Fault::RegistryBeforeCheck`]: the node that is handling a request started after the
+    /// acknowledgement. The request has read a registry that lacks the revocation, but has not checked freshness yet.
     took: Option<usize>,
     /// Whether a request after the acknowledgement was allowed.
     allowed_late: bool,
@@ -325,7 +325,7 @@ impl Protocol {
         2 * (self.bounds.elections + 1)
     }
 
-    /// Step 5: returns when all promises to `node` have expired, as known to the leader.
+    /// Step 5: returns the time by which all promises to `node` will have expired, as far as the leader knows.
     fn over(&self, leader: &Node, node: usize) -> u8 {
         let inherited =
             if self.has(Fault::NewLeaderDoesNotWait) { 0 } else { leader.since + LEASE };
@@ -422,7 +422,7 @@ impl Protocol {
         }
     }
 
-    /// End of step 3: a quorum has confirmed the leader, which now sends the answer.
+    /// End of step 3: a quorum has confirmed the leader, which now sends the response.
     fn answer(&self, next: &mut State, leader: usize, asker: usize, pending: Pending) {
         let now = next.clock(leader);
         let Pending { asked, index } = pending;
@@ -464,7 +464,7 @@ impl Protocol {
         Some(())
     }
 
-    /// Step 4: the node receives the answer. It is fresh if it has applied the index.
+    /// Step 4: the node receives the response. The node is fresh if it has applied the index.
     fn hear(&self, next: &mut State, to: usize, asked: u8, index: u8) -> Option<()> {
         let now = next.clock(to);
         let node = &mut next.nodes[to];
@@ -560,8 +560,8 @@ impl Protocol {
     }
 
     /// Removes everything that no longer has an effect, so that equivalent states become equal: expired leases and
-    /// promises, questions whose answer would be too late, the state of step 5 after the acknowledgement, and the
-    /// freshness of nodes that have applied the revocation.
+    /// promises, freshness requests whose response would arrive too late, the state of step 5 after the
+    /// acknowledgement, and the freshness of nodes that have applied the revocation.
     fn forget(&self, state: &mut State) {
         let late =
             |clock: u8, asked: u8| asked + LEASE <= clock && !self.has(Fault::LeaseFromAnswer);
@@ -730,7 +730,7 @@ impl Model for Protocol {
     }
 }
 
-/// Searches all states within `bounds` and returns their number. Panics if a property does not hold.
+/// Searches all states within `bounds` and returns the state count. Panics if a property does not hold.
 fn holds(bounds: Bounds) -> usize {
     let start = std::time::Instant::now();
     let checker = Protocol { fault: None, bounds }.checker().threads(2).spawn_bfs().join();

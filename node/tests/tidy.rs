@@ -81,7 +81,7 @@ const CONSENSUS: &[(&str, &str)] = &[
     ("lifecycle", "audit disk_space freshness groups handover jobs membership peers proposals"),
 ];
 
-/// Files that exceed the maximum number of lines (without tests), and the reason.
+/// Files that exceed the line limit (excluding tests), and the reason.
 const LONG_FILES: &[(&str, &str)] = &[
     ("config.rs", "all settings with their defaults and checks"),
     ("consensus/groups/peer_service.rs", "one session from its first frame to its end"),
@@ -90,7 +90,7 @@ const LONG_FILES: &[(&str, &str)] = &[
 
 /// Libraries that only some modules may use, and the reason.
 const FENCES: &[(&str, &[&str], &str)] = &[
-    // telemetry needs the name to set the log level of openraft.
+    // telemetry needs the name to set openraft's log level.
     ("openraft", &["consensus", "telemetry"], "only consensus may depend on the Raft library"),
     ("rocksdb", &["storage"], "only storage may depend on the storage engine"),
     ("rookery_aead", &["crypto"], "only crypto may use the AEAD"),
@@ -416,7 +416,8 @@ const BANNED_PHRASES: &[(&str, &str)] = &[
     ("whose sake", "on behalf of"),
 ];
 
-/// Returns the first banned phrase in a line. Matches whole words in any case, also inside `snake_case` names.
+/// Returns the first banned phrase in a line. Matches whole words case-insensitively, including inside `snake_case`
+/// names.
 fn banned_phrase(line: &str) -> Option<(&'static str, &'static str)> {
     // Methods named `is_none` are not prose.
     let line = line.replace(".is_none", ".").replace("::is_none", "::").replace("`is_none", "`");

@@ -1,4 +1,4 @@
-//! The codec of the gRPC services. It counts the elements of a request before memory is allocated for them.
+//! The codec for the gRPC services. It counts the elements of a request before memory is allocated for them.
 //!
 //! An empty element of a repeated field takes two bytes on the wire and about a hundred in memory, so a small message
 //! can need a lot of memory when it is decoded. [`check`] walks the wire format without allocating and refuses requests
@@ -17,13 +17,13 @@ use tonic::{
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-/// Maximum number of fields and elements in a request, at all depths together.
+/// Maximum number of fields and elements in a request, across all nesting levels.
 pub const ELEMENTS_MAX: u32 = 200_000;
 /// Maximum nesting depth of messages in a request.
 pub const DEPTH_MAX: u32 = 16;
 
-/// The fields of a message type that can contain many elements. All other fields need about as much memory as bytes on
-/// the wire.
+/// The fields of a message type that can contain many elements. All other fields take about as much space in memory as
+/// on the wire.
 #[derive(Debug)]
 pub struct Shape(pub &'static [Field]);
 
@@ -71,7 +71,7 @@ pub enum Refusal {
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
         let (code, reason, message) = match refusal {
-            // The server replaces this status with a public error, the same as for decoding errors of prost.
+            // The server replaces this status with a public error, as it does for prost decoding errors.
             Refusal::Malformed => return Self::internal("The message cannot be decoded."),
             Refusal::Elements => (
                 Code::ResourceExhausted,
@@ -101,8 +101,8 @@ impl From<Refusal> for Status {
 
 /// Counts the fields and elements of an encoded message.
 ///
-/// `message` can also be the beginning of a message. If it is within the limits, the result is [`Refusal::Malformed`],
-/// because the end is missing.
+/// `message` may be truncated. A limit violation in the available bytes is still reported; otherwise the truncation
+/// causes [`Refusal::Malformed`].
 ///
 /// # Errors
 /// The first reason to refuse the message.

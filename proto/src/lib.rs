@@ -1,17 +1,17 @@
-//! The gRPC contract of Rookery: all services, all messages that are sent between processes or written to disk, and the
-//! codec that limits requests.
+//! Rookery's gRPC API: all services, all messages that are sent between processes or written to disk, and the codec
+//! that limits requests.
 //!
-//! Each folder `proto/rookery/<area>/v1` except `options` has a module of the same name. The module `log` defines the
-//! content of the Raft log and of the replicated state. It has no services.
+//! Each folder `proto/rookery/<package>/v1` except `options` has a module of the same name. The `log` module defines
+//! the content of the Raft log and of the replicated state. It has no services.
 
 #![allow(missing_docs)] // The .proto files contain the documentation.
 #![allow(clippy::all)]
 
 macro_rules! area {
     ($area:ident) => {
-        /// Generated from the .proto files of this area.
+        /// Generated from the .proto files of this package.
         pub mod $area {
-            /// Version 1 of the area.
+            /// Version 1 of the package.
             pub mod v1 {
                 include!(concat!(env!("OUT_DIR"), "/rookery.", stringify!($area), ".v1.rs"));
             }
@@ -31,12 +31,12 @@ area!(security);
 
 pub mod codec;
 
-/// Version of the peer protocol. Peers with another version are refused.
+/// Version of the peer protocol. Peers with a different version are refused.
 pub const PROTOCOL_VERSION: u32 = 2;
 
 /// A request from a client.
 pub trait Request: Clone {
-    /// Returns the request id, the idempotency key of the call. `None` if the request type has none.
+    /// Returns the request ID, the idempotency key of the call. `None` if the request type has none.
     fn request_id(&mut self) -> Option<&mut String> {
         None
     }
@@ -50,7 +50,7 @@ pub trait PageRequest: Clone {
 
 /// One page of a list.
 pub trait Page {
-    /// Returns the token of the next page, which is empty on the last page.
+    /// Returns the token for the next page, which is empty on the last page.
     fn next_page_token(&mut self) -> &mut String;
 }
 
@@ -64,7 +64,7 @@ include!(concat!(env!("OUT_DIR"), "/rpcs.rs"));
 include!(concat!(env!("OUT_DIR"), "/commands.rs"));
 include!(concat!(env!("OUT_DIR"), "/secret.rs"));
 
-/// The encoded `FileDescriptorSet` of all areas, for reflection and for tests that iterate over all RPCs.
+/// The encoded `FileDescriptorSet` for all packages, for reflection and for tests that iterate over all RPCs.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
             content: b"-----BEGIN PRIVATE KEY-----".to_vec(),
             password: "correct horse".to_owned(),
         };
-        // A message that contains such a message also hides its content.
+        // The secret is also hidden when its message is nested in another one.
         let around = security::ReplaceServerCertificatesRequest {
             certificates: vec![content],
             ..Default::default()

@@ -10,7 +10,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::*;
 
-/// A scripted node: answers each put with the next entry and records the request ids.
+/// A scripted node: responds to each put with the next script entry and records the request IDs.
 #[derive(Default)]
 struct Script {
     answers: Mutex<VecDeque<&'static str>>,
@@ -46,7 +46,7 @@ impl Script {
     }
 }
 
-/// Serves `PutDocument`. Other calls are never answered.
+/// Serves `PutDocument`. Other calls never get a response.
 async fn answer(script: Arc<Script>, request: http::Request<hyper::body::Incoming>) -> Answer {
     if !request.uri().path().ends_with("/PutDocument") {
         return std::future::pending().await;
@@ -135,7 +135,7 @@ async fn put(client: &Client) -> Result<String, Error> {
 }
 
 /// Runs one put against a scripted node. Checks the result, the number of attempts, and that all of them had the same
-/// request id.
+/// request ID.
 async fn check(answers: &[&'static str], expected: &str, asked: usize) {
     let certificate = made("localhost");
     let node = node(&certificate, answers).await;
@@ -156,8 +156,8 @@ async fn retries_reuse_the_request_id_and_report_the_outcome_from_the_log() {
     check(&["conflict"], "conflict", 1).await;
     check(&["denied"], "denied", 1).await;
     check(&["stale", "hang"], "ok", 3).await;
-    // The first attempt may have been applied. A later result from the log shows the outcome. A refusal before the log
-    // (permissions, limits) does not.
+    // The first attempt may have been applied. Only a result from the log settles that; a retry that is rejected before
+    // it reaches the log (permissions, limits) does not.
     check(&["hang", "conflict"], "conflict", 2).await;
     check(&["hang", "denied"], "unknown-outcome", 2).await;
     check(&["hang", "hang", "hang", "hang", "hang"], "unknown-outcome", 4).await;
@@ -211,7 +211,7 @@ async fn wrong_ca_fails_immediately_and_names_the_expected_ca() {
     let thumbprint = hex::encode(&Sha256::digest(expected.cert.der())[..6]);
     let named = format!("is not signed by the CA of context \"alice\" (SHA-256 {thumbprint}…)");
     assert!(error.to_string().contains(&named), "{error}");
-    // A node with another CA does not prevent the other nodes from serving the call.
+    // A node with a different CA does not prevent the other nodes from serving the call.
     let own = node(&expected, &[]).await;
     put(&client(&[&strange.address, &own.address], &ca, 3000)).await.unwrap();
 }

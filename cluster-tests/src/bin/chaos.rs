@@ -1,8 +1,8 @@
 //! Chaos test: starts a cluster in network namespaces, injects faults from a seeded schedule while clients send
 //! requests, and checks the promises in `docs/testing.md`.
 //!
-//! Exit code: 0 if no promise was broken, 1 if one was, 2 if the run is inconclusive (it has not covered enough, or the
-//! test harness failed).
+//! Exit code: 0 if no promise was broken, 1 if one was, 2 if the run is inconclusive (coverage was too low, or the test
+//! harness failed).
 #![allow(clippy::print_stdout, clippy::print_stderr)] // Prints a report.
 
 use std::{
@@ -31,7 +31,7 @@ struct Arguments {
     /// Inject only this kind of fault, such as kill-leader; repeatable
     #[arg(long = "fault", value_parser = kind)]
     faults: Vec<Kind>,
-    /// List the kinds of faults and exit
+    /// List the kinds of fault and exit
     #[arg(long)]
     list: bool,
 }

@@ -35,7 +35,7 @@ use tonic::Status;
 const GRANTED: &str = "halcyon-sales";
 const OTHER: &str = "bittern-archive";
 const GENERATED_DOCUMENTS: usize = 1000;
-/// Limits of one batch: number of writes, and bytes of documents.
+/// Batch limits: the number of writes and the total document size in bytes.
 const BATCH: usize = 200;
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
@@ -248,7 +248,7 @@ const PEOPLE: [(&str, Option<Rights>); 7] = [
     ("unregistered", None),
 ];
 
-/// Returns the name under which a caller's certificate is registered. The search of the disks looks for it.
+/// Returns the name under which a caller's certificate is registered. The disk scan looks for this name.
 fn certificate_name(person: &str) -> String {
     format!("planted-{}-whimbrel", person.to_lowercase().replace([' ', '/'], "-"))
 }

@@ -1,4 +1,4 @@
-//! Measures failover times: from the kill -9 of a leader to the next acknowledged write of a client that retries on the
+//! Measures failover times: from killing a leader (kill -9) to the next acknowledged write. The client retries on the
 //! other nodes.
 #![allow(clippy::print_stdout)] // Prints its results.
 
@@ -10,8 +10,8 @@ use cluster_tests::chaos::failover::{figures, measure};
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// How often to kill the leader of the database; the leader of the cluster group is killed a fifth as often
-    /// afterwards
+    /// Number of times to kill the database leader; afterwards, the cluster group leader is killed a fifth as many
+    /// times
     #[arg(long, default_value_t = 50)]
     kills: usize,
 }

@@ -1,4 +1,4 @@
-//! Runs the fault proxy as a separate process: `fault-proxy --listen 127.0.0.1:8474` serves the HTTP API of Toxiproxy.
+//! Runs the fault proxy as a separate process: `fault-proxy --listen 127.0.0.1:8474` serves the Toxiproxy HTTP API.
 
 use std::net::SocketAddr;
 
@@ -7,14 +7,14 @@ use clap::Parser;
 use cluster_tests::fault_proxy::{Proxies, serve};
 use tokio::net::TcpListener;
 
-/// A TCP proxy that injects network faults, with the HTTP API of Toxiproxy 2.
+/// A TCP proxy that injects network faults and implements the Toxiproxy 2 HTTP API.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
     /// Listen address of the HTTP API
     #[arg(long, default_value = "127.0.0.1:8474")]
     listen: SocketAddr,
-    /// Seed of the random choices for toxicity, jitter and slices
+    /// Random seed for toxicity, jitter and slicing
     #[arg(long, default_value_t = 0)]
     seed: u64,
 }

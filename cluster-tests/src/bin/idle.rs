@@ -13,7 +13,7 @@ const AT_ONCE: usize = 8;
 /// Time that new databases need to become idle.
 const REST: Duration = Duration::from_secs(20);
 
-/// Measure idle databases on three nodes of this machine
+/// Measure idle databases on three nodes on this machine
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
@@ -43,7 +43,7 @@ async fn main() -> Result<()> {
     tokio::time::sleep(Duration::from_secs(seconds.into())).await;
     let after = cluster.nodes.iter().map(cpu_ticks).collect::<Result<Vec<_>>>()?;
     for (at, (before, after)) in before.into_iter().zip(after).enumerate() {
-        // The kernel counts CPU time in hundredths of a second, so ticks per second are percent.
+        // The kernel counts CPU time in hundredths of a second, so ticks per second equal the CPU usage in percent.
         let percent = (after - before) as f64 / f64::from(seconds);
         let mebibytes = cluster.status(at).await?.resident_bytes >> 20;
         let name = &cluster.nodes[at].name;
@@ -52,7 +52,7 @@ async fn main() -> Result<()> {
     cluster.finish().await
 }
 
-/// Returns the user and system time of a node since its start, in ticks.
+/// Returns the user and system time that a node has used since startup, in ticks.
 fn cpu_ticks(node: &Node) -> Result<u64> {
     let pid = node.pid().context("the node is not running")?;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;

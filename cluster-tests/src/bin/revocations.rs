@@ -1,8 +1,8 @@
 //! Measures the latency and precision of revocations, for the figures in `docs/testing.md`.
 //!
-//! Deletes certificates one after another, while clients with this certificate send many requests to three nodes.
-//! Prints the time to the acknowledgement, the times of the first refusal and the last allowed request, and the number
-//! of requests that started within 100 ms after an acknowledgement. Fails if one of those was allowed.
+//! Deletes certificates one after another, while clients using the current certificate send many requests to three
+//! nodes. Prints the time to the acknowledgement, the times of the first refusal and the last allowed request, and the
+//! number of requests that started within 100 ms after an acknowledgement. Fails if any of those requests was allowed.
 
 #![allow(clippy::print_stdout)] // Prints its results.
 

@@ -22,15 +22,14 @@ use thirtyfour::{
 use super::{CHROMEDRIVER, CHROMIUM, Profile};
 use crate::wait::eventually;
 
-/// Maximum time until driver and browser have started, on a busy machine.
+/// Startup timeout for the driver and the browser. Allows for a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(40);
-/// Timeout of one step: a page load, a click, a script.
+/// Timeout for one step: a page load, a click, a script.
 const STEP_LIMIT: Duration = Duration::from_secs(30);
 /// Maximum height of a screenshot.
 const SHOT_HEIGHT_MAX: u64 = 4000;
 
-/// Command line flags of the browser: no window, no sandbox (tests run as root in containers), no background
-/// connections.
+/// Browser flags: no window, no sandbox (tests run as root in containers), no background connections.
 const FLAGS: [&str; 11] = [
     "--headless=new",
     "--no-sandbox",
@@ -48,7 +47,7 @@ const FLAGS: [&str; 11] = [
 /// The size of a window, in CSS pixels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size {
-    /// Name in the file names of screenshots.
+    /// Name used in screenshot file names.
     pub name: &'static str,
     width: u32,
     height: u32,
@@ -236,7 +235,7 @@ impl Browser {
         fs::write(path, picture).with_context(|| format!("writing {}", path.display()))
     }
 
-    /// Sends a command of the Chrome DevTools Protocol.
+    /// Sends a Chrome DevTools Protocol command.
     ///
     /// # Errors
     /// The command fails.
@@ -275,7 +274,7 @@ impl Browser {
 impl Drop for Browser {
     /// Does not end the session through the driver, because dropping `processes` kills the driver and the browser.
     fn drop(&mut self) {
-        let _ = self.driver.clone().leak(); // Fails if the session is closed already.
+        let _ = self.driver.clone().leak(); // Fails if the session is already closed.
     }
 }
 
@@ -310,7 +309,7 @@ fn capabilities(profile: &Profile) -> Result<Capabilities> {
     Ok(chrome.into())
 }
 
-/// The driver with all processes that it started, and the home folder that they use.
+/// The driver, its child processes, and the home folder that they use.
 struct Processes {
     driver: Child,
     profile: Profile,
@@ -344,7 +343,7 @@ impl Processes {
                 if let Some(port) =
                     port.and_then(|(_, port)| port.trim_end_matches('.').parse().ok())
                 {
-                    let _ = tell.send(port); // Fails if the start has timed out.
+                    let _ = tell.send(port); // Fails if startup has timed out.
                 }
             }
         });
@@ -357,7 +356,7 @@ impl Drop for Processes {
     /// in its command line.
     fn drop(&mut self) {
         if let Ok(Some(group)) = i32::try_from(self.driver.id()).map(Pid::from_raw) {
-            let _ = kill_process_group(group, Signal::KILL); // Fails if the driver has exited already.
+            let _ = kill_process_group(group, Signal::KILL); // Fails if the driver has already exited.
         }
         let _ = self.driver.wait();
         let home = self.profile.home().display().to_string();

@@ -25,7 +25,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Returns the authorization rule that a disabled control names.
+    /// Returns the authorization rule cited by a disabled control.
     #[must_use]
     pub fn rule(&self) -> Option<&str> {
         self.why_not.as_deref()?.rsplit_once("(rule ")?.1.strip_suffix(").")

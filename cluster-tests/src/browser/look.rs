@@ -15,7 +15,7 @@ const SHIFT_MAX: f64 = 0.01;
 pub struct Findings {
     /// Problems, one sentence each.
     pub problems: Vec<String>,
-    /// Lowest contrast ratio of any text. Ratios of large text are multiplied by 1.5, because their minimum in WCAG is
+    /// Lowest contrast ratio of any text. Ratios for large text are multiplied by 1.5, because their minimum in WCAG is
     /// lower.
     pub contrast_lowest: f64,
     /// Number of text elements that were measured.
@@ -36,7 +36,7 @@ impl Browser {
             problems.push(format!("what was shown moved while it loaded: {shift:.3}"));
         }
         let url = answer["url"].as_str().context("the address")?;
-        // The console also reports the status of the page itself, which is an error if an error page is tested.
+        // The console also reports the page's own HTTP status, which shows up as an error when testing an error page.
         let own =
             format!("{url} - Failed to load resource: the server responded with a status of 4");
         let lines = self.console().await?.into_iter().filter(|line| !line.contains(&own));
@@ -57,7 +57,7 @@ impl Browser {
     pub async fn not_reached_by_keyboard(&self) -> Result<Vec<String>> {
         let count = self.script(include_str!("focus_before.js")).await?;
         let count = usize::try_from(count.as_u64().context("a count of controls")?)?;
-        // Scrollable regions and the controls of the browser need a few more key presses.
+        // Scrollable regions and the browser's own controls need a few more key presses.
         let tabs = String::from(Key::Tab.value()).repeat(count + 8);
         let keys = self.driver.action_chain_with_delay(Some(Duration::ZERO), None).send_keys(tabs);
         bounded("pressing Tab", keys.perform()).await?;
@@ -72,7 +72,7 @@ impl Browser {
     /// The browser does not respond.
     pub async fn console(&self) -> Result<Vec<String>> {
         let lines = bounded("the console", self.driver.browser_log()).await?;
-        // Lower levels only contain advice, such as to add a user name field to a password form.
+        // Lower levels only contain advice, such as adding a user name field to a password form.
         let told =
             lines.into_iter().filter(|line| matches!(line.level.as_str(), "SEVERE" | "WARNING"));
         Ok(told.map(|line| format!("{} {}", line.level, line.message)).collect())

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 const FOLDER: &str = "/etc/chromium/policies/managed";
 const FILE: &str = "rookery-tests.json";
 
-/// Makes Chromium choose the first certificate of its store for every port of this machine.
+/// Makes Chromium choose the first certificate in its store for every port on this machine.
 ///
 /// # Errors
 /// The folder cannot be written.

@@ -21,14 +21,14 @@ use crate::{
     node::Node,
 };
 
-/// Timeout of one request.
+/// Timeout for one request.
 const PAGE_LIMIT: Duration = Duration::from_secs(20);
 /// Maximum size of a page. If a form is refused, the page shows the submitted values again, and escaping makes them
 /// longer.
 const PAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Maximum idle time after which a connection is reused. Nodes close connections of unregistered callers after five
-/// idle seconds, and a request must not be sent while that happens.
+/// Maximum time that a connection may be idle and still be reused. Nodes disconnect unregistered clients after five
+/// idle seconds, and a request must not race with that.
 const IDLE_MAX: Duration = Duration::from_secs(2);
 
 /// The response to a request.
@@ -56,7 +56,7 @@ impl Answer {
     }
 }
 
-/// A client for the Studio of one node, with one identity.
+/// A Studio client for one node and one identity.
 pub struct Site {
     address: SocketAddr,
     config: Arc<ClientConfig>,
@@ -101,7 +101,7 @@ impl Site {
         Ok(answer.await.with_context(|| format!("GET {path}: no answer"))??.status().as_u16())
     }
 
-    /// Submits a form like a page of the Studio.
+    /// Submits a form as a Studio page would.
     ///
     /// # Errors
     /// The response did not arrive in time.
@@ -116,7 +116,7 @@ impl Site {
         self.send(Method::POST, path, &headers, body.into()).await
     }
 
-    /// Submits a form with a file, like a page of the Studio.
+    /// Submits a form with a file upload, as a Studio page would.
     ///
     /// # Errors
     /// The response did not arrive in time.
@@ -179,7 +179,8 @@ impl Site {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(body))?;
-        // The node may close the reused connection at this moment. Like a browser, retry the request on a new one.
+        // The node may close the reused connection just as the request is sent. Like a browser, retry the request on a
+        // new one.
         let reused = match self.open_connection().await {
             Some(mut open) => {
                 open.send_request(request.clone()).await.ok().map(|answer| (open, answer))
@@ -201,7 +202,7 @@ impl Site {
         Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
     }
 
-    /// Returns the connection of the last request, unless it is too old or the node has closed it.
+    /// Returns the connection used for the last request, unless it is too old or the node has closed it.
     async fn open_connection(&mut self) -> Option<SendRequest<Full<Bytes>>> {
         let (mut connection, _) =
             self.connection.take().filter(|(_, used)| used.elapsed() < IDLE_MAX)?;

@@ -1,4 +1,4 @@
-//! The cluster of a chaos test with its network, proxies and clocks. Injects faults and heals them.
+//! A chaos test cluster with its network, proxies and clocks. Injects faults and heals them.
 
 use std::{
     net::SocketAddr,
@@ -29,7 +29,7 @@ use crate::{
 
 /// Number of original members.
 pub const MEMBERS: usize = 3;
-/// Position of the spare node, which repeatedly joins and leaves the cluster.
+/// Index of the spare node, which repeatedly joins and leaves the cluster.
 const SPARE: usize = MEMBERS;
 const PLACES: usize = MEMBERS + 1;
 /// Ports of each node, in its own namespace.
@@ -37,8 +37,7 @@ const CLIENT_PORT: u16 = 7443;
 const PEER_PORT: u16 = 7444;
 const OPS_PORT: u16 = 7445;
 const PROXY_API_PORT: u16 = 8474;
-/// First port of a node's proxy. It forwards to the node at position 0, the next port to the node at position 1, and so
-/// on.
+/// First proxy port of each node. This port forwards to node 0, the next one to node 1, and so on.
 const PROXY_PORT: u16 = 21_000;
 /// Number of log entries before a snapshot. It is low, so that snapshots are created, sent and installed all the time.
 const SNAPSHOT_AFTER: &str = "50";
@@ -59,7 +58,7 @@ struct Sidecar {
 
 impl Drop for Sidecar {
     fn drop(&mut self) {
-        // Fails if the process has exited already, which is fine.
+        // Fails if the process has already exited, which is fine.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -80,7 +79,8 @@ pub struct Arena {
     spares: usize,
     /// Outcomes of the requested changes. [`Arena::effects`] adds the snapshots, which it counts in the logs.
     effects: Effects,
-    /// Descriptions of unexpected exits of removed spare nodes, and of exit codes other than 0 after a requested stop.
+    /// Descriptions of abnormal exits: crashes of spare nodes that have since been removed, and non-zero exit codes
+    /// after a requested stop.
     wrong_ends: Vec<String>,
     // This field must be the last one, because fields are dropped in order: the processes in the network must be
     // stopped first.
@@ -96,7 +96,7 @@ impl Arena {
         let network = Network::new(PLACES)?;
         let members: Vec<_> =
             (0..MEMBERS).map(|at| (format!("n{}", at + 1), addresses(&network, at))).collect();
-        // The idle time is short, so that databases become idle whenever a fault blocks writes.
+        // The idle timeout is short, so that databases become idle whenever a fault blocks writes.
         let settings = [("raft.snapshot_after_entries", SNAPSHOT_AFTER), ("raft.idle_ms", "500")];
         let mut cluster = Cluster::prepare_at(&members, &settings).await?;
         let (clocks, no_clocks) = match Clocks::new(&cluster.folder().join("clocks")) {
@@ -144,7 +144,7 @@ impl Arena {
         &self.network
     }
 
-    /// Returns a client for each original member that authenticates as the administrator.
+    /// Returns an administrator client for each original member.
     ///
     /// # Errors
     /// The key cannot be loaded.
@@ -158,7 +158,7 @@ impl Arena {
     /// The group has no leader.
     pub async fn cast(&mut self, group: Group) -> Result<Cast> {
         let leader = self.cluster.leader(name_of(group)).await?;
-        // The spare node may be the leader, but faults only affect original members. Use position 0 instead.
+        // The spare node may be the leader, but faults only affect original members. Use node 0 instead.
         let leader = if leader < MEMBERS { leader } else { 0 };
         let followers = (0..MEMBERS).filter(|at| *at != leader).collect();
         Ok(Cast { leader, followers })
@@ -174,8 +174,7 @@ impl Arena {
         effects
     }
 
-    /// Returns a description of every unexpected exit of a node since the last call, and of every exit code other than
-    /// 0 after a requested stop.
+    /// Describes every unexpected node exit since the last call, including non-zero exit codes after a requested stop.
     #[must_use]
     pub fn take_deaths(&mut self) -> Vec<String> {
         let mut deaths = std::mem::take(&mut self.wrong_ends);
@@ -411,14 +410,14 @@ impl Arena {
             .await;
             deleted && created
         };
-        // If other faults prevent this, the next recreation finishes it.
+        // If other faults prevent completion, the next attempt to recreate the database finishes the job.
         let took_place = tokio::time::timeout(CHANGE_LIMIT, work).await.unwrap_or(false);
         self.effects.recreations.note(took_place);
         Ok(())
     }
 }
 
-/// Sends a request to one node after another, with the same request id, until one acknowledges it or responds with
+/// Sends a request to one node after another, with the same request ID, until one acknowledges it or responds with
 /// NOT_FOUND or ALREADY_EXISTS. Returns whether it was acknowledged.
 async fn ask_all(
     admins: &[Caller],
@@ -453,7 +452,7 @@ async fn remove_spare_through(admin: &Caller) -> Result<()> {
     Ok(())
 }
 
-/// Returns the name of a group in the status that nodes report.
+/// Returns the name under which a group appears in the node status.
 #[must_use]
 pub fn name_of(group: Group) -> &'static str {
     match group {
@@ -462,7 +461,7 @@ pub fn name_of(group: Group) -> &'static str {
     }
 }
 
-/// Returns the name of the node at a position. Proxies that forward to this node have the same name.
+/// Returns the name of the node with this index. Proxies that forward to this node have the same name.
 fn link(at: usize) -> String {
     format!("n{}", at + 1)
 }
@@ -524,7 +523,7 @@ async fn sidecar(network: &Network, place: usize) -> Result<Sidecar> {
     Ok(sidecar)
 }
 
-/// Returns the path of another program of this crate, which was built next to the running one.
+/// Returns the path of another program in this crate, which was built next to the running one.
 ///
 /// # Errors
 /// The program does not exist. The error says how to build it.

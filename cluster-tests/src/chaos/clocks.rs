@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-/// Paths of libfaketime in Debian, in the variant for multithreaded programs.
+/// Debian paths of the multithreaded variant of libfaketime.
 const LIBRARIES: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",

@@ -1,4 +1,4 @@
-//! Checks the promises S5 and L1 to L3 of `docs/testing.md`, based on the observations of a run.
+//! Checks a run's observations against promises S5 and L1 to L3 in `docs/testing.md`.
 
 use std::time::{Duration, Instant};
 
@@ -10,16 +10,16 @@ use super::{
 };
 use crate::cluster::FAILOVER_LIMIT;
 
-/// How long an isolated node may continue to serve requests (L3): the lease of its registry (1 s), the margin of the
-/// lease, and the delay between a fault and its record on a busy machine.
+/// How long an isolated node may continue to serve requests (L3): the registry lease (1 s), the lease margin, and the
+/// delay between injecting a fault and recording it on a busy machine.
 pub const GRACE: Duration = Duration::from_millis(1_300);
 
 /// A broken promise.
 #[derive(Debug, Clone)]
 pub struct Violation {
-    /// Id of the promise, such as "L1".
+    /// ID of the promise, such as "L1".
     pub promise: &'static str,
-    /// Name of the schedule's step in which it happened.
+    /// Name of the schedule step in which the violation occurred.
     pub step: String,
     /// Time since the start of the run.
     pub at: Duration,
@@ -34,10 +34,10 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// Coverage of the checks of L1 and L3.
+/// Coverage of the L1 and L3 checks.
 #[derive(Debug, Default)]
 pub struct Coverage {
-    /// Number of periods with a healthy majority that were longer than the limit of L1.
+    /// Number of periods with a healthy majority that were longer than the L1 limit.
     pub majorities: usize,
     /// For each period with a healthy majority: the step, and the longest time without an acknowledged write.
     pub gaps: Vec<(String, Duration)>,
@@ -86,8 +86,7 @@ impl std::fmt::Display for Refusals {
     }
 }
 
-/// Checks the promises for all intervals of a run that started at `began`. L1 is violated only after `patience` times
-/// its limit.
+/// Checks the promises for all intervals of a run that started at `began`. The L1 limit is multiplied by `patience`.
 #[must_use]
 pub fn judge(
     intervals: &[Interval],
@@ -160,8 +159,8 @@ fn runs(intervals: &[Interval], of: impl Fn(&Interval) -> Vec<usize>) -> Vec<Run
     runs
 }
 
-/// Returns the longest time in `run` without an acknowledged write by its nodes. This includes the times before the
-/// first and after the last write.
+/// Returns the longest time in `run` without an acknowledged write on any of its nodes. This includes the gaps before
+/// the first and after the last write.
 fn longest_gap(acknowledged: &[(Instant, usize)], run: &Run) -> Duration {
     let first = acknowledged.partition_point(|(at, _)| *at < run.from);
     let within = acknowledged[first..].iter().take_while(|(at, _)| *at <= run.to);
@@ -194,7 +193,7 @@ fn alone(
     let (writes, probes) = (seen.writes.lock(), seen.probes.lock());
     for asked in writes.iter().chain(probes.iter()) {
         let is_of_run = run.nodes.contains(&asked.node) && asked.start >= run.from + GRACE;
-        // A call that ended after the isolation may have been served after it.
+        // A call that outlasted the isolation may have been served after the node reconnected.
         if !is_of_run || asked.end > run.to {
             continue;
         }
@@ -230,16 +229,16 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Isolates n1 for `seconds` and checks which `promises` are broken. `served` contains the second and the node of
-    /// each successful write.
+    /// Isolates n1 for `seconds` and checks which `promises` are broken. `served` contains the time in seconds and the
+    /// node of each successful write.
     fn check(seconds: u32, served: &[(u32, usize)], promises: &[&str]) {
         let told: Vec<_> = served.iter().map(|(at, node)| (*at, *node, Outcome::Served)).collect();
         let (_, broken) = judged(seconds, &told);
         assert_eq!(broken, promises, "{seconds} s, {served:?}");
     }
 
-    /// Isolates n1 for `seconds` and returns the broken promises. `told` contains the second, the node and the outcome
-    /// of each write.
+    /// Isolates n1 for `seconds` and returns the broken promises. `told` contains the time in seconds, the node and the
+    /// outcome of each write.
     fn judged(seconds: u32, told: &[(u32, usize, Outcome)]) -> (Refusals, Vec<&'static str>) {
         let began = Instant::now();
         let mut health = Health::of(&[0, 1, 2]);

@@ -1,13 +1,13 @@
-//! Counts the changes that faults request from the cluster, such as joins, and how many of them succeeded. If all
+//! Counts the cluster changes requested during fault injection, such as joins, and how many of them succeeded. If all
 //! changes of one type failed, the run has not tested this type.
 
 use std::path::Path;
 
 use super::fault::Kind;
 
-/// Log line of the Raft engine (openraft) after it has installed a snapshot.
+/// The line that the Raft engine (openraft) logs after installing a snapshot.
 const INSTALLED: &str = "Done install complete snapshot";
-/// Log level of the nodes: the default, plus the log line above, which the engine does not write by default.
+/// Log filter for the nodes: the default, extended to include the line above.
 pub const LOG_LEVEL: &str = "info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,\
                              openraft::core::sm::worker=info";
 
@@ -28,19 +28,19 @@ impl Tally {
     }
 }
 
-/// The outcomes of all changes of a run.
+/// The outcomes of all changes in a run.
 #[derive(Debug, Clone, Default)]
 pub struct Effects {
     /// Leadership transfers to a node that was not the leader.
     pub transfers: Tally,
-    /// Joins of nodes with an empty folder.
+    /// Joins by nodes with an empty data folder.
     pub joins: Tally,
     /// Removals of nodes that had joined.
     pub removals: Tally,
-    /// Recreations of a database, with both deletion and creation acknowledged.
+    /// Database re-creations in which both the deletion and the creation were acknowledged.
     pub recreations: Tally,
-    /// Number of snapshots that nodes received and installed. Nodes install them on their own, so there is no number of
-    /// requests.
+    /// Number of snapshots that nodes received and installed. Nodes install them on their own, so there is no request
+    /// count.
     pub snapshots: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Measures the time from kill -9 of a leader to the next acknowledged write of a client that retries on the other
+//! Measures the time from killing a leader (kill -9) to the next acknowledged write. The client retries on the other
 //! nodes.
 
 use std::time::{Duration, Instant};
@@ -15,27 +15,27 @@ use crate::{
     cluster::HEAL_LIMIT,
 };
 
-/// Timeout of one attempt, after which the client tries the next node.
+/// Timeout for one attempt, after which the client tries the next node.
 const ATTEMPT_LIMIT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Number of database leaders that are killed for each killed leader of the cluster group.
+/// Ratio of database leader kills to cluster group leader kills.
 const KILLS_PER_CLUSTER_LEADER: usize = 5;
 
 /// Measured failover times, in ascending order.
 #[derive(Debug, Default)]
 pub struct Failovers {
-    /// Times after the leader of the database was killed, so that its group had to elect a new one.
+    /// Failover times after killing the database leader, which forces an election in its group.
     pub of_database: Vec<Duration>,
-    /// Times after the leader of the cluster group was killed. If another node led the database, the group of the
-    /// database needed no election, and the write waited at most for a new leader of the cluster group.
+    /// Failover times after killing the cluster group leader. If a different node led the database, the database group
+    /// needed no election. At worst, the write then waited for a new cluster group leader.
     pub of_cluster: Vec<Duration>,
 }
 
-/// Measures `kills` failovers of the database, and a fifth as many of the cluster group.
+/// Measures `kills` database failovers, and a fifth as many cluster group failovers.
 ///
 /// # Errors
-/// The cluster does not recover within the limit of L2.
+/// The cluster does not recover within the L2 limit.
 pub async fn measure(kills: usize, tell: fn(&str)) -> Result<Failovers> {
     let mut arena = Arena::start().await?;
     // `all_ready` reads this document.
@@ -80,7 +80,7 @@ async fn failover(
     Ok(took)
 }
 
-/// Sends the same write, with one request id, to one node after another until it is acknowledged.
+/// Sends the same write, with the same request ID, to one node after another until it is acknowledged.
 async fn next_write(callers: &[Caller], number: usize) -> Result<()> {
     let request = put_request(DATABASE, "failover", &format!("{{\"kill\":{number}}}"));
     let began = Instant::now();
@@ -97,7 +97,7 @@ async fn next_write(callers: &[Caller], number: usize) -> Result<()> {
     Ok(())
 }
 
-/// Returns minimum, median, 99th percentile and maximum of sorted times.
+/// Returns the minimum, median, 99th percentile and maximum of sorted times.
 #[must_use]
 pub fn figures(times: &[Duration]) -> Option<[Duration; 4]> {
     let at = |percent: usize| times.get((times.len() * percent / 100).min(times.len() - 1));

@@ -1,4 +1,4 @@
-//! The kinds of faults and their actions, as data. The module `arena` performs the actions.
+//! The kinds of fault and their actions, as data. The `arena` module performs the actions.
 
 use rand::{RngExt as _, rngs::StdRng, seq::SliceRandom as _};
 
@@ -7,7 +7,7 @@ use crate::{
     net::Fate,
 };
 
-/// A kind of fault. `F1` to `F38` are the numbers of the faults in reports and in `docs/testing.md`.
+/// A kind of fault. `F1` to `F38` are the fault numbers used in reports and in `docs/testing.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// F1: kill -9 of a follower.
@@ -60,7 +60,7 @@ pub enum Kind {
     BlackHole,
     /// F29: random packet loss of 30 %.
     Loss,
-    /// F30: links fail one by one and recover in another order.
+    /// F30: links fail one by one and recover in a different order.
     SwizzleClog,
     /// F31: a node is killed while it is cut off, so its peers do not see its connections close.
     HalfOpen,
@@ -144,8 +144,8 @@ impl Kind {
         matches!(self, Self::ClockLeader | Self::ClockFollower | Self::ClockStrobe | Self::ClockFar)
     }
 
-    /// Returns whether this kind of fault may overlap with another one. This is not allowed if it changes the
-    /// membership or leaves no majority.
+    /// Returns whether this kind of fault may overlap with another one. Faults that change the membership or leave no
+    /// majority may not.
     #[must_use]
     pub fn overlaps(self) -> bool {
         !matches!(
@@ -238,7 +238,7 @@ impl PlannedFault {
     }
 }
 
-/// The roles of the nodes in a step. Nodes are identified by their position.
+/// The roles of the nodes in a step. Nodes are identified by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cast {
     /// The leader of the group that the fault affects.
@@ -247,7 +247,7 @@ pub struct Cast {
     pub followers: Vec<usize>,
 }
 
-/// One change to the cluster. Nodes are identified by their position.
+/// One change to the cluster. Nodes are identified by index.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Sends SIGKILL to a node.
@@ -456,7 +456,7 @@ impl Script<'_> {
         self.at(0, Action::Clock(node, sign * seconds));
     }
 
-    /// Cuts all links one by one, and restores them in another order.
+    /// Cuts all links one by one, and restores them in a different order.
     fn swizzle(&mut self) {
         let all = self.everybody();
         let mut links = Vec::new();

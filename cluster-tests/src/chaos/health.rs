@@ -1,4 +1,4 @@
-//! Tracks which nodes run and which can reach each other. This determines which promises apply at any moment.
+//! Tracks which nodes are running and which can reach each other. This determines which promises apply at any moment.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -29,16 +29,16 @@ enum Process {
 /// The state of all nodes at one moment, derived from the active faults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
-    /// Voters, by position.
+    /// Voters, by node index.
     voters: Vec<usize>,
-    /// Processes, by position.
+    /// Processes, by node index.
     processes: BTreeMap<usize, Process>,
     /// Links with faults, separately for packet faults and proxy faults.
     packets: BTreeMap<(usize, usize), Link>,
     proxies: BTreeMap<(usize, usize), Link>,
     /// Whether no promise applies at the moment, so that requests may succeed or be refused. This is the case while the
-    /// membership changes, while packets are lost at random, and while data is sent in tiny pieces, because the many
-    /// system calls slow down the machine that all nodes share.
+    /// membership changes, while packets are lost at random, and while data is sent in tiny pieces (the extra system
+    /// calls slow down the machine that all nodes share).
     open: bool,
 }
 
@@ -174,7 +174,7 @@ pub struct Interval {
     pub to: Instant,
     /// State of the cluster in this period.
     pub health: Health,
-    /// Name of the schedule's step.
+    /// Name of the schedule step.
     pub step: String,
 }
 

@@ -19,9 +19,9 @@
 //! | [`watch`] | clients that record when writes succeed, which nodes serve requests, and their state hashes |
 //! | [`contract`] | checks the promises S5 and L1 to L3, based on these observations |
 //! | [`work`] | the workloads and their checkers, for the promises S1 to S4 |
-//! | [`report`] | results by kind of fault, and whether the run has covered enough |
+//! | [`report`] | results by kind of fault, and whether coverage is sufficient |
 //! | [`run`] | one run, from the first process to the report |
-//! | [`failover`] | measures the time from the kill of a leader to the next acknowledged write |
+//! | [`failover`] | measures the time from killing a leader to the next acknowledged write |
 //!
 //! Each step of the schedule injects one fault or two overlapping ones, heals everything, and waits until all nodes are
 //! ready. The current leader is looked up when a step starts. A seed therefore reproduces the faults and choices, but

@@ -22,11 +22,11 @@ const NEVER_RUN: [(&str, &str); 6] = [
 /// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// No promise was broken, and the run has covered enough.
+    /// No promise was broken, and coverage is sufficient.
     Passed,
     /// A promise was broken.
     Violated,
-    /// Inconclusive: the run has not covered enough, or the harness failed.
+    /// Inconclusive: coverage is too low, or the harness failed.
     Rejected,
 }
 
@@ -49,7 +49,7 @@ pub struct Row {
     pub injected: usize,
     /// Number of document operations with a known outcome, from the start of the fault until all nodes were ready.
     pub operations: u64,
-    /// Number of permission changes that were acknowledged in this time. About half of them revoke a permission.
+    /// Number of permission changes that were acknowledged during that period. About half of them revoke a permission.
     pub changes: u64,
     /// Number of refusals by isolated nodes.
     pub refusals: usize,
@@ -66,11 +66,11 @@ pub struct Row {
 pub struct Totals {
     /// Document operations with a known outcome.
     pub documents: u64,
-    /// Authorization decisions on requests of certificates whose permissions change.
+    /// Authorization decisions on requests made with certificates whose permissions change.
     pub decisions: u64,
     /// Acknowledged changes that revoked a permission.
     pub revocations: u64,
-    /// Periods with a healthy majority that were longer than the limit of L1.
+    /// Periods with a healthy majority that were longer than the L1 limit.
     pub majorities: u64,
     /// Refusals by isolated nodes (L3).
     pub refusals: u64,
@@ -240,7 +240,7 @@ fn seconds(time: Option<Duration>) -> String {
     time.map_or_else(|| "-".to_owned(), |time| format!("{:.2} s", time.as_secs_f64()))
 }
 
-/// Returns minimum, median and maximum.
+/// Returns the minimum, median and maximum.
 fn spread(times: &[Duration]) -> [Option<Duration>; 3] {
     let mut times = times.to_vec();
     times.sort_unstable();

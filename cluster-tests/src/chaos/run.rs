@@ -24,11 +24,11 @@ use crate::cluster::HEAL_LIMIT;
 
 /// Faults cause warnings, so warnings are only counted in the report. Errors and panics are violations.
 const EXPECTED_IN_LOGS: &str = " WARN ";
-/// Minimum coverage of a full run, per minute. In 15 minutes, these are 200,000 document operations, as many
+/// Minimum coverage of a full run, per minute. Over 15 minutes, this adds up to 200,000 document operations, as many
 /// authorization decisions, and 2,000 revocations.
 const FULL: Rates = Rates { documents: 13_334, decisions: 13_334, revocations: 134 };
-/// Minimum coverage of all other runs, per minute. They inject only some kinds of faults, which may leave little time
-/// for successful operations, or share the machine with other programs, such as other tests.
+/// Minimum coverage of all other runs, per minute. It is lower because such runs may share the machine with other
+/// tests, or inject only faults that leave little time for successful operations.
 const BRIEF: Rates = Rates { documents: 1_250, decisions: 1_250, revocations: 30 };
 
 /// Minimum coverage per minute.
@@ -41,7 +41,7 @@ struct Rates {
 /// The length of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Length {
-    /// Injects each kind of fault once, for the shortest time that it allows.
+    /// Injects each kind of fault once, for its minimum duration.
     Once,
     /// Injects faults until this much time has passed.
     For(Duration),
@@ -54,19 +54,19 @@ pub struct Plan {
     pub seed: u64,
     /// Length of the run.
     pub length: Length,
-    /// Kinds of faults to inject.
+    /// Kinds of fault to inject.
     pub kinds: Vec<Kind>,
-    /// Factor for the limits of L1 and L2. A step fails only after this multiple of a limit. With 1, the promised
-    /// limits apply. Use more on shared machines, and then compare only the times in the report.
+    /// Multiplier for the L1 and L2 limits. With 1, the promised limits apply. On shared machines, use a higher value
+    /// and rely on the measured times in the report instead.
     pub patience: u32,
     /// Callback for progress messages, at the start and end of each step.
     pub tell: fn(&str),
 }
 
 impl Plan {
-    /// Returns whether every kind of fault is injected for a realistic time. Only such a run must have coverage for
-    /// every check. With the shortest times, no node is isolated long enough to check its refusals, and no follower
-    /// long enough to need a snapshot.
+    /// Returns whether every kind of fault is injected for a realistic time. Only such runs are required to cover every
+    /// check. With minimum durations, no node is isolated long enough to check its refusals, and no follower long
+    /// enough to need a snapshot.
     fn is_full(&self) -> bool {
         match self.length {
             Length::Once => false,
@@ -148,7 +148,7 @@ struct Run<'a> {
     since: Instant,
     intervals: Vec<Interval>,
     report: Report,
-    /// Whether a node did not recover after a fault.
+    /// Whether any node failed to recover from a fault.
     lost: bool,
     work: Work,
     // This field must be the last one, because fields are dropped in order: the cluster must outlive its clients.
@@ -296,7 +296,7 @@ impl Run<'_> {
             broken("logs", format!("{why:#}"));
         }
         if report.violations.is_empty() {
-            // If this fails, only unneeded logs remain.
+            // A failure here only leaves unneeded logs behind.
             let _ = std::fs::remove_dir_all(&kept);
         } else {
             let kept = kept.display();
@@ -335,7 +335,7 @@ fn keep_logs(arena: &Arena, seed: u64) -> PathBuf {
     folder
 }
 
-/// Adds the results of each step to the rows of its kinds of faults.
+/// Adds the results of each step to the rows for the faults that it injected.
 fn attribute(report: &mut Report, judged: contract::Coverage) {
     let is_of = |step: &str, kind: &Kind| step.split(" + ").any(|name| name == kind.name());
     for (kind, row) in &mut report.rows {

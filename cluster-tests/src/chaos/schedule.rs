@@ -44,8 +44,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Creates the schedule of a seed for these kinds. In the first deck no faults overlap. With `briefly`, each fault
-    /// is as short as its kind allows.
+    /// Creates the schedule for this seed and these fault kinds. In the first deck no faults overlap. With `briefly`,
+    /// each fault is as short as its kind allows.
     #[must_use]
     pub fn new(seed: u64, kinds: &[Kind], briefly: bool) -> Self {
         let dice = StdRng::seed_from_u64(seed);

@@ -33,18 +33,18 @@ const CANARY_DOCUMENTS: u64 = 20;
 /// Maximum time for a node to refuse a call that has no deadline, on a busy machine.
 pub const REFUSAL_LIMIT: Duration = Duration::from_secs(6);
 const PROBE_PAUSE: Duration = Duration::from_millis(120);
-/// The calls of probes, which have no deadline. All of them need a fresh registry. Canaries write with a deadline. The
-/// write here checks that nodes also refuse writes without one.
+/// The calls that probes make. All of them need a fresh registry, and none has a deadline. Canaries always set a
+/// deadline, so the write here checks that nodes also refuse writes without one.
 const PROBES: [Call; 4] = [Call::Read, Call::StaleRead, Call::Write, Call::Topology];
 /// The document that probes read.
 pub const PLANTED: &str = "planted";
 const STATE_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of log positions whose state hashes are kept.
 const STATES_MAX: usize = 100_000;
-/// Timeout of one readiness check: a write, a read and the status. Their latency is not tested here.
+/// Timeout for one readiness check: a write, a read and the status. Their latency is not tested here.
 const READY_LOOK_LIMIT: Duration = Duration::from_secs(4);
 const READY_PAUSE: Duration = Duration::from_millis(20);
-/// The wait for readiness ends after this multiple of the L2 limit.
+/// Multiple of the L2 limit after which the test stops waiting for readiness.
 const GIVE_UP: u32 = 4;
 
 /// A request with its outcome.
@@ -73,7 +73,7 @@ pub enum Outcome {
     TooLate,
     /// The connection failed, so there was no response.
     Broken,
-    /// There was no response before the timeout of the test, which is longer than any deadline.
+    /// There was no response before the test's own timeout, which is longer than any deadline.
     Nothing,
 }
 
@@ -106,9 +106,9 @@ impl Outcome {
 /// The observations of all clients.
 #[derive(Debug, Default)]
 pub struct Observations {
-    /// Writes of the canaries, successful or not.
+    /// Canary writes, successful or not.
     pub writes: Mutex<Vec<Sample>>,
-    /// Requests of the probes.
+    /// Probe requests.
     pub probes: Mutex<Vec<Sample>>,
     /// State hashes, to compare nodes at the same log position.
     states: Mutex<States>,
@@ -213,7 +213,7 @@ impl Drop for Watch {
 }
 
 impl Observations {
-    /// Returns how many state hashes of two nodes at the same index were compared, and where they differed.
+    /// Returns the number of state hash comparisons (two nodes at the same index), and the mismatches.
     #[must_use]
     pub fn states(&self) -> (u64, Vec<(Instant, String)>) {
         let states = self.states.lock();
@@ -278,18 +278,18 @@ async fn states(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<
 /// The result of waiting for all nodes.
 #[derive(Debug)]
 pub struct Ready {
-    /// Time from the end of the faults until the last node was ready. `None` if it took more than four times the limit
-    /// of L2.
+    /// Time from the end of the faults until the last node was ready. `None` if it took more than four times the L2
+    /// limit.
     pub after: Option<Duration>,
-    /// Status of each node that took long, recorded while waiting for it.
+    /// Status of each node that was slow to recover, recorded while waiting for it.
     pub notes: Vec<String>,
 }
 
 /// Waits until every original member serves reads and writes and knows the leader of each group (L2). Gives up after
-/// four times the limit of L2.
+/// four times the L2 limit.
 ///
 /// # Errors
-/// The key of the administrator cannot be loaded.
+/// The administrator's key cannot be loaded.
 pub async fn all_ready(arena: &Arena, since: Instant) -> Result<Ready> {
     let callers = arena.admins()?;
     let waits = callers.iter().enumerate().map(|(node, caller)| ready(node, caller, since));
@@ -368,7 +368,8 @@ mod tests {
         let of = |error| Outcome::of_status(&Status::from_error(error));
         assert_eq!(of(Box::new(TimeoutExpired(()))), Outcome::TooLate);
         assert_eq!(of(Box::new(std::io::Error::other("reset"))), Outcome::Broken);
-        // The results of the real client for a closed port, and for a port that accepts connections but never responds.
+        // Check what the real client reports for a closed port, and for a port that accepts connections but never
+        // responds.
         let port = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = port.local_addr().unwrap();
         assert_eq!(asked(address).await, Outcome::Nothing); // The deadline only starts once the connection is established.

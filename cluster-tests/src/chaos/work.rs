@@ -19,8 +19,8 @@ use crate::{
 
 /// Number of document clients.
 const CLIENTS: usize = 32;
-/// Document operations per second, all clients together. Two cores can serve this rate in addition to the faults, so
-/// that recovery times do not include queueing delay.
+/// Document operations per second across all clients. Two cores can sustain this rate during fault injection, so that
+/// recovery times do not include queueing delay.
 pub const PACE: f64 = 260.0;
 /// Document operations per second for unoptimised binaries on a busy machine.
 pub const BRIEF_PACE: f64 = 170.0;
@@ -46,7 +46,7 @@ pub struct Work {
     nodes: Arc<Nodes>,
     load: Load,
     administrators: Administrators,
-    /// Number of unknown writes that were resolved between faults.
+    /// Number of writes with an unknown outcome that were resolved between faults.
     resolved: usize,
 }
 
@@ -68,7 +68,7 @@ impl Work {
     /// workloads use no certificates that expire, because expiry depends on the wall clock.
     ///
     /// # Errors
-    /// The cluster refuses the setup requests of the workloads.
+    /// The cluster refuses the workloads' setup requests.
     pub async fn start(arena: &Arena, seed: u64, pace: f64, clocks_jump: bool) -> Result<Self> {
         let recorder = Arc::new(Recorder::default());
         let nodes = Arc::new(Nodes::new(arena.admins()?));
@@ -98,7 +98,7 @@ impl Work {
         Counts { operations: self.recorder.known(), changes: self.administrators.changes() }
     }
 
-    /// Starts the phase `name` of the run, such as the name of a fault. The coverage is counted for each phase.
+    /// Starts a new phase of the run, typically named after a fault. Coverage is counted per phase.
     pub fn mode(&self, name: &str) {
         self.recorder.mode(name);
     }
@@ -138,9 +138,9 @@ impl Verdict {
             }
             authorization::Verdict::Violated { violations, reasons, report } => {
                 self.rejected.extend(reasons);
-                // S3 is about requests that are allowed after a revocation. If a node applies a grant late, which
-                // happens on a busy machine, nothing is allowed that should not be. This is reported, but is not a
-                // violation.
+                // S3 is about requests that are allowed after a revocation. On a busy machine a node may apply a grant
+                // late, but that never allows an unauthorized request. Late grants are reported, but are not
+                // violations.
                 let (broken, late): (Vec<_>, Vec<_>) =
                     violations.into_iter().partition(|it| it.allowed);
                 self.coverage.extend(late.into_iter().map(|it| format!("late grant: {it}")));

@@ -1,4 +1,4 @@
-//! Changes to the files of a stopped node.
+//! Modifies the files of a stopped node.
 
 use std::{
     collections::BTreeMap,

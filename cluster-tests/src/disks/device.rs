@@ -94,7 +94,7 @@ impl Device {
         &self.file
     }
 
-    /// Makes all operations of this type fail with EIO, or stops doing so.
+    /// Turns EIO failures on or off for all operations of this type.
     ///
     /// # Errors
     /// The control file cannot be written or deleted.

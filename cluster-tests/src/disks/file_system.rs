@@ -18,9 +18,9 @@ const IMAGE_MEGABYTES: u32 = 320;
 /// The type of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// ext4 with the defaults of mkfs: data is written before the journal (`data=ordered`).
+    /// ext4 with the mkfs defaults: data is written before the journal (`data=ordered`).
     Ext4,
-    /// xfs with the defaults of mkfs.
+    /// xfs with the mkfs defaults.
     Xfs,
 }
 
@@ -220,8 +220,8 @@ impl Drop for Disks {
         for disk in &self.disks {
             let point = disk.text();
             if run("umount", &[&point]).is_err() {
-                // Use a lazy unmount, because an exiting process may still use the file system. For all other
-                // processes, it is gone immediately.
+                // Use a lazy unmount, because an exiting process may still use the file system. The mount disappears
+                // immediately for all other processes.
                 let _ = run("umount", &["-l", &point]);
             }
         }

@@ -1,7 +1,7 @@
-//! Starts a damaged node alone, and determines whether it refuses to serve, still has all its data, or serves wrong
-//! data.
+//! Starts a damaged node in isolation, and determines whether it refuses to serve, still has all its data, or serves
+//! wrong data.
 //!
-//! The node is the only one of its cluster, so no other node can repair it or respond for it.
+//! The node is the only member of its cluster, so no other node can repair it or respond on its behalf.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +34,7 @@ const DATABASES: [&str; 2] = ["ledger", "archive"];
 
 /// A node that was killed, with all the data that clients had read from it.
 pub struct Specimen {
-    /// The cluster of the node. All its processes have exited.
+    /// The node's cluster. All its processes have exited.
     cluster: Cluster,
     /// Copy of the node's folder after the kill.
     folder: PathBuf,
@@ -74,7 +74,7 @@ impl Specimen {
     /// # Errors
     /// The node fails.
     pub async fn make() -> Result<Self> {
-        // Short timeouts, so that each election of this single node does not take a second.
+        // Short timeouts, so that this single node does not spend a second on each election.
         let settings = [
             ("raft.heartbeat_ms", "20"),
             ("raft.election_timeout_min_ms", "60"),
@@ -111,7 +111,7 @@ impl Specimen {
         Ok(Self { cluster, folder, earlier, content, log_lengths })
     }
 
-    /// Returns the folder of the node: configuration, keys and data.
+    /// Returns the node's folder: configuration, keys and data.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
@@ -174,7 +174,7 @@ impl Specimen {
         }
     }
 
-    /// Determines whether a failed call is a proper refusal, or pretends that data does not exist.
+    /// Determines whether a failed call is a proper refusal or falsely reports that the data does not exist.
     async fn withheld(&self, node: &mut Node, status: &Status) -> Result<Verdict> {
         // A node that detects damaged storage may respond first and then exit.
         sleep(Duration::from_millis(500)).await;

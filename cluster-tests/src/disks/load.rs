@@ -1,7 +1,7 @@
 //! Writes documents and revokes certificates until the power cut, and checks that no acknowledged change is lost.
 //!
-//! Calls are not retried, so the outcome of a call without a response is unknown. Ids are never reused, so that a write
-//! of an earlier round cannot hide a lost one.
+//! Calls are not retried, so the outcome of a call without a response is unknown. IDs are never reused, so that a write
+//! from an earlier round cannot hide a lost one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,15 +25,15 @@ use crate::{
     workload::read_all,
 };
 
-/// Timeout of one call.
+/// Timeout for one call.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
-/// Pause after a failed call.
+/// Backoff after a failed call.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// All changes that were acknowledged since the cluster was created.
 #[derive(Default)]
 pub struct Ledger {
-    /// Documents by id.
+    /// Documents by ID.
     pub documents: BTreeMap<String, String>,
     /// Thumbprints of certificates whose revocation was acknowledged.
     pub revoked: BTreeSet<String>,
@@ -41,7 +41,7 @@ pub struct Ledger {
     identities: BTreeMap<String, Identity>,
 }
 
-/// A load that is running.
+/// A running workload.
 pub struct RunningLoad {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -57,7 +57,7 @@ struct Acks {
     last: Option<Instant>,
 }
 
-/// The result of a load.
+/// The result of a workload.
 #[derive(Debug)]
 pub struct LoadResult {
     /// Number of acknowledged writes.
@@ -79,7 +79,7 @@ impl LoadResult {
 }
 
 impl Ledger {
-    /// Registers `count` certificates that a load may revoke.
+    /// Registers `count` certificates that a workload may revoke.
     ///
     /// # Errors
     /// A registration is refused.
@@ -97,7 +97,7 @@ impl Ledger {
     }
 
     /// Starts `writers` tasks that put documents into the database `ledger`, each through one of `callers`, and one
-    /// task that revokes `victims` one after another. Ids start with `prefix`.
+    /// task that revokes `victims` one after another. IDs start with `prefix`.
     #[must_use]
     pub fn start(
         &self,
@@ -119,10 +119,10 @@ impl Ledger {
         RunningLoad { stop, acknowledged, writers, revoker }
     }
 
-    /// Stops a load and adds the acknowledged changes to this ledger.
+    /// Stops a workload and adds the acknowledged changes to this ledger.
     ///
     /// # Errors
-    /// A task of the load failed.
+    /// A workload task failed.
     pub async fn finish(&mut self, running: RunningLoad) -> Result<LoadResult> {
         running.stop.store(true, Ordering::Relaxed);
         let mut times = Vec::new();
@@ -201,7 +201,7 @@ impl RunningLoad {
         .await
     }
 
-    /// Returns whether the revocation of each victim was attempted.
+    /// Returns whether a revocation has been attempted for every victim.
     #[must_use]
     pub fn revocations_are_done(&self) -> bool {
         self.revoker.is_finished()

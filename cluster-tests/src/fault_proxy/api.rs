@@ -1,4 +1,4 @@
-//! The HTTP API of Toxiproxy 2.12.
+//! The Toxiproxy 2.12 HTTP API.
 //!
 //! | method and path | what it does |
 //! | --- | --- |
@@ -53,7 +53,7 @@ impl From<Refusal> for Error {
 /// Serves the API until the listener fails.
 ///
 /// # Errors
-/// The error of the listener.
+/// The listener fails.
 pub async fn serve(listener: TcpListener, proxies: Arc<Proxies>) -> std::io::Result<()> {
     axum::serve(listener, router(proxies)).await
 }

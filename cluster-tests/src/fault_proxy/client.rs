@@ -61,7 +61,7 @@ impl Toxiproxy {
     /// Disables a proxy, which closes all its connections, or enables it again.
     ///
     /// # Errors
-    /// There is no proxy of this name, or its address is already in use.
+    /// There is no proxy with this name, or its address is already in use.
     pub async fn set_enabled(&self, name: &str, enabled: bool) -> Result<()> {
         let path = format!("/proxies/{name}");
         let change = json!({ "enabled": enabled });
@@ -71,7 +71,7 @@ impl Toxiproxy {
     /// Adds a toxic.
     ///
     /// # Errors
-    /// There is no such proxy, or it already has a toxic of this name.
+    /// There is no such proxy, or it already has a toxic with this name.
     pub async fn add(&self, proxy: &str, toxic: &Toxic) -> Result<()> {
         let path = format!("/proxies/{proxy}/toxics");
         self.call::<serde_json::Value>("POST", &path, Some(toxic)).await.map(drop)
@@ -80,7 +80,7 @@ impl Toxiproxy {
     /// Removes a toxic.
     ///
     /// # Errors
-    /// There is no toxic of this name.
+    /// There is no toxic with this name.
     pub async fn remove(&self, proxy: &str, toxic: &str) -> Result<()> {
         let path = format!("/proxies/{proxy}/toxics/{toxic}");
         self.send("DELETE", &path, None::<&()>).await.map(drop)

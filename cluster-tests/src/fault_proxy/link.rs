@@ -22,7 +22,7 @@ const CHUNK_BYTES_MAX: usize = 32 * 1024;
 /// Maximum number of delayed bytes before a link stops reading. Then TCP flow control slows the sender down.
 const HELD_BYTES_MAX: usize = 1024 * 1024;
 
-/// The reason why a link ended.
+/// The reason why a link closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     /// The sender has closed this direction. The other direction continues.
@@ -58,7 +58,7 @@ impl Link {
         Self { stream, toxics, random, drawn: BTreeMap::new(), passed: 0, began }
     }
 
-    /// Copies data until one side closes or a toxic ends the link.
+    /// Copies data until one side closes or a toxic terminates the link.
     pub(super) async fn run(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> End {
         match self.copy(&mut from, &mut to).await {
             Ok(end) => end,

@@ -1,5 +1,5 @@
-//! A TCP proxy that injects network faults, with the HTTP API of Toxiproxy 2. Tests can use this proxy, or the real one
-//! if its image is available. Like Toxiproxy, it calls a fault of a link a **toxic**.
+//! A TCP proxy that injects network faults and implements the Toxiproxy 2 HTTP API. Tests can use this proxy, or the
+//! real one if its image is available. Like Toxiproxy, it calls a link fault a **toxic**.
 //!
 //! ```text
 //! client ──> listen ─┬─ link "upstream":   toxics of that stream ─┬─> upstream server
@@ -8,7 +8,7 @@
 //!
 //! | file | what it does |
 //! | --- | --- |
-//! | `toxic` | the faults of a link, with their names in the API |
+//! | `toxic` | link faults and their API names |
 //! | `link` | one direction of one connection, with its toxics applied |
 //! | `proxy` | listeners and their connections, which can be changed while they run |
 //! | `api` | the HTTP API |

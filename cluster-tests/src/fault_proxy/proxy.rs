@@ -15,7 +15,7 @@ use super::{
     toxic::{Stream, Toxic},
 };
 
-/// Maximum number of open connections per proxy. Further ones wait in the kernel.
+/// Maximum number of open connections per proxy. Additional connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 1_024;
 
 /// A proxy as the API represents it.
@@ -116,7 +116,7 @@ impl Proxies {
         Ok(spec)
     }
 
-    /// Changes listen address, upstream address or enabled state.
+    /// Changes the listen address, upstream address or enabled state.
     pub(super) async fn update(
         &self,
         name: &str,
@@ -204,7 +204,7 @@ impl Proxies {
         Ok(changed)
     }
 
-    /// Starts to listen, and stores the actual address in `spec`.
+    /// Starts listening, and stores the actual address in `spec`.
     async fn open(
         &self,
         spec: &mut ProxySpec,
@@ -270,7 +270,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Runs both links until both have ended, one must be reset, or the proxy is disabled.
+    /// Runs both links until both have closed, one must be reset, or the proxy is disabled.
     async fn run(self) {
         let Self { mut client, upstream, toxics, running, seed } = self;
         let connected = tokio::select! {

@@ -1,4 +1,4 @@
-//! Toxics, which are the faults of a link, with their names in the HTTP API.
+//! Toxics (link faults) and their names in the HTTP API.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub enum Kind {
     Latency,
     /// Limits the bandwidth to `rate` KB per second.
     Bandwidth,
-    /// Delays the close of the connection by `delay` milliseconds.
+    /// Delays closing the connection by `delay` milliseconds.
     SlowClose,
     /// Drops all data, and closes the connection after `timeout` milliseconds. 0 means never.
     Timeout,

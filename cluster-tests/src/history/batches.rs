@@ -1,9 +1,9 @@
-//! Checks that batches are atomic: a list of a group shows either all writes of a batch or none.
+//! Checks that batches are atomic: listing a group shows either all writes of a batch or none.
 //!
 //! There are two checks. The first one trusts the server's revisions: a list reads all documents at one log position,
 //! so each document must be in the state that it had at the highest revision in the list. The second one uses only
-//! values and times. The list is inconsistent if it shows one document with the write of a batch, and another document
-//! of the same batch in an older state.
+//! values and times. The list is inconsistent if it shows one document as written by a batch, and another document from
+//! the same batch in an older state.
 //!
 //! Other checkers verify that single documents are linearizable. All writes of a batch have the same log position, and
 //! a list reads all documents at one log position. Together, this makes batches serializable in the order of the log.
@@ -27,7 +27,7 @@ struct Member<'a> {
     log: Log<'a>,
 }
 
-/// Checks every list of every group.
+/// Checks every listing of every group.
 #[must_use]
 pub fn check(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -110,8 +110,8 @@ fn requests(history: &History) -> BTreeMap<Value, &Operation> {
     values.collect()
 }
 
-/// Checks pairs of documents in the list by values and times only. The list is inconsistent if one document shows a
-/// batch that also wrote the other one, but the other one still shows a write that ended before the batch was called.
+/// Checks pairs of documents in the list by values and times only. The list is inconsistent if a batch wrote both A and
+/// B, and A shows the batch's value while B still shows a write that completed before the batch started.
 fn by_times(
     history: &History,
     requests: &BTreeMap<Value, &Operation>,

@@ -1,5 +1,5 @@
 //! The coverage of a run, in total and in each mode (a phase of the run, such as "healthy"), and the minimum coverage
-//! of a conclusive run.
+//! required for a conclusive run.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -8,7 +8,7 @@ use super::{
     recorder::History,
 };
 
-/// Numbers of operations by outcome.
+/// Operation counts by outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     /// Applied writes and batches.
@@ -17,7 +17,7 @@ pub struct Counts {
     pub reads: u64,
     /// Writes that were refused because their precondition did not hold.
     pub refused: u64,
-    /// Writes with unknown outcome.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
 }
 
@@ -48,9 +48,9 @@ pub struct Coverage {
     pub modes: BTreeMap<String, Counts>,
     /// Applied batches.
     pub batches: u64,
-    /// Lists of groups.
+    /// Group listings.
     pub lists: u64,
-    /// Acknowledged requests that were sent again with the same request id.
+    /// Acknowledged requests that were sent again with the same request ID.
     pub repeated: u64,
     /// Reads from the node's own replica, which may be stale.
     pub stale_reads: u64,
@@ -121,7 +121,7 @@ impl fmt::Display for Coverage {
     }
 }
 
-/// The minimum coverage of a conclusive run.
+/// The minimum coverage required for a conclusive run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gate {
     /// Minimum number of operations with a known outcome in the whole run.

@@ -1,9 +1,9 @@
 //! Checks the final state: each acknowledged write is present or was overwritten, and all nodes agree.
 //!
-//! By values and times only: a write or the initial state must explain the final state of each document, and no
-//! acknowledged write to this document may have started after that write had ended. By revisions: no acknowledged write
-//! may be later in the log than the final state. Nodes that have applied the same entries must have the same state hash
-//! (promise S5 in `docs/testing.md`).
+//! The first check uses only values and times: a write or the initial state must explain the final state of each
+//! document, and no acknowledged write to this document may have started after that write had ended. The second check
+//! uses revisions: no acknowledged write may be later in the log than the final state. Nodes that have applied the same
+//! entries must have the same state hash (promise S5 in `docs/testing.md`).
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ fn differ<'a>(reads: &[&FinalRead]) -> Option<Mismatch<'a>> {
     Some((format!("{}, {}", name(first), name(other)), Vec::new()))
 }
 
-/// Returns an acknowledged write that is missing in the final state.
+/// Returns an acknowledged write that is missing from the final state.
 fn lost(steps: &[Step], last: Option<Observation>) -> Option<Mismatch<'_>> {
     by_times(steps, last.map(|seen| seen.value)).or_else(|| by_revisions(steps, last))
 }

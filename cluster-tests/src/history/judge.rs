@@ -18,15 +18,15 @@ use super::{
 
 /// Maximum number of violations that one checker reports. The first ones are usually enough to find the cause.
 pub const VIOLATIONS_MAX: usize = 20;
-/// Maximum time for all searches together.
+/// Total time limit for all searches.
 const SEARCH_LIMIT: Duration = Duration::from_secs(300);
 
-/// A violation: responses that a linearizable store cannot give.
+/// A violation: responses that a linearizable store cannot produce.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// Name of the checker that found it.
     pub check: &'static str,
-    /// Id of the document, if the violation is about a single one.
+    /// ID of the document, if the violation is about a single one.
     pub document: String,
     /// Description.
     pub what: String,
@@ -103,7 +103,7 @@ pub enum Verdict {
     },
     /// A promise was broken.
     Violated {
-        /// Violations, at most [`VIOLATIONS_MAX`] of each checker.
+        /// Violations, at most [`VIOLATIONS_MAX`] per checker.
         violations: Vec<Violation>,
         /// Statistics.
         report: Report,

@@ -12,14 +12,14 @@
 //! | [`search`] | conditional writes and deletes (Wing and Gong 1993, Lowe 2017) | only values | bounded by steps and time |
 //! | [`batches`] | each batch is visible completely or not at all | both | n log n |
 //! | [`finals`] | acknowledged writes are present at the end, and all nodes agree | values | n log n |
-//! | [`coverage`] | the run has covered enough to be conclusive | - | n |
+//! | [`coverage`] | coverage is high enough for a conclusive result | - | n |
 //!
 //! Two independent checkers verify each document: one trusts the server's revisions, one does not.
 //!
 //! **Recording.** `call` is the time before a request is sent, `ret` the time after its response arrived, both from one
 //! monotonic clock. A write without a response is [`Outcome::Unknown`]: it may take effect at any time after its call,
-//! or never. A read without a response is not recorded. After a write with unknown outcome, a client must continue with
-//! a new client number ([`Recorder::client`]). Every value is written by only one request.
+//! or never. A read without a response is not recorded. After a write with an unknown outcome, a client must continue
+//! with a new client number ([`Recorder::client`]). Every value is written by only one request.
 //!
 //! **Verdicts.** A run with insufficient coverage, or whose search ran out of time, is [`Verdict::Rejected`]. It has
 //! not passed, but is not a violation either.

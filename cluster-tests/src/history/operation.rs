@@ -161,11 +161,11 @@ pub enum Outcome {
         /// Deletions that found a document, as a bit set.
         existed: u32,
     },
-    /// The read found a document. The node had applied at least `applied` when it read.
+    /// The read found a document. The node had applied at least `applied` at the time of the read.
     Found {
         /// The document.
         seen: Observation,
-        /// Log position up to which the node had applied entries.
+        /// The node's applied index.
         applied: Revision,
     },
     /// The read found no document.
@@ -174,7 +174,7 @@ pub enum Outcome {
     Listed {
         /// The documents, `None` for missing ones.
         seen: Box<[Option<Observation>]>,
-        /// Log position up to which the node had applied entries.
+        /// The node's applied index.
         applied: Revision,
     },
     /// A precondition did not hold, so nothing was written.
@@ -199,11 +199,11 @@ impl Outcome {
 /// One recorded operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Number of the client. It has only one operation at a time, and is not used again after an unknown outcome.
+    /// Client number. A client runs one operation at a time, and its number is retired after an unknown outcome.
     pub client: u32,
     /// The node that responded, or the last one that was tried.
     pub node: u8,
-    /// Whether the client sent an acknowledged request again on purpose, with the same value and request id. This must
+    /// Whether the client sent an acknowledged request again on purpose, with the same value and request ID. This must
     /// have no effect.
     pub repeated: bool,
     /// Time just before the first attempt was sent.

@@ -18,7 +18,7 @@ pub const OPERATIONS_MAX: usize = 1_000_000;
 /// Maximum number of documents, with names of about 20 bytes.
 const KEYS_MAX: usize = 1_000_000;
 
-/// The type of operations on a document, which determines its checkers.
+/// The access pattern of a document, which determines the checkers that apply to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shape {
     /// Unconditional puts and reads. Checked by the `zone` checker.
@@ -29,12 +29,12 @@ pub enum Shape {
     Member(Group),
 }
 
-/// A document of the history.
+/// A document in the history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyInfo {
-    /// Document id in the database.
+    /// Document ID in the database.
     pub id: String,
-    /// Type of its operations.
+    /// Access pattern.
     pub shape: Shape,
 }
 
@@ -140,7 +140,7 @@ impl Recorder {
         Some(key)
     }
 
-    /// Adds a group of documents with these ids. Returns `None` if there are too many documents.
+    /// Adds a group of documents with these IDs. Returns `None` if there are too many documents.
     #[must_use]
     pub fn group(&self, ids: Vec<String>) -> Option<(Group, Vec<Key>)> {
         let history = &mut *self.history.lock();
@@ -181,7 +181,7 @@ impl Recorder {
         self.reads_dropped.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Sets the outcome of an unknown write, after a retry with the same request id has returned it.
+    /// Sets the outcome of an unresolved write, once a retry with the same request ID has revealed it.
     pub fn resolve(&self, ticket: Ticket, outcome: Outcome) {
         let ret = self.now();
         if let Some(operation) = self.history.lock().operations.get_mut(ticket.0) {
@@ -228,7 +228,7 @@ impl History {
         next.checked_sub(1).map_or("healthy", |last| &self.modes[last].name)
     }
 
-    /// Returns the documents of an operation.
+    /// Returns the documents that an operation touches.
     #[must_use]
     pub fn keys_of(&self, operation: &Operation) -> Vec<Key> {
         match &operation.kind {

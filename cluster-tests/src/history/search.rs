@@ -28,7 +28,7 @@ use super::{
 pub const NAME: &str = "search";
 /// Maximum number of steps for one document.
 pub const STEPS_MAX: u64 = 5_000_000;
-/// Number of steps between two checks of the deadline.
+/// Number of steps between deadline checks.
 const STEPS_BETWEEN_LOOKS: u64 = 4096;
 
 /// The result of all searches.
@@ -87,7 +87,7 @@ pub enum SearchResult {
     GaveUp,
 }
 
-/// An operation in the search.
+/// An operation to be ordered by the search.
 #[derive(Debug, Clone, Copy)]
 struct Call<'a> {
     call: Moment,
@@ -157,7 +157,7 @@ struct Search<'a> {
     unknown: Vec<Call<'a>>,
     taken: Bits,
     taken_unknown: Bits,
-    /// The first known operation that is not chosen yet.
+    /// The first known operation that has not been chosen yet.
     first: usize,
     count: usize,
     state: Option<Value>,
@@ -172,7 +172,7 @@ struct Search<'a> {
 pub fn check_key(steps: &[Step], steps_max: u64, deadline: Instant) -> (SearchResult, u64) {
     let mut search = Search::new(steps);
     let mut taken = 0;
-    // The last candidate in the current state that failed. Only the candidates after it remain to be tried.
+    // The last candidate that failed in the current state. Only the candidates after it remain to be tried.
     let mut after = None;
     loop {
         if search.count == search.known.len() {
@@ -225,8 +225,8 @@ impl<'a> Search<'a> {
 
     /// Returns the operations that may come next, because no other remaining operation must precede them. An operation
     /// must precede another one if it ended before the other one was called. Known operations come first, ordered by
-    /// their end, because the earliest end restricts the other operations most. Unknown operations follow, numbered
-    /// from `known.len()`.
+    /// end time, because the one that ends first constrains the others most. Unknown operations follow, numbered from
+    /// `known.len()`.
     fn candidates(&self) -> Vec<usize> {
         let mut candidates = Vec::new();
         let mut earliest = Moment::NEVER;

@@ -6,7 +6,7 @@ use super::{
     Operation, Outcome, Revision, Shape, Value, Write,
 };
 
-/// A small random number generator (xorshift64*) with the same results on every machine.
+/// A small random number generator (xorshift64*) that yields the same sequence on every machine.
 pub struct Dice(u64);
 
 impl Dice {
@@ -193,8 +193,8 @@ fn next(clients: &mut u32) -> u32 {
     *clients
 }
 
-/// Converts a finished operation to its recorded form. One tick is a microsecond. Ends are shifted by half a tick, so
-/// that no end coincides with a start.
+/// Converts a finished operation to its recorded form. One tick is a microsecond. End times are shifted by half a tick,
+/// so that they never coincide with a start time.
 fn recorded(one: PendingOperation, now: u64) -> Operation {
     let PendingOperation { client, call, kind, answered, outcome, .. } = one;
     let (ret, outcome) = match outcome.filter(|_| answered) {
@@ -243,7 +243,7 @@ fn kind(dice: &mut Dice, history: &History, store: &Store, client: u32, counter:
         (Shape::Conditional, _, _) => write(put, Condition::Absent),
         (Shape::Member(_), 0..2, _) => Kind::Read(key),
         (Shape::Member(group), 2..6, _) => Kind::List(group),
-        // Batches write all documents of the first group, and some documents of the others.
+        // Batches write all documents of the first group, and only some documents of the other groups.
         (Shape::Member(group), _, _) => {
             let keys = &history.groups[group.0 as usize];
             let first = dice.below(keys.len() as u64) as usize;

@@ -1,4 +1,4 @@
-//! Tests of the checkers: each planted error is found by the checker for it, valid histories pass, and the optimised
+//! Checker tests: each planted error is caught by the corresponding checker, valid histories pass, and the optimised
 //! searches agree with brute force.
 //!
 //! `HISTORY_SEED` repeats a run.
@@ -21,7 +21,7 @@ fn later() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
-/// Builds a small history by hand: operations on the documents 0 to 3, of which 2 and 3 form a group.
+/// Builds a small history by hand: operations on documents 0 to 3, of which 2 and 3 form a group.
 struct HistoryBuilder(History);
 
 const A: Key = Key(0);
@@ -614,7 +614,7 @@ fn spoil(dice: &mut Dice, history: &mut History) {
 #[test]
 fn revision_check_rejects_every_history_that_the_value_check_rejects() {
     let mut dice = Dice::new(seed());
-    // Without deletions of unknown position, revisions determine the order of all operations.
+    // As long as every deletion has a known log position, revisions determine the order of all operations.
     let worlds = [
         World { conditional: 0, groups: 0, registers: 2, operations: 60, ..World::SMALL },
         World {
@@ -642,8 +642,8 @@ fn revision_check_rejects_every_history_that_the_value_check_rejects() {
     assert!(ruled_out > 1_000, "{ruled_out} of 4000");
 }
 
-/// A write whose outcome is determined at the end overlaps with all later operations. The search must still need few
-/// steps.
+/// A write that is only resolved at the end of the run overlaps all later operations. Even so, the search must finish
+/// in a small number of steps.
 #[test]
 fn late_outcomes_and_unknown_ones_keep_searches_small() {
     let mut dice = Dice::new(seed());
@@ -739,7 +739,7 @@ fn search_that_reaches_its_limits_is_inconclusive() {
     let history = legal(&mut dice, world);
     let (timeline, _) = Timeline::new(&history);
     assert_eq!(search::check_key(&timeline.keys[0], 10, later()).0, SearchResult::GaveUp);
-    // The search checks the deadline only after some steps, and reports it.
+    // The search checks the deadline only periodically, and reports when it has passed.
     let long = World { operations: 9_000, ..world };
     let history = legal(&mut dice, long);
     let (timeline, _) = Timeline::new(&history);

@@ -1,8 +1,8 @@
 //! Groups a history by document: the steps of all operations on each document, ordered by call time.
 //!
-//! This also determines when unknown writes were applied. Every value is written by only one request. If the value is
-//! read, its revision is therefore the log position of this request, for all documents of a batch. A value with two
-//! revisions was applied twice.
+//! This also determines when unknown writes were applied. Every value is written by only one request. A read of that
+//! value therefore reveals the request's log position, which holds for every document in the same batch. A value with
+//! two revisions was applied twice.
 
 use std::collections::BTreeMap;
 
@@ -25,14 +25,14 @@ pub enum Act {
     Read {
         /// The document that it returned.
         seen: Option<Observation>,
-        /// Minimum log position that the node had applied. Unknown if there was no document.
+        /// Lower bound on the node's applied index. Unknown if there was no document.
         applied: Option<Revision>,
     },
     /// A read that may be stale.
     Stale {
         /// The document that it returned.
         seen: Option<Observation>,
-        /// Minimum log position that the node had applied.
+        /// Lower bound on the node's applied index.
         applied: Option<Revision>,
     },
     /// An acknowledged write.
@@ -53,7 +53,7 @@ pub enum Act {
         /// Revision of the document at that time.
         current: Option<Revision>,
     },
-    /// A write with unknown outcome. `revision` is known if its value was read.
+    /// A write with an unknown outcome. `revision` is known if its value was read.
     Unknown {
         /// Effect, if it was applied.
         change: Change,
@@ -78,7 +78,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// Returns the operations that some steps belong to, for a report.
+    /// Returns the operations that the given steps belong to, for a report.
     #[must_use]
     pub fn show(history: &History, steps: &[&Self]) -> Vec<Operation> {
         let places = steps.iter().filter_map(|step| step.operation);
@@ -164,7 +164,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Checks that requests that were sent again got the same response as the first time.
+    /// Checks that repeated requests got the same response as the first time.
     fn repeats(&mut self) {
         for (at, operation) in (0..).zip(&self.history.operations) {
             if !operation.repeated {
@@ -203,7 +203,7 @@ impl Builder<'_> {
                         }
                     }
                 }
-                // The client has read the value and revision in this condition before.
+                // The value and revision in this condition come from an earlier read by the client.
                 Kind::Write(_) | Kind::Batch(_) => {
                     for write in operation.writes().iter().filter(|_| !operation.repeated) {
                         if let Condition::Is(value, revision) = write.condition {

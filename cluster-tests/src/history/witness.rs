@@ -7,12 +7,12 @@
 //! 3. No write is read before it was called.
 //! 4. Real time: an operation that ended before another one was called precedes it in the log. If the later one is a
 //!    write, its position is strictly higher.
-//! 5. A response that names a log position is at least as new as the document at this position. This includes stale
-//!    reads.
+//! 5. If a response reports a log position, its data is at least as new as the document at that position. This includes
+//!    stale reads.
 //!
 //! A read that finds no document has no revision. The check assigns it the earliest position that rules 3 and 4 allow.
-//! Only rule 3 is an upper bound for positions, so the earliest position never restricts later operations more than
-//! necessary. A deletion with unknown outcome and position may be anywhere after its call, so documents with such a
+//! Only rule 3 puts an upper bound on positions, so the earliest position never restricts later operations more than
+//! necessary. A deletion with an unknown outcome and position may be anywhere after its call, so documents with such a
 //! deletion are checked less strictly.
 
 use std::collections::BTreeMap;
@@ -240,7 +240,7 @@ fn answers<'a>(log: &Log<'a>, step: &'a Step) -> Result<(), RuleViolation<'a>> {
     Ok(())
 }
 
-/// Checks a refused write: the document that the response names must not fulfil the precondition.
+/// Checks a refused write: the document reported in the response must not satisfy the precondition.
 fn refused<'a>(
     log: &Log<'a>,
     step: &'a Step,
@@ -271,8 +271,7 @@ fn refused<'a>(
     Ok(())
 }
 
-/// An event of the sweep. At equal times, calls are processed first, because rule 4 only affects operations that are
-/// called later.
+/// A sweep event. On a tie, calls are processed first, because rule 4 only affects operations that are called later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Call(usize),
@@ -338,7 +337,8 @@ fn place(log: &Log<'_>, step: &Step, floor: Place) -> Result<Place, &'static str
     }
 }
 
-/// Returns the first position from `floor` on at which the document may be absent, for a step that ended at `step.ret`.
+/// Returns the first position at or after `floor` at which the document may be absent, for a step that ended at
+/// `step.ret`.
 fn absent(log: &Log<'_>, step: &Step, floor: Place) -> Option<Place> {
     let stands = log.at(floor.revision());
     let is_absent = stands.is_none_or(|(_, placed)| placed.state.is_none());

@@ -35,7 +35,7 @@ pub fn applies(steps: &[Step]) -> bool {
     })
 }
 
-/// Checks every document that [`applies`] accepts. Returns their number and the violations.
+/// Checks every document that [`applies`] accepts. Returns the number of documents checked and the violations.
 #[must_use]
 pub fn check(history: &History, timeline: &Timeline) -> (u64, Vec<Violation>) {
     let (mut looked_at, mut violations) = (0, Vec::new());
@@ -69,9 +69,9 @@ struct Zone<'a> {
     value: Option<Value>,
     /// Time at which the write was called.
     begins: Moment,
-    /// Earliest end of the write and its reads, with its step.
+    /// Earliest end time among the write and its reads, and the corresponding step.
     first_end: (Moment, Option<&'a Step>),
-    /// Latest start of the write and its reads, with its step.
+    /// Latest start time among the write and its reads, and the corresponding step.
     last_start: (Moment, Option<&'a Step>),
     is_read: bool,
     is_known: bool,

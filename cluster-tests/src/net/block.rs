@@ -43,7 +43,8 @@ impl Block {
         format!("rookery{}", self.number)
     }
 
-    /// Returns the name of the veth interface in the root namespace that leads to a place. At most 15 characters.
+    /// Returns the name of the veth interface in the root namespace that leads to the namespace `place`. At most 15
+    /// characters.
     pub(super) fn interface(&self, place: usize) -> String {
         format!("rk{}n{place}", self.number)
     }
@@ -65,7 +66,7 @@ impl Block {
                 continue;
             }
             end_processes(&namespace);
-            // This also deletes its veth pair. If it fails, the next network of this block tries again.
+            // This also deletes its veth pair. If it fails, the next network to use this block tries again.
             let _ = ip(&["netns", "delete", &namespace]);
         }
         if Path::new("/sys/class/net").join(self.bridge()).exists() {
@@ -74,7 +75,7 @@ impl Block {
     }
 }
 
-/// Removes networks that killed test runs left behind. Their locks are free.
+/// Removes networks that killed test runs left behind. Such networks are no longer locked.
 pub(super) fn remove_leftovers() {
     for namespace in namespaces() {
         let number = namespace.strip_prefix("rookery-").and_then(|rest| rest.split_once('-'));
@@ -92,7 +93,7 @@ fn end_processes(namespace: &str) {
         if pids.is_empty() {
             return;
         }
-        // Ignored: a process may have exited in the meantime.
+        // Ignore errors: a process may have exited in the meantime.
         let _ = tool("kill", &[&["-KILL"], pids.as_slice()].concat());
         std::thread::sleep(Duration::from_millis(20));
     }

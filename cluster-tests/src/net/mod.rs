@@ -7,13 +7,12 @@
 //!   namespaces rookery-B-1, -2, …     10.87.B.11  .12   .13    a veth pair each
 //! ```
 //!
-//! A fault is an iptables rule in the namespace of the receiver. It drops all packets of one sender, drops them at
-//! random, or answers them with a TCP reset. The tests' own address is never affected, so clients can reach a node that
-//! its peers cannot reach (fault F25).
+//! A fault is an iptables rule in the receiver's namespace. It drops all packets from one sender, drops them at random,
+//! or answers them with a TCP reset. The tests' own address is never affected, so clients can reach a node that its
+//! peers cannot reach (fault F25).
 //!
-//! A test run owns a network while it holds the lock on its address block. All names contain the number of the block.
-//! If a block is not locked, its network was left behind by a killed run, and is removed before the next one is
-//! created.
+//! A test run owns a network while it holds the lock on its address block. All names contain the block number. If a
+//! block is not locked, its network was left behind by a killed run, and is removed before the next one is created.
 
 mod block;
 mod tools;
@@ -29,11 +28,11 @@ use tools::{ip, nsenter, tool};
 
 /// Maximum number of namespaces in one network.
 const PLACES_MAX: usize = 16;
-/// The iptables chain for the rules of faults. To heal all faults, flush it.
+/// The iptables chain that holds the fault rules. To heal all faults, flush it.
 const CHAIN: &str = "FAULTS";
 
-/// A bridge and several namespaces, which are called places and numbered from 0. Dropping it removes them and kills
-/// every process in them.
+/// A bridge and several namespaces, each identified by a zero-based index (`place`). Dropping the network removes them
+/// and kills every process in them.
 #[derive(Debug)]
 pub struct Network {
     block: Block,
@@ -100,14 +99,14 @@ impl Network {
         self.block.address(1)
     }
 
-    /// Returns the address of a place.
+    /// Returns the address of a namespace.
     #[must_use]
     pub fn address(&self, place: usize) -> IpAddr {
         IpAddr::V4(self.block.address(u8::try_from(11 + place).unwrap_or(u8::MAX)))
     }
 
-    /// Returns the command prefix that runs a command in a place. The launcher replaces itself with the command, so the
-    /// process id does not change.
+    /// Returns the command prefix that runs a command in a namespace. The launcher replaces itself with the command, so
+    /// the process ID does not change.
     #[must_use]
     pub fn launcher(&self, place: usize) -> Vec<String> {
         let namespace = self.namespace_file(place).display().to_string();
@@ -118,7 +117,7 @@ impl Network {
         block::folder_of_namespaces().join(self.block.namespace(place))
     }
 
-    /// Applies `fate` to all packets from one place to another. The opposite direction is not affected.
+    /// Applies `fate` to all packets from one namespace to another. The opposite direction is not affected.
     ///
     /// # Errors
     /// iptables fails, for example because the kernel does not support the match.
@@ -138,7 +137,7 @@ impl Network {
         self.iptables(to, &[rule.as_slice(), target].concat())
     }
 
-    /// Removes all faults in all places.
+    /// Removes all faults in all namespaces.
     ///
     /// # Errors
     /// iptables fails.
@@ -146,10 +145,10 @@ impl Network {
         (0..self.places).try_for_each(|place| self.iptables(place, &["-F", CHAIN]))
     }
 
-    /// Stops dropping packets from one place to another. Does nothing if they are not dropped.
+    /// Stops dropping packets from one namespace to another. Does nothing if they are not being dropped.
     ///
     /// # Errors
-    /// The place has no chain for faults.
+    /// The namespace has no fault chain.
     pub fn mend(&self, from: usize, to: usize) -> Result<()> {
         let source = self.address(from).to_string();
         let rule = [CHAIN, "-s", &source, "-j", "DROP"];
@@ -168,7 +167,7 @@ impl Network {
     /// Checks whether this machine can drop packets at random.
     ///
     /// # Errors
-    /// This machine cannot do it. The error says why.
+    /// Random packet loss is not supported. The error says why.
     pub fn loses_by_chance(&self) -> Result<()> {
         self.impair(0, 0, Fate::Lose(30))?;
         self.heal()

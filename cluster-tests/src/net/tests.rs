@@ -21,7 +21,8 @@ impl Drop for Echo {
     }
 }
 
-/// Returns whether a process in place `from` can send a line to the echo server in place `to` and receive it back.
+/// Returns whether a process in namespace `from` can send a line to the echo server in namespace `to` and receive it
+/// back.
 fn heard(network: &Network, from: usize, to: usize) -> bool {
     let launcher = network.launcher(from);
     let target = network.address(to).to_string();
@@ -97,7 +98,7 @@ fn network_of_a_killed_run_is_removed_by_the_next_run() {
     let launcher = network.launcher(0);
     let mut child =
         Command::new(&launcher[0]).args(&launcher[1..]).args(["sleep", "60"]).spawn().unwrap();
-    // Before the launcher has moved it, the process still belongs to the test's own namespace.
+    // Until the launcher has moved it, the process still belongs to the test's own namespace.
     let is_inside = || {
         let of_child = std::fs::metadata(format!("/proc/{}/ns/net", child.id())).unwrap().ino();
         of_child == std::fs::metadata(&namespace).unwrap().ino()

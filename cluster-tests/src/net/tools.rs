@@ -4,12 +4,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 
-/// Runs a program and waits for its exit.
+/// Runs a program and waits for it to exit.
 pub(super) fn tool(program: &str, arguments: &[&str]) -> Result<()> {
     output(program, arguments).map(drop)
 }
 
-/// Runs a program, waits for its exit and returns its standard output.
+/// Runs a program, waits for it to exit and returns its standard output.
 pub(super) fn output(program: &str, arguments: &[&str]) -> Result<String> {
     let output = Command::new(program)
         .args(arguments)

@@ -1,4 +1,5 @@
-//! One client: sends one operation at a time to one node after another until it gets a response, and records it.
+//! A single client. It runs one operation at a time, tries each node in turn until one responds, and records the
+//! result.
 
 use std::{
     collections::BTreeMap,
@@ -20,16 +21,16 @@ use crate::{
     history::{Key, Kind, Moment, Observation, Operation, Outcome, Revision, Ticket, Value},
 };
 
-/// Pause after a failed attempt.
+/// Backoff after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Maximum number of documents whose etags a client remembers.
 const KNOWN_MAX: usize = 64;
-/// Maximum number of writes with unknown outcome that are kept, to be retried at the end.
+/// Maximum number of writes with an unknown outcome that are kept, to be retried at the end.
 const UNRESOLVED_MAX: usize = 50_000;
-/// One in this many acknowledged writes is sent again with the same request id.
+/// One in this many acknowledged writes is sent again with the same request ID.
 const REPEAT_ONE_IN: u32 = 40;
 
-/// A write with unknown outcome, to be retried at the end.
+/// A write with an unknown outcome, to be retried at the end.
 #[derive(Debug, Clone)]
 pub struct UnresolvedWrite {
     pub(super) ticket: Ticket,
@@ -53,7 +54,7 @@ pub(super) enum Attempt {
 }
 
 pub(super) struct Client {
-    /// Index among the clients of the load.
+    /// Index of this client within the workload.
     pub place: usize,
     pub shared: Arc<SharedState>,
     pub dice: StdRng,
@@ -71,7 +72,7 @@ impl Client {
         Self { place, shared, dice, known, number, counter: 0, node: place }
     }
 
-    /// Sends operations until the load ends.
+    /// Sstops operations until the workload ends.
     pub async fn work(mut self) -> Result<()> {
         while !self.shared.stop.load(Ordering::Relaxed) {
             self.shared.pace.turn().await;
@@ -217,7 +218,7 @@ impl Client {
         Operation { client: self.number, node, repeated: false, call, ret, kind, outcome }
     }
 
-    /// Handles a write with unknown outcome. The client continues with a new number.
+    /// Handles a write with an unknown outcome. The client continues with a new number.
     fn lost(
         &mut self,
         of: Use,
@@ -238,7 +239,7 @@ impl Client {
         }
     }
 
-    /// Counts a failure, pauses, and switches to the next node.
+    /// Counts a failure, backs off, and switches to the next node.
     async fn failed(&mut self, status: &Status) {
         let name = format!("{:?} {}", status.code(), crate::caller::reason(status));
         *self.shared.failures.lock().entry(name).or_default() += 1;

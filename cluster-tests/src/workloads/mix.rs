@@ -74,7 +74,7 @@ async fn conditional(client: &mut Client, slot: usize, target: &Target, drawn: u
             let change = Change::Put(client.value());
             one(client, of, slot, target, change, Condition::None).await;
         }
-        // A client that knows no etag of the document tries to create it.
+        // A client that has no etag for the document tries to create it.
         _ => {
             let change = Change::Put(client.value());
             one(client, of, slot, target, change, Condition::Absent).await;
@@ -125,7 +125,7 @@ async fn mixed(client: &mut Client, slot: usize, target: &Target, drawn: u32) {
     let first = client.dice.random_range(0..target.keys.len());
     let mut writes = Vec::with_capacity(target.keys.len());
     for (place, key) in target.keys.iter().enumerate() {
-        // At least one is put, because its value reveals the log position of the batch.
+        // At least one write is a put, because its value reveals the log position of the batch.
         let change = match client.dice.random_range(0..10) {
             _ if place == first => Change::Put(value),
             0..5 => Change::Put(value),

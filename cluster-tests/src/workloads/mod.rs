@@ -16,14 +16,14 @@
 //! | `client` | one client: sends a request to one node after another until it gets a response, and records it |
 //! | `mix` | chooses the next operation: registers, conditional documents, batches |
 //! | `slots` | documents in use; replaces them before the search for a valid order takes too long |
-//! | `pace` | the rate of all clients together |
+//! | `pace` | the combined rate of all clients |
 //! | [`settle()`] | determines the outcome of unknown writes, and the final state on every node |
 //!
 //! [`authorization`] produces another type of history: authorization decisions while permissions are granted and
 //! revoked.
 //!
-//! A client without a response retries on the next node with the same request id. If no node responds, the outcome is
-//! unknown. The client continues with a new number, and [`settle()`] retries the write at the end.
+//! A client that gets no response retries on the next node with the same request ID. If no node responds, the outcome
+//! is unknown. The client continues with a new number, and [`settle()`] retries the write at the end.
 
 pub mod authorization;
 mod client;
@@ -55,7 +55,8 @@ use client::Client;
 use pace::Pace;
 use slots::Documents;
 
-/// One client for each node, all with the same identity. The list may change during a load, when members join or leave.
+/// One client for each node, all with the same identity. The list may change during a workload, when members join or
+/// leave.
 pub struct Nodes {
     callers: RwLock<Vec<Caller>>,
 }
@@ -88,7 +89,7 @@ impl Nodes {
         self.len() == 0
     }
 
-    /// Returns a node's position and caller. Numbers beyond the last node wrap around.
+    /// Returns a node's index and caller. Numbers beyond the last node wrap around.
     #[must_use]
     pub fn at(&self, node: usize) -> (usize, Caller) {
         let callers = self.callers.read();
@@ -97,24 +98,24 @@ impl Nodes {
     }
 }
 
-/// The parameters of a load.
+/// The parameters of a workload.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Database of all documents.
     pub database: String,
-    /// Prefix of all document ids, so that several runs can share a database.
+    /// Prefix of all document IDs, so that several runs can share a database.
     pub prefix: String,
     /// Number of clients, and thus the maximum number of concurrent operations.
     pub clients: usize,
-    /// Operations per second of all clients together. `None` means no limit.
+    /// Operations per second across all clients. `None` means no limit.
     pub operations_per_second: Option<f64>,
-    /// Timeout of one attempt, after which the client tries the next node.
+    /// Timeout for one attempt, after which the client tries the next node.
     pub attempt_limit: Duration,
     /// Maximum number of attempts. If all of them fail, the outcome is unknown.
     pub attempts_max: usize,
     /// Number of operations on a document before a new document replaces it.
     pub operations_per_key: u32,
-    /// Shares of the types of operations.
+    /// Relative weights of the operation types.
     pub mix: Mix,
 }
 
@@ -133,14 +134,14 @@ impl Default for Plan {
     }
 }
 
-/// The shares of the types of operations. Only their ratio matters.
+/// The relative weights of the operation types.
 #[derive(Debug, Clone, Copy)]
 pub struct Mix {
     /// Unconditional puts, reads and stale reads of registers.
     pub registers: u32,
     /// Creations, writes with an etag, and deletions.
     pub conditional: u32,
-    /// Batches that write whole groups, and lists of groups.
+    /// Batches that write whole groups, and group listings.
     pub batches: u32,
     /// Batches that write parts of groups, with deletions and conditions.
     pub mixed_batches: u32,
@@ -152,7 +153,7 @@ impl Default for Mix {
     }
 }
 
-/// The state that all clients of a load share.
+/// The state that all clients of a workload share.
 pub(crate) struct SharedState {
     pub plan: Plan,
     pub nodes: Arc<Nodes>,
@@ -165,19 +166,19 @@ pub(crate) struct SharedState {
     pub unresolved: Mutex<Vec<UnresolvedWrite>>,
 }
 
-/// A running load.
+/// A running workload.
 pub struct Load {
     shared: Arc<SharedState>,
     clients: Vec<JoinHandle<Result<()>>>,
 }
 
-/// The result of a load.
+/// The result of a workload.
 pub struct Answers {
     /// Failed attempts by status code.
     pub failures: BTreeMap<String, u64>,
-    /// Writes with unknown outcome.
+    /// Writes with an unknown outcome.
     pub unresolved: Vec<UnresolvedWrite>,
-    /// Parameters of the load.
+    /// Parameters of the workload.
     pub plan: Plan,
 }
 
@@ -213,14 +214,14 @@ impl Load {
 
     /// Retries the writes whose outcome is unknown so far, and returns how many were resolved. The others stay unknown.
     ///
-    /// Long runs must call this regularly. After a clock jump, nodes remember only the request ids of their last 65,536
+    /// Long runs must call this regularly. After a clock jump, nodes remember only the request IDs of their last 65,536
     /// entries, so a retry at the end could apply a write twice.
     pub async fn resolve_unknown(&self) -> usize {
         let unresolved = std::mem::take(&mut *self.shared.unresolved.lock());
         settle::resolve(&self.shared.nodes, &self.shared.recorder, &unresolved).await
     }
 
-    /// Stops the load, after each client has finished its current operation.
+    /// Stops the workload, after each client has finished its current operation.
     ///
     /// # Errors
     /// A client got a response that it cannot record.

@@ -1,11 +1,11 @@
-//! Limits the total rate of all clients. Operations start at fixed intervals, whether earlier ones have ended or not
-//! (open loop). The number of clients limits the concurrency.
+//! Limits the total rate of all clients. Operations start at fixed intervals, whether earlier ones have completed or
+//! not (open loop). The number of clients limits the concurrency.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Maximum lag that a load catches up on. Operations that are further behind are skipped.
+/// Maximum lag that the workload tries to make up. Operations that are further behind schedule are skipped.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The schedule of operations.

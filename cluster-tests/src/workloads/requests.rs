@@ -14,7 +14,7 @@ use crate::{
     history::{Change, Condition, Observation, Outcome, Revision, Value, Write},
 };
 
-/// A write request with its request id. Sending it again is a retry.
+/// A write request with its request ID. Sending it again is a retry.
 #[derive(Debug, Clone)]
 pub enum Request {
     /// Stores one document.
@@ -148,7 +148,7 @@ pub fn refused(status: &Status, target: &Target) -> Option<Outcome> {
     Some(Outcome::Refused { key, current })
 }
 
-/// Returns the log index in an etag of the server, which has the form `database-index-place`.
+/// Returns the log index in a server etag, which has the form `database-index-place`.
 fn revision_of(etag: &str) -> Option<Revision> {
     let index = etag.rsplit('-').nth(1)?;
     Some(Revision(index.parse().ok()?))

@@ -23,7 +23,7 @@ use crate::{
 
 /// Maximum time to retry all unknown writes.
 const RESOLVE_LIMIT: Duration = Duration::from_secs(20);
-/// Timeout of one request.
+/// Timeout for one request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Number of unknown writes that are retried concurrently.
 const AT_ONCE: usize = 16;
@@ -31,9 +31,9 @@ const AT_ONCE: usize = 16;
 const PAGE: u32 = 1_000;
 
 /// Completes a history once every fault has ended and all nodes are ready. Retries unknown writes with their request
-/// ids, so that each is applied at most once. Reads every document of the run on every node. Records the state of all
+/// IDs, so that each is applied at most once. Reads every document of the run on every node. Records the state of all
 /// groups when all nodes have applied the same entries. Returns the number of unknown writes whose outcome is now
-/// known. `admins` are clients of the same nodes, in the same order, that authenticate as an administrator.
+/// known. `admins` are administrator clients for the same nodes, in the same order.
 ///
 /// # Errors
 /// A node does not respond, or the nodes do not reach the same log position within [`HEAL_LIMIT`].

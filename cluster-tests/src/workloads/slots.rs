@@ -15,12 +15,13 @@ use crate::history::{Group, Key, Recorder, Shape};
 pub const GROUP_SIZE: usize = 4;
 /// Number of registers in use at a time.
 const REGISTERS: usize = 16;
-/// Number of groups for whole batches in use at a time.
+/// Number of groups in use at a time for batches that write a whole group.
 const GROUPS: usize = 6;
-/// Number of clients in a team, which shares its conditional documents. Searches stay small with up to 6 clients.
+/// Number of clients in a team. Each team shares a set of conditional documents. Searches stay small with up to 6
+/// clients.
 const TEAM: usize = 4;
-/// Weight of a write with unknown outcome, in operations. It counts more because it remains a candidate until the end of
-/// the search.
+/// Weight of a write with an unknown outcome, in operations. It counts more because it remains a candidate until the
+/// end of the search.
 const UNKNOWN_WEIGHT: u32 = 60;
 
 /// A document or group in use.
@@ -28,11 +29,11 @@ const UNKNOWN_WEIGHT: u32 = 60;
 pub struct Target {
     /// Key of the document, or keys of the group.
     pub keys: Arc<[Key]>,
-    /// Ids of the documents.
+    /// IDs of the documents.
     pub ids: Arc<[String]>,
     /// The group, or `None` for a single document.
     pub group: Option<Group>,
-    /// Common prefix of all ids in a group.
+    /// Common prefix of all IDs in a group.
     pub prefix: Arc<str>,
 }
 
@@ -47,7 +48,7 @@ struct Slots {
     slots: Vec<Mutex<Slot>>,
 }
 
-/// All slots of a load.
+/// All slots of a workload.
 pub struct Documents {
     prefix: String,
     operations_per_key: u32,
@@ -115,8 +116,8 @@ impl Documents {
         }
     }
 
-    /// Returns the document or group in a slot, and counts one operation on it. Replaces it first if it has had its
-    /// maximum number of operations. Returns `None` if the recorder is full.
+    /// Returns the document or group in a slot, and counts one operation on it. Replaces it first if it has reached its
+    /// operation limit. Returns `None` if the recorder is full.
     #[must_use]
     pub fn take(&self, recorder: &Recorder, of: Use, slot: usize) -> Option<Target> {
         let slots = self.slots(of);
@@ -129,7 +130,7 @@ impl Documents {
         slot.target.clone()
     }
 
-    /// Counts an operation with unknown outcome, so that the document or group in this slot is replaced earlier.
+    /// Counts an operation with an unknown outcome, so that the document or group in this slot is replaced earlier.
     pub fn weigh_down(&self, of: Use, slot: usize) {
         let slot = &mut *self.slots(of).slots[slot].lock();
         slot.left = slot.left.saturating_sub(UNKNOWN_WEIGHT);

@@ -1,12 +1,12 @@
 //! The short variant of the chaos test, and separate tests for faults that it covers only by chance: a broken link
-//! between two leaders, and flapping links of a leader.
+//! between two leaders, and a leader with flapping links.
 //!
 //! The short variant injects every kind of fault once, in an order that depends on a fixed seed. It runs the same
-//! checks as the long variant, but allows three times the limits of L1 and L2 (docs/testing.md), because the machine
-//! may be busy.
+//! checks as the long variant, but allows three times the L1 and L2 limits (docs/testing.md), because the machine may
+//! be busy.
 //!
 //! This is a separate test binary, because no other test may run at the same time (`.config/nextest.toml`).
-//! `CHAOS_SEED` sets another seed.
+//! `CHAOS_SEED` overrides the seed.
 
 use std::time::Instant;
 
@@ -29,7 +29,7 @@ use cluster_tests::{
 const SEED: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::print_stderr)] // Prints the seed, to repeat the run, and the report.
+#[allow(clippy::print_stderr)] // Prints the seed (for reproducing the run) and the report.
 async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
     if let Err(why) = net::available() {
         for kind in Kind::ALL {
@@ -60,8 +60,8 @@ async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
 }
 
 /// n3 leads the cluster group, n1 leads a database, and the link between them is broken. n1 still reaches a majority,
-/// but may not authorize calls without contact to n3. It must hand the database over to n2. n3 has an equally long log,
-/// because nothing is written, but n1 cannot reach it.
+/// but may not authorize calls without contact with n3. It must hand the database over to n2. Nothing is being written,
+/// so n3's log is just as up to date, but n1 cannot reach n3.
 #[tokio::test]
 #[allow(clippy::print_stderr)] // Prints the duration.
 async fn database_leader_cut_off_from_the_cluster_leader_hands_over() -> Result<()> {
@@ -101,7 +101,8 @@ async fn database_leader_cut_off_from_the_cluster_leader_hands_over() -> Result<
     arena.finish().await
 }
 
-/// Every connection of the leader closes after 30 KB. Heartbeats still arrive, but a larger entry never does.
+/// Each of the leader's connections closes after 30 KB. Heartbeats still arrive, but an entry larger than that never
+/// does.
 #[tokio::test]
 async fn leader_with_flapping_links_is_replaced() -> Result<()> {
     if let Err(why) = net::available() {

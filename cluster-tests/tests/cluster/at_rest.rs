@@ -1,5 +1,5 @@
-//! Encryption at rest: no file of any node contains readable client data, and no file can be decrypted without the
-//! master key of its node.
+//! Encryption at rest: no file on any node contains readable client data, and no file can be decrypted without that
+//! node's master key.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -132,7 +132,7 @@ async fn plant(cluster: &mut Cluster) -> Result<Vec<String>> {
         let name = format!("{} {number}", word("certificate"));
         cluster.register(&name, Clearance::User, &[(&database, Access::Read)]).await?;
     }
-    // A denial, because the node writes denials to its log.
+    // Trigger a denial, because the node writes denials to its log.
     let outsider = cluster.register("outsider", Clearance::User, &[]).await?;
     let denied = cluster.nodes[0].caller(Some(&outsider))?.get(&database, "a").await;
     anyhow::ensure!(denied.is_err(), "a User without access read a document");

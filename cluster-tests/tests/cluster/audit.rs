@@ -1,4 +1,4 @@
-//! The audit log on three real nodes: every operation and every denial is recorded, and any manipulation of a record is
+//! The audit log on three real nodes: every operation and every denial is recorded, and any tampering with a record is
 //! detected.
 
 use std::{
@@ -29,8 +29,8 @@ use rookery_proto::{
 };
 use tonic::{Code, Status};
 
-/// Maximum time until another node has the record of a denial: denials are collected for one second, then written, plus
-/// a margin.
+/// Maximum time until a denial's audit record is visible on another node. Denials are batched for one second before
+/// they are written. Includes a margin.
 const DENIAL_LIMIT: Duration = Duration::from_secs(3);
 const FLOOD: usize = 20_000;
 
@@ -108,8 +108,8 @@ async fn every_administrative_call_leaves_one_record_on_every_node() -> Result<(
     cluster.finish().await
 }
 
-/// Performs many kinds of administrative calls. Returns for each one the operation, the node that received it, the
-/// request id, and whether it succeeded.
+/// Performs many kinds of administrative calls. For each one, returns the operation, the node that received it, the
+/// request ID, and whether it succeeded.
 async fn administer(cluster: &mut Cluster) -> Result<Vec<(&'static str, usize, String, bool)>> {
     let mut done = Vec::new();
     let alice = Identity::new("alice")?;
@@ -279,7 +279,7 @@ async fn a_flood_of_denials_is_counted_and_bounded() -> Result<()> {
     cluster.nodes[1].forget_log()?;
     let (results, denied_rate) = whole(&denied).await;
     let (_, allowed_rate) = whole(&allowed).await;
-    // If a node lacks CPU time, it can briefly lose contact with the leader. It then returns other errors instead of
+    // If a node is starved of CPU, it can briefly lose contact with the leader. It then returns other errors instead of
     // denials.
     let (refused, others): (Vec<_>, Vec<_>) = results.into_iter().partition(
         |result| matches!(result, Err(status) if reason(status) == "CERTIFICATE_REQUIRED"),
@@ -455,7 +455,7 @@ async fn audit_records_of_acknowledged_actions_survive_a_leader_kill() -> Result
 /// audit record has to be written first.
 #[tokio::test(flavor = "multi_thread")]
 async fn action_is_refused_if_it_cannot_be_audited() -> Result<()> {
-    // The registry stays fresh for longer than the leader is isolated. So the calls can only fail because of the
+    // The registry stays fresh for longer than the leader is isolated, so the calls can only fail because of the
     // missing audit record.
     const ALONE: Duration = Duration::from_secs(3);
     let mut cluster = Cluster::start_with(3, &[("authorization.freshness_ms", "30000")]).await?;
@@ -501,7 +501,7 @@ async fn action_is_refused_if_it_cannot_be_audited() -> Result<()> {
     ];
     for (what, refused) in answers {
         let status = refused.with_context(|| format!("{what} was done"))?;
-        // The record waits for a majority until the deadline, which may expire on the client's side first.
+        // The audit write waits for a majority until the deadline, which may expire on the client's side first.
         let late = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
         anyhow::ensure!(late, "{what}: {status:?}");
     }

@@ -150,7 +150,7 @@ async fn refuse_documents(nodes: &[Caller]) -> Vec<String> {
         let request =
             document::PutDocumentRequest { json: row.json, ..put_request("sales", "bad", "") };
         let outcome = nodes[number % 3].documents().put_document(request).await.map(drop);
-        // The server may refuse a message above the size limit of the transport before it reads the message.
+        // The server may refuse a message that exceeds the transport's size limit without reading it.
         let mut codes = vec![row.code];
         if row.code == Code::ResourceExhausted {
             codes.extend([Code::OutOfRange, Code::InvalidArgument]);

@@ -31,7 +31,7 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn command_line_matches_the_session_scripts() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    // Nodes log the use of local administration commands as warnings.
+    // Nodes log a warning when a local administration command is used.
     cluster.expect_in_logs("over the admin socket");
     let mut problems = Vec::new();
     for name in ["first-steps", "certificates", "documents", "cluster"] {
@@ -82,7 +82,7 @@ async fn play(cluster: &Cluster, folder: &Path, script: &str) -> Result<String> 
     Ok(played)
 }
 
-/// Runs a command line in a folder. The saved contexts of the command line are also in this folder.
+/// Runs a command line in a folder. The CLI saves its contexts in the same folder.
 async fn shell(folder: &Path, line: &str) -> Result<binary::Output> {
     let output = tokio::time::timeout(COMMAND_LIMIT, shell_command(folder, line)?.output())
         .await
@@ -99,7 +99,7 @@ fn shell_command(folder: &Path, line: &str) -> Result<Command> {
     let binary = binary::path()?;
     let bin = binary.parent().context("the binary has no parent folder")?;
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
-    // Define `rookery` as a shell function, because the tested binary may have another name.
+    // Define `rookery` as a shell function, because the binary under test may have a different name.
     let function = format!("rookery() {{ '{}' \"$@\"; }}\n{line}", binary.display());
     let mut command = Command::new("sh");
     for (name, _) in std::env::vars_os() {

@@ -1,4 +1,4 @@
-//! The cost of a put and a get, measured in numbers of operations, which do not depend on the speed of the machine.
+//! The cost of a put and a get, measured in operation counts, which do not depend on the speed of the machine.
 
 use anyhow::{Context as _, Result};
 use cluster_tests::cluster::Cluster;
@@ -10,8 +10,7 @@ use tokio::{
 const CALLS: usize = 300;
 
 /// Types of work, with the metric and the maximum cost of a put and of a get, summed over all three nodes. The figures
-/// include background work of the nodes (heartbeats, freshness of the registry), so the limits are higher than the
-/// exact costs.
+/// include background work (heartbeats, registry freshness checks), so the limits are higher than the exact costs.
 const COSTS: [(&str, &str, f64, f64); 5] = [
     // Each node syncs its log once.
     ("syncs of the log", "storage_operations_total{operation=\"sync\"}", 3.3, 0.3),
@@ -19,7 +18,7 @@ const COSTS: [(&str, &str, f64, f64); 5] = [
     ("syncs of the sentinel", "storage_operations_total{operation=\"sentinel-sync\"}", 1.5, 0.3),
     // The log entry and the state, on each node.
     ("writes", "storage_operations_total{operation=\"write\"}", 6.6, 0.3),
-    // The document and the result of the request id, on each node.
+    // The document and the stored result for the request ID, on each node.
     ("reads", "storage_operations_total{operation=\"read\"}", 6.6, 1.3),
     // Two appends and two commit notifications. For a get, the leader contacts two followers to confirm its read index.
     ("calls between nodes", "peer_calls_total", 8.0, 6.0),

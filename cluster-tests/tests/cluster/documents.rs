@@ -313,7 +313,7 @@ async fn pages_cover_each_document_once_in_byte_order(nodes: &[Caller]) -> Resul
         });
     }
     batch(&nodes[0], writes).await?;
-    // Ids that are similar to the prefix but do not start with it. They must not be listed.
+    // IDs that are similar to the prefix but do not start with it. They must not be listed.
     for id in ["page", "page.", "page0", "pagf"] {
         nodes[0].put(DB, id, "{}").await?;
     }

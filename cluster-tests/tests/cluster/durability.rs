@@ -1,4 +1,4 @@
-//! Kills nodes directly before and after every critical write. The nodes must recover automatically.
+//! Kills nodes immediately before and after every critical write. The nodes must recover automatically.
 //!
 //! The table contains the fault points of `node/src/fault.rs`. For each row, a node of a cluster under load is killed
 //! at that point. If a restart reaches the point again, the node is killed a second time. Then it starts without the
@@ -28,9 +28,9 @@ use rookery_proto::{
 
 const DATABASE: &str = "ledger";
 const WRITERS: usize = 6;
-/// Number of acknowledged writes to wait for after each event, which proves that the load is running.
+/// Number of acknowledged writes to wait for after each event, which proves that the workload is running.
 const PROGRESS: u64 = 10;
-/// Maximum time until a node reaches its fault point, on a busy machine.
+/// Maximum time until a node reaches its fault point. Allows for a busy machine.
 const DEATH_LIMIT: Duration = Duration::from_secs(40);
 /// Maximum time until a node that needs a snapshot receives one.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
@@ -187,7 +187,7 @@ impl Ordeal {
         self.load.progress(PROGRESS, HEAL_LIMIT).await.context("after the last restart")
     }
 
-    /// Tests one row of the table. Returns how often the node was killed.
+    /// Tests one row of the table. Returns how many times the node was killed.
     async fn die_at(&mut self, point: &str, way: Way) -> Result<usize> {
         let victim = self.rounds % 3;
         self.rounds += 1;
@@ -290,7 +290,7 @@ impl Ordeal {
     }
 
     async fn node_id(&self, at: usize) -> Result<u64> {
-        // Nodes from `rookery init` have ids starting at 1, ordered by name.
+        // Nodes from `rookery init` have IDs starting at 1, ordered by name.
         u64::try_from(at + 1).context("a node id")
     }
 

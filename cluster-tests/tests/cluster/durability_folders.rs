@@ -1,5 +1,5 @@
-//! A node refuses a data folder that was rolled back as soon as a single peer reports it, and also after a restart. The
-//! node can join again with a new folder.
+//! A node refuses a rolled-back data folder as soon as one peer reports the rollback, and keeps refusing it after a
+//! restart. The node can rejoin with a new folder.
 
 use std::{fs, time::Duration};
 
@@ -18,8 +18,8 @@ const DATABASE: &str = "ledger";
 const WRITERS: usize = 4;
 const REFUSAL_LIMIT: Duration = Duration::from_secs(10);
 
-/// The old copy and the current folder have the same start sessions, like after a snapshot of a running virtual
-/// machine. Peers can therefore recognize the copy only by its number of ticks.
+/// The old copy and the current folder have the same start sessions, as they would after restoring a snapshot of a
+/// running virtual machine. Peers can therefore recognize the copy only by its tick count.
 #[tokio::test]
 async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -57,7 +57,7 @@ async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() ->
     cluster.ready_within(HEAL_LIMIT).await?;
     load.progress(50, HEAL_LIMIT).await?;
 
-    // Recover the node: remove it from the cluster, wipe its folder, and join with a new id.
+    // Recover the node: remove it from the cluster, wipe its folder, and join with a new ID.
     let admin = cluster.admin(0)?;
     eventually("the removal", HEAL_LIMIT, async || {
         let remove = RemoveNodeRequest { node_id: 3, request_id: request_id() };

@@ -25,8 +25,8 @@ use crate::second_factor::{self, Holder};
 const DATABASE: &str = "sales";
 /// Size of each node's file system.
 const DISK_MIB: u32 = 224;
-/// Size of the reserve file. A node refuses writes if its free space is below half of this size. If it is below an
-/// eighth, the node deletes the reserve file.
+/// Size of the reserve file. A node refuses writes if its free space is below half of this size. If free space drops
+/// below an eighth, the node deletes the reserve file.
 const RESERVE_MIB: u64 = 64;
 /// Maximum time until a node notices that its disk is full, or no longer full.
 const NOTICE_LIMIT: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ struct Full {
 }
 
 impl Full {
-    /// Starts the cluster. Returns `None`, and reports it, if this machine cannot mount file systems.
+    /// Starts the cluster. If this machine cannot mount file systems, reports the test as not run and returns `None`.
     async fn start() -> Result<Option<Self>> {
         let Some(disks) = Disks::in_memory("a full disk", DISK_MIB, 3)? else { return Ok(None) };
         let reserve = RESERVE_MIB.to_string();
@@ -153,7 +153,7 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
     let load = Load::start(&full.everywhere, DATABASE, WRITERS);
     load.progress(50, HEAL_LIMIT).await?;
 
-    // First fill the disk of a follower, then that of the leader. The other nodes must continue.
+    // First fill a follower's disk, then the leader's. The other nodes must continue.
     for role in ["follower", "leader"] {
         let leader = full.cluster.leader(DATABASE).await?;
         let node = if role == "leader" { leader } else { (leader + 1) % 3 };
@@ -173,7 +173,8 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         full.empty(node)?;
         full.says_full(node, false, NOTICE_LIMIT).await.context(role)?;
         full.cluster.ready_within(HEAL_LIMIT).await?;
-        // Other nodes learn this with their next freshness request. Until then, they treat the disk as full.
+        // Other nodes learn about the freed space with their next freshness request. Until then, they treat the disk as
+        // full.
         tokio::time::sleep(HEARD_WITHIN).await;
     }
     let written = load.finish().await?;

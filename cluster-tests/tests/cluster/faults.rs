@@ -12,10 +12,10 @@ use cluster_tests::{
 };
 use tonic::{Code, Status};
 
-/// Maximum time of a write that was forwarded to a paused leader. It is shorter than the five seconds until the
-/// connection to that leader is closed: the write must be sent again as soon as there is a new leader.
+/// Maximum latency of a write that was forwarded to a paused leader. The limit is below the five-second timeout of the
+/// connection to that leader, because the write must be sent again as soon as there is a new leader.
 const FORWARDED_LIMIT: Duration = Duration::from_millis(4_500);
-/// Number of acknowledged writes to wait for after each event, which proves that the load is running.
+/// Number of acknowledged writes to wait for after each event, which proves that the workload is running.
 const PROGRESS: u64 = 50;
 const WRITERS: usize = 6;
 
@@ -175,7 +175,7 @@ async fn a_node_without_a_majority_answers_unavailable_and_serves_nothing() -> R
         Ok(())
     })
     .await?;
-    // The node must not wait for the others either if the call has no deadline.
+    // Even if the call has no deadline, the node must not wait for the others.
     let start = Instant::now();
     let status = alone.get("ledger", "a").await.err().context("it served a read")?;
     let took = start.elapsed();

@@ -96,7 +96,7 @@ async fn plaintext_is_not_answered(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Builds a ClientHello of `version` (RFC 5246, section 7.4.1.2) without extensions.
+/// Builds a ClientHello for `version` (RFC 5246, section 7.4.1.2) without extensions.
 fn client_hello(version: u16, suites: &[u16]) -> Vec<u8> {
     let mut body = version.to_be_bytes().to_vec();
     body.extend([7; 32]); // random
@@ -184,8 +184,8 @@ async fn many_half_open_handshakes_do_not_keep_others_out(cluster: &Cluster) -> 
     let address = cluster.nodes[0].addresses.client;
     let mut held = Vec::new();
     for _ in 0..HALF_OPEN {
-        // Connect from another loopback address, so that the limit of connections per address does not affect the other
-        // clients of this test.
+        // Connect from a different loopback address, so that the per-address connection limit does not affect the other
+        // clients in this test.
         let socket = TcpSocket::new_v4()?;
         socket.bind((Ipv4Addr::new(127, 0, 0, 2), 0).into())?;
         let connect = tokio::time::timeout(Duration::from_secs(2), socket.connect(address)).await;
@@ -297,7 +297,7 @@ async fn oversized_certificates_are_refused(cluster: &Cluster) -> Result<()> {
 async fn names_and_protocols_change_nothing(cluster: &Cluster) -> Result<()> {
     let node = &cluster.nodes[0];
     let address = node.addresses.client;
-    // Another server name in the handshake must change neither the client's identity nor the server's certificate.
+    // A different server name in the handshake must change neither the client's identity nor the server's certificate.
     let config = Arc::new(Tls::default().config(node.certificate(), Some(&cluster.administrator))?);
     for name in ["evil.example", "n2", "localhost"] {
         let stream = TcpStream::connect(address).await?;
@@ -323,7 +323,7 @@ async fn names_and_protocols_change_nothing(cluster: &Cluster) -> Result<()> {
         anyhow::ensure!(!answer.contains("grpc-status: 0"), "{alpn:?}: {answer}");
         anyhow::ensure!(!answer.contains("planted"), "{alpn:?}: {answer}");
     }
-    // If no ALPN protocol is known, the handshake fails.
+    // The handshake fails if the server supports none of the offered ALPN protocols.
     let tls = Tls { alpn: vec![b"spdy/1".to_vec()], ..Tls::default() };
     let config = tls.config(node.certificate(), None)?;
     let connected = connection::connect(address, Arc::new(config)).await;

@@ -54,7 +54,7 @@ async fn trouble(cluster: &mut Cluster, recorder: &Recorder, part: Duration) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::print_stderr)] // Prints the seed, to repeat the run, and the results.
+#[allow(clippy::print_stderr)] // Prints the seed (for reproducing the run) and the results.
 async fn histories_stay_consistent_while_one_node_is_killed_and_another_paused() -> Result<()> {
     let seed = number("HISTORY_SEED", rand::random())?;
     let seconds = number("HISTORY_SECONDS", SECONDS_DEFAULT)?;

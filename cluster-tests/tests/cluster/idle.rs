@@ -11,10 +11,10 @@ use cluster_tests::{
 
 use super::costs;
 
-/// Number of databases. If they did not become idle, their heartbeats would take 270 calls per second.
+/// Number of databases. If they did not become idle, their heartbeats would generate 270 calls per second.
 const DATABASES: usize = 20;
-/// Maximum number of calls per second while all databases are idle. The cluster group and the nodes themselves cause
-/// them. Includes a margin.
+/// Maximum number of calls per second while all databases are idle. The remaining calls come from the cluster group and
+/// the nodes themselves. Includes a margin.
 const CALLS_AT_REST: f64 = 100.0;
 
 #[tokio::test]

@@ -88,7 +88,7 @@ async fn a_rotation_under_load_survives_kills_and_loses_nothing() -> Result<()> 
         before.push(data_key(caller, "sales").await?.version);
         assert!(rotate(caller, Subject::Database("sales".into())).await?);
     }
-    // Kill each node at a different point of its rotation.
+    // Kill each node at a different point in its rotation.
     let mut in_the_middle = 0;
     for (i, caller) in everywhere.iter().enumerate() {
         let wanted = [1, 700, 1_500][i];
@@ -337,7 +337,7 @@ async fn verify_store_finds_a_flipped_byte_and_reveals_no_content() -> Result<()
         *bad.last_mut().context("an empty file")? ^= 1;
         fs::write(&path, bad)?;
         let found = cluster.nodes[0].run(&verify).await?;
-        // One torn slot of the sentinel is valid, because a power cut can cause it.
+        // A single torn sentinel slot is tolerated, because a power cut can cause one.
         assert_eq!(found.code, if part.is_empty() { 0 } else { 9 }, "{}", found.stderr);
         assert!(found.stderr.contains(part), "{}", found.stderr);
         fs::write(&path, good)?;
@@ -383,9 +383,9 @@ async fn only_the_correct_passphrase_unlocks_a_node() -> Result<()> {
     cluster.finish().await
 }
 
-/// Simulates a crash during a change of the passphrase: the salt that the keyring currently uses still has the file
-/// name of the next salt. Then another change is interrupted before it writes the keyring. The current passphrase must
-/// still work.
+/// Simulates a crash during a passphrase change: the keyring already uses the new salt, but the salt file has not been
+/// renamed yet. Then another change is interrupted before it writes the keyring. The current passphrase must still
+/// work.
 async fn interrupted_reseal_keeps_the_current_salt(node: &Node) -> Result<()> {
     fs::rename(node.data().join("master.kdf"), node.data().join("master.kdf.next"))?;
     let in_the_way = node.data().join("keyring.new");
@@ -417,8 +417,8 @@ async fn keys_are_in_locked_memory_that_other_processes_cannot_read() -> Result<
     assert!(core.split_whitespace().skip(4).take(2).all(|limit| limit == "0"), "{core}");
     let memory = status(&cluster.admin(0)?).await?.memory.context("nothing of memory")?;
     assert!(memory.core_dumps_off && memory.dumpable_off && memory.held_bytes > 0, "{memory:?}");
-    // Memory with keys is always excluded from core dumps and forks. It is locked as far as the limit for locked memory
-    // allows.
+    // Memory that holds keys is always excluded from core dumps and forks. It is locked as far as the locked memory
+    // limit allows.
     let smaps = of("smaps")?;
     let flags = smaps.lines().filter_map(|line| line.strip_prefix("VmFlags:"));
     let has = |flags: &str, flag: &str| flags.split_whitespace().any(|it| it == flag);

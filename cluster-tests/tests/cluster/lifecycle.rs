@@ -41,8 +41,8 @@ async fn registration_lifecycle_enforces_its_rules() -> Result<()> {
     cluster.finish().await
 }
 
-/// The strict guarantee of revocation, for disabled certificates and for entries with several certificates: no call
-/// that starts after the acknowledgement is allowed, on any node, even on open and busy connections.
+/// Strict revocation also applies to disabled certificates and to entries with several certificates: no call that
+/// starts after the acknowledgement is allowed, on any node, even on open and busy connections.
 #[tokio::test]
 async fn disabling_and_dropping_certificates_takes_effect_on_acknowledgement() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -64,7 +64,8 @@ async fn disabling_and_dropping_certificates_takes_effect_on_acknowledgement() -
             cluster.known_everywhere(person).await?;
         }
         let thumbprint = first.thumbprint();
-        // The secondary is refused as soon as its primary is disabled, and accepted again when it is enabled.
+        // The secondary is refused as soon as its primary is disabled, and accepted again when the primary is
+        // re-enabled.
         let reasons = ["CERTIFICATE_DISABLED"];
         let switched_off = disable(&admin, &thumbprint);
         judged +=
@@ -234,7 +235,7 @@ async fn upload_of_several_certificates_creates_one_entry(cluster: &mut Cluster)
             anyhow::ensure!(fact(&status, "primary") == crew.thumbprint(), "{status:?}");
         }
     }
-    // Changes of the primary apply to all its certificates, on open connections too.
+    // Changes to the primary apply to every certificate in the entry, even on open connections.
     admin.set_grants(&crew.thumbprint(), &[("stock", Access::Read)]).await?;
     for caller in &open {
         refused(
@@ -283,8 +284,8 @@ async fn an_upload_is_all_or_nothing(cluster: &mut Cluster) -> Result<()> {
     ] {
         let outcome = upload(&admin, upload_request(&identities, Clearance::User)).await;
         let status = match outcome {
-            // The certificate of a node is refused for one of two reasons, depending on its key usages: it is
-            // unsuitable for clients, or it belongs to a member.
+            // A node certificate is refused for one of two reasons, depending on its key usages: it is unsuitable for
+            // clients, or it belongs to a member.
             Err(status) if what == "a node's" && reason(&status) == forbidden.1 => status,
             outcome => refused(outcome, code, why).with_context(|| what.to_owned())?,
         };
@@ -320,8 +321,8 @@ async fn an_overwrite_is_an_edit_of_the_target(cluster: &mut Cluster) -> Result<
         overwrite: true,
         ..upload_request(identities, clearance)
     };
-    // The system that was the model for Rookery has this vulnerability: an Operator uploads an administrator's
-    // certificate again as a User.
+    // The system that Rookery is modelled on has this vulnerability: an Operator can re-upload an administrator's
+    // certificate as a User.
     let administrator = cluster.administrator.clone();
     for clearance in [Clearance::User, Clearance::Operator, Clearance::ClusterAdmin] {
         let outcome = upload(&caller, over(&[&administrator], clearance)).await;
@@ -340,7 +341,7 @@ async fn an_overwrite_is_an_edit_of_the_target(cluster: &mut Cluster) -> Result<
         let read = caller.get("sales", "planted").await;
         refused(read, Code::PermissionDenied, "DATABASE_ACCESS_DENIED")?;
     }
-    // Certificates that are missing in the next upload are removed from the entry.
+    // Certificates that are missing from the next upload are removed from the entry.
     let open = connected(cluster, &extra).await?;
     upload(&caller, over(&[&target], Clearance::User)).await?;
     for caller in &open {
@@ -575,7 +576,7 @@ async fn ones_own_certificate_is_not_weakened_by_mistake(cluster: &mut Cluster) 
         let who = node.security().who_am_i(WhoAmIRequest {}).await?.into_inner();
         anyhow::ensure!(who.clearance() == Clearance::Operator, "{who:?}");
     }
-    // An Operator may change only the name of their own certificate.
+    // On their own certificate, an Operator may change only the name.
     edit(
         &caller,
         EditCertificateRequest { name: "second mate".into(), ..edit_request(&second.thumbprint()) },

@@ -2,7 +2,7 @@
 //! certificate.
 //!
 //! The expected results were written by hand from the specification, independently of the rules in the node. The golden
-//! file also shows the reasons of refusals, for readers.
+//! file also shows the reason for each refusal, to help reviewers.
 
 use std::fmt::Write as _;
 
@@ -75,12 +75,12 @@ fn allowed(actor: Clearance, action: &str, target: Target) -> Option<bool> {
     let above_operator = matches!(clearance, Clearance::ClusterAdmin | Clearance::ClusterNode);
     let raises = action.starts_with("raise");
     // The specification says "User (any) any of it -". Operators may not manage certificates with a higher clearance,
-    // or raise a certificate to one.
+    // or raise a certificate to a higher clearance.
     if actor == Clearance::User || actor == Clearance::Operator && (above_operator || raises) {
         return Some(false);
     }
-    // A clone is treated like a generated certificate with the clearance of its source. Certificates with the clearance
-    // Cluster Node cannot be generated.
+    // A clone is treated like a generated certificate with the clearance of its source. Cluster Node certificates
+    // cannot be generated.
     if matches!(action, "generate" | "clone") {
         return Some(clearance != Clearance::ClusterNode);
     }

@@ -22,7 +22,7 @@ use tonic::Code;
 /// Number of entries to write, so that the start of the log is purged with the settings below. Logs are purged in units
 /// of 256 entries.
 const ENTRIES: usize = 350;
-/// Frequent snapshots, and a short time for which entries are kept for absent nodes.
+/// Frequent snapshots, and short log retention for absent nodes.
 const SNAPSHOT_SOON: &[(&str, &str)] =
     &[("raft.snapshot_after_entries", "40"), ("raft.hold_entries_ms", "500")];
 
@@ -254,8 +254,8 @@ async fn a_passive_node_serves_nothing_until_it_is_bootstrapped_from_its_own_fil
     cluster.finish().await
 }
 
-/// The first administrator must get a working package even if the certificate files in the configuration do not exist,
-/// because the node gets its certificate from a command.
+/// The first administrator must get a working package even if the certificate files in the configuration do not exist.
+/// This happens when the node gets its certificate from a command.
 #[tokio::test]
 async fn first_admin_gets_a_package_with_any_source_of_server_certificate() -> Result<()> {
     let mut cluster = Cluster::prepare(1, &[]).await?;
@@ -297,7 +297,7 @@ async fn first_admin_gets_a_package_with_any_source_of_server_certificate() -> R
     cluster.finish().await
 }
 
-/// Checks that each RPC of the client listener, except `WhoAmI`, is refused for `caller`.
+/// Checks that each RPC on the client listener, except `WhoAmI`, is refused for `caller`.
 async fn refuses_everything(caller: &Caller) -> Result<()> {
     for rpc in contract::rpcs()? {
         if rpc.method == "WhoAmI" {
@@ -328,7 +328,7 @@ async fn a_wiped_node_neither_elects_itself_nor_forms_a_cluster_and_says_why() -
     cluster.nodes[0].start()?;
     never_leads(&cluster, 0).await?;
 
-    // When the other nodes are back, the wiped node learns that the cluster expects another incarnation.
+    // When the other nodes are back, the wiped node learns that the cluster expects a different incarnation.
     cluster.nodes[1].start()?;
     cluster.nodes[2].start()?;
     let survivor = cluster.admin(1)?;
@@ -400,7 +400,7 @@ async fn join_token_is_single_use_expires_and_is_bound_to_its_cluster() -> Resul
         anyhow::ensure!(node_state(&cluster, node).await?.state == "passive");
     }
     let short = cluster.join_token(1).await?;
-    tokio::time::sleep(Duration::from_millis(1500)).await; // Longer than the token is valid.
+    tokio::time::sleep(Duration::from_millis(1500)).await; // Wait for the token to expire.
     let output = cluster.join(node, 0, &short).await?;
     anyhow::ensure!(output.code != 0, "joined with an expired token: {output:?}");
 
@@ -429,7 +429,7 @@ async fn join_token_is_single_use_expires_and_is_bound_to_its_cluster() -> Resul
     let names: Vec<_> = members.into_inner().nodes.into_iter().map(|node| node.name).collect();
     anyhow::ensure!(names == ["n1", "n2", "n3", "n4"], "{names:?}");
 
-    // A removed node can return with a new folder, but not with the certificate that was revoked with it.
+    // A removed node can return with a new folder, but not with the certificate that was revoked when it was removed.
     let id = cluster.status(node).await?.node.context("it knows itself")?.id;
     let remove = cluster::RemoveNodeRequest { node_id: id, request_id: request_id() };
     cluster.admin(0)?.cluster().remove_node(remove).await?;

@@ -62,7 +62,7 @@ async fn connections_of_a_certificate_are_listed_and_closed_from_any_node() -> R
         anyhow::ensure!(began > 0 && connection.last_call_unix_ms >= began, "{connection:?}");
     }
     anyhow::ensure!(answered(&listed.nodes) == ["n1", "n2", "n3"], "{:?}", listed.nodes);
-    // Other connections may open and close while the pages are read, so try again if they differ.
+    // Other connections may open and close while the pages are read, so try again on a mismatch.
     let pages = async || pages_hold_every_connection_once(&third).await;
     eventually("all pages hold what is open", SOON, pages).await?;
     calls_are_counted(&cluster, &third).await.context("counts")?;
@@ -75,7 +75,8 @@ async fn connections_of_a_certificate_are_listed_and_closed_from_any_node() -> R
     ended(&mut tails[0]).await.context("the stream on n1")?;
     lives(&cluster, &mut tails[1]).await.context("the stream on n2")?;
 
-    // Close all connections of the certificate. Those of others must stay open, and the certificate can connect again.
+    // Close all connections of the certificate. Other certificates' connections must stay open, and the certificate can
+    // connect again.
     let cut = close(&third, &watcher, "", 0).await?;
     let n2 = cut.nodes.iter().find(|node| node.node == "n2").context("n2")?;
     anyhow::ensure!(n2.connections >= 1, "{cut:?}");
@@ -168,7 +169,7 @@ async fn tail(caller: &Caller) -> Result<Streaming<TailRecordsResponse>, Status>
     Ok(caller.audit().tail_records(asked).await?.into_inner())
 }
 
-/// Waits until a closed stream ends, and checks the reason.
+/// Waits for the server to close a stream, and checks the reason.
 async fn ended(tail: &mut Streaming<TailRecordsResponse>) -> Result<()> {
     let end = tokio::time::timeout(SOON, async {
         loop {
@@ -254,8 +255,8 @@ fn counts(cut: &CloseConnectionsResponse) -> Vec<(String, u64)> {
     cut.nodes.iter().map(|node| (node.node.clone(), node.connections)).collect()
 }
 
-/// Checks that the pages contain every connection exactly once, including connections between nodes. Each node has some
-/// from every other node.
+/// Checks that the pages contain every connection exactly once, including connections between nodes. Each node has
+/// connections from every other node.
 async fn pages_hold_every_connection_once(caller: &Caller) -> Result<()> {
     let place = |it: &Connection| (it.node_id, it.id);
     let whole = list_all(caller, 0, "").await?;
@@ -285,7 +286,7 @@ async fn pages_hold_every_connection_once(caller: &Caller) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the calls of a connection are counted and that the time of the last one is updated.
+/// Checks that the calls on a connection are counted and that the time of the last one is updated.
 async fn calls_are_counted(cluster: &Cluster, admin: &Caller) -> Result<()> {
     let identity = Identity::new("counted")?;
     admin.register(&identity, Clearance::User, &[]).await?;
@@ -299,7 +300,7 @@ async fn calls_are_counted(cluster: &Cluster, admin: &Caller) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the connection itself is closed. This happens two seconds after the client was informed of the reason.
+/// Waits until the connection itself is closed. This happens two seconds after the client is notified of the reason.
 async fn the_connection_itself_closes(caller: &Caller, cut: &Connection) -> Result<()> {
     eventually("a cut connection closes", SOON, async || {
         let listed = list_all(caller, 0, "").await?;
@@ -336,8 +337,8 @@ async fn closed_connections_are_audited(caller: &Caller, whose: &Identity) -> Re
     Ok(())
 }
 
-/// Checks that an Operator cannot close an administrator's connections, neither on the node that receives the call nor
-/// on a node to which it is forwarded. The denial is recorded.
+/// Checks that an Operator cannot close an administrator's connections, either on the node that receives the call or on
+/// a node to which it is forwarded. The denial is recorded.
 async fn operators_cannot_close_admin_connections(
     cluster: &mut Cluster,
     operator: &Identity,
@@ -385,7 +386,8 @@ async fn operators_cannot_close_admin_connections(
     Ok(())
 }
 
-/// Checks that a node does not trust forwarded calls: it checks the permissions of the author against its own registry.
+/// Checks that a node does not trust forwarded calls: it checks the original caller's permissions against its own
+/// registry.
 async fn forwarded_request_is_authorized_again(
     cluster: &mut Cluster,
     operator: &Identity,
@@ -438,7 +440,7 @@ async fn forwarded_request_is_authorized_again(
 }
 
 /// Checks that the leader records a call that another member forwards for an administrator. The record must contain the
-/// id of that member.
+/// ID of that member.
 async fn recorded_for_every_caller(
     cluster: &mut Cluster,
     administrator: &Identity,

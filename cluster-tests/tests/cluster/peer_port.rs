@@ -1,5 +1,5 @@
-//! The peer port accepts only current members. Votes, appends, snapshots and forwarded calls of anyone else are refused
-//! before they reach Raft, and change nothing.
+//! The peer port accepts only current members. Votes, appends, snapshots and forwarded calls from anyone else are
+//! refused before they reach Raft, and change nothing.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use rookery_proto::{
 use tonic::transport::Channel;
 
 const PEER: &str = "/rookery.peer.v1.PeerService/";
-/// A term that no regular election reaches in a test. If a node accepts a forged vote, its term shows it.
+/// A term that no regular election reaches in a test. If a node accepts a forged vote, this value shows up as its term.
 const FORGED_TERM: u64 = 1_000_000;
 
 /// Returns forged calls, each as the frames that a peer would send.
@@ -140,7 +140,7 @@ async fn forged_peer_calls_are_refused_and_change_nothing() -> Result<()> {
                         .push(format!("{what} by {name} was answered by n{victim}: {answers:?}"));
                 }
             }
-            // The peer port must not provide the services of the client port either.
+            // The peer port must not serve the client API either.
             let get = put_request("sales", "by-the-back-door", "{}").encode_to_vec();
             let path = "/rookery.document.v1.DocumentService/PutDocument";
             if contract::call(&channel, path, vec![get]).await.is_ok() {
@@ -186,7 +186,7 @@ async fn a_removed_founder_gets_no_answer(cluster: &mut Cluster, cluster_id: &st
 async fn impostors(cluster: &mut Cluster) -> Result<Vec<(&'static str, Option<Identity>)>> {
     let operator = cluster.register("operator", Clearance::Operator, &[]).await?;
     let user = cluster.register("user", Clearance::User, &[("sales", Access::Admin)]).await?;
-    // Registered with the clearance of a node, but not a member of the cluster.
+    // Registered with Cluster Node clearance, but not a member of the cluster.
     let params = node_params("pretender")?;
     let pretender = Identity::signed("pretender", &params, &rcgen::KeyPair::generate()?)?;
     cluster.admin(0)?.register(&pretender, Clearance::ClusterNode, &[]).await?;
@@ -223,9 +223,9 @@ async fn removed_node(cluster: &mut Cluster) -> Result<Identity> {
     Ok(cluster.nodes[fourth].identity.clone())
 }
 
-/// Checks that a member is refused if it claims to be another member, to have another incarnation, or to belong to
-/// another cluster. A valid request from the same member is accepted. This shows that the other requests were refused
-/// for the right reason.
+/// Checks that a member is refused if it claims to be another member, to have a different incarnation, or to belong to
+/// a different cluster. A valid request from the same member is accepted. This shows that the other requests were
+/// refused for the right reason.
 async fn members_with_a_false_hello(
     cluster: &mut Cluster,
     cluster_id: &str,
@@ -280,7 +280,7 @@ async fn terms(cluster: &mut Cluster) -> Result<BTreeMap<(usize, String), u64>> 
     Ok(terms)
 }
 
-/// Returns the revisions of the registry on all running nodes.
+/// Returns the registry revisions on all running nodes.
 async fn revisions(cluster: &mut Cluster) -> Result<BTreeMap<usize, u64>> {
     let mut revisions = BTreeMap::new();
     for at in cluster.running() {

@@ -1,8 +1,8 @@
 //! Calls every RPC with every kind of certificate on every node, and writes all decisions to a golden file.
 //!
 //! The table is built from the contract, so an RPC without a row fails. Each row contains the rule from the
-//! specification, and the observed decisions must match it. The golden file is for readers. It also shows what the rule
-//! does not define: the reasons for denials, and the status of allowed calls.
+//! specification, and the observed decisions must match it. The golden file is meant for human review. It also shows
+//! what the rule does not define: the reasons for denials, and the status of allowed calls.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,7 @@ use rookery_proto::{
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-/// The rule of the specification for a call (part B).
+/// The specification's rule for a call (part B).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
     /// No requirement, not even a certificate.
@@ -39,9 +39,9 @@ enum Rule {
     Registered,
     Operator,
     ClusterAdmin,
-    /// Access to the database `sales`. Three Users of the table have it, at different levels.
+    /// Access to the database `sales`. Three Users in the table have it, at different levels.
     Sales(Access),
-    /// Access to an existing or missing database that no User of the table has.
+    /// Access to a database, existing or not, for which no User in the table has a grant.
     NotGranted,
     /// Always refused, because the join token in the call does not exist.
     JoinToken,
@@ -529,7 +529,7 @@ fn judge(row: &Row, caller: &str, outcome: &Result<(), Status>) -> Option<String
         .map(|key| format!("a denial without {key:?}"))
 }
 
-/// Returns all identities of the table, except those without a certificate.
+/// Returns all identities in the table, except those without a certificate.
 async fn people(cluster: &mut Cluster) -> Result<BTreeMap<&'static str, Identity>> {
     let mut people = BTreeMap::new();
     people.insert("node", cluster.nodes[0].identity.clone());
@@ -542,7 +542,7 @@ async fn people(cluster: &mut Cluster) -> Result<BTreeMap<&'static str, Identity
     }
     people.insert("no-grants", cluster.register("no-grants", Clearance::User, &[]).await?);
     people.insert("unknown", Identity::new("unknown")?);
-    // The expired certificate has the clearance of an administrator, so that only its expiry can cause a refusal.
+    // The expired certificate has administrator clearance, so that only its expiry can cause a refusal.
     let expired = Identity::expiring("expired", Duration::from_secs(4))?;
     cluster.admin(0)?.register(&expired, Clearance::ClusterAdmin, &[]).await?;
     people.insert("expired", expired);

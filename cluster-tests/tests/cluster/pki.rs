@@ -1,5 +1,5 @@
-//! Exchange of keys and certificates with other programs: OpenSSL, NSS, curl and Python's gRPC use generated packages
-//! on a real node, and the cluster accepts files from OpenSSL.
+//! Key and certificate interoperability: OpenSSL, NSS, curl and Python's gRPC use generated packages on a real node,
+//! and the cluster accepts files from OpenSSL.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,7 +23,7 @@ use tokio::process::Command;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-/// Types of keys, with the OpenSSL options to generate them.
+/// Key types, with the OpenSSL options to generate them.
 const KEYS: [(&str, &[&str]); 4] = [
     ("rsa", &["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"]),
     ("p256", &["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256"]),
@@ -147,7 +147,8 @@ impl Client<'_> {
         format!("{}.{ending}", self.name)
     }
 
-    /// Checks that the response of `WhoAmI` contains the certificate, so the server has identified the caller.
+    /// Checks that the `WhoAmI` response contains the certificate, which proves that the server has identified the
+    /// caller.
     fn known(&self, answer: &[u8]) -> Result<()> {
         let known = contains(answer, self.thumbprint) && contains(answer, "sales");
         anyhow::ensure!(known, "not known: {}", String::from_utf8_lossy(answer));
@@ -317,7 +318,7 @@ async fn signing_requests_are_signed_without_the_private_key() -> Result<()> {
         let holder = Identity::from_pem(kind, &pem, &std::fs::read(folder.join("key.pem"))?)?;
         let caller = cluster.nodes[0].caller(Some(&holder))?;
         caller.put("sales", kind, "{}").await.with_context(|| kind.to_owned())?;
-        // The same CSR must result in a new certificate with another serial number.
+        // The same CSR must result in a new certificate with a different serial number.
         let csr = std::fs::read(folder.join("csr.pem"))?;
         let request = GenerateCertificateRequest { name: kind.into(), csr, ..Default::default() };
         let again = generate(&admin, request).await?.certificate.context("a certificate")?;
@@ -344,7 +345,7 @@ async fn on_the_command_line(cluster: &Cluster) -> Result<()> {
     let context = ["--context-file", "context.toml", "whoami", "-o", "json"];
     let who = binary::succeed(&carol, &config, &context).await?;
     anyhow::ensure!(who.contains("\"carol\""), "{who}");
-    // `rookery` reads the password from a file. It never accepts it as an argument.
+    // `rookery` reads the password from a file, never from an argument.
     let make =
         ["pkcs12", "-export", "-in", "self.pem", "-inkey", "key.pem", "-passout", "pass:hush"];
     let own = ["req", "-x509", "-key", "key.pem", "-subj", "/CN=self", "-days", "9", "-out"];

@@ -43,7 +43,7 @@ async fn run(program: &Path, arguments: &[&str]) -> Result<String> {
     Ok(stdout)
 }
 
-/// Returns `ROOKERY_PYTHON`, or a Python environment with the packages of requirements.txt. The environment is reused
+/// Returns `ROOKERY_PYTHON`, or a Python environment with the packages in requirements.txt. The environment is reused
 /// until that file changes.
 pub(crate) async fn python() -> Result<PathBuf> {
     if let Some(python) = std::env::var_os("ROOKERY_PYTHON") {

@@ -1,4 +1,5 @@
-//! Many concurrent requests that are small on the wire but would need much memory after decoding, sent to a real node.
+//! Many concurrent requests that are small on the wire but would need a lot of memory after decoding, sent to a real
+//! node.
 
 use std::{fs, io::Write as _, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,21 +17,21 @@ use hyper::{body::Frame, client::conn::http2::SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tonic::{Code, Status};
 
-/// Maximum growth of a node's memory for all requests of one kind together.
+/// Maximum growth of a node's memory across all requests of one kind.
 const GROWTH_BYTES_MAX: u64 = 50_000_000;
 /// Number of concurrent requests.
 const REQUESTS: usize = 100;
 /// Number of connections for these requests. A connection without a registered certificate may have at most 32 streams.
 const CONNECTIONS: usize = 4;
-/// Maximum message size of the contract.
+/// Maximum message size allowed by the API.
 const MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 const PATH: &str = "/rookery.document.v1.DocumentService/BatchWrite";
 
 type Body = http_body_util::combinators::BoxBody<Bytes, std::convert::Infallible>;
 
 /// Sends [`REQUESTS`] concurrent batches of eight million empty writes, from a client without a certificate and from a
-/// `writer` with write access to a database. Then sends the same number of requests that never end. The peak memory of
-/// the node must hardly grow.
+/// `writer` with write access to a database. Then sends the same number of requests that never end. The node's peak
+/// memory usage must barely increase.
 pub async fn stays_bounded(node: &Node, writer: &Identity) -> Result<()> {
     let writes = [0x12_u8, 0].repeat(MESSAGE_BYTES / 2 - 32);
     let (plain, packed) = (frame(0, &writes), frame(1, &gzip(&writes)?));

@@ -17,7 +17,7 @@ use tonic::Status;
 const ROUNDS: usize = 6;
 const SALES: Target<'_> = Target { database: "sales", id: "planted" };
 
-/// Returns the number of checked calls after `revoke` was acknowledged.
+/// Returns the number of calls that were checked after `revoke` was acknowledged.
 async fn probe_through(
     cluster: &Cluster,
     identity: &Identity,

@@ -73,7 +73,7 @@ async fn revoked_in(trouble: Trouble, cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader("cluster").await?;
     let (hit, limit) = match trouble {
         Trouble::FollowerStandsStill | Trouble::FollowerDead => ((leader + 1) % 3, LEASE),
-        // A new leader waits for a whole lease after its election, before it acknowledges a revocation.
+        // After its election, a new leader waits one full lease period before acknowledging a revocation.
         Trouble::LeaderStandsStill | Trouble::LeaderDead => (leader, FAILOVER_LIMIT + LEASE),
     };
     let mut admins = Vec::new();

@@ -131,7 +131,7 @@ impl Change {
     }
 
     /// Sends the change to one node after the other until a node acknowledges it. All attempts have the same request
-    /// id.
+    /// ID.
     async fn make(&self, admins: &[Caller], first: usize) -> Result<()> {
         let began = Instant::now();
         for attempt in first.. {
@@ -196,7 +196,7 @@ fn number(name: &str, or: u64) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::print_stderr)] // Prints the seed, to repeat the run.
+#[allow(clippy::print_stderr)] // Prints the seed (for reproducing the run).
 async fn random_permission_histories_are_consistent_on_three_nodes() -> Result<()> {
     let seed = number("AUTHZ_SEED", rand::random())?;
     let seconds = number("AUTHZ_SECONDS", SECONDS_DEFAULT)?;

@@ -306,7 +306,7 @@ async fn a_certificate_that_expires_is_refused_and_its_streams_end() -> Result<(
     cluster.finish().await
 }
 
-/// Returns the end of a certificate's validity, in seconds since 1970.
+/// Returns a certificate's expiry time as a Unix timestamp in seconds.
 fn not_after(identity: &Identity) -> Result<u64> {
     let (_, certificate) = x509_parser::parse_x509_certificate(identity.leaf())?;
     Ok(u64::try_from(certificate.validity().not_after.timestamp())?)

@@ -38,8 +38,8 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    /// Registers a certificate with write access to `sales`. Then sets up its second factor, with a call of this
-    /// certificate to node `at`.
+    /// Registers a certificate with write access to `sales`. Then sets up its second factor by calling node `at` with
+    /// that certificate.
     pub(crate) async fn enrolled(cluster: &mut Cluster, name: &str, at: usize) -> Result<Self> {
         let grants = [("sales", Access::ReadWrite)];
         let identity = cluster.register(name, Clearance::User, &grants).await?;
@@ -60,7 +60,7 @@ impl Holder {
         Ok(Self { identity, secret, recovery: made.recovery_codes, shown })
     }
 
-    /// Returns the code of the current time step plus `offset`.
+    /// Returns the code for the current time step plus `offset`.
     pub(crate) fn code(&self, offset: i64) -> Result<String> {
         authenticator::code_of(&self.secret, offset)
     }
@@ -120,8 +120,8 @@ fn session(opened: &security::LogInResponse) -> Session {
     Session::new(&opened.session_token, opened.expires_unix_ms)
 }
 
-/// Returns a client of the client library for one node, with this identity. It does not retry, so that the test sees
-/// every error.
+/// Uses the client library to create a client for one node, with this identity. It does not retry, so that the test
+/// sees every error.
 pub(crate) fn client(
     cluster: &Cluster,
     identity: &Identity,
@@ -286,7 +286,7 @@ async fn logout_is_strict(cluster: &Cluster, holder: &Holder, session: &Session)
     Ok(())
 }
 
-/// Checks that no file of a node contains the secret in any form, a code or a token.
+/// Checks that no file on any node contains a code, a token, or the secret in any encoding.
 fn nothing_is_found(cluster: &Cluster, holder: &Holder, shown: &[String]) -> Result<()> {
     for node in &cluster.nodes {
         let found = markers::search(&node.folder, shown)?;
@@ -392,7 +392,7 @@ async fn session_expires_and_its_streams_end() -> Result<()> {
     cluster.finish().await
 }
 
-/// Opens a health watch, which does not end on its own. Returns the status with which the server ends it.
+/// Opens a health watch, which does not end on its own. Returns the status with which the server closes it.
 async fn open_stream(channel: tonic::transport::Channel) -> tonic::Status {
     let mut health = tonic_health::pb::health_client::HealthClient::new(channel);
     let request = tonic_health::pb::HealthCheckRequest::default();

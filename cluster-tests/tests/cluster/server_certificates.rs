@@ -116,7 +116,8 @@ struct Calls {
 }
 
 impl Calls {
-    /// Starts `rate` calls per second in total, alternately writes and reads. Each caller uses one open connection.
+    /// Starts `rate` calls per second in total, alternating between writes and reads. Each caller uses one open
+    /// connection.
     fn start(callers: Vec<Caller>, database: &str, rate: u32) -> Self {
         let (stop, made) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let pause = Duration::from_secs(1) * u32::try_from(callers.len()).unwrap() / rate;
@@ -263,8 +264,8 @@ async fn rotation_under_load_fails_no_request_and_every_node_presents_the_new_ce
     cluster.finish().await
 }
 
-/// Writes more entries to the log of the cluster group than the 512 that fit into one append. A new node then replays
-/// the log in several steps, and has an outdated state in between.
+/// Writes more than 512 entries, the maximum per append, to the cluster group's log. A new node then replays the log in
+/// several steps, and its state is outdated between them.
 async fn fill_log(cluster: &mut Cluster) -> Result<()> {
     let renamed = cluster.register("renamed", Clearance::User, &[]).await?;
     let admin = cluster.admin(0)?;

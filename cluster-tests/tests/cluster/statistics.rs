@@ -76,8 +76,8 @@ async fn recounted(node: &Caller, database: &str) -> Result<Sizes> {
     }
 }
 
-/// Checks that every node returns the correct statistics immediately, and after a short time also from its own copy,
-/// without the leader.
+/// Checks that every node returns the correct statistics immediately. Shortly afterwards, each node must also return
+/// them from its own replica, without the leader.
 async fn check(nodes: &[Caller], database: &str) -> Result<Sizes> {
     let expected = recounted(&nodes[0], database).await?;
     let sum = expected.values().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));

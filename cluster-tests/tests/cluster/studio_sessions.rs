@@ -1,5 +1,5 @@
 //! The Studio over real TLS on three nodes: a second factor from setup to logout, a revocation between two clicks, and
-//! a replacement of server certificates with live updates.
+//! a server certificate replacement with live updates.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn a_second_factor_guards_the_pages_of_every_node() -> Result<()> {
     let mut at = browsers(&cluster, &alice)?;
     at[0].get("/studio/second-factor").await?.has(200, "Set up a second factor")?;
     let first = &mut at[0];
-    // Shortly after its start, a node does not have the cluster secret that encrypts second factors yet.
+    // Shortly after startup, a node does not yet have the cluster secret that encrypts second factors.
     let made = eventually("a second factor is made", HEAL_LIMIT, async || {
         first.post("/studio/second-factor/enrol", "t=").await?.has(200, "class=\"qr\"")
     })
@@ -46,7 +46,7 @@ async fn a_second_factor_guards_the_pages_of_every_node() -> Result<()> {
         at[browser].get("/studio/certificates").await?.has(200, "alice")?;
         at[browser].cookie = None;
     }
-    // All nodes count wrong codes together. The correct code leads to the requested page.
+    // Wrong codes are counted cluster-wide. The correct code redirects to the requested page.
     at[0].post("/studio/log-in", "code=000000").await?.has(403, "lockout: 4.")?;
     at[2].post("/studio/log-in", "code=000000").await?.has(403, "lockout: 3.")?;
     let used = at[2].post("/studio/log-in", &form).await?;
@@ -99,7 +99,7 @@ async fn revocation_applies_to_the_next_request_and_ends_live_updates() -> Resul
     at[2].get("/studio").await?.has(200, "alice")?;
     admin.post("/studio/certificate/state", &form).await?.leads_to(&page)?;
     for browser in &mut at {
-        // The change of permissions closes the connection. The response on the next connection contains the reason.
+        // The permission change closes the connection. The response on the next connection contains the reason.
         let told = match browser.get("/studio").await {
             Ok(told) => told,
             Err(_) => browser.get("/studio").await?,
@@ -148,7 +148,7 @@ async fn replacement_is_monitored_and_aborted_while_a_node_is_down() -> Result<(
         Ok(())
     })
     .await?;
-    // The live stream reports the end of the replacement, and then ends.
+    // The live stream reports that the replacement has finished, and then closes.
     let mut watcher = Browser::new(&cluster.nodes[1], Some(&cluster.administrator))?;
     let live = tokio::spawn(async move { watcher.get("/studio/certificates/server/live").await });
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,5 +1,5 @@
-//! Features for managing access, on real nodes: explanations of permissions, recovery of lost access, well-known
-//! admins, certificate renewal, last use, and expiry.
+//! Access management on real nodes: permission explanations, recovery of lost access, well-known admins, certificate
+//! renewal, last use, and expiry.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ async fn called(caller: &Caller, operation: &str) -> (bool, String) {
         "put-document" => caller.put("sales", "planted", "{}").await.map(drop),
         "view-topology" => topology(caller).await,
         "list-certificates" => list(caller).await,
-        // Refused after the authorization, so that nothing is created.
+        // Refused after authorization, so that nothing is created.
         "create-database" => {
             let request = CreateDatabaseRequest {
                 name: "made".into(),
@@ -298,8 +298,8 @@ async fn node_owner_regains_access_when_no_admin_is_left() -> Result<()> {
         assert_eq!(reason(&list(caller).await.unwrap_err()), "CERTIFICATE_UNKNOWN");
     }
 
-    // Recover access through a node that is not the leader. The clearance Cluster Node must be refused, because nodes
-    // join with a token.
+    // Recover access through a node that is not the leader. Cluster Node clearance must be refused, because nodes join
+    // with a token.
     let back = Identity::new("back")?;
     let file = cluster.folder().join("back.pem");
     std::fs::write(&file, back.certificate_pem())?;
@@ -375,7 +375,7 @@ async fn a_well_known_admin_works_everywhere_while_a_node_declares_it() -> Resul
         assert!(node.logged("call from a well-known admin"), "{} did not say so", node.name);
     }
 
-    // The page must list the well-known admin on every node, as long as a configuration contains it.
+    // The page must list the well-known admin on every node, as long as any node's configuration contains it.
     const HEADING: &str = "Well-known administrators";
     let mut pages: Vec<Browser> = cluster
         .nodes
@@ -387,8 +387,8 @@ async fn a_well_known_admin_works_everywhere_while_a_node_declares_it() -> Resul
         shown.has(200, &breakglass.thumbprint())?.has(200, "<td>n2</td>")?;
     }
 
-    // Remove the well-known admin from the configuration and restart the node. Every node must then refuse it, on open
-    // connections too.
+    // Remove the well-known admin from the configuration and restart the node. Every node must then refuse it, even on
+    // open connections.
     cluster.nodes[1].stop().await?;
     cluster.nodes[1].set("authorization.well_known_admins", "[]");
     cluster.nodes[1].start()?;
@@ -484,7 +484,7 @@ async fn renewed_certificate_is_registered_if_the_policy_allows_it() -> Result<(
     // The renewed certificate must belong to the same entry as its predecessor.
     assert_eq!(shown.thumbprint, first.thumbprint());
     assert_eq!(shown.secondaries[0].thumbprint, second.thumbprint());
-    // These must still be refused: certificates with another key or issuer, and callers without the private key.
+    // These must still be refused: certificates with a different key or issuer, and callers without the private key.
     let elsewhere =
         Line { key: KeyPair::try_from(line.key.serialize_der())?, ..Line::new("CA two")? };
     for stranger in [Line::new("CA one")?.issue(300)?, elsewhere.issue(300)?] {
@@ -539,7 +539,7 @@ async fn last_use_is_shown_on_every_node_and_leaves_etags_alone() -> Result<()> 
         .await?;
     }
     assert_eq!(who_am_i(&cluster.admin(0)?).await?.registry_revision, revision);
-    // The time of the last use must survive a crash of the node that recorded it.
+    // The last-used time must survive a crash of the node that recorded it.
     cluster.nodes[2].kill()?;
     cluster.nodes[2].start()?;
     cluster.ready().await?;

@@ -139,7 +139,7 @@ fn untouched() -> Case {
     Case { class: "(untouched)", what, damage: Box::new(|_| Ok(())), fatal: false }
 }
 
-/// Returns the newest write-ahead log, relative to the folder of the node, and its length.
+/// Returns the newest write-ahead log, relative to the node's folder, and its length.
 fn newest_log(specimen: &Specimen) -> Result<(PathBuf, u64)> {
     let log = damage::newest_log(&specimen.folder().join("data"))?;
     let length = std::fs::metadata(&log)?.len();
@@ -151,7 +151,7 @@ async fn checker_detects_missing_and_unexpected_data() -> Result<()> {
     let specimen = Specimen::make().await?;
     let addresses = Addresses::take(&mut Ports::claim()?)?;
     let earlier = specimen.earlier().to_owned();
-    // Replace the whole data folder with an older copy. A single-node cluster cannot detect this, only its clients can.
+    // Replace the whole data folder with an older copy. A single-node cluster cannot detect this; only its clients can.
     let older = |folder: &Path| {
         std::fs::remove_dir_all(folder.join("data"))?;
         damage::copy(&earlier, &folder.join("data"))
@@ -172,7 +172,7 @@ async fn checker_detects_missing_and_unexpected_data() -> Result<()> {
         println!("`{folder}` of an earlier time: {verdict:?}");
         let good = match folder {
             "store" => matches!(verdict, Verdict::Refused(_)),
-            // An older sentinel contains a smaller minimum length of the log, so the node accepts the longer log.
+            // An older sentinel contains a smaller minimum log length, so the node accepts the longer log.
             _ => verdict == Verdict::Whole,
         };
         anyhow::ensure!(good, "{folder}: {verdict:?}");

@@ -1,5 +1,5 @@
-//! Failing disks (F10, F11, F21): the first failed write ends the process, nothing is acknowledged after it, and a
-//! failed read is never reported as a missing document.
+//! Failing disks (F10, F11, F21): the first failed write terminates the process, nothing is acknowledged after it, and
+//! a failed read is never reported as a missing document.
 
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,9 @@ use cluster_tests::{
 };
 use tonic::Code;
 
-/// Maximum time from a failed write to the exit of the process.
+/// Maximum time from a failed write until the process exits.
 const END_LIMIT: Duration = Duration::from_secs(5);
-/// Maximum time after the failed call in which a client may still receive acknowledgements that were sent before it.
+/// How long after the failed call a client may still receive acknowledgements that were already in flight.
 const ON_ITS_WAY: Duration = Duration::from_millis(500);
 const WRITERS: usize = 6;
 
@@ -31,7 +31,7 @@ async fn the_first_failed_fsync_ends_the_process() -> Result<()> {
     Ok(())
 }
 
-/// Makes one fsync call of one thread fail with EIO. The next call would succeed, although the data of the failed one
+/// Makes one fsync call on one thread fail with EIO. The next call would succeed, although the data of the failed one
 /// may be lost (fsyncgate).
 async fn one_failed_call(call: &str, which: u32) -> Result<()> {
     if let Some(why) = missing(&["strace"], &[]) {
@@ -134,7 +134,7 @@ async fn leader_exits_on_disk_failure_and_the_others_continue() -> Result<()> {
     cluster.finish().await
 }
 
-/// Transfers the leadership of the database `ledger` to the node at this position.
+/// Transfers the leadership of the database `ledger` to the node with this index.
 pub async fn lead(cluster: &mut Cluster, position: usize) -> Result<()> {
     let node_id = cluster.status(position).await?.node.context("a node")?.id;
     cluster_tests::wait::eventually("the chosen leader", HEAL_LIMIT, async || {
@@ -210,7 +210,7 @@ async fn failed_read_never_returns_an_empty_result() -> Result<()> {
             Err(status) => {
                 let code = status.code();
                 // A node exits if it cannot read a file that it needs, which closes the connection. The client then
-                // creates a status with a source error. Such a status is not a response of the node.
+                // creates a status with a source error. Such a status does not come from the node.
                 let ended = std::error::Error::source(&status).is_some();
                 let told =
                     ended || matches!(code, Code::Unavailable | Code::Internal | Code::DataLoss);

@@ -19,11 +19,11 @@ use tonic::Code;
 
 /// Number of writers.
 const WRITERS: usize = 8;
-/// Number of certificates that the load can revoke in one round.
+/// Number of certificates that the workload can revoke in one round.
 const VICTIMS: usize = 40;
-/// Range of the load's duration before the power cut, in milliseconds.
+/// How long the workload runs before the power cut, in milliseconds.
 const LOAD_MS: std::ops::Range<u64> = 200..900;
-/// Range of the time between a deletion and the power cut, in milliseconds.
+/// Delay between a deletion and the power cut, in milliseconds.
 const DELETION_MS: std::ops::Range<u64> = 0..60;
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn one_cut(
     ledger.finish(load).await?;
     back(disks, cluster).await?;
     cluster.leader("ledger").await?;
-    // The term must have increased. A leader that reused its old term could assign the same log id to two entries.
+    // The term must have increased. A leader that reused its old term could assign the same log ID to two entries.
     let now = cluster.group(0, "ledger").await?.term;
     anyhow::ensure!(now > term, "term {term} before the cut, {now} afterwards");
     ledger.check(cluster).await?;
@@ -131,7 +131,7 @@ async fn cut_while_deleting(disks: &Disks, cluster: &mut Cluster, round: u32) ->
     cluster.same_state().await.map(drop)
 }
 
-/// Cuts the power of all nodes.
+/// Cuts power to all nodes.
 fn cut(disks: &Disks, cluster: &mut Cluster) -> Result<()> {
     disks.cut()?;
     for node in &mut cluster.nodes {
@@ -155,8 +155,7 @@ async fn back(disks: &Disks, cluster: &mut Cluster) -> Result<()> {
     cluster.ready_within(HEAL_LIMIT).await
 }
 
-/// Checks the simulation itself: after a power cut, written data without fsync must be gone, and data with fsync must
-/// be present.
+/// Checks the simulation itself: after a power cut, unsynced data must be gone, and fsynced data must be present.
 fn power_cut_discards_unsynced_data(disks: &Disks) -> Result<()> {
     let point = disks.disk(0).point();
     let (kept, lost) = (point.join("fsynced"), point.join("written"));

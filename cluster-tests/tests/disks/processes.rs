@@ -149,10 +149,10 @@ async fn node_survives_running_out_of_file_descriptors() -> Result<()> {
     cluster.finish().await
 }
 
-/// Limit of open files for the node. 1,024 is a common system default.
+/// Open file limit for the node. 1,024 is a common system default.
 const FEW_FILES: usize = 1_024;
 
-/// Opens more connections than the node may have open files. The clients are unregistered and send nothing.
+/// Opens more connections than the node's open file limit allows. The clients are unregistered and send nothing.
 async fn idle_connections_leave_files_for_the_store(cluster: &mut Cluster) -> Result<()> {
     cluster.expect_in_logs("the open file limit is 1024,");
     let node = &mut cluster.nodes[0];
@@ -166,7 +166,7 @@ async fn idle_connections_leave_files_for_the_store(cluster: &mut Cluster) -> Re
     let (address, config) = (node.addresses.client, Arc::new(config));
     let mut idle = Vec::new();
     for number in 0..FEW_FILES + 100 {
-        // The node may close a connection immediately, because the same address has many others.
+        // The node may close a connection immediately, because too many are already open from the same address.
         idle.extend(connection::connect(address, config.clone()).await.ok());
         if number % 100 == 99 {
             let client = cluster.admin(0)?; // Uses a new connection.
@@ -231,7 +231,7 @@ async fn node_memory_cannot_be_dumped_or_read() -> Result<()> {
     let core = limits.lines().find(|line| line.starts_with("Max core file size"));
     let core = core.context("a limit of core files")?;
     anyhow::ensure!(core.split_whitespace().filter(|word| *word == "0").count() == 2, "{core}");
-    // Only root may read the memory of the node, no other user.
+    // Only root may read the node's memory.
     match missing(&["setpriv", "cat"], &[]) {
         Some(why) => not_run("reading a node's memory as another user", &why),
         None => {
@@ -261,8 +261,8 @@ async fn node_memory_cannot_be_dumped_or_read() -> Result<()> {
     cluster.finish().await
 }
 
-/// Checks that the password of an uploaded file is no longer in the node's memory after the call, including buffers of
-/// libraries.
+/// Checks that the password of an uploaded file is no longer in the node's memory after the call, including library
+/// buffers.
 async fn used_secrets_are_wiped(cluster: &Cluster, pid: u32) -> Result<()> {
     const PASSWORD: &str = "correct-horse-battery-staple-52839";
     let admin = cluster.admin(0)?;

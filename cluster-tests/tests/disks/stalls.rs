@@ -1,5 +1,5 @@
-//! Stalled and slow disks (F19). The disk of a follower must not delay other nodes. The disk of a leader must neither
-//! block authorization nor make a call exceed its deadline.
+//! Stalled and slow disks (F19). A follower's disk must not delay other nodes. A leader's disk must neither block
+//! authorization nor make a call exceed its deadline.
 
 use std::time::{Duration, Instant};
 
@@ -86,7 +86,7 @@ async fn follower_with_a_stalled_disk_does_not_delay_the_cluster() -> Result<()>
     else {
         return Ok(());
     };
-    cluster.expect_in_logs("the disk of this node is stalled");
+    cluster.expect_in_logs("this node's disk is stalled");
     lead(&mut cluster, 1).await?;
     let mut ledger = Ledger::default();
     let callers = [cluster.admin(1)?, cluster.admin(2)?];
@@ -108,7 +108,7 @@ async fn leader_with_a_stalled_disk_does_not_block_authorization() -> Result<()>
         return Ok(());
     };
     // A node logs these messages if it cannot write for a while.
-    for part in ["call failed:", "not fresh", "deadline", "the disk of this node is stalled"] {
+    for part in ["call failed:", "not fresh", "deadline", "this node's disk is stalled"] {
         cluster.expect_in_logs(part);
     }
     lead(&mut cluster, 0).await?;
@@ -138,8 +138,9 @@ struct Calls {
 /// Continuously sends four kinds of calls to every node while a disk is stalled: an authorized call, a call that must
 /// be denied, a read and a write.
 ///
-/// Every call must end by its deadline. Nodes with healthy disks may fail only until a new leader is elected, which
-/// takes less than one deadline. The node with the stalled disk refuses calls and reports that it is not ready.
+/// Every call must complete by its deadline. Calls to nodes with healthy disks may fail only until a new leader is
+/// elected, which takes less than one deadline. The node with the stalled disk refuses calls and reports that it is not
+/// ready.
 async fn watch(cluster: &Cluster, stranger: &Identity, stall: Duration) -> Result<String> {
     let mut tasks = Vec::new();
     for (at, node) in cluster.nodes.iter().enumerate() {

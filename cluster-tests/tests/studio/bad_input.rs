@@ -29,7 +29,7 @@ const ODD: [&str; 9] = [
     "\u{feff}\u{200b}\u{2028}line",
 ];
 
-/// Selector of elements that only injected markup could create: event handlers, foreign scripts, frames, and images
+/// Selector for elements that only injected markup could create: event handlers, foreign scripts, frames, and images
 /// other than the icon.
 const FOREIGN: &str = "[onerror], [onload], [onmouseover], script:not([src^='/studio/assets/']), iframe, \
                        svg:not(.spark, .chart svg), \
@@ -154,7 +154,7 @@ async fn nothing_runs(world: &World, paths: &[String]) -> Result<()> {
     admin.close().await
 }
 
-/// Opens a page of another site, which submits a form to the Studio with the certificate of the user.
+/// Opens a page on another site, which submits a form to the Studio with the user's certificate.
 async fn another_site_posts(world: &World, admin: &browser::Browser) -> Result<()> {
     let target = world.certificate("target-user").await?.thumbprint;
     let action = world.url(0, "/studio/certificate/delete");
@@ -176,7 +176,7 @@ async fn another_site_posts(world: &World, admin: &browser::Browser) -> Result<(
     Ok(())
 }
 
-/// Sends changes with headers that do not prove that the request comes from a page of this origin.
+/// Sends changes with headers that do not prove that the request comes from a same-origin page.
 async fn changes_from_other_sites(world: &World) -> Result<()> {
     let mut site = world.site("cluster-admin")?;
     let target = world.certificate("target-user").await?.thumbprint;
@@ -219,7 +219,7 @@ async fn forged_fields(world: &World) -> Result<()> {
     let (t, etag) = (user.thumbprint.as_str(), user.etag.as_str());
     type Case<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)], &'a [u16]);
     let cases: [Case<'_>; 9] = [
-        // An Operator tries to raise the clearance of another certificate and of their own.
+        // An Operator tries to raise their own clearance and that of another certificate.
         (
             "operator",
             "/studio/certificate/edit",
@@ -374,7 +374,7 @@ async fn stale_versions(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Submits values of ten megabytes, in short text fields and as a document.
+/// Submits 10 MB values, in short text fields and as a document.
 async fn huge_values(world: &World) -> Result<()> {
     let mut site = world.site("cluster-admin")?;
     let huge = "x".repeat(10 * 1024 * 1024);
@@ -405,7 +405,7 @@ async fn huge_values(world: &World) -> Result<()> {
     anyhow::ensure!(refused, "an oversized form was accepted");
     anyhow::ensure!(world.state().await? == before, "something was changed");
 
-    // A document of ten megabytes may be stored or refused. In both cases, the pages must still work.
+    // A 10 MB document may be stored or refused. In both cases, the pages must still work.
     let mut site = world.site("cluster-admin")?;
     let json = format!("{{\"long\":\"{huge}\"}}");
     let fields = [("db", "sales"), ("id", "huge"), ("json", json.as_str())];

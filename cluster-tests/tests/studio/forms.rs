@@ -1,7 +1,7 @@
-//! Submits every form of the Studio directly, without opening its page first.
+//! Submits every Studio form directly, without opening its page first.
 //!
 //! Users without permission must be refused, and nothing may change. For users with permission, the form must succeed
-//! on a newly created target, or fail with an error that occurs only after the authorization, such as an unknown node.
+//! on a newly created target, or fail with an error that occurs only after authorization, such as an unknown node.
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
@@ -27,7 +27,8 @@ pub struct Form {
     fields: Fields,
 }
 
-/// The fields of a form. For users without permission, the form changes an existing object, otherwise a new one.
+/// The fields of a form. The form targets an existing object if the user lacks permission, and a newly created one
+/// otherwise.
 enum Fields {
     /// The same fields for all users.
     Plain(&'static [(&'static str, &'static str)]),

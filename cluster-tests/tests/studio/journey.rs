@@ -72,7 +72,7 @@ async fn imported(world: &World, package: &[u8], password: &str) -> Result<Brows
     Browser::open(profile).await
 }
 
-/// Checks what the User can see, on another node than the one that generated the certificate.
+/// Checks what the User can see, on a node other than the one that generated the certificate.
 async fn sees_exactly_what_it_may(world: &World, user: &Browser, album: &mut Album) -> Result<()> {
     user.goto(&world.url(1, "/studio")).await?;
     let bar = user.text(".bar").await?;
@@ -102,7 +102,7 @@ async fn sees_exactly_what_it_may(world: &World, user: &Browser, album: &mut Alb
 }
 
 /// Disables, enables and deletes the certificate in the administrator's window. The user's window must show each change
-/// at the next click.
+/// on the next click.
 async fn loses_its_rights_at_the_next_click(
     world: &World,
     admin: &Browser,

@@ -54,8 +54,8 @@ async fn follows_the_audit_log(
     let before = admin.script(rows).await?.as_u64().context("a number of rows")?;
     admin.press("Follow").await?;
     admin.shows("#live", "Pause").await?;
-    // The page may not have opened its stream yet, and then misses the record. Register certificates until a record
-    // appears.
+    // The page may not have opened its stream yet, in which case it misses the record. Register certificates until a
+    // record appears.
     let mut registered = 0;
     eventually("a record appears without a reload", HEAL_LIMIT, async || {
         registered += 1;
@@ -78,7 +78,7 @@ async fn follows_the_audit_log(
     tokio::time::sleep(Duration::from_secs(1)).await;
     let still = admin.script(rows).await?;
     anyhow::ensure!(still == paused, "{paused} rows became {still} after the pause");
-    // When the page follows the log again, it must also show all records from the pause.
+    // When the page follows the log again, it must also show all records written while it was paused.
     admin.press("Follow").await?;
     admin.shows("#live-told", "Following").await?;
     let numbers = "return [...document.querySelectorAll('#records td:nth-child(2)')].map((it) => +it.textContent)";
@@ -102,8 +102,8 @@ async fn follows_the_audit_log(
     Ok(())
 }
 
-/// Replaces the server certificates: n2 gets its own certificate, the other nodes share one. The page must show the
-/// progress until the end without a click.
+/// Replaces the server certificates: n2 gets its own certificate, the other nodes share one. The page must show
+/// progress through to completion without user interaction.
 async fn watches_a_replacement(
     world: &mut World,
     admin: &Browser,
@@ -196,8 +196,8 @@ async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
     let secret = makes_it(&world, &first, &mut album).await.context("make")?;
     let second = Browser::open(Profile::with(&world.authority(), &holder)?).await?;
     logs_in(&world, &second, &secret, &mut album).await.context("log in")?;
-    // A certificate has only one session, so the login in the second window has ended the session of the first. A
-    // window shows the end of its session at the next click.
+    // A certificate has only one session, so the login in the second window has ended the session of the first. The
+    // first window shows this on the next click.
     first.click(".rail a[href='/studio/databases']").await?;
     first.shows("h1", "Log in").await?;
     second.script("document.querySelector('.bar form').requestSubmit()").await?;
@@ -211,7 +211,7 @@ async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
 
 /// Sets up a second factor on the user's own page, and returns the secret.
 async fn makes_it(world: &World, browser: &Browser, album: &mut Album) -> Result<String> {
-    // Shortly after its start, a node does not have the cluster secret that encrypts second factors yet.
+    // Shortly after startup, a node does not yet have the cluster secret that encrypts second factors.
     eventually("second factor setup", HEAL_LIMIT, async || {
         browser.goto(&world.url(0, "/studio/second-factor")).await?;
         browser.press("Set up a second factor").await?;

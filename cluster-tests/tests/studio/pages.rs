@@ -1,20 +1,20 @@
-//! Every page of the Studio with all its controls, and the permission that each one requires.
+//! Every Studio page with all its controls, and the permission that each one requires.
 //!
-//! The test in `walk` fails if a page shows a control that has no row here, or if no page shows the control of a row.
-//! When you add or change a page, update this file first.
+//! The test in `walk` fails if a page shows a control that has no row here, or if a row lists a control that no page
+//! shows. When you add or change a page, update this file first.
 
 use anyhow::Result;
 
 use crate::world::World;
 
-/// The required permission of a page or control.
+/// The permission that a page or control requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     /// No permission: a registered certificate is enough, or the control only links to another page.
     Nothing,
-    /// The right to perform this operation of the server.
+    /// Permission to perform this server-level operation.
     Server(&'static str),
-    /// The right to perform this operation on this database.
+    /// Permission to perform this operation on this database.
     Database(&'static str, &'static str),
 }
 
@@ -359,7 +359,7 @@ pub const FILES: &[(&str, Needs)] = &[
     ("/studio/audit/live", Server("view-audit")),
 ];
 
-/// Returns a function that inserts the thumbprints of the targets into paths of `PAGES`.
+/// Returns a function that inserts the targets' thumbprints into the paths in `PAGES`.
 pub async fn paths(world: &World) -> Result<impl Fn(&str) -> String + use<>> {
     let user = world.certificate("target-user").await?.thumbprint;
     let operator = world.certificate("target-operator").await?.thumbprint;

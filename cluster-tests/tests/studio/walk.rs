@@ -1,7 +1,7 @@
 //! Opens every page and submits every form as every user. Controls and refusals must match the permission table.
 //!
 //! The table comes from the cluster (`Explain`, called by each user). The results are also written to
-//! `golden/studio.txt` for readers.
+//! `golden/studio.txt` for human review.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -124,7 +124,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Checks one page with every user.
+    /// Checks one page as every user.
     async fn page(
         &mut self,
         page: &Page,
@@ -190,7 +190,8 @@ impl Walk {
             (None, false) => self.problems.push(format!("{what}: enabled although forbidden")),
             // The control is disabled because it does not apply to this object, not because of permissions.
             (Some(why), true)
-                if why.starts_with("Not possible") || why == "No open connections." =>
+                if why.starts_with("This action is not available")
+                    || why == "No open connections." =>
             {
                 return "nothing".to_owned();
             }
@@ -263,7 +264,7 @@ impl Walk {
         format!("403 {short}")
     }
 
-    /// Checks a download or stream with every user. For permitted users, only the beginning is read.
+    /// Checks a download or stream as every user. For permitted users, only the beginning is read.
     async fn file(
         &mut self,
         path: &str,
@@ -289,7 +290,7 @@ impl Walk {
         self.row("(the file)", cells)
     }
 
-    /// Checks a form with every user.
+    /// Checks a form as every user.
     async fn form(
         &mut self,
         form: &Form,

@@ -20,7 +20,7 @@ use rookery_proto::{
     },
 };
 
-/// All users, from the lowest to the highest permissions. Forms of powerful users may change what others see, so these
+/// All users, from least to most privileged. Forms submitted by privileged users may change what others see, so these
 /// users come last.
 pub const PEOPLE: [&str; 11] = [
     "none",
@@ -36,7 +36,7 @@ pub const PEOPLE: [&str; 11] = [
     "node",
 ];
 
-/// Validity of the certificate that expires during the test.
+/// Lifetime of the certificate that expires during the test.
 const SHORT_LIFE: Duration = Duration::from_secs(6);
 
 /// A cluster and its users.
@@ -76,7 +76,7 @@ impl World {
         self.people.get(name)
     }
 
-    /// Returns a client for the Studio of the first node, as this user.
+    /// Returns a Studio client for the first node, as this user.
     pub fn site(&self, name: &str) -> Result<Site> {
         Site::new(&self.cluster.nodes[0], self.identity(name))
     }
@@ -91,7 +91,7 @@ impl World {
         self.cluster.package.with_file_name("ca.crt")
     }
 
-    /// Opens a browser with the certificate of a user.
+    /// Opens a browser with a user's certificate.
     pub async fn browser(&self, name: &str) -> Result<Browser> {
         let profile = match self.identity(name) {
             Some(identity) => Profile::with(&self.authority(), identity)?,
@@ -213,8 +213,7 @@ async fn people(cluster: &mut Cluster) -> Result<BTreeMap<&'static str, Identity
     let mut people = BTreeMap::new();
     people.insert("node", cluster.nodes[0].identity.clone());
     people.insert("cluster-admin", cluster.administrator.clone());
-    // Expired and disabled certificates get the clearance of an administrator, so that only their state can cause a
-    // refusal.
+    // Expired and disabled certificates get administrator clearance, so that only their state can cause a refusal.
     let expired = Identity::expiring("expired", SHORT_LIFE)?;
     cluster.admin(0)?.register(&expired, Clearance::ClusterAdmin, &[]).await?;
     people.insert("expired", expired);

@@ -34,7 +34,7 @@ pub struct Start {
     pub hash: Hash,
     /// Sequence number of the last pruned administrative record; 0 if none was pruned.
     pub older_anchor: u64,
-    /// Hash of this administrative record.
+    /// Hash of the last pruned administrative record.
     pub older_hash: Hash,
 }
 
@@ -47,7 +47,7 @@ impl Start {
     }
 }
 
-/// The numbers of verified records and checkpoints.
+/// Counts of verified records and checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Walked {
     /// Number of records after the anchor.
@@ -56,7 +56,7 @@ pub struct Walked {
     pub older: u64,
     /// Number of checkpoints with a matching hash.
     pub checkpoints: u64,
-    /// Number of these checkpoints whose signature was not checked, because the signer's certificate is missing.
+    /// Number of matching checkpoints whose signature was not checked, because the signer's certificate is missing.
     pub unchecked: u64,
     /// Sequence number of the last record that has a checkpoint with a verified signature.
     pub sealed: u64,
@@ -82,8 +82,8 @@ impl Chain {
     /// Starts the verification of a chain.
     ///
     /// # Errors
-    /// The chain has no pruned records but does not start with the first hash of this cluster, or the older records
-    /// start after the anchor.
+    /// The chain has no pruned records but does not start with this cluster's genesis hash, or the older records start
+    /// after the anchor.
     pub fn new(cluster_id: &str, start: Start) -> Result<Self, ChainError> {
         let genesis = record::genesis(cluster_id);
         let is_first = |sequence: u64, hash: Hash| sequence != 0 || hash == genesis;
@@ -124,7 +124,7 @@ impl Chain {
         (self.last, self.hash)
     }
 
-    /// Returns the numbers of records and checkpoints that are verified so far.
+    /// Returns how many records and checkpoints have been verified so far.
     #[must_use]
     pub fn walked(&self) -> Walked {
         self.walked
@@ -161,7 +161,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Verifies an administrative record up to the anchor.
+    /// Verifies an administrative record at or before the anchor.
     fn older(&mut self, next: &AuditRecord) -> Result<(), ChainError> {
         let at = next.sequence;
         if at <= self.at {
@@ -247,7 +247,7 @@ impl Chain {
     /// Finishes the verification. The chain must end with the record `sequence` and the hash `hash`.
     ///
     /// # Errors
-    /// The chain ends with another record, or no checkpoint covers the anchor.
+    /// The chain ends with a different record, or no checkpoint covers the anchor.
     pub fn end(&self, sequence: u64, hash: &[u8]) -> Result<Walked, ChainError> {
         if self.last < sequence {
             let why =

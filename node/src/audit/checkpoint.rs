@@ -19,7 +19,7 @@ pub fn message(cluster_id: &str, checkpoint: &AuditCheckpoint) -> Vec<u8> {
     message.0
 }
 
-/// Returns whether the holder of the certificate's key signed this checkpoint for this cluster.
+/// Returns whether this checkpoint was signed for this cluster with the certificate's key.
 #[must_use]
 pub fn is_signed(cluster_id: &str, checkpoint: &AuditCheckpoint, certificate: &[u8]) -> bool {
     let signed = tls::Signed { scheme: checkpoint.scheme, signature: checkpoint.signature.clone() };
@@ -30,7 +30,7 @@ pub fn is_signed(cluster_id: &str, checkpoint: &AuditCheckpoint, certificate: &[
 /// The end of an export: the number of records and the head of the chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ending {
-    /// Id of the cluster.
+    /// Cluster ID.
     pub cluster_id: String,
     /// Sequence number of the anchor. The export contains all records after it.
     pub anchor_sequence: u64,
@@ -46,7 +46,7 @@ pub struct Ending {
     pub sequence: u64,
     /// Hash of the last record.
     pub hash: Hash,
-    /// Time of the export, by the wall clock of the exporting node.
+    /// Export time, according to the exporting node's wall clock.
     pub at_unix_ms: i64,
     /// The exporting node.
     pub node_id: u64,
@@ -55,7 +55,7 @@ pub struct Ending {
 }
 
 impl Ending {
-    /// Returns the message that the signature in the last line of an export covers.
+    /// Returns the message covered by the signature in an export's last line.
     #[must_use]
     pub fn message(&self) -> Vec<u8> {
         let mut message = Canonical::new("rookery audit export 2\n");

@@ -1,4 +1,4 @@
-//! The export: one JSON object per line, and its verification without a cluster.
+//! The export format (one JSON object per line) and its offline verification.
 //!
 //! ```text
 //! {"begin":{"format":2,"cluster_id":…,"anchor_sequence":…,"anchor_hash":…,"older_sequence":…,"older_hash":…}}
@@ -327,12 +327,12 @@ pub fn begin(cluster_id: &str, start: Start, to: &mut Vec<u8>) {
     write(&Line::Begin(begin), to);
 }
 
-/// Writes the line of a record.
+/// Writes a record line.
 pub fn record(record: &AuditRecord, to: &mut Vec<u8>) {
     write(&Line::Record(Box::new(record.into())), to);
 }
 
-/// Writes the line of a checkpoint.
+/// Writes a checkpoint line.
 pub fn checkpoint(checkpoint: &AuditCheckpoint, to: &mut Vec<u8>) {
     write(&Line::Checkpoint(checkpoint.into()), to);
 }
@@ -357,7 +357,7 @@ pub fn end(ending: &Ending, signed: Signed, to: &mut Vec<u8>) {
 /// The result of a successful verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verified {
-    /// Id of the cluster.
+    /// Cluster ID.
     pub cluster_id: String,
     /// Sequence number of the anchor; 0 if no record was pruned.
     pub anchor_sequence: u64,
@@ -365,7 +365,7 @@ pub struct Verified {
     pub sequence: u64,
     /// Hash of the last record.
     pub hash: Hash,
-    /// The numbers of verified records and checkpoints.
+    /// Counts of verified records and checkpoints.
     pub walked: Walked,
     /// Whether the signature of the last line was checked.
     pub ending_checked: bool,
@@ -481,7 +481,7 @@ fn thumbprint(bytes: &[u8]) -> Result<Thumbprint, ChainError> {
 /// The reason why an export could not be verified.
 #[derive(Debug, thiserror::Error)]
 pub enum Verify {
-    /// The export has an error.
+    /// The export failed verification.
     #[error(transparent)]
     ChainError(#[from] ChainError),
     /// The export cannot be read.
@@ -505,7 +505,7 @@ impl<R: BufRead> Lines<R> {
         self.number += 1;
         let wrong = |why: String| ChainError::at(0, format!("line {} {why}", self.number));
         if bytes.pop() != Some(b'\n') {
-            return Err(wrong("is truncated or too long".to_owned()).into());
+            return Err(wrong(format!("is truncated or longer than {bound} bytes")).into());
         }
         let line = serde_json::from_slice(&bytes);
         Ok(Some(line.map_err(|error| wrong(format!("is malformed: {error}")))?))

@@ -14,9 +14,9 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`record`] | canonical bytes and hash of a record |
-//! | [`checkpoint`] | the signed messages of a checkpoint and of the end of an export |
+//! | [`checkpoint`] | the signed messages for checkpoints and for the end of an export |
 //! | [`chain`] | verification of a chain, which stops at the first error |
-//! | [`lines`] | the export as JSON lines, and its verification without a cluster |
+//! | [`lines`] | the export as JSON lines, and its offline verification |
 //! | [`text`] | escaping and truncation of untrusted text |
 //!
 //! **Invariant:** canonical bytes and signed messages never change; a new format gets a new first line.
@@ -30,11 +30,11 @@ pub mod text;
 #[cfg(test)]
 mod tests;
 
-/// A hash of the chain: SHA-256.
+/// A SHA-256 hash in the chain.
 pub type Hash = [u8; 32];
 
-/// The canonical form: numbers as 8 bytes big endian, bytes and text after their length (4 bytes), lists after their
-/// number of elements (4 bytes).
+/// The canonical encoding. Numbers are 8 bytes, big-endian. Bytes and text have a 4-byte length prefix, and lists a
+/// 4-byte element count.
 #[derive(Default)]
 struct Canonical(Vec<u8>);
 

@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Canonical, Hash};
 
-/// Returns the hash that the first record of a cluster contains as `previous`. It binds the chain to the cluster.
+/// Returns the `previous` hash for a cluster's first record. It binds the chain to the cluster.
 #[must_use]
 pub fn genesis(cluster_id: &str) -> Hash {
     Sha256::new().chain_update("rookery audit chain 1\n").chain_update(cluster_id).finalize().into()
@@ -18,7 +18,7 @@ pub fn hash(previous: &Hash, record: &AuditRecord) -> Hash {
     hasher.chain_update(canonical(record)).finalize().into()
 }
 
-/// Returns the canonical bytes of a record: all fields except `previous` and `hash`, in the order of their numbers.
+/// Returns the canonical bytes of a record: all fields except `previous` and `hash`, in field number order.
 #[must_use]
 pub fn canonical(record: &AuditRecord) -> Vec<u8> {
     let mut bytes = Canonical::default();

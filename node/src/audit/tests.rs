@@ -1,4 +1,4 @@
-//! Tests the golden bytes of the chain, and the errors that a verification finds.
+//! Tests the chain's golden bytes and the errors that verification detects.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::{collections::BTreeMap, io::Cursor};
@@ -139,7 +139,7 @@ fn hash_covers_every_field_of_a_record() {
     check(|it| it.administrative = false);
     check(|it| it.administrative_sequence += 1);
     check(|it| it.administrative_hash[0] ^= 1);
-    // Text that moves from one field to the next.
+    // Move text from one field to the next.
     check(|it| {
         it.reason.clear();
         it.rule.insert(0, 'R');

@@ -9,8 +9,8 @@ use crate::limits;
 /// Escapes `text` and truncates it to [`limits::AUDIT_TEXT_CHARS_MAX`] characters.
 ///
 /// Control and format characters (line breaks, ANSI escapes, bidirectional marks, invisible characters), `<`, `>`, `&`
-/// and the backslash become `\u{…}`. A truncated text ends with its length and digest, which distinguish it from others
-/// with the same start.
+/// and the backslash become `\u{…}`. Truncated text ends with its length and digest, to distinguish it from other
+/// strings with the same prefix.
 #[must_use]
 pub fn escaped(text: &str) -> String {
     escaped_within(text, limits::AUDIT_TEXT_CHARS_MAX)

@@ -18,9 +18,9 @@
 //! | User: any | no | no | no | no | no |
 //!
 //! `certificates_rules/matrix.golden.txt` contains the whole table. An upload that overwrites a registered certificate
-//! follows the rules for edits, a purge those for deletions, and a clone those for generating. Closing connections
-//! follows the rules for disabling, but the connections of the last Cluster Admin may be closed, because this removes
-//! no permissions.
+//! follows the rules for editing. Purging follows the rules for deleting, and cloning follows the rules for generating.
+//! Closing connections follows the rules for disabling, but the connections of the last Cluster Admin may be closed,
+//! because this removes no permissions.
 
 use crate::authz::{Clearance, Denied, DeniedReason, ServerOperation};
 
@@ -39,7 +39,7 @@ pub enum Action {
     Disable,
     /// Enable the record.
     Enable,
-    /// Close its open connections. The record stays unchanged.
+    /// Close the certificate's open connections without changing the record.
     Cut,
 }
 
@@ -75,7 +75,7 @@ impl Action {
 pub struct Target {
     /// Its clearance in the registry. `None`: there is no record yet.
     pub clearance: Option<Clearance>,
-    /// The requested clearance. `None`: an edit does not change it, or the action sets none.
+    /// The requested clearance. `None` if the action does not set or change the clearance.
     pub requested: Option<Clearance>,
     /// Whether an edit sets the grants.
     pub sets_grants: bool,
@@ -99,7 +99,7 @@ impl Target {
             .any(|clearance| !Clearance::Operator.covers(clearance))
     }
 
-    /// Returns whether the change lowers the caller's own clearance. The caller could not undo this.
+    /// Returns whether the change lowers the caller's own clearance. The caller would be unable to undo this.
     #[must_use]
     pub fn weakens_the_caller(&self) -> bool {
         let (Some(current), Some(requested)) = (self.clearance, self.requested) else {
@@ -135,8 +135,8 @@ pub fn operation(action: Action, target: &Target) -> ServerOperation {
 /// Decides whether a caller with clearance `actor` may perform `action` on `target`.
 ///
 /// # Errors
-/// The first rule that forbids it, in this order: the clearance of the actor, rules for all callers, protection of the
-/// last Cluster Admin.
+/// The first rule that forbids the action, in this order: the actor's clearance, rules for all callers, protection of
+/// the last Cluster Admin.
 pub fn decide(actor: Clearance, action: Action, target: &Target) -> Result<(), Denied> {
     let asked = Attempt { actor, action, target };
     match actor {

@@ -16,11 +16,10 @@ pub struct UnknownNumber {
     pub known: &'static str,
 }
 
-/// The level of a certificate's permissions in the whole cluster. Compare levels with [`Clearance::covers`]; they have
-/// no order.
+/// A certificate's cluster-wide permission level. Levels are not ordered; compare them with [`Clearance::covers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Clearance {
-    /// Only the databases that were granted to it.
+    /// Only databases for which the certificate has a grant.
     User,
     /// Every database, and certificates up to Operator, but not the cluster itself.
     Operator,
@@ -50,7 +49,7 @@ impl Clearance {
         self.power() >= other.power()
     }
 
-    /// Returns the number on the wire and in the log.
+    /// Returns the numeric value used on the wire and in the log.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
@@ -73,7 +72,7 @@ impl Clearance {
     }
 }
 
-/// The access of a User certificate to one database. Each level includes the previous ones.
+/// A User certificate's access level for one database. Each level includes the lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Access {
     /// Read only.
@@ -88,7 +87,7 @@ impl Access {
     /// All levels, from lowest to highest.
     pub const ALL: [Self; 3] = [Self::Read, Self::ReadWrite, Self::Admin];
 
-    /// Returns the number on the wire and in the log.
+    /// Returns the numeric value used on the wire and in the log.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
@@ -107,7 +106,7 @@ impl Access {
         }
     }
 
-    /// Returns the name in `Database.access` and in audit records.
+    /// Returns the name used in `Database.access` and in audit records.
     #[must_use]
     pub fn title(self) -> &'static str {
         match self {

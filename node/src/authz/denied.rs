@@ -21,7 +21,7 @@ pub enum DeniedReason {
     DatabaseAccessDenied,
     /// The peer is not a current member of the cluster.
     NotAMember,
-    /// The operation is possible only during the setup of a server.
+    /// The operation is possible only during server setup.
     SetupOver,
     /// The caller may not manage this certificate.
     ManageForbidden,
@@ -130,12 +130,12 @@ pub struct Denied {
     pub required: String,
     /// What the caller has, such as "User clearance".
     pub have: String,
-    /// The rule's id, such as "B1.16a".
+    /// The rule's ID, such as "B1.16a".
     pub rule: &'static str,
     /// What happened, why, and what to do.
     pub message: String,
-    /// The registry revision at which the call was denied. 0 if `apply` denied it, because the log position identifies
-    /// the revision.
+    /// The registry revision at which the call was denied. Zero for denials in `apply`, where the log position already
+    /// identifies the revision.
     pub revision: u64,
 }
 

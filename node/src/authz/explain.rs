@@ -1,7 +1,7 @@
-//! Explains decisions: why a caller is allowed or denied, and which steps would change a denial.
+//! Explains decisions: why a caller is allowed or denied, and which steps would resolve a denial.
 //!
-//! An explanation calls [`decide_server`] or [`decide_database`] and adds remedies to the result. It never decides by
-//! itself. After **all** remedies are applied, the same decision allows the call. A test verifies this for every
+//! An explanation calls [`decide_server`] or [`decide_database`] and adds remedies to the result. It makes no decisions
+//! of its own. After **all** remedies are applied, the same decision allows the call. A test verifies this for every
 //! operation, clearance and state.
 
 use crate::{
@@ -27,7 +27,7 @@ pub enum Remedy {
     Enable,
     /// Wait until the certificate is valid.
     Wait(Timestamp),
-    /// Register a new certificate, because this one expired at this time.
+    /// Register a new certificate, because the current one expired at the given time.
     Renew(Timestamp),
     /// Set this clearance for the certificate.
     Clear(Clearance),
@@ -79,7 +79,7 @@ pub struct Explanation {
     pub summary: &'static str,
     /// Whether the call is allowed.
     pub allowed: bool,
-    /// The id of the rule.
+    /// The rule ID.
     pub rule: &'static str,
     /// What the rule requires.
     pub required: &'static str,
@@ -93,7 +93,7 @@ pub struct Explanation {
     pub filtered: bool,
 }
 
-/// Explains the decision about a server operation.
+/// Explains the decision for a server operation.
 #[must_use]
 pub fn explain_server(
     caller: Caller<'_>,
@@ -120,8 +120,8 @@ pub fn explain_server(
     }
 }
 
-/// Explains the decision about an operation on one database. `None` means that the database does not exist. In this
-/// case, the explanation is the same as for a caller without access.
+/// Explains the decision for an operation on one database. `None` means that the database does not exist, in which case
+/// the explanation is the same as for a caller without access.
 #[must_use]
 pub fn explain_database(
     caller: Caller<'_>,
@@ -303,7 +303,8 @@ mod tests {
         all
     }
 
-    /// Returns the certificate after all remedies were applied. Panics if it cannot be registered.
+    /// Returns the registration with all remedies applied. Panics if the certificate is unregistered and the remedies
+    /// do not include registering it.
     fn cured(who: Option<&Registration>, remedies: &[Remedy]) -> Registration {
         let mut who = match who {
             Some(who) => who.clone(),

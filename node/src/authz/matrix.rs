@@ -1,8 +1,8 @@
-//! Tests of the permission matrix: compares it with a golden file and with the tables of the specification.
+//! Compares the permission matrix with a golden file and with the tables in the specification.
 //!
-//! The golden file shows how a change of the operation table affects every clearance. The tables below were copied from
-//! the specification by hand and share only the names of operations with the table in `operation.rs`. A mistake
-//! therefore goes unnoticed only if it is in both.
+//! The golden file shows how a change to the operation table affects every clearance. The tables below were copied from
+//! the specification by hand and share only the operation names with the table in `operation.rs`. A mistake therefore
+//! goes unnoticed only if it is in both.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stderr)]
 
@@ -185,7 +185,7 @@ fn render() -> String {
     text
 }
 
-/// Returns the sort key of a rule id: (1, 16, "a") for "B1.16a".
+/// Returns the sort key of a rule ID: (1, 16, "a") for "B1.16a".
 fn row_order(id: &str) -> (u32, u32, String) {
     let (part, rest) = id.strip_prefix('B').unwrap().split_once('.').unwrap();
     let digits = rest.trim_end_matches(|c: char| c.is_ascii_lowercase());
@@ -349,8 +349,8 @@ const B2: &[Row] = &[
     ("/studio index", "Y Y Y Y Y Y Y -", &["view-studio"]),
 ];
 
-/// Rows of the specification without an operation: replication that another cluster pulls (hub, sink), dumps of memory
-/// with keys, CPU credits, and raw Raft commands, which would bypass all checks.
+/// Specification rows that have no operation: pull replication to another cluster (hub, sink), memory dumps containing
+/// keys, CPU credits, and raw Raft commands, which would bypass all checks.
 const ABSENT: &[(u32, u32)] = &[(2, 26), (2, 27), (2, 52), (2, 53), (2, 55)];
 
 /// Operations without a row in the specification's tables.
@@ -394,7 +394,7 @@ fn every_operation_appears_in_one_row_of_the_specification() {
     assert!(rows.iter().all(|(_, _, names)| !names.is_empty()), "a row has no operation");
     let all: BTreeSet<_> = Operation::all().into_iter().map(Operation::name).collect();
     assert_eq!(all, once);
-    // Rule ids contain the row number. Rows that were split in two share a number.
+    // Rule IDs contain the row number. Rows that were split in two share a number.
     let numbers: BTreeSet<_> = Operation::all()
         .iter()
         .map(|operation| row_order(operation.rule_id()))
@@ -576,6 +576,6 @@ fn allowing_a_call_takes_less_than_a_microsecond() {
         best = best.min(start.elapsed().as_secs_f64() * 1e9 / f64::from(rounds));
     }
     eprintln!("decide_database with 1,000 grants: {best:.0} ns");
-    // Tests run without optimisation and on busy machines. The benchmark `decide` measures the real value.
+    // Tests run without optimisation and on busy machines. The `decide` benchmark measures the real value.
     assert!(best < 5_000.0, "{best:.0} ns");
 }

@@ -1,4 +1,4 @@
-//! Authorization: the table of operations, and the decision about every request.
+//! Authorization: the operation table and the access decision for every request.
 //!
 //! ```text
 //! certificate presented? -> registered? -> enabled? -> valid yet? -> not expired? -> second factor? -> the operation's rule
@@ -10,11 +10,11 @@
 //! **Invariant:** decisions are pure: no clock, no IO, no tokio. A decision depends only on the caller's registration,
 //! the operation and the given time, so every node makes the same decision at the same registry revision.
 //!
-//! **Invariant:** an access level cannot be required without a database. No rule of a [`ServerOperation`] refers to
-//! access, and a [`DatabaseOperation`] is decided only together with a database.
+//! **Invariant:** an access level cannot be required without a database. No [`ServerOperation`] rule refers to access,
+//! and a [`DatabaseOperation`] is decided only together with a database.
 //!
 //! **Invariant:** if a certificate has a second factor, a permit requires a valid session. The only exceptions are the
-//! operations in `second_factor::demand`. [`Caller`] contains what is missing, so no other code has to check it.
+//! operations in `second_factor::demand`. [`Caller`] records what is missing, so no other code has to check it.
 //!
 //! **Invariant:** clearance and access are always explicit. The wire value 0 is refused.
 //!

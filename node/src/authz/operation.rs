@@ -1,8 +1,8 @@
 //! The table of all operations and their access rules.
 //!
-//! The id of an operation is its row in the permission matrix (specification, parts B.1 and B.2), plus a letter if the
+//! The ID of an operation is its row in the permission matrix (specification, parts B.1 and B.2), plus a letter if the
 //! row has several operations. Operations that the matrix reserves for Operators or Cluster Admins are server
-//! operations even if they concern one database, because a User can never get them.
+//! operations even if they concern one database, because a User can never be granted them.
 
 use crate::authz::{Access, Clearance};
 
@@ -73,7 +73,7 @@ impl ServerRule {
     }
 }
 
-/// The requirement of a database operation for Users. Operators and above may perform all of them.
+/// The access that a User needs for a database operation. Operators and above may perform all database operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DatabaseRule {
     /// Read access.
@@ -117,7 +117,7 @@ impl DatabaseRule {
     }
 }
 
-/// Defines one operation per row: id, variant, stable name, rule and description.
+/// Defines one operation per row: ID, variant, stable name, rule and description.
 macro_rules! operations {
     (
         $(#[$doc:meta])*
@@ -143,7 +143,7 @@ macro_rules! operations {
                 }
             }
 
-            /// Returns the id of the rule: the row of the matrix, plus a letter if the row has several operations.
+            /// Returns the rule ID: the row of the matrix, plus a letter if the row has several operations.
             #[must_use]
             pub fn rule_id(self) -> &'static str {
                 match self {
@@ -276,7 +276,7 @@ operations! {
         "B2.42a" TwoFactorLogIn "two-factor-log-in" Registered "Opens a second-factor session.";
         "B2.42b" TwoFactorLogOut "two-factor-log-out" Registered "Ends a second-factor session.";
         "B2.42c" ViewTwoFactor "view-two-factor" Public "Shows the second-factor settings.";
-        // To change the second factor of another certificate, the caller must also be allowed to edit that certificate.
+        // To change another certificate's second factor, the caller must also be allowed to edit that certificate.
         "B2.42d" EnrolTwoFactor "enrol-two-factor" Registered "Sets up a second factor for a certificate.";
         "B2.42e" ConfirmTwoFactor "confirm-two-factor" Registered "Activates the caller's second factor with a first code.";
         "B2.42f" RemoveTwoFactor "remove-two-factor" Registered "Removes the second factor from a certificate.";

@@ -9,7 +9,7 @@ use crate::{
     names::{DatabaseId, Timestamp},
 };
 
-/// Tolerance for clock differences at the start of a certificate's validity. There is no tolerance at the end.
+/// Clock skew tolerance at the start of a certificate's validity period. There is no tolerance at the end.
 pub const SKEW_MS: i64 = 60_000;
 
 /// The state of a registered certificate at a given time.
@@ -41,12 +41,12 @@ pub fn state(registration: &Registration, at: Timestamp) -> State {
 
 /// Decides whether a caller may perform a server operation.
 ///
-/// `at` is the time for checking the certificate's dates. `revision` is the revision of the registry that contains
-/// `caller`.
+/// `at` is the time against which the certificate's dates are checked. `revision` is the revision of the registry that
+/// contains `caller`.
 ///
 /// # Errors
-/// The first check that fails, in this order: certificate presented, registered, enabled, already valid, not expired,
-/// second factor, rule of the operation.
+/// The first check that fails, in this order: certificate presented, registered, enabled, validity period started, not
+/// expired, second factor, the operation's rule.
 pub fn decide_server(
     caller: Caller<'_>,
     operation: ServerOperation,
@@ -74,7 +74,8 @@ pub fn decide_server(
 /// Decides whether a caller may perform an operation on an existing database.
 ///
 /// # Errors
-/// The same as for [`decide_server`]. A User without access gets the same answer as for a database that does not exist.
+/// The same as for [`decide_server`]. A User without access gets the same response as for a database that does not
+/// exist.
 pub fn decide_database(
     caller: Caller<'_>,
     operation: DatabaseOperation,
@@ -91,7 +92,8 @@ pub fn decide_database(
     Ok(DatabasePermit::new(operation, database, who.author(), revision))
 }
 
-/// Decides whether a caller may refer to databases at all. Checks the same as [`decide_database`] except the access.
+/// Decides whether a caller may refer to databases at all. Performs the same checks as [`decide_database`], except for
+/// the access level.
 ///
 /// # Errors
 /// The same as for [`decide_server`], up to the second factor.
@@ -105,10 +107,10 @@ pub fn decide_any_database(
     proven.map(drop).map_err(|why| Requirement::database(operation, revision).certificate(why))
 }
 
-/// Decides about a call that refers to a database that does not exist.
+/// Makes the access decision for a call to a nonexistent database.
 ///
 /// `Ok` means that the caller may learn that the database does not exist, because they can see all databases. All other
-/// callers get the same answer as for an existing database without access.
+/// callers get the same response as for an existing database that they cannot access.
 ///
 /// # Errors
 /// The same as for [`decide_database`].
@@ -130,8 +132,8 @@ pub fn decide_missing_database(
 /// Returns whether a certificate is valid and has the clearance for an operation. Ignores its second factor and creates
 /// no permit.
 ///
-/// Use it for the later effects of a call that was already authorized. For example, a join token is accepted only if
-/// its creator still has the clearance, but the creator's session may have expired.
+/// Use it for deferred effects of a call that was already authorized. For example, a join token is accepted only if its
+/// creator still has the clearance, regardless of whether the creator's session has expired.
 #[must_use]
 pub fn reaches(registration: &Registration, operation: ServerOperation, at: Timestamp) -> bool {
     let cleared = operation.rule().clearance().is_some_and(|it| registration.clearance.covers(it));
@@ -273,7 +275,7 @@ fn member(asking: &Asking<'_>, asked: &Requirement) -> Result<Author, Denied> {
     if who.0.is_member() { Ok(who.author()) } else { Err(asked.not_a_member(who.0.clearance)) }
 }
 
-/// The requirement of an operation, for messages about denied calls.
+/// An operation's requirement, for use in denial messages.
 struct Requirement {
     operation: &'static str,
     rule: &'static str,
@@ -383,7 +385,7 @@ impl Requirement {
         self.denied(DeniedReason::ClearanceTooLow, format!("{have} clearance"), message)
     }
 
-    /// The text does not depend on whether the database exists: it contains neither its name nor its id.
+    /// The text does not depend on whether the database exists: it includes neither the database name nor the ID.
     fn access_denied(&self, have: Option<&str>) -> Denied {
         let have = have.map_or_else(|| "no access".to_owned(), |have| format!("{have} access"));
         let message = format!(

@@ -16,8 +16,8 @@ pub struct Registration {
     pub name: String,
     /// Clearance level.
     pub clearance: Clearance,
-    /// Access of a User by database. Bound to database ids, so it does not apply to a new database with the name of a
-    /// deleted one.
+    /// A User's access level per database. Grants are bound to database IDs, so they do not carry over to a new
+    /// database that reuses a deleted database's name.
     pub grants: BTreeMap<DatabaseId, Access>,
     /// Start of validity, from the certificate.
     pub not_before: Timestamp,
@@ -25,7 +25,7 @@ pub struct Registration {
     pub not_after: Timestamp,
     /// Disabled by an administrator.
     pub disabled: bool,
-    /// Log index of the last change of this record.
+    /// Log index of the last change to this record.
     pub revision: u64,
     /// The member that this node certificate belongs to.
     pub node: Option<NodeId>,
@@ -77,7 +77,8 @@ pub enum Caller<'a> {
     Anonymous,
     /// A certificate that is not registered.
     Unknown(Thumbprint),
-    /// A registered certificate. If its session has a token, the call contained it, or another member has checked it.
+    /// A registered certificate. If its session has a token, either the call included the token or another member has
+    /// verified it.
     Registered(&'a Registration),
     /// A registered certificate whose second factor is incomplete.
     Unproven(&'a Registration, Gap),

@@ -1,23 +1,23 @@
 //! The access rule of each RPC, as declared by the options in the `.proto` files. `rpcs.golden.txt` lists them for
-//! reviews.
+//! reviewers.
 
 use crate::authz::{DatabaseOperation, ServerOperation};
 
-/// An RPC, as its options in the `.proto` file declare it.
+/// An RPC, as declared by its options in the `.proto` file.
 #[derive(Debug, Clone, Copy)]
 pub struct Rpc {
     /// Full name: package, service and method.
     pub name: &'static str,
     /// Access rule.
     pub rule: RpcRule,
-    /// Largest request in bytes.
+    /// Maximum request size in bytes.
     pub request_bytes_max: usize,
 }
 
 /// The access rule of an RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RpcRule {
-    /// An operation of the server or the cluster.
+    /// A server or cluster operation.
     Server(ServerOperation),
     /// An operation on the database that the request names.
     Database(DatabaseOperation),
@@ -35,10 +35,10 @@ macro_rules! rules {
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {
-        /// Every RPC of the contract.
+        /// Every RPC in the contract.
         ///
-        /// Some RPCs on certificates have two possible operations. The table contains the one with the weaker
-        /// requirement, and [`super::certificates_rules`] also checks the rules for the target certificate.
+        /// Some certificate RPCs have two possible operations. The table contains the one with the weaker requirement,
+        /// and [`super::certificates_rules`] also checks the rules for the target certificate.
         ///
         /// Before a cluster is formed, there is no registry and there are no members. At this stage, the peer listener
         /// itself checks calls between nodes (`Probe`) against the thumbprints in the formation file.
@@ -70,7 +70,7 @@ macro_rules! rules {
 
 rookery_proto::rpcs!(rules);
 
-/// Returns every RPC of the contract, by service.
+/// Returns every RPC in the contract, by service.
 pub fn rpcs() -> impl Iterator<Item = &'static Rpc> {
     RPCS.iter().copied().flatten()
 }
@@ -84,7 +84,7 @@ pub fn rule_of(name: &str) -> Option<RpcRule> {
 /// Returns whether this version implements the operation with this name. The table also contains planned operations.
 #[must_use]
 pub fn is_implemented(operation: &str) -> bool {
-    // The table of RPCs contains only the weaker of the two operations on certificates.
+    // The RPC table lists only the less privileged of the two certificate operations.
     let weaker = operation.replace("-admin-certificate", "-certificate");
     let is_rpc = rpcs().any(|rpc| match rpc.rule {
         RpcRule::Server(it) => it.name() == weaker,

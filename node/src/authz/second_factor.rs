@@ -20,7 +20,7 @@ impl SecondFactor {
 /// A session of a certificate. It is valid on every node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Session {
-    /// When the session expires. It is no longer valid at this time.
+    /// When the session expires (exclusive).
     pub expires: Timestamp,
     /// SHA-256 of the token that each call must contain. `None`: calls need no token.
     pub token_digest: Option<[u8; 32]>,
@@ -35,7 +35,7 @@ impl std::fmt::Debug for Session {
     }
 }
 
-/// The reason why the second factor of a registered caller is incomplete, if the registration alone does not show it.
+/// Why a registered caller's second factor is incomplete, in cases that are not evident from the registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
     /// The session has a token, but the call contained no token or a wrong one.
@@ -49,7 +49,8 @@ pub enum Gap {
 pub(super) enum Demand {
     /// Nothing. The operation opens a session or shows what is missing.
     Nothing,
-    /// The token of the valid session, if it has one. A stolen certificate alone can therefore not end the session.
+    /// The token of the current session, if it has one. This prevents an attacker from ending the session with only a
+    /// stolen certificate.
     Token,
     /// A valid session, if the caller has a second factor. Callers without a second factor are accepted, so that they
     /// can enroll.

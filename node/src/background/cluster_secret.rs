@@ -11,10 +11,10 @@ use crate::{
     jobs::every,
 };
 
-/// Interval between two rounds.
+/// Interval between rounds.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Encrypts the cluster secret for members that do not have it yet, and replaces it after a member was removed.
+/// Encrypts the cluster secret for members that do not have it yet, and replaces it after a member is removed.
 pub async fn keep(node: Arc<Background>, _: CancellationToken) {
     let edge = &node.edge;
     every(SECRETS_INTERVAL, || async {

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::Background;
 use crate::{cluster, limits};
 
-/// Interval between two checks for expired sessions. A stream may continue for this time after its session has expired.
+/// Interval between checks for expired sessions. A stream may continue for up to this long after its session expires.
 const SESSIONS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Closes the connections of certificates that lost permissions, as soon as the registry changes.
@@ -40,7 +40,7 @@ pub async fn close_expired(node: Arc<Background>, _: CancellationToken) {
     }
 }
 
-/// Ends the streams of expired sessions, according to the leader's clock. Other calls are not affected, because each
+/// Closes the streams of expired sessions, according to the leader's clock. Other calls are not affected, because each
 /// one is authorized separately.
 pub async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);

@@ -16,7 +16,7 @@ use crate::{
     names::Thumbprint,
 };
 
-/// Timeout for the last report when the node stops.
+/// Timeout for the final report at shutdown.
 const LAST_TRY: Duration = Duration::from_secs(1);
 
 /// Reports which certificates were used on this node, every `interval` and once more when the node stops.
@@ -33,7 +33,7 @@ pub async fn record_regularly(node: Arc<Background>, stop: CancellationToken) {
     }
 }
 
-/// Reports all uses that the cluster does not know yet, in commands of bounded size.
+/// Reports all certificate usage that the cluster has not recorded yet, in commands of bounded size.
 async fn record(edge: &Edge, within: Duration) {
     let registry = edge.engine.registry();
     let news = |(thumbprint, minute): &(Thumbprint, i64)| {

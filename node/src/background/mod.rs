@@ -1,4 +1,5 @@
-//! Background jobs of a node, except those of consensus. To add a job, write a function and add it to the table below.
+//! The node's background jobs, other than the consensus jobs. To add a job, write a function and add it to the table
+//! below.
 
 mod cluster_secret;
 mod connections;

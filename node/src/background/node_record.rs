@@ -1,4 +1,4 @@
-//! Keeps this node's record up to date: the public key with which other nodes encrypt secrets for it, and the highest
+//! Keeps this node's record up to date: the public key that other nodes use to encrypt secrets for it, and the highest
 //! command version that it supports.
 
 use std::{

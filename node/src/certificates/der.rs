@@ -1,9 +1,9 @@
 //! Strict DER validation: rejects every value that is not in its canonical encoding.
 //!
 //! A thumbprint is a hash of bytes, so two encodings of one certificate would be two identities. X.690 (sections 8, 10
-//! and 11) defines what DER forbids of BER. This module requires definite and minimal lengths, minimal tags, minimal
-//! integers, booleans of 00 or FF, zero padding in bit strings, primitive strings, and no trailing bytes. It does not
-//! check the order within a SET OF.
+//! and 11) defines which BER encodings DER forbids. This module requires definite and minimal lengths, minimal tags,
+//! minimal integers, booleans encoded as 00 or FF, zero padding in bit strings, primitive strings, and no trailing
+//! bytes. It does not check the order within a SET OF.
 
 use super::Refused;
 

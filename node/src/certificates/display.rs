@@ -1,10 +1,10 @@
 //! Escapes text from certificates, so that terminals, logs and pages can display it safely.
 
-/// Maximum number of displayed characters; the rest is cut off.
+/// Maximum number of characters to display; longer text is truncated.
 const SHOWN_CHARS_MAX: usize = 512;
 
 /// Escapes untrusted text for display. Characters that could move the cursor, change colours, start a new line, hide
-/// text or change the reading direction become `\u{…}`, and a backslash becomes `\\`. The text is cut after 512
+/// text or change the reading direction become `\u{…}`, and a backslash becomes `\\`. The text is truncated to 512
 /// characters. HTML is escaped by the code that writes HTML.
 #[must_use]
 pub fn escape(text: &str) -> String {
@@ -30,7 +30,7 @@ pub(super) fn push_escaped(shown: &mut String, c: char) {
     }
 }
 
-/// Returns whether a text contains an invisible character, or one that changes how its neighbours are displayed.
+/// Returns whether a string contains an invisible character, or one that changes how its neighbours are displayed.
 #[must_use]
 pub fn is_misleading(text: &str) -> bool {
     text.chars().any(is_dangerous)

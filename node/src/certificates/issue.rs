@@ -18,7 +18,8 @@ use crate::{
     names::Timestamp,
 };
 
-/// Maximum length of a common name (RFC 5280, ub-common-name). Longer names are cut, because nothing depends on them.
+/// Maximum length of a common name (RFC 5280, ub-common-name). Longer names are truncated, because nothing depends on
+/// them.
 const COMMON_NAME_CHARS_MAX: usize = 64;
 /// Last second of the year 9999, the latest date that X.509 can express.
 const LAST_SECOND: i64 = 253_402_300_799;
@@ -26,9 +27,9 @@ const LAST_SECOND: i64 = 253_402_300_799;
 /// Contents of a new certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssueRequest {
-    /// The common name; cut after 64 characters.
+    /// The common name; truncated to 64 characters.
     pub common_name: String,
-    /// Start of validity. Use a date in the past, e.g. one week ago, for clients and servers whose clock is behind.
+    /// Start of validity. Use a date in the past, e.g. one week ago, for clients and servers whose clocks are behind.
     pub not_before: Timestamp,
     /// End of validity.
     pub not_after: Timestamp,
@@ -47,7 +48,7 @@ pub struct Issued {
 /// comes only from registration.
 ///
 /// # Errors
-/// Invalid names or dates, an issuer that cannot sign, or no randomness.
+/// Invalid names or dates, an issuer that cannot sign, or a random number generator failure.
 pub fn issue_client(
     request: &IssueRequest,
     issuer_der: &[u8],
@@ -56,7 +57,7 @@ pub fn issue_client(
     signed(client_params(request)?, &issuer(issuer_der, issuer_key_pem)?)
 }
 
-/// Issues a client certificate for the key of a signing request. All other fields of the signing request are ignored.
+/// Issues a client certificate for the key in a signing request. All other fields of the signing request are ignored.
 ///
 /// # Errors
 /// Same as for [`issue_client`].
@@ -106,7 +107,7 @@ pub fn issue_node(
 /// certificates.
 ///
 /// # Errors
-/// Invalid names or dates, or no randomness.
+/// Invalid names or dates, or a random number generator failure.
 pub fn issue_ca(request: &IssueRequest) -> Result<Issued, Error> {
     let mut params = params(request, Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -1,4 +1,4 @@
-//! Key digest and issuer of a certificate, which a renewed certificate has in common with its predecessor.
+//! A certificate's key digest and issuer, which stay the same across renewals.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::certificates::{Refused, parse::x509};
 
-/// SHA-256 of a SubjectPublicKeyInfo (RFC 7469, section 2.4). It is the same for all certificates of one key.
+/// SHA-256 of a SubjectPublicKeyInfo (RFC 7469, section 2.4). It is the same for all certificates with the same key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyDigest([u8; 32]);
 

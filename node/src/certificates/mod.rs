@@ -67,10 +67,11 @@ pub enum Refused {
     /// The input is not an X.509 certificate.
     #[error("this is not an X.509 certificate: {0}")]
     Malformed(&'static str),
-    /// The certificate is not encoded in DER. Another encoding of the same certificate would have another thumbprint.
+    /// The certificate is not encoded in DER. A different encoding of the same certificate would have a different
+    /// thumbprint.
     #[error("the certificate is not valid DER: it contains {0}; export it again")]
     NotCanonical(&'static str),
-    /// The certificate is followed by more bytes.
+    /// The certificate is followed by trailing bytes.
     #[error("the certificate is followed by {0} extra bytes; provide only the certificate")]
     TrailingBytes(usize),
     /// The text contains no certificate.
@@ -133,7 +134,7 @@ pub enum Refused {
         "the PKCS#12 file has no MAC, so its integrity cannot be verified; export it again with a MAC"
     )]
     Pkcs12WithoutMac,
-    /// The key derivation of the PKCS#12 file would take too long.
+    /// Key derivation for the PKCS#12 file would take too long.
     #[error(
         "the PKCS#12 file requires {rounds} key derivation iterations (maximum {rounds_max}); export it again \
          with a lower iteration count"
@@ -181,7 +182,7 @@ pub enum Refused {
     /// The certificate is not X.509 version 3.
     #[error("the certificate is X.509 version {0}, but TLS requires version 3")]
     Version(u32),
-    /// The TLS configuration of the nodes does not support this kind of key.
+    /// The nodes' TLS configuration does not support this key type.
     #[error(
         "{0} keys are not supported; use ECDSA P-256 or P-384, Ed25519, or RSA with at least 2048 bits"
     )]

@@ -1,4 +1,4 @@
-//! The package that the holder of a new certificate gets once: a zip file with the certificate, instructions, and the
+//! The one-time download for the holder of a new certificate: a zip file with the certificate, instructions, and the
 //! private key if it was generated here.
 
 use std::io::{Cursor, Write as _};
@@ -25,13 +25,13 @@ pub struct PackageContents<'a> {
     pub der: &'a [u8],
     /// Its private key, if it was generated here.
     pub key: HolderKey<'a>,
-    /// PEM bundle that clients verify servers with.
+    /// PEM bundle that clients use to verify servers.
     pub ca_pem: &'a str,
     /// host:port of the client listeners.
     pub addresses: &'a [String],
     /// Thumbprints of the nodes' certificates.
     pub node_thumbprints: &'a [Thumbprint],
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster_id: &'a str,
 }
 
@@ -42,7 +42,7 @@ pub enum HolderKey<'a> {
     Made {
         /// PKCS#8 in PEM.
         pem: &'a Secret,
-        /// Password of the PFX.
+        /// The PFX password.
         password: &'a Secret,
         /// How the PFX is protected.
         protection: Protection,
@@ -93,7 +93,7 @@ pub fn package(contents: &PackageContents<'_>) -> Result<Vec<u8>, Error> {
     archive(&entries)
 }
 
-/// Converts a name to a file name stem that is safe on any system. It consists of `[A-Za-z0-9._-]`, is cut after 64
+/// Converts a name to a file name stem that is safe on any system. It consists of `[A-Za-z0-9._-]`, is truncated to 64
 /// characters, and is never a path, a device name, or the name of another file in the package.
 #[must_use]
 pub fn file_stem(name: &str) -> String {
@@ -125,7 +125,7 @@ pub fn file_stem(name: &str) -> String {
     }
 }
 
-/// Generates a password of 24 characters (120 random bits), in groups of four, without characters that look alike.
+/// Generates a 24-character password (120 random bits), in groups of four, without characters that look alike.
 ///
 /// # Errors
 /// The operating system returned no random bytes.

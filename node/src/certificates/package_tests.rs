@@ -1,4 +1,4 @@
-//! Tests the contents of a package, its file permissions, and that no name becomes a path.
+//! Tests package contents and file permissions, and that names cannot cause path traversal.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 

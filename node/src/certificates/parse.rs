@@ -21,7 +21,7 @@ const NAMES_SHOWN_MAX: usize = 32;
 /// Maximum number of bytes of a serial number that are displayed.
 const SERIAL_SHOWN_BYTES_MAX: usize = 64;
 
-/// The fields of a certificate that are stored and displayed. All text is escaped and has a maximum length.
+/// The fields of a certificate that are stored and displayed. All text is escaped and limited in length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parsed {
     /// SHA-256 of the DER, which identifies the certificate.
@@ -42,7 +42,7 @@ pub struct Parsed {
     pub not_after: Timestamp,
     /// The key's algorithm and size, such as "ECDSA P-256" or "RSA 2048".
     pub key_algorithm: String,
-    /// Alternative names of the subject, such as "DNS:n1.example"; at most 32.
+    /// Subject alternative names, such as "DNS:n1.example"; at most 32.
     pub alternative_names: Vec<String>,
 }
 
@@ -204,17 +204,17 @@ pub(super) enum Key {
     P256,
     P384,
     Ed25519,
-    /// Bits of the modulus, and the exponent if it fits into 64 bits.
+    /// The modulus size in bits, and the exponent if it fits in 64 bits.
     Rsa {
         bits: usize,
         exponent: Option<u64>,
     },
-    /// A malformed key of a supported algorithm.
+    /// A malformed key for a supported algorithm.
     Malformed {
         algorithm: &'static str,
         why: &'static str,
     },
-    /// A key of an unsupported algorithm, by name or object identifier.
+    /// A key for an unsupported algorithm, with the algorithm's name or object identifier.
     Other(String),
 }
 

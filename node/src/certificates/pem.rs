@@ -1,4 +1,4 @@
-//! PEM (RFC 7468): writes sections, and finds sections in a text without copying the others.
+//! Writes PEM (RFC 7468) sections, and finds sections in PEM text without copying them.
 
 use base64::{
     Engine as _,
@@ -14,10 +14,10 @@ const TOLERANT: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Encodes one PEM section, with lines of 64 characters.
+/// Encodes one PEM section, with 64-character lines.
 #[must_use]
 pub fn pem(label: &str, der: &[u8]) -> Secret {
-    // The capacity suffices for the whole text. A reallocation would leave a copy of a key in memory.
+    // Reserve the full capacity up front. A reallocation would leave a copy of a key in memory.
     let mut body = Zeroizing::new(String::with_capacity(der.len() / 3 * 4 + 8));
     STANDARD.encode_string(der, &mut body);
     let mut text = String::with_capacity(body.len() + body.len() / 64 + 2 * label.len() + 48);
@@ -40,7 +40,7 @@ pub fn certificate_pem(der: &[u8]) -> String {
     pem("CERTIFICATE", der).expose().to_owned()
 }
 
-/// A PEM section within a text.
+/// A section of PEM text.
 pub(super) struct Section<'a> {
     /// The label between `-----BEGIN ` and the dashes.
     pub label: &'a [u8],
@@ -57,7 +57,7 @@ impl Section<'_> {
     }
 }
 
-/// Returns the sections of a text, in order. Nothing is decoded or copied, so no copy of a private key is made.
+/// Returns the PEM sections in `text`, in order. Nothing is decoded or copied, so no copy of a private key is made.
 pub(super) fn sections(text: &[u8]) -> impl Iterator<Item = Section<'_>> {
     let mut rest = text;
     std::iter::from_fn(move || {

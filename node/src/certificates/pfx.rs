@@ -11,10 +11,10 @@ use crate::{
     names::Thumbprint,
 };
 
-/// Rounds of PBKDF2 and of the MAC's key derivation; far below the maximum that OpenSSL, NSS and Chromium accept.
+/// Iteration count for PBKDF2 and MAC key derivation; far below the maximum that OpenSSL, NSS and Chromium accept.
 const ROUNDS: u32 = 100_000;
 
-/// How a PFX is protected by its password. The salt of the MAC has 8 bytes in both variants, which all readers accept.
+/// How a PFX is protected by its password. Both variants use an 8-byte MAC salt, which all readers accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protection {
     /// PBES2 with AES-256 and HMAC-SHA-256: OpenSSL 1.1 and newer, NSS, Chromium, Windows 10 1709 and newer, Java.
@@ -58,7 +58,7 @@ pub(super) fn with_key(
 }
 
 /// Writes public certificates to one file, each under its alias. If two have the same alias, the last one wins. The
-/// file contains no key, so the password, which may be empty, only protects against changes.
+/// file contains no key, so the password, which may be empty, only protects against tampering.
 ///
 /// # Errors
 /// A certificate cannot be parsed, or the encoding fails.

@@ -5,12 +5,12 @@
 //!     └ macData: authenticates the file and verifies the password
 //! ```
 //!
-//! 1. Read everything outside the encryption: parts, ciphers, rounds. A file that exceeds a bound is refused here.
+//! 1. Read the unencrypted structure: parts, ciphers, rounds. A file that exceeds a bound is refused here.
 //! 2. Check the MAC. A file without one is refused, because its integrity cannot be checked.
 //! 3. Decrypt the encrypted parts into memory that is zeroized.
 //! 4. Extract the certificates from the bags. Private keys are detected, but neither decrypted nor copied. The
-//!    exception is the import of a server certificate: its private key is decrypted, and the rounds for it count
-//!    towards the total.
+//!    exception is the import of a server certificate: its private key is decrypted, and those rounds count towards the
+//!    total.
 //!
 //! A library that reads the whole file would derive a key for every key bag. An encrypted part can hide thousands of
 //! them, with a million rounds each. Only DER is supported: BER would need another parser.
@@ -83,7 +83,7 @@ pub(super) fn read(bytes: &[u8], password: Option<&str>) -> Result<Contents, Ref
     open(bytes, password, Contents::default()).map(|opened| opened.contents)
 }
 
-/// Reads the certificates and the only private key (PKCS#8, zeroized when dropped) of a PKCS#12 file.
+/// Reads the certificates and the single private key (PKCS#8, zeroized when dropped) of a PKCS#12 file.
 ///
 /// # Errors
 /// Same as for [`read`]; also if there is no private key, more than one, or one that cannot be decrypted.
@@ -111,7 +111,7 @@ pub(super) fn read_with_key(
 struct Opened {
     contents: Contents,
     password: Password,
-    /// Sum of all rounds of key derivation so far.
+    /// Total key derivation rounds so far.
     rounds_total: u64,
 }
 
@@ -137,7 +137,7 @@ fn open(bytes: &[u8], password: Option<&str>, mut contents: Contents) -> Result<
     Ok(Opened { contents, password, rounds_total })
 }
 
-/// Checks the largest number of rounds of one key, and the sum of all rounds, against the bounds.
+/// Checks the highest per-key round count and the total round count against their limits.
 fn within_bounds(most: u64, total: u64) -> Result<(), Refused> {
     for (rounds, rounds_max) in
         [(most, limits::PKCS12_ROUNDS_MAX), (total, limits::PKCS12_ROUNDS_TOTAL_MAX)]
@@ -180,7 +180,7 @@ impl<'a> Outside<'a> {
         Ok(Self { authenticated, parts: parts(authenticated)?, mac })
     }
 
-    /// Checks all rounds against the bounds. Returns their sum.
+    /// Checks all round counts against the limits. Returns their sum.
     fn affordable(&self, password_given: bool) -> Result<u64, Refused> {
         // "No password" has two encodings, and both may have to be tried.
         let mac = u64::from(self.mac.rounds) * if password_given { 1 } else { 2 };
@@ -285,7 +285,7 @@ fn scheme(algorithm: &[u8]) -> Result<Scheme, Refused> {
 }
 
 impl Contents {
-    /// Extracts the certificates, and the private key if it is wanted, from one part.
+    /// Extracts the certificates, and the private key if requested, from one part.
     fn take(&mut self, part: &[u8]) -> Result<(), Refused> {
         let (bags, rest) = Fields::open(part, SEQUENCE)?;
         if !rest.is_empty() {

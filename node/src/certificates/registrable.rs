@@ -1,5 +1,5 @@
 //! Decides whether a certificate may be registered. Certificates that would cause errors or confusion later are refused
-//! now, with the reason.
+//! up front, with an explanation.
 
 use rustls_pki_types::CertificateDer;
 use x509_parser::{
@@ -31,8 +31,8 @@ pub enum Usage {
 
 /// Checks that a certificate may be registered at the time `at`.
 ///
-/// Accepted keys: ECDSA P-256 and P-384, Ed25519, RSA of 2048 to 8192 bits with an exponent of 65537 or more.
-/// Serial numbers, names and distant dates are not checked, because nothing depends on them.
+/// Accepted keys: ECDSA P-256 and P-384, Ed25519, 2048- to 8192-bit RSA with an exponent of 65537 or more. Serial
+/// numbers, names and far-future dates are not checked, because nothing depends on them.
 ///
 /// # Errors
 /// The first failed check, in this order: version, key, dates, CA, key usage, extended key usage, critical extensions,
@@ -128,7 +128,7 @@ fn purpose(extended: &ExtendedKeyUsage<'_>, usage: Usage) -> Result<(), Refused>
 /// damaged.
 ///
 /// Subject and issuer can have the same name by coincidence. Then the key identifiers differ, and nothing is checked:
-/// signatures of other issuers do not matter, because trust comes only from registration.
+/// signatures from other issuers do not matter, because trust comes only from registration.
 fn self_signature(x509: &X509Certificate<'_>) -> Result<(), Refused> {
     if x509.subject().as_raw() != x509.issuer().as_raw() || signed_by_another(x509) {
         return Ok(());

@@ -25,8 +25,8 @@ pub struct SigningRequest {
 }
 
 impl SigningRequest {
-    /// Reads a request in PEM or DER and checks its signature. Accepts the same keys as the registration of
-    /// certificates: ECDSA P-256 and P-384, Ed25519, RSA of 2048 to 8192 bits with an exponent of 65537 or more.
+    /// Reads a request in PEM or DER and checks its signature. Accepts the same keys as certificate registration: ECDSA
+    /// P-256 and P-384, Ed25519, 2048- to 8192-bit RSA with an exponent of 65537 or more.
     ///
     /// # Errors
     /// No request, a malformed request, an unusable key, or an invalid signature.

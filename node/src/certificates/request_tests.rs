@@ -104,7 +104,7 @@ fn invalid_requests_are_refused() {
     let (key, good) = csr(&PKCS_ECDSA_P256_SHA256);
     let (_, other) = csr(&PKCS_ECDSA_P256_SHA256);
     let pem = pem("CERTIFICATE REQUEST", &good).expose().to_owned();
-    // Replaces the public key of the request with that of another one, whose private key the sender does not have.
+    // Swaps in the public key from another request. The sender does not have the matching private key.
     let spki = |der: &[u8]| {
         let (_, csr) =
             x509_parser::certification_request::X509CertificationRequest::from_der(der).unwrap();

@@ -4,12 +4,12 @@ use std::fmt;
 
 use zeroize::Zeroizing;
 
-/// A secret text. It is zeroized when dropped, hidden in `Debug` output, and has no `Display`.
+/// A secret string. It is zeroized when dropped, hidden in `Debug` output, and has no `Display`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// Creates a secret from a text.
+    /// Wraps a string as a secret.
     #[must_use]
     pub fn new(text: String) -> Self {
         Self(Zeroizing::new(text))

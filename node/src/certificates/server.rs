@@ -76,7 +76,7 @@ fn from_pkcs12(content: &[u8], password: &str) -> Result<ServerIdentity, Refused
     Ok(ServerIdentity { chain: chain_of(&public, contents.certificates)?, key })
 }
 
-/// Returns the certificate of a public key, followed by its issuers among the other certificates. Issuers are matched
+/// Returns the certificate for a public key, followed by its issuers among the other certificates. Issuers are matched
 /// by name, as usual for chains.
 fn chain_of(public: &[u8], mut certificates: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Refused> {
     let mut own = None;

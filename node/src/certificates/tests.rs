@@ -320,12 +320,12 @@ fn an_invalid_self_signature_is_refused() {
     assert_eq!(judge(&damage(&own(|_| ())), Usage::Client), Err(Refused::SelfSignature));
     let rsa = damage(&fixture("rsa2048"));
     assert_eq!(judge(&rsa, Usage::Client), Err(Refused::SelfSignature));
-    // Signatures of other issuers are not checked: trust comes only from registration.
+    // Signatures from other issuers are not checked: trust comes only from registration.
     assert_eq!(judge(&damage(&by_another(|_| ())), Usage::Client), Ok(()));
 }
 
-/// If (r, s) is a valid ECDSA signature, (r, n - s) is valid too. The certificate with the second signature must have
-/// another thumbprint, so that it is not accepted as the first one.
+/// If (r, s) is a valid ECDSA signature, (r, n - s) is valid too. The certificate with the second signature must have a
+/// different thumbprint, so that it is not accepted as the first one.
 #[test]
 fn the_malleated_twin_of_a_certificate_has_another_thumbprint() {
     const ORDER: [u8; 32] = [

@@ -10,10 +10,9 @@ use crate::{
 /// Contents of an upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Upload {
-    /// The certificates of the holder in DER, at least one, in the order of the upload. The first one is the primary
-    /// certificate.
+    /// The holder's certificates in DER, at least one, in upload order. The first one is the primary certificate.
     pub certificates: Vec<Vec<u8>>,
-    /// Number of skipped issuer certificates. They issued other certificates of the upload, and do not identify the
+    /// Number of skipped issuer certificates. They issued other certificates in the upload, and do not identify the
     /// holder.
     pub authorities_skipped: usize,
     /// Whether the upload also contained a private key, which was neither decrypted nor copied. The caller must zeroize
@@ -119,7 +118,7 @@ fn holders(all: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Refused> {
 }
 
 /// Returns whether `bytes` begin like a PKCS#12 file (RFC 7292, section 4): `SEQUENCE { INTEGER 3, SEQUENCE …`. Reading
-/// such a file takes up to a second, reading any other upload microseconds.
+/// such a file takes up to a second; other uploads take microseconds.
 #[must_use]
 pub fn is_pkcs12(bytes: &[u8]) -> bool {
     content(bytes).is_some_and(|content| content.starts_with(&[0x02, 0x01, 0x03, 0x30]))

@@ -248,7 +248,7 @@ fn pem_of(der: &[u8]) -> Vec<u8> {
     certificate_pem(der).into_bytes()
 }
 
-/// Kinds of keys, and the OpenSSL arguments that generate them.
+/// Key types, and the OpenSSL arguments that generate them.
 const KEYS: [(&str, &[&str]); 4] = [
     ("RSA 2048", &["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"]),
     ("ECDSA P-256", &["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256"]),
@@ -256,7 +256,7 @@ const KEYS: [(&str, &[&str]); 4] = [
     ("Ed25519", &["-algorithm", "ED25519"]),
 ];
 
-/// Protections of a PFX, and the OpenSSL arguments that select them.
+/// PFX encryption schemes, and the OpenSSL arguments that select them.
 const PROTECTIONS: [(&str, &[&str]); 7] = [
     ("modern", &[]),
     ("RC2 and 3DES", &["-legacy"]),
@@ -527,8 +527,8 @@ proptest::proptest! {
                 damaged.truncate(cut);
             }
             let found = from_upload(&damaged, Some("p"));
-            // The MAC of a PKCS#12 file detects all damage. A damaged PEM file can still contain a valid certificate,
-            // but with another thumbprint.
+            // The PKCS#12 MAC detects any corruption. A damaged PEM file can still contain a valid certificate, but
+            // with a different thumbprint.
             if let (Ok(found), true) = (found, good.first() == Some(&0x30)) {
                 proptest::prop_assert_eq!(found.certificates, vec![der.clone()]);
             }

@@ -1,4 +1,5 @@
-//! `rookery admin`: administration over a node's admin socket. The owner of the node's files needs no certificate for it.
+//! `rookery admin`: administration over a node's admin socket. The user who owns the node's files can use it without a
+//! certificate.
 
 use std::path::PathBuf;
 
@@ -23,7 +24,7 @@ use crate::names::{CertificateName, Thumbprint, ThumbprintPrefix};
 pub(super) enum ClearanceArg {
     /// Can access only the databases given with --db
     User,
-    /// Can manage databases, and certificates up to Operator clearance
+    /// Can manage databases, as well as User and Operator certificates
     Operator,
     /// Full access
     ClusterAdmin,
@@ -70,7 +71,7 @@ pub(super) enum Verb {
         #[command(flatten)]
         socket: SocketOf,
     },
-    /// Delete the registration of a certificate
+    /// Delete a certificate's registration
     Delete {
         /// SHA-256 thumbprint or thumbprint prefix (at least 8 digits)
         thumbprint: ThumbprintPrefix,

@@ -28,7 +28,7 @@ use crate::{
 
 /// Records per page.
 const PAGE_SIZE: u32 = 500;
-/// Pause before reopening a stream that the node has ended.
+/// Delay before reopening a stream that the node has closed.
 const TAIL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
@@ -52,12 +52,12 @@ pub(super) enum Verb {
         #[arg(long, value_name = "SEQUENCE")]
         after: Option<u64>,
     },
-    /// Verify the hash chain of the audit log or of an export (exit 9: damaged)
+    /// Verify the hash chain in the audit log or an exported file (exit 9: damaged)
     Verify {
         /// Exported file to verify offline
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Node certificates (PEM) to verify the signatures of the export
+        /// Node certificates (PEM) used to verify the export's signatures
         #[arg(long, value_name = "FILE", requires = "file")]
         certs: Vec<PathBuf>,
     },
@@ -93,7 +93,7 @@ pub(super) struct FilterArgs {
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "ID")]
     node: u64,
     /// Filter by request ID
-    // The global option of this name is the same argument for clap, so both must have the same type.
+    // clap merges this with the global option of the same name, so both must have the same type.
     #[arg(long, value_name = "UUID")]
     request_id: Option<uuid::Uuid>,
 }
@@ -114,7 +114,7 @@ impl FilterArgs {
     }
 }
 
-/// Returns the time `age` ago, according to the clock of this machine.
+/// Returns the time `age` ago, according to the local clock.
 fn ago(age: Duration) -> i64 {
     let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
     jiff::Timestamp::now().as_millisecond().saturating_sub(age)
@@ -179,7 +179,8 @@ async fn list(
     session.out.list(COLUMNS, "sequence", &rows)
 }
 
-/// Follows the log until interrupted. If a node shuts down and ends the stream, the command continues on another node.
+/// Follows the log until interrupted. If a node shuts down and closes the stream, the command continues on another
+/// node.
 async fn tail(session: &mut Session, filter: proto::Filter, after: Option<u64>) -> Result<()> {
     let client = session.client()?;
     let mut request =
@@ -226,7 +227,7 @@ async fn follow(
     }
 }
 
-/// Formats a record as one JSON object, because a stream has no table.
+/// Formats a record as one JSON object, because a stream cannot be printed as a table.
 fn line(record: &AuditRecord) -> String {
     let mut bytes = Vec::new();
     lines::record(record, &mut bytes);

@@ -1,8 +1,8 @@
 //! `rookery bench`: runs a load test through the client library.
 //!
-//! Closed loop: each client sends its next call when the previous one is answered. Open loop (`--rate`): calls are due
-//! at fixed times, and latency is measured from the due time. If the cluster stalls, the latencies therefore include
-//! the time that delayed calls had to wait.
+//! Closed loop: each client sends its next call when the previous one completes. Open loop (`--rate`): calls are
+//! scheduled at fixed times, and latency is measured from the scheduled time. If the cluster stalls, the latencies
+//! therefore include the time that delayed calls had to wait.
 
 use std::{
     collections::BTreeMap,
@@ -22,9 +22,9 @@ use super::{Failed, Result, Row, Session, duration};
 
 /// Highest latency that the histogram records, in microseconds.
 const LATENCY_US_MAX: u64 = 120_000_000;
-/// Ticks per second of the times in `/proc/<pid>/stat`; a constant of Linux's user-space interface.
+/// Clock ticks per second in `/proc/<pid>/stat`, fixed by the Linux user-space ABI.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Documents per batch when the documents for a read test are written before the test.
+/// Batch size for preloading documents before a read test.
 const PRELOAD_BATCH: u64 = 500;
 
 /// `rookery bench`
@@ -44,10 +44,10 @@ pub(super) struct Bench {
     /// Number of connections shared by the clients
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     connections: u16,
-    /// Duration of the test
+    /// Test duration
     #[arg(long, value_parser = duration, default_value = "10s", conflicts_with = "count", value_name = "TIME")]
     duration: Duration,
-    /// Number of operations, instead of a duration
+    /// Stop after this many operations instead of after a fixed duration
     #[arg(long)]
     count: Option<u64>,
     /// Target rate in operations per second (open loop)
@@ -59,7 +59,7 @@ pub(super) struct Bench {
     /// Allow stale reads from the connected node
     #[arg(long)]
     stale: bool,
-    /// Measure the CPU time of these processes, such as the nodes
+    /// Measure the CPU time of these processes, e.g. the node processes
     #[arg(long, value_delimiter = ',', value_name = "PIDS")]
     pid: Vec<u32>,
 }
@@ -74,7 +74,7 @@ enum Op {
     Mixed,
 }
 
-/// The shared state of a load test: its end, and the number of the next operation.
+/// Shared load test state: the stop condition and the next operation number.
 struct Course {
     started: Instant,
     until: Option<Instant>,
@@ -84,7 +84,7 @@ struct Course {
 }
 
 impl Course {
-    /// Returns the number of the next operation and when it is due; `None` at the end.
+    /// Returns the number of the next operation and when it is due; `None` once the test is over.
     fn next(&self) -> Option<(u64, Instant)> {
         let number = self.taken.fetch_add(1, Ordering::Relaxed);
         if self.count.is_some_and(|count| number >= count) {
@@ -99,7 +99,7 @@ impl Course {
     }
 }
 
-/// Results of one client.
+/// Per-client results.
 struct ClientResults {
     latencies: Histogram<u64>,
     errors: BTreeMap<String, u64>,
@@ -126,7 +126,7 @@ impl Bench {
         let mut tasks = tokio::task::JoinSet::new();
         for (number, client) in (0..self.clients).zip(connections.iter().cycle()) {
             let (bench, client, course) = (self.clone(), client.clone(), Arc::clone(&course));
-            // Clients that share connections send their calls to different nodes.
+            // Spread the load across nodes, even when clients share connections.
             let client = spread(&client, usize::from(number));
             tasks.spawn(async move { bench.work(client, &course).await });
         }
@@ -209,7 +209,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Returns the CPU time that the processes have used so far, user and system, in seconds.
+    /// Returns the total CPU time (user and system) used by the processes so far, in seconds.
     fn cpu_seconds(&self) -> Result<f64> {
         let mut sum = 0.0;
         for pid in &self.pid {

@@ -38,7 +38,7 @@ pub(super) struct Rights {
 /// Descriptive metadata that does not affect permissions.
 #[derive(Debug, Args)]
 pub(super) struct Remarks {
-    /// Note, up to 1,024 characters
+    /// Free-text note, up to 1,024 characters
     #[arg(long)]
     note: Option<String>,
     /// Responsible person or team, e.g. an e-mail address
@@ -50,7 +50,7 @@ pub(super) struct Remarks {
 pub(super) enum Verb {
     /// List certificates
     List(list::List),
-    /// Show a certificate and its secondaries
+    /// Show a certificate and its secondary certificates
     Show {
         /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits)
         certificate: CertificateRef,
@@ -81,7 +81,7 @@ pub(super) enum Verb {
         #[arg(long)]
         etag: Option<String>,
     },
-    /// Show and replace the server certificates
+    /// Show or replace the server certificates
     #[command(subcommand)]
     Server(super::cert_server::Verb),
     /// Delete a certificate's registration, revoking its access on all nodes
@@ -327,7 +327,8 @@ fn secondary(secondary: &proto::SecondaryCertificate) -> serde_json::Value {
     })
 }
 
-/// Reads a file with certificates, keys or a password; `-` is standard input. Fails if it is larger than the upload limit.
+/// Reads a file containing certificates, keys or a password; `-` is standard input. Fails if it is larger than the
+/// upload limit.
 pub(in crate::cli) fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
     let bytes_max = limits::UPLOAD_BYTES_MAX as u64;
     // This buffer never grows, so no copy of its content is left in memory.

@@ -1,4 +1,4 @@
-//! `rookery cert server`: the certificates of the nodes, and their replacement in the whole cluster.
+//! `rookery cert server`: shows node certificates and replaces them cluster-wide.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -19,7 +19,7 @@ pub(super) enum Verb {
     Show,
     /// Replace the certificates of all nodes without downtime
     Replace(Replace),
-    /// Show the progress of the replacement, or the result of the last one (exit 9: a node has an error)
+    /// Show the progress of the current replacement, or the result of the last one (exit 9: a node has an error)
     Status {
         /// Refresh until the replacement has finished
         #[arg(long)]
@@ -30,32 +30,32 @@ pub(super) enum Verb {
     },
     /// Cancel a replacement before the nodes switch to the new certificates
     Abort,
-    /// Reload the certificate of the connected node from its files or command
+    /// Reload the connected node's certificate from the configured files or command
     Reload,
 }
 
 /// The new certificates: one shared by all nodes, one per node, or a shared one with per-node overrides.
 #[derive(Debug, Args)]
 pub(super) struct Replace {
-    /// PEM file with the certificate for all nodes, its chain, and its private key unless --key is given
+    /// PEM file with the certificate for all nodes, including its chain and (unless --key is given) its private key
     #[arg(long, value_name = "FILE", conflicts_with = "pfx")]
     cert: Option<PathBuf>,
-    /// PEM file with the private key of --cert
+    /// PEM file with the private key for --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// PKCS#12 file with the certificate for all nodes and its private key
+    /// PKCS#12 file with the certificate and private key for all nodes
     #[arg(long, value_name = "FILE")]
     pfx: Option<PathBuf>,
-    /// File containing the password of the PKCS#12 files
+    /// File containing the password for the PKCS#12 files
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Certificate and private key of one node: NAME=FILE, as PEM or PKCS#12; repeatable
+    /// Certificate and private key for one node: NAME=FILE, as PEM or PKCS#12; repeatable
     #[arg(long = "node", value_name = "NAME=FILE", value_parser = for_node)]
     nodes: Vec<(String, PathBuf)>,
     /// Skip the host name check
     #[arg(long)]
     force: bool,
-    /// Do not wait until all nodes have confirmed
+    /// Switch without waiting for all nodes to confirm their new certificates
     #[arg(long)]
     immediately: bool,
     /// Supersede a replacement that is in progress

@@ -1,4 +1,4 @@
-//! References to certificates in commands: a thumbprint, a unique prefix of one, or a unique name.
+//! Certificate references on the command line: a thumbprint, a unique thumbprint prefix or a unique name.
 
 use std::{fmt, str::FromStr};
 
@@ -13,10 +13,10 @@ use crate::{
     names::{Thumbprint, ThumbprintPrefix},
 };
 
-/// Maximum number of candidates that an error lists.
+/// Maximum number of candidates listed in an error message.
 const CANDIDATES_MAX: usize = 10;
 
-/// A certificate as the user typed it.
+/// A certificate reference as the user typed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CertificateRef(String);
 
@@ -30,7 +30,10 @@ impl FromStr for CertificateRef {
         }
         // This limit covers thumbprints too: they are shorter, even with a colon after each byte.
         if text.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
-            return Err("too long for a name or thumbprint".to_owned());
+            return Err(format!(
+                "a name or thumbprint must not be longer than {} characters",
+                limits::CERTIFICATE_NAME_CHARS_MAX
+            ));
         }
         Ok(Self(text.to_owned()))
     }
@@ -112,7 +115,7 @@ fn primary(entry: &proto::Certificate) -> Candidate {
     }
 }
 
-/// Returns the primary and secondary certificates of an entry whose thumbprints start with this prefix.
+/// Returns the entry's certificates (primary or secondary) whose thumbprints start with this prefix.
 fn beginning_with(entry: &proto::Certificate, prefix: &ThumbprintPrefix) -> Vec<Candidate> {
     let secondaries = entry.secondaries.iter().map(|it| Candidate {
         thumbprint: it.thumbprint.clone(),

@@ -34,30 +34,30 @@ pub(super) enum Verb {
     JoinToken(JoinToken),
     /// Remove a node and revoke its certificate
     Remove {
-        /// Name or ID of the node
+        /// Node name or ID
         node: String,
     },
     /// Promote a learner to a voter in the cluster group
     Promote {
-        /// Name or ID of the node
+        /// Node name or ID
         node: String,
     },
     /// Demote a voter to a learner in the cluster group
     Demote {
-        /// Name or ID of the node
+        /// Node name or ID
         node: String,
     },
-    /// Transfer the leadership of a Raft group to a node
+    /// Transfer Raft group leadership to a node
     TransferLeader {
-        /// Name or ID of the node
+        /// Node name or ID
         node: String,
-        /// `cluster`, or the name of a database
+        /// Raft group: `cluster` or a database name
         #[arg(long, default_value = "cluster")]
         group: String,
     },
     /// Create a snapshot of a Raft group on the connected node
     Snapshot {
-        /// `cluster`, or the name of a database
+        /// Raft group: `cluster` or a database name
         #[arg(long, default_value = "cluster")]
         group: String,
     },
@@ -67,7 +67,7 @@ pub(super) enum Verb {
 pub(super) enum JoinToken {
     /// Create a single-use join token; it is shown only once
     Create {
-        /// Lifetime, at most 7d
+        /// Token lifetime, at most 7d
         #[arg(long, value_parser = duration, default_value = "1h", value_name = "TIME")]
         ttl: Duration,
     },
@@ -75,7 +75,7 @@ pub(super) enum JoinToken {
     List,
     /// Revoke a join token
     Revoke {
-        /// ID of the token
+        /// Token ID
         id: String,
     },
 }
@@ -217,7 +217,7 @@ impl JoinToken {
     }
 }
 
-/// Finds a node by its id or its name.
+/// Finds a node by ID or name.
 async fn node_of(client: &Client, text: &str) -> Result<(u64, String)> {
     let nodes = client.topology().await?.nodes;
     let id = text.parse::<u64>().ok();
@@ -276,7 +276,7 @@ fn warn_of_expiry(status: &proto::NodeStatus) {
     }
 }
 
-/// Returns one row per node and group. A node that did not answer gets one row without a group.
+/// Returns one row per node and group. A node that did not respond gets one row without a group.
 fn status_rows(status: &proto::GetStatusResponse) -> Vec<Row> {
     let none = proto::GroupStatus::default();
     status

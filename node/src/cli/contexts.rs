@@ -1,4 +1,4 @@
-//! The saved contexts of this user. Each has a folder that only the user can read.
+//! The current user's saved contexts. Each has a folder that only the user can read.
 //!
 //! ```text
 //! $ROOKERY_CONFIG, or $XDG_CONFIG_HOME/rookery, or ~/.config/rookery     0700
@@ -23,16 +23,16 @@ use super::{Action, Column, Failed, Result, Row, Session, output::column};
 
 /// Maximum size of a package in bytes.
 const PACKAGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Maximum length of a context's name in bytes.
+/// Maximum context name length in bytes.
 const NAME_BYTES_MAX: usize = 100;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Import a client package (.zip) without switching to it, unless it is the first context
+    /// Import a client package (.zip) as a context; the first one imported becomes the current context
     Import {
         /// Client package (.zip)
         package: PathBuf,
-        /// Name of the context [default: name of the certificate]
+        /// Context name [default: the certificate name]
         #[arg(long)]
         name: Option<String>,
         /// Replace an existing context with the same name
@@ -42,21 +42,21 @@ pub(super) enum Verb {
         #[arg(long = "use")]
         make_current: bool,
     },
-    /// List the contexts
+    /// List saved contexts
     List,
     /// Set the current context
     Use {
-        /// Name of the context
+        /// Context name
         name: String,
     },
     /// Show a context
     Show {
-        /// Name of the context [default: the current one]
+        /// Context name [default: the current one]
         name: Option<String>,
     },
     /// Delete a context and its private key from this machine; the certificate stays registered
     Delete {
-        /// Name of the context
+        /// Context name
         name: String,
     },
 }
@@ -118,7 +118,7 @@ impl Verb {
     }
 }
 
-/// Returns the context that is selected by the options, the environment or the user's saved choice, in this order.
+/// Resolves the context from the command-line options, the environment or the saved default, in that order.
 pub(super) fn resolve(file: Option<&Path>, name: Option<&str>) -> Result<Context> {
     if let Some(file) = file {
         return load_file(file);
@@ -165,7 +165,7 @@ fn read_package(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>> {
     let length = fs::metadata(path).map_err(|e| Failed::file(path, &e))?.len();
     if length > PACKAGE_BYTES_MAX {
         return Err(Failed::usage(format!(
-            "{} is too large to be a client package",
+            "{} is too large to be a client package (maximum {PACKAGE_BYTES_MAX} bytes)",
             path.display()
         )));
     }
@@ -178,7 +178,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Returns the folder of this user.
+    /// Returns the current user's store.
     pub(super) fn of_user() -> Result<Self> {
         let folder = if let Some(folder) = env::var_os("ROOKERY_CONFIG") {
             PathBuf::from(folder)
@@ -194,14 +194,14 @@ impl Store {
         Ok(Self { folder })
     }
 
-    /// Writes the files of a package. Returns the name of the context.
+    /// Extracts a package and returns the context name.
     pub(super) fn import(
         &self,
         package: &[u8],
         name: Option<&str>,
         replace: bool,
     ) -> Result<String> {
-        // Check everything before anything is written.
+        // Validate the whole package before writing anything.
         let context = Context::from_package(package)?;
         let name = checked_name(name.unwrap_or(&context.name))?.to_owned();
         let folder = self.context_folder(&name);
@@ -334,15 +334,15 @@ pub(super) fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     write().map_err(|e| Failed::file(path, &e))
 }
 
-/// A reserved path for a file with a secret. An empty file is created first, to check that the path is writable before
-/// the secret exists. The file is deleted if no content is written to it.
+/// A reserved path for a file that will hold a secret. An empty file is created first, to check that the path is
+/// writable before the secret exists. The file is deleted if no content is written to it.
 pub(super) struct Place {
     path: PathBuf,
     filled: bool,
 }
 
 impl Place {
-    /// Reserves a path at which no file exists yet.
+    /// Reserves a path, which must not exist yet.
     pub(super) fn take(path: &Path) -> Result<Self> {
         let mut options = fs::OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);

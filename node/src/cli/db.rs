@@ -17,21 +17,21 @@ pub(super) enum Verb {
     List,
     /// Create a database
     Create {
-        /// Name of the database
+        /// Database name
         name: String,
         /// Number of replicas [default: 3, or all nodes if there are fewer]
         #[arg(long, conflicts_with = "nodes")]
         replicas: Option<u32>,
-        /// Nodes that hold the replicas, such as n1,n2,n3
+        /// Nodes to place the replicas on, such as n1,n2,n3
         #[arg(long, value_delimiter = ',', value_name = "NODES")]
         nodes: Vec<String>,
         /// Size limit, such as 500MiB or 20GiB, or "none" [default: 10GiB]
         #[arg(long, value_parser = size, value_name = "SIZE")]
         size_max: Option<u64>,
     },
-    /// Change the settings of a database
+    /// Change database settings
     Set {
-        /// Name of the database
+        /// Database name
         name: String,
         /// Size limit, such as 500MiB or 20GiB, or "none"
         #[arg(long, value_parser = size, value_name = "SIZE")]
@@ -39,37 +39,37 @@ pub(super) enum Verb {
     },
     /// Show a database
     Show {
-        /// Name of the database
+        /// Database name
         name: String,
     },
     /// Show document counts for a database or its collections
     Stats(Stats),
-    /// Show the full record of a database (for Operators)
+    /// Show the full database record (requires Operator clearance)
     Record {
-        /// Name of the database
+        /// Database name
         name: String,
     },
-    /// Delete a database with its documents, access rights and encryption key
+    /// Delete a database, including its documents, grants and encryption key
     Delete {
-        /// Name of the database
+        /// Database name
         name: String,
     },
     /// Enable a disabled database
     Enable {
-        /// Name of the database
+        /// Database name
         name: String,
     },
-    /// Disable a database: it refuses all requests until it is enabled again
+    /// Disable a database: it rejects all requests until it is enabled again
     Disable {
-        /// Name of the database
+        /// Database name
         name: String,
     },
 }
 
-/// Arguments of `rookery db stats`.
+/// Arguments for `rookery db stats`.
 #[derive(Debug, Args)]
 pub(super) struct Stats {
-    /// Name of the database
+    /// Database name
     name: String,
     /// Show one row per collection instead of totals
     #[arg(long)]
@@ -168,7 +168,7 @@ impl Stats {
     }
 }
 
-/// Prints all collections. An empty name means documents without a collection.
+/// Prints all collections. Documents without a collection are listed under an empty name.
 async fn collections(
     session: &mut Session,
     request: proto::GetDatabaseStatisticsRequest,
@@ -228,7 +228,7 @@ fn state_name(number: i32) -> &'static str {
     }
 }
 
-/// Returns the access level in the form that `--db` accepts.
+/// Returns the access level in the format that `--db` accepts.
 fn access_word(title: String) -> String {
     match title.as_str() {
         "Read" => "r".to_owned(),

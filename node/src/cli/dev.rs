@@ -1,9 +1,9 @@
-//! `rookery dev`: a secure playground on this machine, with the same program and the same TLS as in production.
+//! `rookery dev`: a secure playground on this machine, with the same binary and TLS setup as in production.
 //!
-//! 1. Create keys and configuration with the functions of `init`, on free loopback ports.
-//! 2. Start the nodes as processes of this program, each in its own process group.
+//! 1. Create keys and configuration as `init` does, using free loopback ports.
+//! 2. Start the nodes as child processes, each in its own process group.
 //! 3. Wait until every node is ready.
-//! 4. Import the administrator's context and print what to try.
+//! 4. Import the administrator's context and print example commands.
 //! 5. On Ctrl-C, on SIGTERM, or if a node exits: stop all nodes. Then delete the context and the temporary folder,
 //!    unless `--keep` is set.
 
@@ -31,15 +31,15 @@ use super::{
 };
 use crate::config::{self, Overrides};
 
-/// Maximum time from the start of the processes until all nodes are ready.
+/// Timeout for all nodes to become ready after they are spawned.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time that a node has to stop after SIGTERM.
+/// Grace period for a node to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between readiness checks.
 const POLL: Duration = Duration::from_millis(100);
 /// Name of the imported context.
 const CONTEXT: &str = "dev";
-/// Number of bytes of a node's log that are shown if it fails.
+/// Number of log bytes to show when a node fails.
 const LOG_TAIL_BYTES: usize = 2_000;
 
 /// `rookery dev`
@@ -73,7 +73,8 @@ impl Dev {
         let store = Store::of_user()?;
         let before = store.current()?;
         let mut running = Vec::new();
-        // The handlers are installed before the first node starts. Otherwise an early signal would leave it running.
+        // The handlers are installed before the first node starts. Otherwise an early signal would leave the node
+        // running.
         let listen = |kind| signal(kind).map_err(|e| Failed::unexpected(e.to_string()));
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
@@ -166,7 +167,7 @@ fn spawn(name: &str, folder: &Path) -> Result<Running> {
     let errors = log.try_clone().map_err(|e| Failed::file(&path, &e))?;
     let mut command = Command::new(program);
     for (variable, _) in std::env::vars_os() {
-        // These variables are for this command. They would override the configuration of every node.
+        // These variables are meant for this command. If inherited, they would override every node's configuration.
         if variable.to_string_lossy().starts_with("ROOKERY_") {
             command.env_remove(variable);
         }
@@ -262,7 +263,7 @@ fn program_name() -> String {
     program.map_or_else(|| "rookery".to_owned(), |program| program.display().to_string())
 }
 
-/// Waits until a node exits, and returns the error that reports it.
+/// Waits for any node to exit and returns an error describing the exit.
 async fn first_exit(running: &mut [Running]) -> Failed {
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -292,7 +293,7 @@ async fn stop(running: &mut [Running]) {
     }
 }
 
-/// Sends SIGTERM to a child process. Its id cannot belong to another process, because the child has not been reaped yet.
+/// Sends SIGTERM to a child process. The PID cannot have been reused, because the child has not been reaped yet.
 fn terminate(pid: u32) {
     use rustix::process::{Pid, Signal, kill_process};
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {

@@ -1,4 +1,4 @@
-//! `rookery doc`: reads and writes documents, one at a time or in bulk. JSON is passed on byte for byte.
+//! `rookery doc`: reads and writes documents, one at a time or in bulk. JSON is passed through byte for byte.
 
 use std::{
     fs::File,
@@ -19,9 +19,9 @@ use super::{
 };
 use crate::limits;
 
-/// Maximum length of a line in a bulk file: a document with its id and its collection.
+/// Maximum line length in a bulk file: a document plus its ID and collection.
 const LINE_BYTES_MAX: usize = limits::DOCUMENT_BYTES_MAX + 64 * 1024;
-/// Maximum size of the documents in one batch of `bulk`, in bytes.
+/// Maximum total document size per `bulk` batch, in bytes.
 const BULK_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of failures that `bulk` prints.
 const FAILURES_SHOWN_MAX: usize = 20;
@@ -45,7 +45,7 @@ pub(super) enum Verb {
         /// File containing the JSON object; `-` for stdin
         #[arg(short, long, conflicts_with = "json")]
         file: Option<PathBuf>,
-        /// Collection of the document
+        /// Collection to store the document in
         #[arg(long, default_value = "")]
         collection: String,
         /// Fail unless the document's current etag matches this value
@@ -65,7 +65,7 @@ pub(super) enum Verb {
     },
     /// List documents, sorted by ID
     List {
-        /// Name of the database
+        /// Database name
         database: String,
         /// Filter by ID prefix
         #[arg(long, default_value = "", conflicts_with = "collection")]
@@ -79,34 +79,34 @@ pub(super) enum Verb {
         /// List all documents
         #[arg(long)]
         all: bool,
-        /// Omit the contents of the documents
+        /// Omit document contents
         #[arg(long)]
         ids_only: bool,
         /// Allow a stale read from the connected node
         #[arg(long)]
         stale: bool,
     },
-    /// Import documents from a JSON Lines file, in the format of `doc list -o jsonl`
+    /// Import documents from a JSON Lines file, as written by `doc list -o jsonl`
     Bulk(Bulk),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct DocumentArgs {
-    /// Name of the database
+    /// Database name
     database: String,
-    /// ID of the document
+    /// Document ID
     id: String,
 }
 
 /// `rookery doc bulk`
 #[derive(Debug, Args)]
 pub(super) struct Bulk {
-    /// Name of the database
+    /// Database name
     database: String,
     /// File with lines such as {"id": "orders/1", "collection": "Orders", "document": {…}}; `-` for stdin
     #[arg(short, long)]
     file: PathBuf,
-    /// Documents per batch (atomic)
+    /// Documents per batch; each batch is written atomically
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     batch: u32,
     /// Number of concurrent batches
@@ -222,7 +222,7 @@ async fn list(
         count += page.documents.len().min(left);
         more = !page.next_page_token.is_empty() && page.next_page_token != request.page_token;
         request.page_token = page.next_page_token;
-        // Print each page at once, because a whole database may not fit into memory.
+        // Print each page as it arrives, because a whole database may not fit in memory.
         if session.out.format == Format::Jsonl {
             session.out.list(COLUMNS, "id", &rows)?;
             rows.clear();
@@ -281,7 +281,7 @@ struct Line<'a> {
     collection: String,
     #[serde(borrow)]
     document: &'a RawValue,
-    /// Ignored, like the next two fields: it belongs to the version that was listed. The stored version gets a new one.
+    /// Ignored, like the next two fields. They describe the exported version, and the import assigns new values.
     #[serde(default, rename = "etag")]
     _etag: IgnoredAny,
     #[serde(default, rename = "revision")]
@@ -290,7 +290,7 @@ struct Line<'a> {
     _modified: IgnoredAny,
 }
 
-/// Writes that are sent together, with the number of their first line.
+/// Writes that are sent together, and the line number where they start.
 #[derive(Debug, Default)]
 struct Batch {
     first_line: u64,
@@ -387,7 +387,7 @@ fn json_error(line: u64, error: &serde_json::Error) -> String {
     format!("line {line}, column {}: {problem}", error.column())
 }
 
-/// Result of a bulk file.
+/// Result of a bulk import.
 #[derive(Default)]
 struct Report {
     documents: u64,

@@ -1,4 +1,4 @@
-//! `rookery cert effective`: explains the permissions of a certificate and what would extend them, or lists the
+//! `rookery cert effective`: explains a certificate's permissions and how to get missing ones, or lists the
 //! certificates that may perform an operation.
 
 use clap::{ArgGroup, Args};

@@ -1,6 +1,6 @@
 //! One example for each command, printed at the end of its help.
 
-/// The examples in the order of the commands. A test parses each one and fails for a command without an example.
+/// The examples in command order. A test parses each one and fails if a command has no example.
 const EXAMPLES: &[&str] = &[
     "rookery dev --nodes 3",
     "rookery init --out pki --nodes n1=10.0.0.1:7443:7444,n2=10.0.0.2:7443:7444,n3=10.0.0.3:7443:7444",
@@ -90,7 +90,7 @@ const EXAMPLES: &[&str] = &[
     "rookery completion bash",
 ];
 
-/// Adds the example of each command to its help.
+/// Appends each command's example to its help text.
 pub(super) fn add(program: clap::Command) -> clap::Command {
     let path = program.get_name().to_owned();
     add_below(program, &path)
@@ -108,7 +108,7 @@ fn add_below(command: clap::Command, path: &str) -> clap::Command {
     })
 }
 
-/// Returns the example of a command path, such as `rookery cert show`.
+/// Returns the example for a command path, such as `rookery cert show`.
 pub(super) fn of(path: &str) -> Option<&'static str> {
     let is_of_it = |example: &&&str| {
         example.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))

@@ -1,4 +1,4 @@
-//! Errors of commands, and their exit codes.
+//! Command errors and their exit codes.
 
 use std::process::ExitCode;
 
@@ -30,7 +30,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// The error of a command.
+/// A command error.
 #[derive(Debug)]
 pub(super) struct Failed {
     /// The exit code.
@@ -70,7 +70,7 @@ impl Failed {
         Self::new(Exit::Conflict, "conflict", message)
     }
 
-    /// Returns the error of a check that found a problem.
+    /// Returns the error for a check that found a problem.
     pub(super) fn check(message: impl Into<String>) -> Self {
         Self::new(Exit::CheckFailed, "check-failed", message)
     }
@@ -95,7 +95,7 @@ impl Failed {
         Self::new(exit, "file", message)
     }
 
-    /// Returns the error for standard output that cannot be written. A reader that closed the pipe early is not an error.
+    /// Returns the error for a failed write to standard output. A broken pipe does not count as a failure.
     pub(super) fn stdout(error: &std::io::Error) -> Self {
         let broken_pipe = error.kind() == std::io::ErrorKind::BrokenPipe;
         Self {
@@ -108,7 +108,7 @@ impl Failed {
         self.broken_pipe
     }
 
-    /// Returns the same error, preceded by a description of the failed step.
+    /// Prefixes the error with a description of the failed step.
     pub(super) fn context(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);
         self

@@ -1,4 +1,4 @@
-//! `rookery init`: keys, certificates and configuration of a new cluster, or of an additional node.
+//! `rookery init`: creates keys, certificates and configuration for a new cluster or an additional node.
 //!
 //! ```text
 //! out/ca/         ca.crt ca.key                    keep ca.key away from the nodes
@@ -35,10 +35,10 @@ const OPS_PORT: u16 = 7445;
 /// `rookery init`
 #[derive(Debug, Args)]
 pub(super) struct Init {
-    /// Nodes of the new cluster: NAME=HOST:CLIENTPORT:PEERPORT[:OPSPORT], comma-separated
+    /// Nodes in the new cluster: NAME=HOST:CLIENTPORT:PEERPORT[:OPSPORT], comma-separated
     #[arg(long, value_delimiter = ',', value_name = "NAME=HOST:PORT:PORT", value_parser = short_node)]
     nodes: Vec<NewNode>,
-    /// Node of the new cluster with separate addresses: NAME=CLIENT,PEER[,OPS], each as host:port; repeatable
+    /// Node in the new cluster, with separate addresses: NAME=CLIENT,PEER[,OPS], each as host:port; repeatable
     #[arg(long, value_name = "NAME=HOST:PORT,HOST:PORT", value_parser = long_node)]
     node: Vec<NewNode>,
     /// Name of an additional node for an existing cluster
@@ -59,16 +59,16 @@ pub(super) struct Init {
     /// Name of the first Cluster Admin
     #[arg(long, default_value = "admin")]
     admin: String,
-    /// Additional host name or IP address in the certificates of all nodes; repeatable
+    /// Additional host name or IP address to include in every node certificate; repeatable
     #[arg(long, value_name = "HOST")]
     san: Vec<String>,
-    /// IP address for the listeners to bind [default: loopback for nodes on loopback addresses, otherwise 0.0.0.0]
+    /// IP address to listen on [default: loopback for nodes on loopback addresses, otherwise 0.0.0.0]
     #[arg(long)]
     listen: Option<IpAddr>,
-    /// Data folder in the configuration, relative to the configuration file
+    /// Data folder to set in the generated configuration, relative to the configuration file
     #[arg(long, default_value = "data")]
     data: PathBuf,
-    /// Do nothing if the output folder is already complete
+    /// Do nothing if the output folder has already been fully initialized
     #[arg(long)]
     if_missing: bool,
 }
@@ -145,7 +145,7 @@ impl Init {
         let (Some(name), Some(client), Some(peer)) = (&self.name, &self.client, &self.peer) else {
             return Ok(None);
         };
-        // If `init --nodes` has written to this folder before, its CA is the CA of the cluster.
+        // If `init --nodes` has written to this folder before, the cluster's CA is already there.
         if self.ca.is_none() && !self.out.join("ca/ca.key").exists() {
             return Err(Failed::usage(
                 "an additional node needs a certificate signed by the cluster's CA, or clients \
@@ -223,7 +223,7 @@ impl Plan<'_> {
         let folder = self.out.join("ca");
         let (certificate, key) = (folder.join("ca.crt"), folder.join("ca.key"));
         if certificate.exists() && key.exists() {
-            // An earlier run has created the CA, and may have been interrupted afterwards.
+            // An earlier run created the CA and may have been interrupted afterwards.
             return pki::load(&certificate, &key);
         }
         let ca = pki::authority()?;
@@ -289,7 +289,7 @@ impl Plan<'_> {
         let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
         let (client, peer) = (host_and_port(&node.client), host_and_port(&node.peer));
         let (client, peer) = (client.map_err(Failed::usage)?, peer.map_err(Failed::usage)?);
-        // In a container, clients reach a node as `localhost`, but its peers use another name.
+        // In a container, clients reach a node as `localhost`, but its peers use a different name.
         let is_local = loopback(client.0).is_some() && loopback(peer.0).is_some();
         let listen = |(host, port): (&str, u16)| {
             let default = loopback(host).filter(|_| is_local);
@@ -330,7 +330,7 @@ impl Plan<'_> {
         for (name, content) in rookery_client::context::package_files(&package.zip)? {
             write_private(&folder.join(name), &content)?;
         }
-        // The password goes into a file, because the output may be stored (containers, CI).
+        // The password goes into a file, because the output may be logged (containers, CI).
         let password = folder.join("password.txt");
         write_private(&password, format!("{}\n", package.password.expose()).as_bytes())?;
         write_private(&self.package(), &package.zip)?;
@@ -342,7 +342,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Returns the row of a node whose folder is complete.
+    /// Returns the output row for a node whose files have been written.
     fn written(&self, node: &NewNode) -> Result<Row> {
         let folder = self.out.join(&node.name);
         let path = folder.join("node.crt");

@@ -36,10 +36,10 @@ pub(super) struct Rotate {
     /// Rotate the master key to the one configured in the node's [encryption.next]
     #[arg(long, group = "subject")]
     master: bool,
-    /// Rotate the data key of a database; existing data is re-encrypted in the background
+    /// Rotate a database's data key; existing data is re-encrypted in the background
     #[arg(long, value_name = "NAME", group = "subject")]
     database: Option<String>,
-    /// Rotate the data key of the cluster state
+    /// Rotate the data key for the cluster state
     #[arg(long, group = "subject")]
     cluster: bool,
     /// Rotate the storage file key; the rotation completes at the next restart
@@ -76,7 +76,7 @@ impl Verb {
     }
 }
 
-/// Returns the selected nodes, each with a client that calls only this node.
+/// Returns the selected nodes, each with a client that calls only that node.
 async fn nodes(client: &Client, named: Option<&str>) -> Result<Vec<(Node, Client)>> {
     let all = client.topology().await?.nodes;
     let meant = |node: &Node| named.is_none_or(|it| node.name == it || node.id.to_string() == it);

@@ -7,15 +7,15 @@
 //!
 //! | module | content |
 //! | --- | --- |
-//! | [`output`] | the only writer of standard output, and the output formats |
+//! | [`output`] | output formats and all writes to standard output |
 //! | [`failed`] | exit codes |
-//! | [`contexts`] | the saved contexts of this user |
+//! | [`contexts`] | the user's saved contexts |
 //! | `examples` | one example for each command |
 //! | `certificate_ref` | certificates by thumbprint, prefix or name |
 //! | `server` | start, join, bootstrap, health, config |
-//! | `init`, `dev` | PKI and configuration of a new cluster; a playground |
-//! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc` | commands for the services of a cluster |
-//! | `effective`, `trust` | more commands of `cert`: explain, policy, well-known admins, unused, notifications |
+//! | `init`, `dev` | PKI and configuration for a new cluster; a playground |
+//! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc` | commands that call the cluster's services |
+//! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
 //! | `monitoring` | open connections, rates and latencies |
 //! | `admin` | the admin socket |
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
@@ -73,7 +73,7 @@ one program.\n\n`rookery dev` starts a secure playground on this machine.\n\nExi
 2 usage error, 3 TLS or certificate refused, 4 permission denied, 5 not found, 6 conflict, 7 timeout, 8 unavailable, \
 9 check failed.";
 
-/// The options of every command.
+/// Options shared by all commands.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 struct Global {
@@ -145,7 +145,7 @@ enum Command {
     Audit(audit::Verb),
     /// Show request rates and latencies per node (exit 8: a node did not respond)
     Metrics(monitoring::Metrics),
-    /// Show and rotate the encryption keys of the nodes
+    /// Show and rotate node encryption keys
     #[command(subcommand)]
     Keys(keys::Verb),
     /// Export a recovery file that unlocks this node's data if the master key is lost
@@ -155,14 +155,14 @@ enum Command {
     Recover(recover::Verb),
     /// Run a load test
     Bench(bench::Bench),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completion {
         /// Shell to generate completions for
         shell: clap_complete::Shell,
     },
 }
 
-/// Runs the program with the arguments of the process.
+/// Runs the program with the command-line arguments.
 #[must_use]
 pub fn main() -> ExitCode {
     crate::os::return_freed_memory();
@@ -186,7 +186,8 @@ pub fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(cli));
-    // A task that is still running panics if it sets a timer now. This does not matter, because the command has ended.
+    // A task that is still running panics if it sets a timer now. This does not matter, because the command has
+    // finished.
     std::panic::set_hook(Box::new(|_| {}));
     runtime.shutdown_timeout(Duration::from_secs(1));
     match ended {
@@ -248,14 +249,14 @@ async fn run(cli: Cli) -> Result<()> {
     }
 }
 
-/// The state of one program run: global options and output writer.
+/// Per-invocation state: global options and output writer.
 struct Session {
     global: Global,
     out: Out,
 }
 
 impl Session {
-    /// Returns the context that is selected by the options, the environment or the user's saved choice, in this order.
+    /// Resolves the context from the command-line options, the environment or the saved default, in that order.
     fn context(&self) -> Result<Context> {
         let context =
             contexts::resolve(self.global.context_file.as_deref(), self.global.context.as_deref())?;
@@ -280,7 +281,7 @@ impl Session {
         })
     }
 
-    /// Asks for a confirmation before `action` is applied to `object`, unless `--yes` was given.
+    /// Asks for confirmation before `action` is applied to `object`, unless `--yes` was given.
     fn confirm(&self, action: Action, object: &str) -> Result<()> {
         if self.global.yes {
             return Ok(());
@@ -301,7 +302,7 @@ impl Session {
     }
 }
 
-/// A destructive action that needs a confirmation.
+/// A destructive action that requires confirmation.
 #[derive(Debug, Clone, Copy)]
 enum Action {
     Close,
@@ -343,16 +344,16 @@ fn whoami_row(me: security::WhoAmIResponse) -> Row {
         .with("registry_revision", me.registry_revision)
 }
 
-/// The clearance of a certificate; it has no default.
+/// A clearance level. There is no default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum ClearanceArg {
     /// Can access only the databases given with --db
     User,
-    /// Can manage databases, and certificates up to Operator clearance
+    /// Can manage databases, as well as User and Operator certificates
     Operator,
     /// Full access
     ClusterAdmin,
-    /// A node of the cluster
+    /// Full access, intended for node certificates
     ClusterNode,
 }
 
@@ -367,7 +368,7 @@ impl From<ClearanceArg> for i32 {
     }
 }
 
-/// Returns the clearance in the form that `--clearance` accepts.
+/// Returns the clearance in the format that `--clearance` accepts.
 fn clearance_name(number: i32) -> &'static str {
     match security::Clearance::try_from(number) {
         Ok(security::Clearance::User) => "user",
@@ -378,7 +379,7 @@ fn clearance_name(number: i32) -> &'static str {
     }
 }
 
-/// Returns grants such as `{"sales": "rw"}`, with access levels in the form that `--db` accepts.
+/// Returns grants such as `{"sales": "rw"}`, with access levels in the format that `--db` accepts.
 fn grants(grants: &[security::Grant]) -> serde_json::Value {
     grants
         .iter()

@@ -28,7 +28,7 @@ pub(super) enum Verb {
 pub(super) struct Connections {
     /// Filter by certificate: name, thumbprint or thumbprint prefix (at least 8 digits)
     certificate: Option<CertificateRef>,
-    /// List only connections to the connected node
+    /// List connections on the connected node only
     #[arg(long)]
     local: bool,
 }
@@ -45,7 +45,7 @@ pub(super) struct Cut {
     id: Option<u64>,
 }
 
-/// Request rates and latencies of each node
+/// Per-node request rates and latencies
 #[derive(Debug, Args)]
 pub(super) struct Metrics {
     /// Time range, at most 1h
@@ -179,7 +179,7 @@ impl Metrics {
         let mut rows = Vec::new();
         for node in &answer.nodes {
             let name = node.node.as_ref().map_or("", |node| &node.node);
-            // The time range ends with the newest sample of the node, so that the clocks of the nodes may differ.
+            // End the time range at the node's newest sample, to tolerate clock skew between nodes.
             let newest = node.samples.last().map_or(0, |sample| sample.from_unix_ms);
             let shown =
                 node.samples.iter().filter(|it| it.from_unix_ms > newest.saturating_sub(last));
@@ -208,7 +208,7 @@ fn sample(node: &str, sample: &proto::Sample) -> Row {
         .with("p99_ms", ms(sample.p99_us))
 }
 
-/// Fails if a node did not answer, and names it: the printed output is incomplete.
+/// Returns an error naming any node that did not respond, because the printed output is then incomplete.
 fn all_answered(nodes: &[proto::NodeAnswer]) -> Result<()> {
     let silent: Vec<String> = nodes
         .iter()

@@ -1,4 +1,4 @@
-//! The only writer of standard output. It prints rows as a table, JSON, YAML or names.
+//! Prints rows as a table, JSON, YAML or names. No other module writes to standard output.
 //!
 //! The JSON output of a command is stable: fields may be added, but never renamed or removed. A list is an array, and a
 //! single result is an object. Documents are included byte for byte.
@@ -28,7 +28,7 @@ pub(super) enum Format {
     Name,
 }
 
-/// A table column: the field of the row, and whether only a wide table shows it.
+/// A table column: the row field it shows, and whether it appears only in wide tables.
 pub(super) struct Column {
     field: &'static str,
     wide: bool,
@@ -118,7 +118,7 @@ impl Serialize for YamlRow<'_> {
     }
 }
 
-/// Converts milliseconds since 1970 to RFC 3339; 0 becomes null.
+/// Converts milliseconds since the Unix epoch to RFC 3339; 0 becomes null.
 pub(super) fn time(unix_ms: i64) -> Value {
     if unix_ms == 0 {
         return Value::Null;
@@ -142,13 +142,13 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// Replaces characters that could control the terminal, because the text can come from the cluster.
+/// Replaces terminal control characters, because text from the cluster is untrusted.
 fn printable(text: &str) -> String {
     let harmless = |c: char| !crate::certificates::is_misleading(c.encode_utf8(&mut [0; 4]));
     text.chars().map(|c| if harmless(c) { c } else { '\u{fffd}' }).collect()
 }
 
-/// The writer of standard output.
+/// Writes to standard output.
 pub(super) struct Out {
     writer: Box<dyn Write + Send>,
     /// The requested output format.
@@ -164,7 +164,7 @@ impl Out {
         Self { writer, format }
     }
 
-    /// Writes bytes as they are.
+    /// Writes raw bytes.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         let written = self.writer.write_all(bytes).and_then(|()| self.writer.flush());
         written.map_err(|e| Failed::stdout(&e))
@@ -224,8 +224,8 @@ impl Out {
         self.line(&text)
     }
 
-    /// Writes one JSON object on one line, whatever the format. A stored document may have line breaks between its
-    /// values, which become spaces. Strings in JSON cannot contain line breaks.
+    /// Writes a JSON object on a single line, regardless of the output format. Line breaks in a stored document become
+    /// spaces. This is safe because JSON strings cannot contain literal line breaks.
     pub(super) fn json_line(&mut self, value: &impl Serialize) -> Result<()> {
         let text = serde_json::to_string(value).map_err(|e| Failed::unexpected(e.to_string()))?;
         self.line(&text.replace(['\n', '\r'], " "))
@@ -238,7 +238,7 @@ impl Out {
     }
 }
 
-/// Returns the output of `write` in a format.
+/// Returns the output of `write` in the given format.
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 pub(super) fn written(format: Format, write: impl Fn(&mut Out) -> Result<()>) -> String {

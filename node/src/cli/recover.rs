@@ -20,7 +20,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Check every record of a data folder without changing it (exit 9: damaged records)
+    /// Check every record in a data folder without changing it (exit 9: damaged records)
     VerifyStore {
         /// Data folder of the stopped node
         #[arg(long, value_name = "DIR")]
@@ -28,7 +28,7 @@ pub(super) enum Verb {
         #[command(flatten)]
         with: With,
     },
-    /// Change the master key of a data folder
+    /// Change a data folder's master key
     Reseal {
         /// Data folder of the stopped node
         #[arg(long, value_name = "DIR")]
@@ -59,7 +59,7 @@ pub(super) struct With {
     /// Prompt for the passphrase
     #[arg(long)]
     passphrase: bool,
-    /// Recovery export of the node; prompts for the recovery key unless ROOKERY_RECOVERY_KEY_FILE is set
+    /// Recovery file exported from the node; prompts for the recovery key unless ROOKERY_RECOVERY_KEY_FILE is set
     #[arg(long, value_name = "FILE")]
     recovery: Option<PathBuf>,
 }
@@ -85,7 +85,7 @@ pub(super) struct New {
     new_passphrase: bool,
 }
 
-/// Environment variable that names a file with the recovery key, for scripts.
+/// Environment variable holding the path to a recovery key file, for scripts.
 const RECOVERY_KEY_FILE: &str = "ROOKERY_RECOVERY_KEY_FILE";
 /// Maximum length of the typed recovery key in bytes, including dashes and spaces.
 const RECOVERY_KEY_BYTES_MAX: usize = 256;
@@ -180,8 +180,8 @@ impl With {
         opened.map_err(|e| check(&e))
     }
 
-    /// Same as [`With::open`], but first completes an interrupted change of the master key. Otherwise, if the keyring
-    /// is already encrypted with a new passphrase, the next change would overwrite the salt of this passphrase.
+    /// Like [`With::open`], but first completes any interrupted master key change. The keyring may already be encrypted
+    /// with a new passphrase, and another change would overwrite that passphrase's salt.
     fn open_to_reseal(&self, data: &Path) -> Result<Arc<Keyring>> {
         if self.recovery.is_some() || !data.is_dir() {
             return self.open(data);
@@ -222,8 +222,8 @@ impl New {
     }
 }
 
-/// Returns the selected source of the key. clap ensures that there is exactly one. If the first four are empty, the
-/// user is prompted for the passphrase.
+/// Returns the selected key source; clap ensures that there is exactly one. If none of the first four arguments is set,
+/// the user is prompted for a passphrase.
 fn source(
     file: &Option<PathBuf>,
     variable: &Option<String>,

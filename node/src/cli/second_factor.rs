@@ -49,19 +49,19 @@ pub(super) enum Verb {
     },
     /// End your session on all nodes
     Logout,
-    /// Show your second factor and session
+    /// Show your second-factor and session status
     Status,
-    /// Remove the second factor of a certificate
+    /// Remove a certificate's second factor
     Remove {
         /// Certificate name, thumbprint or thumbprint prefix (at least 8 digits) [default: your own certificate]
         certificate: Option<CertificateRef>,
     },
 }
 
-/// Limits of a session.
+/// Session limits.
 #[derive(Debug, Args)]
 pub(super) struct Limits {
-    /// Duration of the session, at most 24h [default: 2h]
+    /// Session duration, at most 24h [default: 2h]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     duration: Option<Duration>,
     /// Accept all connections with this certificate during the session, even without a session token

@@ -1,4 +1,4 @@
-//! Runs a node, and sends commands to the node on this machine.
+//! Commands that run a node or control the local one.
 
 use std::{
     path::{Path, PathBuf},
@@ -102,13 +102,13 @@ impl SocketOf {
 pub(super) struct Bootstrap {
     #[command(flatten)]
     socket: SocketOf,
-    /// Certificate of the first Cluster Admin, PEM or DER
+    /// Certificate file (PEM or DER) for the first Cluster Admin
     #[arg(long, value_name = "FILE", group = "administrator")]
     admin_certificate: Option<PathBuf>,
     /// Generate a certificate with this name for the first Cluster Admin
     #[arg(long, value_name = "NAME", group = "administrator", requires = "out")]
     generate_admin: Option<String>,
-    /// Name of the first Cluster Admin, with --admin-certificate
+    /// Name of the first Cluster Admin (used with --admin-certificate)
     #[arg(long, value_name = "NAME", default_value = "admin")]
     admin_name: String,
     /// Output file for the generated client package (must not exist)
@@ -131,8 +131,8 @@ impl Bootstrap {
         };
         CertificateName::parse(name).map_err(|e| Failed::usage(e.to_string()))?;
         let config = self.socket.file.load()?.config;
-        // Check that the package can be written before the cluster is created. Without the package, no client could access
-        // the new cluster, and it cannot be created a second time.
+        // Check that the package can be written before the cluster is created. Without the package, no client could
+        // access the new cluster, and bootstrapping cannot be repeated.
         let place = Place::take(out)?;
         let made = pki::administrator(name)?;
         let state = admin.node_state().await?;
@@ -156,7 +156,7 @@ impl Bootstrap {
     }
 }
 
-/// Returns the PEM that clients verify the node with: its `tls.ca`, or the certificate that it presents.
+/// Returns the PEM that clients use to verify the node: its `tls.ca`, or the certificate that it presents.
 pub(super) fn trusted_by_clients(config: &Config, state: &GetNodeStateResponse) -> Result<String> {
     match &config.tls.ca {
         Some(ca) => Ok(String::from_utf8_lossy(&read(ca)?).into_owned()),
@@ -174,7 +174,7 @@ fn formed_row(formed: &rookery_client::proto::admin::v1::BootstrapResponse) -> R
 /// `rookery join`
 #[derive(Debug, Args)]
 pub(super) struct Join {
-    /// Client address (host:port) of a member of the cluster
+    /// Client address (host:port) of an existing cluster member
     url: String,
     /// Token from `rookery cluster join-token create`; `-` reads it from standard input
     token: String,
@@ -222,7 +222,7 @@ impl Health {
         let state = admin.node_state().await?;
         let days_left = days_left(&state);
         let (serving, status) = match serving(&address, &state, session.global.timeout).await? {
-            // The node answers, but refuses every caller because its certificate has expired.
+            // The node responds but rejects every caller, because its own certificate has expired.
             (true, _) if days_left < 0 => (false, "SERVER_CERTIFICATE_EXPIRED".to_owned()),
             told => told,
         };
@@ -284,8 +284,8 @@ pub(super) async fn serving(
     })
 }
 
-/// Returns a context without a certificate, which suffices for health checks. It accepts only a server that has the key
-/// of the node's certificate. The host name is not checked: the expected name is taken from the certificate itself.
+/// Returns a context without a certificate, which suffices for health checks. It accepts only a server that holds the
+/// node's private key. The host name is not checked: the expected name is taken from the certificate itself.
 fn visitor(address: &str, node: &GetNodeStateResponse) -> Result<Context> {
     let unfit =
         |e: certificates::Refused| Failed::unexpected(format!("invalid node certificate: {e}"));
@@ -299,7 +299,7 @@ fn visitor(address: &str, node: &GetNodeStateResponse) -> Result<Context> {
     })
 }
 
-/// Returns a host that a name in a certificate is valid for, such as `node.example.com` for `DNS:*.example.com`.
+/// Returns a host name that matches a subject alternative name, such as `node.example.com` for `DNS:*.example.com`.
 fn host_of(name: &str) -> Option<String> {
     let (kind, host) = name.split_once(':')?;
     ["DNS", "IP"].contains(&kind).then(|| match host.strip_prefix("*.") {
@@ -308,7 +308,7 @@ fn host_of(name: &str) -> Option<String> {
     })
 }
 
-/// Returns the address at which this machine reaches the client listener.
+/// Returns the address for reaching the client listener from this machine.
 fn own_address(config: &Config) -> String {
     let listen = config.listen.client;
     if listen.ip().is_unspecified() {
@@ -321,7 +321,7 @@ fn own_address(config: &Config) -> String {
 /// `rookery config`
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigVerb {
-    /// Check a configuration and its files (exit 9: invalid)
+    /// Check a configuration and the files it references (exit 9: invalid)
     Check {
         #[command(flatten)]
         file: ConfigFile,

@@ -1,4 +1,4 @@
-//! Tests the command tree and the small parsers of its arguments.
+//! Tests for the command tree and the argument parsers.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::*;
@@ -8,7 +8,7 @@ fn command_tree_is_valid() {
     Cli::command().debug_assert();
 }
 
-/// Returns every command with its path, the program itself first.
+/// Returns every command with its path, starting with the root command.
 fn commands() -> Vec<(String, clap::Command)> {
     fn below(path: &str, command: &clap::Command, all: &mut Vec<(String, clap::Command)>) {
         all.push((path.to_owned(), command.clone()));
@@ -23,7 +23,7 @@ fn commands() -> Vec<(String, clap::Command)> {
     all
 }
 
-/// Splits a line like a shell, as far as the examples need it: at spaces, except within single quotes.
+/// Minimal shell-style splitting for the examples: splits at spaces, except within single quotes.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;
@@ -38,8 +38,8 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// If an option of a command has the id of a global one, clap reads it into both fields. Their types must be the same,
-/// or the command panics on every call.
+/// If a command option shares its ID with a global option, clap parses it into both fields. The types must match, or
+/// the command panics on every invocation.
 #[test]
 fn options_that_share_an_id_with_a_global_one_share_its_type() {
     let globals: Vec<clap::Arg> =
@@ -81,7 +81,8 @@ fn every_command_has_an_example_that_parses() {
     }
 }
 
-/// Commands in documents may omit required arguments and use placeholders in capitals. All commands and options must exist.
+/// Commands in the documentation may omit required arguments and use uppercase placeholders. All commands and options
+/// must exist.
 #[test]
 fn commands_in_the_documents_exist() {
     use clap::error::ErrorKind::{
@@ -108,7 +109,7 @@ fn commands_in_the_documents_exist() {
     let mut checked = 0;
     for file in FILES {
         let text = std::fs::read_to_string(root.join(file)).unwrap();
-        // Every second part is between backticks.
+        // Every other segment is inside backticks.
         let spans = text.split('`').skip(1).step_by(2);
         let lines = text.lines().filter(|line| !line.contains('`'));
         let shown = text.split("<pre>").skip(1).filter_map(|it| it.split("</pre>").next());
@@ -374,7 +375,7 @@ fn values_in_json_have_their_types() {
         ..Default::default()
     };
     let json = serde_json::to_value(cert::row(&certificate)).unwrap();
-    // The values have the form that the command-line options accept.
+    // The values use the format that the command-line options accept.
     assert_eq!(json["clearance"], "cluster-admin");
     assert_eq!(json["databases"], serde_json::json!({"sales": "rw"}));
     assert_eq!(json["expires"], "2027-01-15T08:00:00Z");

@@ -1,4 +1,5 @@
-//! More commands of `rookery cert`: well-known admins, unused certificates, notifications, and the security policy.
+//! Additional `rookery cert` subcommands: well-known admins, unused certificates, notifications, and the security
+//! policy.
 
 use std::time::Duration;
 
@@ -24,11 +25,11 @@ pub(super) enum Verb {
         #[arg(long = "for", value_parser = duration, value_name = "TIME")]
         time: Duration,
     },
-    /// List the well-known admins from the configuration of the nodes
+    /// List the well-known admins configured on the nodes
     ListWellKnown,
     /// List certificates that expire soon or have expired
     Notifications,
-    /// Show and set the security policy for renewals and second factors
+    /// Show or set the security policy for renewals and second factors
     #[command(subcommand)]
     Policy(Policy),
 }
@@ -39,7 +40,7 @@ pub(super) enum Policy {
     Show,
     /// Replace the policy; omitted options are reset to their defaults
     Set {
-        /// Who registers a renewed certificate
+        /// How renewed certificates are registered
         #[arg(long, value_enum, default_value = "explicit")]
         renewal: RenewalArg,
         /// Also allow automatic renewal for Cluster Admins
@@ -54,12 +55,12 @@ pub(super) enum Policy {
     },
 }
 
-/// Who registers a renewed certificate
+/// How renewed certificates are registered
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum RenewalArg {
-    /// An administrator
+    /// Manually, by an administrator
     Explicit,
-    /// The cluster, automatically, if the key and issuer match a registered certificate
+    /// Automatically, if the key and issuer match a registered certificate
     SameKeySameIssuer,
 }
 

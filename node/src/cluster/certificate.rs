@@ -25,20 +25,20 @@ pub struct Certificate {
     pub key: KeyDigest,
 }
 
-/// Data that a primary and its secondaries share, besides their rights.
+/// Data that a primary and its secondaries share, besides their permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateEntry {
-    /// Time of the registration.
+    /// Registration time.
     pub created: Timestamp,
     /// The certificate that registered it; `None` if it was registered when the cluster was formed.
     pub created_by: Option<Thumbprint>,
     /// Whether this cluster generated the key pair.
     pub generated: bool,
-    /// Notes of administrators.
+    /// Administrator's note.
     pub note: String,
     /// Responsible person or team.
     pub owner: String,
-    /// The other certificates of the entry, in the order of their upload.
+    /// The entry's other certificates, in upload order.
     pub secondaries: Vec<Thumbprint>,
     /// The name in lower case, for searching and sorting.
     pub name_key: Arc<str>,
@@ -49,7 +49,7 @@ pub struct CertificateEntry {
 }
 
 impl Certificate {
-    /// Returns whether another certificate is the primary of its entry.
+    /// Returns whether this is a secondary certificate.
     #[must_use]
     pub fn is_secondary(&self) -> bool {
         self.primary != self.registration.thumbprint
@@ -133,8 +133,8 @@ fn registration(record: &CertificateRecord) -> Result<Registration, Error> {
     })
 }
 
-/// Returns a secondary's registration: the primary's rights, with the secondary's own thumbprint, bytes and dates. A
-/// secondary never belongs to a node.
+/// Returns a secondary's registration: the primary's permissions, with the secondary's own thumbprint, bytes and dates.
+/// A secondary never belongs to a node.
 fn stands_for(primary: &Registration, secondary: SecondaryRecord) -> Result<Registration, Error> {
     Ok(Registration {
         thumbprint: thumbprint(&secondary.thumbprint)?,

@@ -1,4 +1,4 @@
-//! Commands on certificates: register, edit, disable, delete.
+//! Certificate commands: register, edit, disable, delete.
 //!
 //! An entry is a primary certificate and its secondaries, in one record. The rules always apply to the primary, even if
 //! the command names a secondary. If the caller may manage the entry but names a secondary, the refusal contains the
@@ -220,7 +220,7 @@ impl Applying<'_, '_> {
         }
     }
 
-    /// Resolves the database names of grants to ids, and sorts the grants by id.
+    /// Resolves the database names in grants to IDs, and sorts the grants by ID.
     pub(super) fn resolve(&self, grants: &[GrantByName]) -> Result<Vec<GrantRecord>, Refusal> {
         let mut resolved = Vec::with_capacity(grants.len());
         for (place, (name, access)) in check::grants(grants)?.iter().enumerate() {
@@ -384,7 +384,7 @@ pub(super) fn expect_revision(expected: u64, current: u64) -> Result<(), Refusal
     Err(with(Refusal { field: "expected_revision".into(), ..refused }, "current_revision", current))
 }
 
-/// Returns whether an edit may revoke rights; see [`super::takes_rights_away`].
+/// Returns whether an edit may revoke permissions; see [`super::takes_rights_away`].
 pub(super) fn may_narrow(before: &Registry, edit: &EditCertificate) -> bool {
     if edit.clearance.is_none() && !edit.set_grants {
         return false; // The edit changes only the name, note or owner.

@@ -72,7 +72,7 @@ pub(super) struct Collection {
 }
 
 impl Collection {
-    /// Returns all certificates, the primary first, each with its field path.
+    /// Returns all certificates, primary first, each with its field path.
     pub(super) fn all(&self) -> impl Iterator<Item = (String, &Parsed)> {
         let secondaries = self.secondaries.iter().enumerate();
         std::iter::once(("der".to_owned(), &self.primary))
@@ -170,7 +170,8 @@ pub(super) fn address(field: impl Into<String>, address: &str) -> Result<(), Ref
     Ok(())
 }
 
-/// Checks a node of a new cluster. `taken` contains the values of earlier nodes that must be unique, each with its kind.
+/// Validates a founding node. `taken` holds the values that must be unique and that earlier nodes already use, each
+/// with its kind.
 pub(super) fn check_founder(
     path: &str,
     node: &NodeRecord,

@@ -1,4 +1,4 @@
-//! The trait that every command of the cluster group implements.
+//! The trait that every cluster group command implements.
 
 use rookery_proto::log::v1::{ClusterCommand, Refusal, cluster_command};
 
@@ -8,7 +8,7 @@ use crate::{authz::ServerOperation, results::FIRST_COMMAND_VERSION};
 /// The kind of author that a command requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Authority {
-    /// A registered certificate that may perform the operation of the command.
+    /// A registered certificate that may perform the command's operation.
     Clearance,
     /// A node with a valid join token.
     Token,
@@ -24,13 +24,13 @@ pub(super) enum Trace {
     /// A routine record, for commands that clients can cause in large numbers.
     Routine,
     /// No record. The command writes to the audit log itself, stores the last use or expiry notice of certificates
-    /// (shown in their details), or seals an existing secret again.
+    /// (shown in their details), or reseals an existing secret.
     None,
 }
 
-/// A command of the cluster group.
+/// A cluster group command.
 pub(super) trait Command {
-    /// Returns the operation that the author must be allowed to perform. For commands on certificates this is only a
+    /// Returns the operation that the author must be allowed to perform. For certificate commands this is only a
     /// minimum: `certificates_rules` also checks the target.
     fn operation(&self) -> ServerOperation;
 
@@ -47,13 +47,13 @@ pub(super) trait Command {
     /// Validates the fields without the registry. These rules are part of the log format.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the path of the field.
+    /// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the field path.
     fn check(&self) -> Result<(), Refusal> {
         Ok(())
     }
 
-    /// Returns whether the command may revoke rights. If so, the answer to the client waits for every node. `true` is
-    /// always safe. `before` may be older than the registry at the command's log position.
+    /// Returns whether the command may revoke permissions. If so, the response is delayed until no node uses an older
+    /// registry. `true` is always safe. `before` may be older than the registry at the command's log position.
     fn revokes(&self, _before: &Registry) -> bool {
         true
     }

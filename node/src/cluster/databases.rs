@@ -1,4 +1,4 @@
-//! Commands on databases: create, enable, disable, set the size limit, delete.
+//! Database commands: create, enable, disable, set the size limit, delete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use crate::{
     results::{refusal, refusal_at},
 };
 
-/// Number of replicas of a database if the command does not set it.
+/// Default replica count for a database.
 const REPLICAS_DEFAULT: usize = 3;
 
 impl Command for CreateDatabase {
@@ -151,7 +151,7 @@ impl Command for DeleteDatabase {
 }
 
 impl Applying<'_, '_> {
-    /// Returns the ids of the nodes for a new database, in ascending order: the nodes that the command names, or else
+    /// Returns the IDs of the nodes for a new database, in ascending order: the nodes that the command names, or else
     /// those with the fewest databases.
     fn place(&self, create: &CreateDatabase) -> Result<Vec<u64>, Refusal> {
         let mut ids = if create.nodes.is_empty() {

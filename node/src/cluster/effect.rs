@@ -1,6 +1,6 @@
 //! Predicts the effect of a command on a registry before the command is in the log.
 //!
-//! The leader uses these predictions to answer commands without an effect early, to limit their number, and to decide
+//! The leader uses these predictions to respond early to no-op commands, to limit how many are written, and to decide
 //! which commands it still writes when the disk is full. `apply` does not rely on them.
 
 use rookery_proto::log::v1::{
@@ -13,7 +13,7 @@ use crate::{
     names::{DatabaseName, NodeId, Thumbprint},
 };
 
-/// Returns the answer to a command on a second factor that would change nothing, so that it needs no log entry. Returns
+/// Returns the response to a second-factor command that would change nothing and therefore needs no log entry. Returns
 /// `None` for all other commands.
 ///
 /// # Errors
@@ -24,7 +24,7 @@ pub fn idle_answer(
     command: &ClusterCommand,
 ) -> Result<Option<cluster_outcome::Outcome>, Refusal> {
     use cluster_command::Command as C;
-    // Every registered certificate may send these commands, so they could fill the log.
+    // Any registered certificate may send these commands, so they could fill the log.
     #[allow(clippy::wildcard_enum_match_arm)]
     match &command.command {
         Some(C::EndSession(end)) => {
@@ -62,7 +62,7 @@ pub fn is_self_service(registry: &Registry, author: &Thumbprint, command: &Clust
     }
 }
 
-/// Returns whether a command revokes existing rights, and may therefore use the disk reserve.
+/// Returns whether a command revokes existing permissions, and may therefore use the disk reserve.
 #[must_use]
 pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &ClusterCommand) -> bool {
     use cluster_command::Command as C;
@@ -88,14 +88,14 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
         }
         Some(C::DeleteDatabase(delete)) => database(&delete.name).is_some(),
         Some(C::RemoveNode(remove)) => registry.node(NodeId(remove.node_id)).is_some(),
-        // Any holder of a registered key can trigger a renewal, and renewals add rights.
+        // Any holder of a registered key can trigger a renewal, and renewals add permissions.
         Some(C::RenewCertificate(_)) => false,
         _ => takes_rights_away(registry, command),
     }
 }
 
-/// Returns whether the author is a member, or has at least the clearance Operator. For log-ins and wrong codes, the
-/// holder of the certificate counts as the author.
+/// Returns whether the author is a member, or has at least Operator clearance. For log-ins and wrong codes, the holder
+/// of the certificate counts as the author.
 #[must_use]
 pub fn is_administrative(
     registry: &Registry,

@@ -1,4 +1,4 @@
-//! Lists of certificates: filtered, sorted and paginated, for up to a hundred thousand entries without a full scan.
+//! Certificate lists: filtered, sorted and paginated, for up to a hundred thousand entries without a full scan.
 //!
 //! A list walks the entries in the requested order, and each page starts after the last entry of the previous one. The
 //! cost of a page is the number of entries that it returns or skips. With a selective filter (a clearance, a database,
@@ -30,7 +30,7 @@ pub enum Sort {
     Name,
     /// The earliest expiry of the entry's certificates.
     Expiry,
-    /// Time of the registration.
+    /// Registration time.
     Created,
 }
 
@@ -64,7 +64,7 @@ impl State {
         }
     }
 
-    /// Returns the name on the wire.
+    /// Returns the wire name.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -76,7 +76,7 @@ impl State {
         }
     }
 
-    /// Returns whether a certificate of this state matches the filter `wanted`. `Valid` includes `Expiring`.
+    /// Returns whether a certificate in this state matches the filter `wanted`. `Valid` includes `Expiring`.
     fn is(self, wanted: Self) -> bool {
         self == wanted || (wanted == Self::Valid && self == Self::Expiring)
     }
@@ -127,7 +127,8 @@ impl Position {
         Self(key, certificate.primary)
     }
 
-    /// Returns false if the position alone shows that the name does not contain `text`. This avoids reading the certificate.
+    /// Returns false if the sort key is enough to tell that the name does not contain `text`. This avoids reading the
+    /// certificate.
     fn may_be_called(&self, text: &str) -> bool {
         match &self.0 {
             Key::Name(name) => name.contains(text),
@@ -146,7 +147,7 @@ impl Position {
         bytes
     }
 
-    /// Parses a position from a page token of a list with this order; `None` if it is malformed.
+    /// Parses a position from a page token for the given sort order; `None` if it is malformed.
     #[must_use]
     pub fn from_bytes(bytes: &[u8], sort: Sort) -> Option<Self> {
         let (thumbprint, key) = bytes.split_at_checked(32)?;
@@ -180,7 +181,8 @@ pub struct Entries {
     by_clearance: [OrdSet<Thumbprint>; Clearance::ALL.len()],
     by_database: OrdMap<DatabaseId, OrdSet<Thumbprint>>,
     disabled: OrdSet<Thumbprint>,
-    /// Entries with a certificate that was not valid yet at its registration. Only these can match [`State::NotYetValid`].
+    /// Entries with a certificate that was not yet valid when it was registered. Only these can match
+    /// [`State::NotYetValid`].
     begin_later: OrdSet<Thumbprint>,
 }
 

@@ -1,4 +1,4 @@
-//! The state machine of the cluster group: registered certificates, databases, and the nodes that hold them.
+//! The cluster group's state machine: registered certificates, databases, and the nodes that hold them.
 //!
 //! ```text
 //! entry ─► new request id? ─► authorize ─► validate ─► check against the registry ─► write records ─► outcome
@@ -14,17 +14,17 @@
 //! for readers. [`Cluster::apply`] changes a working copy. [`Cluster::publish`] makes the changes visible to readers
 //! after the records are written.
 //!
-//! **Invariant:** apply is deterministic. It uses only the time of the entry, iterates in key order, and generates
+//! **Invariant:** apply is deterministic. It uses only the entry's timestamp, iterates in key order, and generates
 //! nothing random.
 //!
-//! **Invariant:** a refusal changes nothing except the kept results ([`crate::results`]) and the audit log. Each
+//! **Invariant:** a refusal changes nothing except the stored results ([`crate::results`]) and the audit log. Each
 //! command runs all its checks before its first write.
 //!
 //! **Invariant:** the audit record of a command is written in the same batch as its changes ([`audit`]).
 //!
 //! **Invariant:** [`Cluster::load`] builds the same registry from the records as applying the log does.
 //!
-//! **Invariant:** the rules in [`check`] are part of the log format: they may change only with the version of `Command`.
+//! **Invariant:** the rules in [`check`] are part of the log format: they may change only with a new `Command` version.
 
 mod audit;
 mod certificate;
@@ -109,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// Reads the registry from the records of a space.
+    /// Reads the registry from the records in a keyspace.
     ///
     /// # Errors
     /// [`Error::Storage`] and [`Error::Corrupt`].
@@ -117,7 +117,7 @@ impl Cluster {
         Ok(Self::of(load(read, space)?, audit_sequence(read, space)?))
     }
 
-    /// Replaces the registry with the records of a space, such as an installed snapshot, and publishes it.
+    /// Replaces the registry with the records in a keyspace, such as an installed snapshot, and publishes it.
     ///
     /// # Errors
     /// Same as for [`Cluster::load`]. After an error, the registry is unchanged.
@@ -142,7 +142,7 @@ impl Cluster {
         let working = self.working.lock();
         let published = self.published.load_full();
         if published.revision == working.revision && published.same_uses(&working) {
-            return published; // Only the last uses can change without a new revision.
+            return published; // Only last-use data can change without a new revision.
         }
         let next = Arc::new(working.clone());
         self.published.store(Arc::clone(&next));
@@ -158,7 +158,7 @@ impl Cluster {
     /// Applies the entry at `index`.
     ///
     /// # Errors
-    /// Only errors after which the node must stop, see [`Error`]. A refusal is returned as the outcome, not as an error.
+    /// Only fatal errors; see [`Error`]. A refusal is returned as the outcome, not as an error.
     pub fn apply(
         &self,
         index: u64,
@@ -205,7 +205,8 @@ impl Cluster {
                 (Ok(_), None) => Err(Error::corrupt("audit log", "a command ran twice").into()),
             }
         })?;
-        // The command was refused before it ran: its request id belongs to another command, or its envelope is malformed.
+        // The command was refused before it ran: its request ID belongs to another command, or its envelope is
+        // malformed.
         if let (Some(witness), Some(applied::Outcome::Refusal(refusal))) =
             (witness, &applied.outcome)
             && applied.index == index
@@ -224,7 +225,7 @@ fn audit_sequence(read: &dyn Read, space: Space) -> Result<u64, Error> {
     Ok(audit_head(read, space)?.map_or(0, |head| head.sequence))
 }
 
-/// Returns the open join tokens, including expired ones, ordered by id.
+/// Returns the unused join tokens, including expired ones, ordered by ID.
 ///
 /// # Errors
 /// [`Error::Storage`] and [`Error::Corrupt`].
@@ -273,7 +274,7 @@ pub fn since(command: &ClusterCommand) -> u32 {
     typed(command).map_or(results::FIRST_COMMAND_VERSION, Command::since)
 }
 
-/// Returns whether a command may revoke rights. The answer to the client must then wait until no node uses an older
+/// Returns whether a command may revoke permissions. If so, the response must be delayed until no node uses an older
 /// registry.
 #[must_use]
 pub fn takes_rights_away(before: &Registry, command: &ClusterCommand) -> bool {
@@ -282,11 +283,11 @@ pub fn takes_rights_away(before: &Registry, command: &ClusterCommand) -> bool {
 
 /// Validates a command before it is proposed. `apply` checks the same rules again.
 ///
-/// An empty command is refused here, but stops the node in `apply`: in the log, it can only be a command of a newer
+/// An empty command is refused here, but stops the node in `apply`: in the log, it can only be a command from a newer
 /// build that this build cannot decode.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the path of the field.
+/// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the field path.
 pub fn check(command: &ClusterCommand) -> Result<(), Refusal> {
     typed(command).ok_or_else(|| check::invalid("command", "the command is missing"))?.check()
 }
@@ -300,8 +301,8 @@ struct Applying<'a, 'o> {
     actor: Option<Arc<Registration>>,
     changed: bool,
     retention: audit::Retention,
-    /// Whether the command is a renewal. A certificate that a renewal removes from the entry to make room gets no
-    /// tombstone, because its key stays in use.
+    /// Whether the command is a renewal. A certificate evicted by a renewal gets no tombstone, because its key stays in
+    /// use.
     renews: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Commands on the cluster's nodes: form the cluster, create and revoke join tokens, join, remove.
+//! Membership commands: form the cluster, create and revoke join tokens, join, remove.
 
 use std::collections::BTreeSet;
 
@@ -130,7 +130,7 @@ impl Command for JoinNode {
         false
     }
 
-    /// Admits a node under a new id, authorized by the join token. A refusal does not use up the token.
+    /// Admits a node under a new ID, authorized by the join token. A refusal does not use up the token.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let parsed = check::certificate("certificate", &self.certificate)?;
         state.token_admits(self, &parsed.thumbprint)?;
@@ -202,7 +202,7 @@ impl Command for CreateJoinToken {
             id: self.id.clone(),
             secret_digest: self.secret_digest.clone(),
             created_unix_ms: now,
-            // Shortened instead of refused: the client's clock may differ from the leader's.
+            // Clamped rather than refused: the client's clock may differ from the leader's.
             expires_unix_ms: self.expires_unix_ms.min(now.saturating_add(life_ms)),
             created_by: state.author(),
         };
@@ -361,7 +361,7 @@ impl Applying<'_, '_> {
 
     fn may_add_nodes(&self, created_by: &[u8]) -> bool {
         let Ok(maker) = Thumbprint::from_bytes(created_by) else { return false };
-        // Ignores the second-factor session: the creator needed it only to create the token, and it may have ended since.
+        // Ignores the second-factor session, which was needed only to create the token and may have expired since.
         let maker = self.registry.identity(&maker);
         let operation = ServerOperation::CreateJoinToken;
         maker.is_some_and(|maker| authz::reaches(maker, operation, self.entry.at))

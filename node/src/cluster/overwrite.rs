@@ -1,4 +1,4 @@
-//! Uploads that overwrite an existing entry. They set all its fields, so the rules for edits apply.
+//! Uploads that overwrite an existing entry. They set all its fields, so the edit rules apply.
 //!
 //! The entry gets the uploaded values, but keeps its creation time and creator. A disabled entry stays disabled:
 //! uploading its certificate again does not enable it.
@@ -85,8 +85,8 @@ impl Applying<'_, '_> {
         Err(refusal_at(DeniedReason::OwnCertificate.code(), "secondaries", message))
     }
 
-    /// Refuses an upload that would leave the last Cluster Admin without a certificate that is valid now and does not
-    /// expire soon.
+    /// Refuses an upload unless the last Cluster Admin keeps a certificate that is currently valid and not about to
+    /// expire.
     fn keeps_an_administrator(
         &self,
         target: &Target,

@@ -22,7 +22,7 @@ impl Command for RegisterSealingKey {
         false
     }
 
-    /// Stores the public key that secrets for this node are sealed to.
+    /// Stores the public key used to seal secrets for this node.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let node =
@@ -33,7 +33,7 @@ impl Command for RegisterSealingKey {
 }
 
 impl Applying<'_, '_> {
-    /// Returns the member with this id. Refuses if the author is not a certificate of that node.
+    /// Returns the member with this ID. Refuses if the author is not a certificate of that node.
     pub(super) fn the_node_itself(&self, id: u64) -> Result<NodeRecord, Stop> {
         let own = match self.entry.author {
             Author::Certificate(thumbprint) => {

@@ -1,9 +1,9 @@
 //! Deletes expired certificates that the author may delete.
 //!
 //! An entry is deleted when all its certificates have expired. While one of them is valid, only the expired secondaries
-//! are deleted; the primary stays, because it identifies the entry. The rules for deletions apply to each entry:
-//! Operators cannot delete entries above Operator, and no caller can delete their own entry, the certificate of a member,
-//! or the last Cluster Admin.
+//! are deleted; the primary stays, because it identifies the entry. The deletion rules apply to each entry: Operators
+//! cannot delete entries above Operator, and no caller can delete their own entry, a member's certificate, or the last
+//! Cluster Admin.
 
 use std::sync::Arc;
 
@@ -83,8 +83,8 @@ impl Applying<'_, '_> {
         self.registry.entry(primary).filter(|it| at > it.registration.not_after).count()
     }
 
-    /// Returns whether the purge may delete anything from this entry. It may not if only the primary of several
-    /// certificates has expired, or if a certificate of the entry is declared as a well-known admin.
+    /// Returns whether the purge may delete anything from this entry. Returns false if the entry has secondaries and
+    /// only the primary has expired, or if one of its certificates is declared as a well-known admin.
     fn may_go(&self, primary: &Certificate, expired: usize) -> bool {
         if self.nothing_declared(primary).is_err() {
             return false;

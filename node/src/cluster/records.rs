@@ -1,21 +1,21 @@
-//! Keys of the cluster's records inside its space, and functions to read and write them.
+//! Keys of the cluster's records inside its keyspace, and functions to read and write them.
 //!
 //! | key | value |
 //! | --- | --- |
 //! | `10` | `ClusterSettings`; exists once the cluster is formed |
 //! | `11` thumbprint (32 bytes) | `CertificateRecord` |
-//! | `12` database id (8 bytes big endian) | `DatabaseRecord` |
-//! | `13` node id (8 bytes big endian) | `NodeRecord`; kept after removal, so that ids and incarnations are never reused |
-//! | `14` token id | `JoinTokenRecord` |
+//! | `12` database ID (8 bytes big endian) | `DatabaseRecord` |
+//! | `13` node ID (8 bytes big endian) | `NodeRecord`; kept after removal, so that IDs and incarnations are never reused |
+//! | `14` token ID | `JoinTokenRecord` |
 //! | `16` thumbprint (32 bytes) | `UseRecord`; does not change the registry's revision |
 //! | `17` key digest (32 bytes) | `TombstoneRecord`; never deleted |
 //! | `18` `00` | `TrustRecord` with the security policy |
-//! | `18` `01` node id (8 bytes big endian) | `TrustRecord` with the well-known admins that the node declares |
+//! | `18` `01` node ID (8 bytes big endian) | `TrustRecord` with the well-known admins that the node declares |
 //! | `19` | `CertificateReplacement`: the running one, or the last one if none is running |
 //! | `1c` sequence (8 bytes big endian) | `AuditRecord` |
 //! | `1d` sequence (8 bytes big endian) | `AuditCheckpoint` |
 //! | `1e` | `AuditHead`; exists from the first audit record on |
-//! | `1f` key id (8 bytes big endian) | `ClusterSecretRecord` |
+//! | `1f` key ID (8 bytes big endian) | `ClusterSecretRecord` |
 //! | `20` thumbprint (32 bytes) | `SecondFactorRecord` |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
@@ -35,7 +35,7 @@ use crate::{
     storage::{self, Overlay, Read, Space},
 };
 
-/// A kind of record: its key prefix, its name in errors, and its id.
+/// A kind of record: its key prefix, its name in errors, and its ID.
 pub(super) trait Record: Message + Default {
     const PREFIX: u8;
     const WHAT: &'static str;
@@ -83,7 +83,7 @@ records! {
     SecondFactorRecord 0x20 "second factor" this => this.thumbprint.clone();
 }
 
-/// Returns the id of the record with the well-known admins that a node declares.
+/// Returns the ID of the record with the well-known admins that a node declares.
 pub(super) fn declaration_id(node_id: u64) -> Vec<u8> {
     [&[1], node_id.to_be_bytes().as_slice()].concat()
 }
@@ -120,7 +120,7 @@ pub(super) fn delete<R: Record>(state: &mut Overlay<'_>, id: &[u8]) -> Result<()
     Ok(())
 }
 
-/// Returns the first record of a kind whose id is `id` or higher, including pending changes.
+/// Returns the first record of a kind whose ID is `id` or higher, including pending changes.
 pub(super) fn first_pending<R: Record>(state: &Overlay<'_>, id: &[u8]) -> Result<Option<R>, Error> {
     let mut first = None;
     let to = [R::PREFIX + 1];

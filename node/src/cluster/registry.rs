@@ -26,11 +26,11 @@ use crate::{
 /// The data for authorization and routing, as of one log position.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Registry {
-    /// Log index of the last entry that changed the registry. Last uses of certificates do not count.
+    /// Log index of the last entry that changed the registry. Last-use updates do not count.
     pub revision: u64,
     /// A UUID; empty until the cluster is formed.
     pub cluster_id: String,
-    /// Id of the next database. Smaller ids without a record belong to deleted databases.
+    /// ID of the next database. Smaller IDs without a record belong to deleted databases.
     pub next_database_id: u64,
     certificates: OrdMap<Thumbprint, Arc<Certificate>>,
     entries: Entries,
@@ -54,7 +54,7 @@ impl Registry {
         !self.cluster_id.is_empty()
     }
 
-    /// Returns whether a database was created and deleted again, as of this revision.
+    /// Returns whether a database was created and later deleted, as of this revision.
     #[must_use]
     pub fn was_deleted(&self, id: DatabaseId) -> bool {
         id.0 < self.next_database_id && !self.databases.contains_key(&id)
@@ -108,7 +108,7 @@ impl Registry {
         self.second_factors.values()
     }
 
-    /// Returns the certificates whose sessions ended after `from` and up to `to` (inclusive).
+    /// Returns the certificates whose sessions expired after `from` and up to `to` (inclusive).
     pub fn sessions_ended(
         &self,
         from: Timestamp,
@@ -141,7 +141,7 @@ impl Registry {
     }
 
     /// Returns the registration of a certificate. If it is not registered but is a well-known admin, returns the
-    /// generated Cluster Admin registration.
+    /// synthetic Cluster Admin registration.
     #[must_use]
     pub fn identity(&self, thumbprint: &Thumbprint) -> Option<&Arc<Registration>> {
         self.certificate(thumbprint).or_else(|| self.trust.well_known.get(thumbprint))
@@ -232,13 +232,13 @@ impl Registry {
         self.database_by_key.get(name.key()).and_then(|id| self.databases.get(id))
     }
 
-    /// Returns the database with this id.
+    /// Returns the database with this ID.
     #[must_use]
     pub fn database_by_id(&self, id: DatabaseId) -> Option<&Arc<DatabaseRecord>> {
         self.databases.get(&id)
     }
 
-    /// Returns all databases, ordered by id.
+    /// Returns all databases, ordered by ID.
     pub fn databases(&self) -> impl Iterator<Item = &Arc<DatabaseRecord>> {
         self.databases.values()
     }
@@ -255,7 +255,7 @@ impl Registry {
             .filter_map(|(_, id)| self.databases.get(id))
     }
 
-    /// Returns the members, ordered by id, without removed nodes.
+    /// Returns the members, ordered by ID, without removed nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
         self.nodes.values().filter(|node| !node.removed)
     }
@@ -272,7 +272,7 @@ impl Registry {
         self.nodes.get(&id)
     }
 
-    /// Returns whether a node with this id was removed.
+    /// Returns whether a node with this ID was removed.
     #[must_use]
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.removed)
@@ -284,7 +284,7 @@ impl Registry {
         self.nodes().find(|node| node.name == name)
     }
 
-    /// Returns the member with the lowest id that uses this certificate; several nodes may share one.
+    /// Returns the member with the lowest ID that uses this certificate; several nodes may share one.
     #[must_use]
     pub fn member(&self, thumbprint: &Thumbprint) -> Option<&NodeRecord> {
         self.members_of(thumbprint).next()
@@ -304,7 +304,7 @@ impl Registry {
             && self.node(id).is_some()
     }
 
-    /// Returns the running replacement of the nodes' certificates, or the last one if none is running.
+    /// Returns the node certificate replacement in progress, or else the most recent one.
     #[must_use]
     pub fn replacement(&self) -> Option<&CertificateReplacement> {
         self.replacement.as_deref()
@@ -452,8 +452,8 @@ impl Registry {
     }
 }
 
-/// Returns the time until which the certificate of another Cluster Admin must be valid, so that a Cluster Admin may be
-/// deleted.
+/// Returns the cutoff for deleting a Cluster Admin: another Cluster Admin's certificate must stay valid until this
+/// time.
 pub(super) fn administrator_until(at: Timestamp) -> Timestamp {
     let lasts = i64::try_from(limits::ADMINISTRATOR_LASTS.as_millis()).unwrap_or(i64::MAX);
     Timestamp(at.0.saturating_add(lasts))
@@ -484,8 +484,8 @@ fn facts(record: &SecondFactorRecord) -> Result<Option<SecondFactor>, Error> {
     Ok(Some(SecondFactor { session: session.transpose()? }))
 }
 
-/// Returns the certificates that have fewer rights in `after` than in `before`. Their connections and streams must be
-/// closed.
+/// Returns the certificates that have fewer permissions in `after` than in `before`. Their connections and streams must
+/// be closed.
 ///
 /// The cost depends on the number of changes, not on the number of registrations. Expired certificates are not detected
 /// here.
@@ -505,7 +505,8 @@ pub fn lost_rights(before: &Registry, after: &Registry) -> Vec<Thumbprint> {
     lost.into_iter().collect()
 }
 
-/// Returns the certificates without a second factor that need one since a policy change between `before` and `after`.
+/// Returns the certificates that lack a second factor and now need one, because the policy changed between `before` and
+/// `after`.
 fn newly_bare<'a>(
     before: &'a Registry,
     after: &'a Registry,
@@ -520,10 +521,10 @@ fn newly_bare<'a>(
         .map(|certificate| certificate.registration.thumbprint)
 }
 
-/// Returns whether a registration lost any right between `old` and `new`.
+/// Returns whether a registration lost any permission between `old` and `new`.
 fn is_narrower(old: &Registration, new: &Registration) -> bool {
-    // If several nodes share a certificate, it stays a node certificate when one of them is removed. The channels of
-    // the removed node are then closed by its node id.
+    // If several nodes share a certificate, it stays a node certificate when one of them is removed. The removed node's
+    // channels are then closed by node ID.
     let left_the_cluster = old.node.is_some() && new.node.is_none();
     let no_node_any_more =
         old.clearance == Clearance::ClusterNode && new.clearance != old.clearance;

@@ -1,4 +1,4 @@
-//! Commands on second factors and on the cluster secret that seals them.
+//! Commands for second factors and for the cluster secret that seals them.
 //!
 //! ```text
 //!            Enrol              first code                 code, recovery code
@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Members verify the codes, because only they can open the cluster secret. This module enforces the rules that need
-//! the state of all nodes: a code is accepted only once and never after a later one, a recovery code is accepted only
-//! once, and the wrong codes of all nodes are counted together.
+//! cluster-wide state: a code is accepted only once and never after a later one, a recovery code is accepted only once,
+//! and wrong codes are counted across all nodes.
 //!
 //! All certificates of an entry share the second factor and the session of their primary.
 //!
@@ -40,8 +40,8 @@ use crate::{
 
 /// Length of a time step in milliseconds (RFC 6238, X).
 const STEP_MS: i64 = 30_000;
-/// Maximum distance between the time step of a code and the time of the log entry, in steps. Members accept only one
-/// step. This limit is higher, because clocks differ and commands take time to reach the log.
+/// Maximum difference between a code's time step and the log entry's timestamp, in steps. Members tolerate only one
+/// step of drift. This limit is higher because clocks differ and commands take time to reach the log.
 const STEP_WINDOW: u64 = 3;
 
 fn millis(duration: std::time::Duration) -> i64 {
@@ -94,7 +94,7 @@ impl Command for PutClusterSecret {
         false
     }
 
-    /// The key id is the log index, so the newest secret has the highest id.
+    /// The key ID is the log index, so the newest secret has the highest ID.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let current = state.registry.current_cluster_secret().map_or(0, |record| record.key_id);
         if self.replaces != current {
@@ -319,7 +319,7 @@ impl Command for EndSession {
         check_digest(&self.token_digest)
     }
 
-    /// Ends the author's session if it has the token in the command. Any other session continues.
+    /// Ends the author's session if its token matches the one in the command. Other sessions are unaffected.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let mut record = state.factor(actor.thumbprint.as_bytes())?;
@@ -513,7 +513,7 @@ pub(super) fn enrolled_already() -> Refusal {
     refusal("ALREADY_EXISTS", "this certificate already has a second factor; remove it first")
 }
 
-/// Number of recovery codes of a second factor.
+/// Number of recovery codes per second factor.
 const RECOVERY_CODES: u32 = 10;
 
 /// Returns the number of unused recovery codes.
@@ -522,7 +522,7 @@ pub fn recovery_codes_left(record: &SecondFactorRecord) -> u32 {
     RECOVERY_CODES.saturating_sub(u32::try_from(record.recovery_used.len()).unwrap_or(u32::MAX))
 }
 
-/// Returns the remaining time of a lock in milliseconds; 0 if the second factor is not locked.
+/// Returns the remaining lockout time in milliseconds; 0 if the second factor is not locked.
 #[must_use]
 pub fn lock_left_ms(record: &SecondFactorRecord, now: i64) -> i64 {
     record.locked_until_unix_ms.saturating_sub(now).max(0)
@@ -551,7 +551,7 @@ pub fn used() -> Refusal {
 /// or to an entry that the caller may edit.
 ///
 /// # Errors
-/// The rule that forbids it. A caller whose own second factor is required but missing may manage only that one.
+/// The rule that forbids it. Callers who lack a required second factor may manage only their own.
 pub fn may_manage(
     registry: &Registry,
     caller: Caller<'_>,

@@ -11,8 +11,8 @@
 //! From the start of a replacement, the old and the new certificate of every node are accepted. The old ones are
 //! revoked in the log entry that marks the last member as swapped, the new ones in the entry that aborts the
 //! replacement. "All members" are the nodes that the replacement names and that are still members: it does not wait for
-//! removed nodes, and nodes that joined later brought their own certificate. Every report names its replacement; a
-//! report for another one has no effect.
+//! removed nodes, and nodes that joined later brought their own certificate. Every report names a replacement; a report
+//! for a different replacement has no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ use crate::{
     results::{Stop, refusal, refusal_at},
 };
 
-/// Remaining lifetime of a current certificate at which the replacement stops waiting for members that have not confirmed.
+/// Once a current certificate is this close to expiry, the replacement stops waiting for members to confirm.
 const LAST_DAYS_MS: i64 = 3 * 24 * 3600 * 1000;
 
 /// Returns the reason why the nodes may swap to their new certificates now; `None` if they may not yet.
@@ -64,7 +64,7 @@ pub fn swap_reason(
     last_days.then_some("a current certificate expires within 3 days")
 }
 
-/// Returns the nodes of a replacement that are still members.
+/// Returns the nodes in a replacement that are still members.
 fn waited_for<'a>(
     registry: &'a Registry,
     replacement: &'a CertificateReplacement,
@@ -175,7 +175,7 @@ impl Command for StartCertificateReplacement {
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         if let Some(last) = state.registry.replacement() {
             if last.id == self.id {
-                return Ok(outcome(last)); // A retry: the client did not receive the answer.
+                return Ok(outcome(last)); // A retry: the client did not receive the response.
             }
             if is_running(last) && !self.supersede {
                 let message = "a server certificate replacement is already in progress; wait for it to finish, \
@@ -232,7 +232,7 @@ impl Command for ReportCertificateReplacement {
     }
 
     fn revokes(&self, _: &Registry) -> bool {
-        true // The report of the last node ends the replacement and revokes the old certificates.
+        true // The last node's report completes the replacement and revokes the old certificates.
     }
 
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
@@ -307,7 +307,7 @@ impl Command for AbortCertificateReplacement {
 }
 
 impl Applying<'_, '_> {
-    /// Returns the new certificates by node id. Refuses if their nodes are not exactly the current members.
+    /// Returns the new certificates by node ID. Refuses unless there is exactly one for each current member.
     fn one_for_each_member(
         &self,
         start: &StartCertificateReplacement,
@@ -330,7 +330,7 @@ impl Applying<'_, '_> {
         Ok(certificates)
     }
 
-    /// Continues a running replacement after a member was removed, because it no longer waits for that member.
+    /// Advances a running replacement after a member is removed, since that member can no longer hold it up.
     pub(super) fn replacement_without_removed(&mut self) -> Result<(), Stop> {
         match self.registry.replacement().filter(|it| is_running(it)) {
             Some(running) => {
@@ -495,7 +495,7 @@ impl Applying<'_, '_> {
         Ok(kept)
     }
 
-    /// Removes the new certificate of an aborted replacement from a node, unless the node presents it or had it before.
+    /// Removes a node's new certificate after an aborted replacement, unless the node presents it or already had it.
     fn distrust(&mut self, node: &ReplacementNode) -> Result<(), Stop> {
         if node.known_before || self.registry.node(NodeId(node.node_id)).is_none() {
             return Ok(());

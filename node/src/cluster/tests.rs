@@ -1,4 +1,4 @@
-//! Tests of the state machine: authorization at a log position, and agreement between replicas.
+//! Tests for the state machine: authorization at a log position, and agreement between replicas.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod own_node;
@@ -62,7 +62,7 @@ fn thumb(name: &str) -> Thumbprint {
     Thumbprint::of(&DERS[name])
 }
 
-/// The author of an entry: a certificate by its name, or the node.
+/// The author of an entry: a certificate by name, or the node.
 #[derive(Debug, Clone, Copy)]
 enum By {
     Cert(&'static str),
@@ -75,7 +75,7 @@ mod lists;
 mod overwrite;
 mod purge;
 
-/// Returns midnight (UTC) on the first of January, in milliseconds.
+/// Returns midnight (UTC) on 1 January, in milliseconds.
 fn new_year(year: i32) -> i64 {
     rcgen::date_time_ymd(year, 1, 1).unix_timestamp() * 1000
 }
@@ -449,7 +449,7 @@ fn clearance_is_enforced_when_entries_are_applied() {
         (Cert("alice"), enable("sales", false), Some(LOW)),
         (Cert("alice"), drop_database("sales"), Some(LOW)),
         (Cert("alice"), token("t", 1), Some(LOW)),
-        // Cluster Admins and Cluster Nodes may do everything that is not forbidden for everyone.
+        // Cluster Admins and Cluster Nodes may do anything, except what no caller is allowed to do.
         (Cert("root"), put("carol", ADMIN, &[]), None),
         (Cert("root"), put("carol", NODE, &[]), None),
         (Cert("root"), generate("carol", ADMIN), None),
@@ -493,7 +493,7 @@ fn the_log_decides_between_administrators_who_revoke_each_other() {
     replica.no(Cert("expired"), create("a", &[], 0), "CERTIFICATE_EXPIRED", "");
     replica.ok(Cert("n1"), delete("expired"));
     replica.ok(Cert("root2"), put("expired", ADMIN, &[]));
-    // Dates are compared only with the time of the entry.
+    // Validity is checked only against the entry's timestamp.
     let then = 1_650_000_000_000;
     let applied = replica.run_at(Cert("expired"), then, create("a", &[], 0));
     assert_eq!(refused(&applied), None);
@@ -560,7 +560,7 @@ fn certificates_are_registered_edited_and_deleted() {
     assert_eq!((alice.name.as_str(), alice.clearance), ("Alice B.", Clearance::Operator));
     assert_eq!((alice.revision, registry.revision), (replica.index, replica.index));
     assert_eq!(alice.grants.len(), 2, "an edit that does not set the grants keeps them");
-    // An edit without any difference does not change the revision.
+    // A no-op edit does not change the revision.
     let unchanged = EditCertificate { expected_revision: 0, ..change };
     replica.ok(Cert("op"), edit("alice", unchanged));
     assert_eq!(replica.registry().revision, registry.revision);
@@ -762,7 +762,7 @@ fn a_repeated_request_id_has_one_outcome() {
     assert_eq!(refused(&reused), Some(("REQUEST_ID_REUSED", "request_id")));
     let by_other = envelope(900, Cert("root"), NOW, create("a", &[], 0));
     assert_eq!(refused(&replica.apply(&by_other)).unwrap().0, "REQUEST_ID_REUSED");
-    // The author still gets the original answer after losing the rights.
+    // The author still gets the original response after losing permission.
     replica.ok(Cert("root"), delete("op"));
     assert_eq!(replica.apply(&command), first);
 }
@@ -1104,7 +1104,7 @@ fn command_of(
         9 => remove(u64::from(access) + 1),
         _ => revoke_token("t"),
     };
-    // Some request ids occur twice.
+    // Some request IDs occur twice.
     envelope(index % 50, by, NOW + i64::try_from(index).unwrap() * 30, inner)
 }
 
@@ -1154,7 +1154,7 @@ proptest! {
     }
 }
 
-/// Checks what must hold for every registry, whatever the log contains.
+/// Checks the registry invariants, which must hold for any log.
 fn check_invariants(registry: &Registry) -> Result<(), TestCaseError> {
     let mut admins = 0;
     for certificate in registry.certificates(None) {

@@ -1,15 +1,15 @@
-//! Trust data around the certificates: security policy, well-known admins, tombstones of revoked keys, last use.
+//! Certificate trust data: security policy, well-known admins, tombstones for revoked keys, last use.
 //!
 //! | file | what it does |
 //! | --- | --- |
-//! | `trust` | the state, as a part of the registry |
+//! | `trust` | the state, as part of the registry |
 //! | `policy` | commands: set the policy, declare well-known admins |
 //! | `renewal` | the command that registers a renewed certificate, and the tombstones that forbid it |
-//! | `uses` | commands of nodes: last use of certificates, expiry notices |
+//! | `uses` | node commands: last use of certificates, expiry notices |
 //! | `owner` | the command for local administration by the owner of a node's files |
 //!
-//! **Invariant:** a change of the last uses does not change the registry's revision, because it affects neither etags
-//! nor authorization.
+//! **Invariant:** a last-use update does not change the registry's revision, because it affects neither etags nor
+//! authorization.
 
 mod owner;
 mod policy;
@@ -48,7 +48,7 @@ pub enum Renewal {
 }
 
 impl Renewal {
-    /// Returns the number on the wire and in the log.
+    /// Returns the numeric value used on the wire and in the log.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
@@ -57,7 +57,7 @@ impl Renewal {
         }
     }
 
-    /// Parses the number on the wire and in the log; `None` if it is unknown.
+    /// Parses the numeric value used on the wire and in the log; `None` if it is unknown.
     #[must_use]
     pub fn of(number: u32) -> Option<Self> {
         [Self::Explicit, Self::SameKeySameIssuer].into_iter().find(|one| one.number() == number)
@@ -96,7 +96,7 @@ impl TryFrom<SecurityPolicyRecord> for SecurityPolicy {
     }
 }
 
-/// When and where a certificate was last accepted, and the last notice of its expiry.
+/// When and where a certificate was last accepted, and its last expiry notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LastUse {
     /// Rounded to the minute; 0 if it was never used.
@@ -133,7 +133,7 @@ pub struct WellKnownAdmin {
     pub thumbprint: Thumbprint,
     /// The members that declare it.
     pub nodes: Vec<NodeId>,
-    /// False if a certificate with this thumbprint is registered. Its registration applies then.
+    /// False if a certificate with this thumbprint is registered. The registration takes precedence.
     pub in_force: bool,
 }
 
@@ -224,7 +224,7 @@ fn well_known(thumbprint: Thumbprint) -> Registration {
     }
 }
 
-/// Reads the trust data from the records of a space. Call it after nodes and certificates are loaded.
+/// Reads the trust data from the records in a keyspace. Call it after nodes and certificates are loaded.
 pub(super) fn load(registry: &mut Registry, read: &dyn Read, space: Space) -> Result<(), Error> {
     let trust = &mut registry.trust;
     records::all::<TrustRecord>(read, space, |record| trust.set(record))?;
@@ -287,14 +287,14 @@ impl Registry {
         self.trust.uses.get(thumbprint).copied()
     }
 
-    /// Returns whether `other` has the same last uses. Compares only pointers, so it may return false for equal uses,
-    /// but never true for different ones.
+    /// Returns whether `other` has the same last-use data. Compares only pointers, so false negatives are possible, but
+    /// false positives are not.
     pub(super) fn same_uses(&self, other: &Self) -> bool {
         self.trust.uses.ptr_eq(&other.trust.uses)
     }
 }
 
-/// Returns the well-known admins that have fewer rights in `after` than in `before`.
+/// Returns the well-known admins that have fewer permissions in `after` than in `before`.
 pub(super) fn lost_rights<'a>(
     before: &'a Registry,
     after: &'a Registry,

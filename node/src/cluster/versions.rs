@@ -1,9 +1,9 @@
 //! Command versions, which let nodes with different builds run in one cluster.
 //!
-//! Each member records the highest version that it supports. The lowest of these is the version of the cluster. Leaders
-//! write it into every entry, and refuse commands that need a higher one.
+//! Each member records the highest version that it supports. The lowest of these is the cluster version. Leaders write
+//! it into every entry, and refuse commands that need a higher one.
 //!
-//! **Invariant:** the version of the cluster never decreases. A node can neither declare a lower one nor join with it.
+//! **Invariant:** the cluster version never decreases. A node can neither declare a lower one nor join with it.
 
 use rookery_proto::log::v1::{DeclareCommandVersion, NodeRecord, Refusal};
 

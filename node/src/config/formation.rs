@@ -1,8 +1,8 @@
-//! The formation file: the first members and administrators of a new cluster. It is the same on all nodes.
+//! The formation file: the initial members and administrators of a new cluster. It is the same on all nodes.
 //!
 //! ```toml
 //! cluster_id = "0198c0de-0000-7000-8000-000000000001"
-//! [[nodes]]                      # the order gives the node ids 1 to N
+//! [[nodes]]                      # the order gives the node IDs 1 to N
 //! name = "n1"
 //! client_address = "n1.example:7443"
 //! peer_address = "n1.example:7444"
@@ -23,21 +23,21 @@ use crate::{
     names::{CertificateName, NodeName, Thumbprint},
 };
 
-/// The first members and administrators of a new cluster. Ids, names and addresses are unique.
+/// The initial members and administrators of a new cluster. IDs, names and addresses are unique.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Formation {
-    /// The id of the cluster, a UUID.
+    /// The ID of the cluster, a UUID.
     pub cluster_id: String,
-    /// The first members, in the order of their ids from 1.
+    /// The initial members, ordered by ID starting at 1.
     pub nodes: Vec<Member>,
     /// The certificates that are registered as Cluster Admins.
     pub administrators: Vec<Administrator>,
 }
 
-/// A first member of the cluster.
+/// An initial member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The node id: the position in the file, from 1.
+    /// The node ID: the position in the file, starting at 1.
     pub id: u64,
     /// The node's name.
     pub name: String,
@@ -60,7 +60,7 @@ pub struct Administrator {
     pub certificate: Vec<u8>,
 }
 
-/// The reason why a formation file was rejected.
+/// Why a formation file was rejected.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {problem}", path.display())]
 pub struct FormationError {
@@ -97,7 +97,7 @@ struct FileAdministrator {
 }
 
 impl Formation {
-    /// Reads a formation file. Relative paths of certificates are resolved from its folder.
+    /// Reads a formation file. Relative certificate paths are resolved against the file's folder.
     ///
     /// # Errors
     /// A description of the problem, with the path of the file.
@@ -189,7 +189,7 @@ fn administrator(admin: FileAdministrator, folder: &Path) -> Result<Administrato
     Ok(Administrator { name: admin.name, certificate })
 }
 
-/// Returns the DER of a certificate from PEM text or from the path of a PEM file.
+/// Returns a certificate in DER, given either PEM text or the path to a PEM file.
 fn certificate(text: &str, folder: &Path) -> Result<Vec<u8>, String> {
     let pem = if text.contains("-----BEGIN") {
         text.to_owned()

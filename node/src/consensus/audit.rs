@@ -1,11 +1,10 @@
-//! Reads the audit log of this node in chunks, compares it with the audit logs of other nodes, and signs checkpoints of
-//! it.
+//! Reads this node's audit log in chunks, compares it with the audit logs of other nodes, and signs checkpoints.
 //!
 //! 1. The leader of the cluster group signs a checkpoint about every minute if there are new records, and earlier if
 //!    there are many.
 //! 2. Every node saves the last checkpoint that it applied in the sentinel, an encrypted file outside of the store. If
 //!    the hash chain in the store is shorter than the checkpoint or does not match it, the store was rolled back or
-//!    replaced, and the node stops. After a start, this is checked once the node has applied the log up to the
+//!    replaced, and the node stops. After startup, this is checked once the node has applied the log up to the
 //!    checkpoint.
 
 pub mod denials;
@@ -38,7 +37,7 @@ use crate::{
     storage::{self, Read, Space},
 };
 
-/// Longest wait for a checkpoint to be applied. After this timeout, the leader tries again in its next round of duties.
+/// Timeout for applying a checkpoint. If it expires, the leader retries in its next round of duties.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A consistent view of this node's audit log. Later entries do not change it.
@@ -63,16 +62,16 @@ pub struct AuditWalk {
 
 /// Another node's hash of the last record in this node's audit log.
 pub struct PeerHead {
-    /// The id of the other node.
+    /// The ID of the other node.
     pub node: NodeId,
     /// The name of the other node.
     pub name: String,
-    /// The hash. Empty if the other node does not have the record, `None` if it did not answer.
+    /// The hash. Empty if the other node does not have the record, `None` if it did not respond.
     pub hash: Option<Vec<u8>>,
 }
 
 impl AuditView {
-    /// Creates the view of the audit log from a view of the cluster group's state.
+    /// Creates an audit log view from a view of the cluster group's state.
     #[must_use]
     pub fn new(
         read: Arc<dyn Read>,
@@ -89,13 +88,13 @@ impl AuditView {
         &self.head
     }
 
-    /// Returns the id of the cluster that the chain belongs to.
+    /// Returns the ID of the cluster that the chain belongs to.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         &self.registry.cluster_id
     }
 
-    /// Returns the last pruned records with their hashes, from which the verification of the chain starts.
+    /// Returns the starting point for chain verification: the last pruned records and their hashes.
     ///
     /// # Errors
     /// The head is malformed.
@@ -115,7 +114,7 @@ impl AuditView {
         })
     }
 
-    /// Returns the sequence number of the record before the oldest kept one, or 0 if none was pruned.
+    /// Returns the sequence number of the record before the oldest retained one, or 0 if none was pruned.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.head.older_anchor.as_ref().map_or(0, |anchor| anchor.sequence)
@@ -147,7 +146,7 @@ impl AuditView {
         Ok(cluster::audit_chunk(&*self.read, self.space, after)?.records)
     }
 
-    /// Returns the certificate with which a member signed a checkpoint, if it is still registered.
+    /// Returns the certificate that a member used to sign a checkpoint, if it is still registered.
     #[must_use]
     pub fn signer(&self, checkpoint: &AuditCheckpoint) -> Option<&[u8]> {
         let thumbprint = Thumbprint::from_bytes(&checkpoint.thumbprint).ok()?;
@@ -193,13 +192,13 @@ impl AuditView {
 pub enum Item<'a> {
     /// A record.
     Record(&'a AuditRecord),
-    /// The checkpoint of the record before it.
+    /// The checkpoint for the preceding record.
     Checkpoint(&'a AuditCheckpoint),
 }
 
-/// Returns the items of a chunk in the order of the chain. Each checkpoint follows its record, or takes its place if
-/// the record was pruned. The checkpoint of the record `after`, which precedes the chunk, is only included for the
-/// first chunk (`is_first`): otherwise the previous chunk has already returned it.
+/// Returns a chunk's items in chain order. Each checkpoint follows its record, or appears alone if the record was
+/// pruned. The checkpoint for record `after`, which precedes the chunk, is included only if `is_first` is true.
+/// Otherwise it was already returned with the previous chunk.
 #[must_use]
 pub fn in_order(after: u64, is_first: bool, chunk: &AuditChunk) -> Vec<Item<'_>> {
     let mut checkpoints =
@@ -231,7 +230,7 @@ impl Consensus {
         self.audit_here()
     }
 
-    /// Returns the audit log as far as this node has applied it.
+    /// Returns the audit log up to this node's last applied entry.
     ///
     /// # Errors
     /// [`Error::NotMember`]; [`Error::Storage`].
@@ -282,7 +281,7 @@ impl Consensus {
 
     // ---- checkpoints ----
 
-    /// Writes a checkpoint if one is due. Called regularly on the leader.
+    /// Writes a checkpoint if one is due. Called periodically on the leader.
     pub(super) async fn checkpoint_audit(&self, group: &Group) -> Result<(), Error> {
         let head = group.state.read(cluster::audit_head)?.unwrap_or_default();
         let new = head.sequence.saturating_sub(head.checkpoint_sequence);
@@ -323,8 +322,8 @@ impl Consensus {
         Ok(checkpoint)
     }
 
-    /// Compares the chain with the checkpoint in the sentinel, and saves a newer checkpoint there. Called regularly on
-    /// every node.
+    /// Compares the chain with the checkpoint in the sentinel, and saves a newer checkpoint there. Called periodically
+    /// on every node.
     pub(super) fn note_checkpoint(&self) -> Result<(), Error> {
         let group = self.group(GroupId::CLUSTER)?;
         let applied = group.state.applied().0;
@@ -359,7 +358,7 @@ impl Consensus {
     }
 }
 
-/// The last checkpoint that the sentinel contains.
+/// The last checkpoint saved in the sentinel.
 pub(super) struct Noted {
     /// The checkpoint.
     pub checkpoint: AuditCheckpoint,
@@ -370,7 +369,7 @@ pub(super) struct Noted {
 /// The result of comparing the chain with the checkpoint in the sentinel.
 #[derive(Debug, PartialEq, Eq)]
 enum Standing {
-    /// The log is still being applied after a start, so the chain is still growing.
+    /// The log is still being replayed after startup, so the chain is incomplete.
     NotYet,
     Whole,
     CutBack,

@@ -1,15 +1,15 @@
-//! Full disks: which nodes have too little space, what they still write, and which node leads instead.
+//! Full disk handling: tracks nodes that are low on space, restricts their writes, and moves leadership off them.
 //!
 //! A storage error stops a group permanently. Therefore a write that may not fit on the disk must not reach openraft:
-//! 1. Each node reports its free space to the leader of the cluster group with every freshness request. The answer
-//!    lists all nodes with full disks, so every node knows them within one lease.
+//! 1. Each node reports its free space to the leader of the cluster group with every freshness request. The response
+//!    lists all nodes with full disks, so every node learns about them within one lease.
 //! 2. A leader refuses a write with `DISK_FULL` if too few voters have space. If only its own disk is full, the call
 //!    waits for step 4. Revocations and writes that free space are accepted as long as a majority has a reserve
 //!    ([`Room`](crate::storage::Room)).
-//! 3. A follower with a full disk accepts entries of the cluster group until its reserve is used up. It refuses
-//!    commands of a database as long as a majority of the database's voters has space. Its replica then lags behind,
-//!    other nodes serve the reads, and the replica catches up when the disk has space again. The follower still answers
-//!    votes and heartbeats.
+//! 3. A follower with a full disk accepts cluster group entries until its reserve is used up. It refuses database
+//!    commands as long as a majority of the database's voters has space. Its replica then lags behind, other nodes
+//!    serve the reads, and the replica catches up when the disk has space again. The follower still responds to vote
+//!    requests and heartbeats.
 //! 4. A leader with a full disk transfers its leadership to a voter with space.
 
 use std::{
@@ -32,17 +32,17 @@ use crate::{
 /// The nodes with full disks.
 #[derive(Debug, Default)]
 pub(super) struct FullDisks {
-    /// Nodes that reported too little space to this node, with their level and the time of the report on this node's
-    /// boot clock.
+    /// Nodes that have reported low disk space to this node, each with its level and report time (on this node's boot
+    /// clock).
     reported: Mutex<BTreeMap<NodeId, (Level, Duration)>>,
-    /// The nodes with full disks, from the last answer of the leader of the cluster group.
+    /// The nodes with full disks, according to the cluster leader's last response.
     heard: Mutex<BTreeSet<NodeId>>,
-    /// When this node last transferred the leadership of each group because its disk was full.
+    /// When this node last transferred leadership of each group because its disk was full.
     handed_over: Mutex<BTreeMap<GroupId, Duration>>,
 }
 
 impl FullDisks {
-    /// Step 1, at the leader: records the report of a node.
+    /// Step 1, on the leader: records a node's report.
     pub(super) fn report(&self, node: NodeId, level: Level, now: Duration) {
         let mut reported = self.reported.lock();
         match level {
@@ -51,8 +51,8 @@ impl FullDisks {
         };
     }
 
-    /// Step 1, at the leader: returns the nodes that recently reported this much space or less. Nodes without a recent
-    /// report are not included.
+    /// Step 1, on the leader: returns the nodes that recently reported a free space level of `most` or lower. Nodes
+    /// without a recent report are not included.
     fn reported(&self, most: Level, now: Duration) -> BTreeSet<NodeId> {
         let reported = self.reported.lock();
         let counts = |(level, at): &(Level, Duration)| {
@@ -61,7 +61,7 @@ impl FullDisks {
         reported.iter().filter(|(_, report)| counts(report)).map(|(node, _)| *node).collect()
     }
 
-    /// Step 1, at all other nodes: records the leader's answer.
+    /// Step 1, on all other nodes: records the leader's response.
     pub(super) fn hear(&self, full: impl Iterator<Item = NodeId>) {
         *self.heard.lock() = full.take(limits::NODES_MAX).collect();
     }
@@ -123,7 +123,7 @@ impl Consensus {
         let full: Vec<NodeId> = self.full_nodes().intersection(&voters).copied().collect();
         let majority_has_room = voters.len() - full.len() > voters.len() / 2;
         if level == Level::Low && majority_has_room {
-            // Step 4 is about to transfer the leadership to another node. The call is retried until then.
+            // Step 4 is about to transfer leadership to another node. The call is retried until then.
             return Err(Error::NotLeader);
         }
         if level == Level::Low {
@@ -143,11 +143,10 @@ impl Consensus {
         )))
     }
 
-    /// Step 3: returns whether this node accepts entries of a group from its leader. `commands` is true if any of the
+    /// Step 3: returns whether this node accepts entries from a group's leader. `commands` is true if any of the
     /// entries is a command.
     pub(super) fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
-        // The first entry of a new leader and membership changes take only a few bytes. Without them, even reads would
-        // fail.
+        // Membership changes and a new leader's first entry take only a few bytes. Without them, even reads would fail.
         if !commands {
             return true;
         }
@@ -168,7 +167,7 @@ impl Consensus {
         voters.len() - full > voters.len() / 2
     }
 
-    /// Step 4: transfers the leadership of all groups from this node if its disk is full.
+    /// Step 4: if this node's disk is full, transfers leadership of all its groups to other nodes.
     pub(super) async fn hand_over_for_want_of_room(&self) {
         if !self.is_full() {
             return;

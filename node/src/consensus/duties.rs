@@ -17,7 +17,7 @@ use crate::{
     names::{GroupId, NodeId},
 };
 
-/// Interval at which the duties are performed if the registry does not change.
+/// How often the duties run when the registry does not change.
 const DUTY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Consensus {
@@ -40,8 +40,8 @@ impl Consensus {
         }
     }
 
-    /// Performs the duties of a leader. Runs until the node stops. This is a separate job because a change of voters
-    /// can take seconds if nodes are down, and must not delay the start of new databases.
+    /// Performs the duties of a leader. Runs until the node stops. This is a separate job because a membership change
+    /// can take seconds if nodes are down, and must not delay starting new databases.
     pub(in crate::consensus) async fn lead(&self) {
         let mut registry_changes = self.registry_changes();
         loop {

@@ -1,13 +1,13 @@
-//! The errors of consensus.
+//! Consensus errors.
 
 use rookery_proto::{log::v1::Refusal, peer::v1 as peer};
 
 use crate::{authz::Denied, results, results::Stop, storage};
 
-/// The error of a consensus operation. Each variant requires a different reaction from the caller.
+/// An error from a consensus operation. The caller needs to handle each variant differently.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The state machine or another node refused the command. This is a regular result, not a failure.
+    /// The state machine or another node refused the command. This is a normal outcome, not a failure.
     #[error("{}", .0.message)]
     Refused(Box<Refusal>),
     /// The caller does not have the required permission.
@@ -18,20 +18,20 @@ pub enum Error {
         "the Raft group has no leader; an election is in progress or a majority of its nodes is unreachable"
     )]
     NoLeader,
-    /// This node leads, or led, but a majority did not answer.
+    /// This node is or was the leader, but could not reach a quorum.
     #[error("a majority of the Raft group did not respond")]
     NoQuorum,
-    /// Another node leads.
+    /// Another node is the leader.
     #[error("this node is not the leader of the Raft group")]
     NotLeader,
     /// The deadline expired. A write may still take effect.
     #[error("deadline exceeded; a write may still take effect")]
     Timeout,
-    /// The registry of certificates may be stale.
+    /// The certificate registry may be stale.
     #[error("this node cannot confirm that its certificate registry is up to date")]
     Stale,
     /// The registry may be stale because this node has no disk space for registry changes.
-    #[error("the disk of this node is full, so its certificate registry may be stale")]
+    #[error("this node's disk is full, so its certificate registry may be stale")]
     StaleOnFullDisk,
     /// This node has not joined a cluster, or was removed from it.
     #[error("{0}")]
@@ -45,7 +45,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Creates a refusal in the same format as those of the state machine, for checks outside of it.
+    /// Creates a refusal in the state machine's format, for checks made outside the state machine.
     #[must_use]
     pub fn refused(reason: &str, message: impl Into<String>) -> Self {
         Self::Refused(Box::new(Refusal {
@@ -55,7 +55,7 @@ impl Error {
         }))
     }
 
-    /// Returns the error for a peer that answered with the wrong type of message.
+    /// Returns the error for a peer that responded with the wrong type of message.
     #[must_use]
     pub fn unexpected_answer() -> Self {
         Self::Stopped("unexpected response from a peer".to_owned())
@@ -77,15 +77,15 @@ impl Error {
         }
     }
 
-    /// Returns whether the cluster is temporarily unavailable, because no leader with a majority answered in time. This
-    /// node itself works, and the error disappears when enough other nodes are available again. A write may still take
-    /// effect.
+    /// Returns whether the cluster is temporarily unavailable, because no leader with a majority responded in time.
+    /// This node itself is healthy, and the error clears once enough other nodes are available again. A write may still
+    /// take effect.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
         self.is_transient() || matches!(self, Self::Stale | Self::StaleOnFullDisk | Self::Timeout)
     }
 
-    /// Converts the error to an answer for a peer that forwarded a call.
+    /// Converts the error to a response for a peer that forwarded a call.
     #[must_use]
     pub fn to_peer(&self) -> peer::PeerError {
         use peer::peer_error::Kind;

@@ -1,26 +1,26 @@
-//! Strict revocation: how long this node's registry of certificates stays fresh, and how long a leader waits for the
-//! registries of other nodes before it acknowledges a revocation.
+//! Strict revocation: how long this node's certificate registry stays fresh, and how long a leader waits for other
+//! nodes' registries before it acknowledges a revocation.
 //!
 //! A revocation is acknowledged only when no node can authorize calls with the older registry any more (compare leases
-//! in the Raft thesis, section 6.4.1; here the writer waits instead of the reader). L is the length of a lease,
+//! in the Raft thesis, section 6.4.1; here the writer waits instead of the reader). L is the lease duration,
 //! `authorization.freshness_ms`.
 //!
 //! 1. A node reads its boot clock `t0` and asks the cluster leader for a commit index.
-//! 2. The leader receives the request at `received` on its own boot clock. It records a promise: the registry of that
-//!    node may be fresh until `received + L`.
+//! 2. The leader receives the request at `received` on its own boot clock. It records a promise: that node's registry
+//!    may be fresh until `received + L`.
 //! 3. Only **after** that does the leader confirm its leadership with a quorum. It returns its commit index and the
-//!    cluster's time.
+//!    cluster time.
 //! 4. The node waits until it has applied that index. Its registry is fresh until `t0 + L`.
 //! 5. After a leader has applied a revocation, it asks every other node to confirm that it has also applied the
-//!    revocation. If a node does not answer, the leader waits until its last promise to that node has expired, plus a
+//!    revocation. If a node does not respond, the leader waits until its last promise to that node has expired, plus a
 //!    margin for clock drift.
-//! 6. A new leader does not know the promises of the old one. It assumes that all of them end `L` after its own
+//! 6. A new leader does not know its predecessor's promises. It assumes that all of them expire `L` after its own
 //!    election.
 //!
 //! `node/tests/revocation_model.rs` is a model checker that explores these steps exhaustively. To test the checker
 //! itself, bugs are deliberately added to the steps, and it must detect each of them.
 //!
-//! `t0` is earlier than `received`, so a node's freshness always ends before the leader's promise.
+//! `t0` is earlier than `received`, so a node's freshness always expires before the leader's promise does.
 //!
 //! **Invariant:** the promise of step 2 is recorded before the commit index of step 3 is read. Otherwise a revocation
 //! could be committed between the two, and be acknowledged without waiting for the node that got the older index.
@@ -47,13 +47,13 @@ use crate::{
 pub struct Freshness {
     /// When the registry becomes stale, in nanoseconds on the boot clock.
     until: AtomicU64,
-    /// When the lease of the leader's last answer expires, even if this node has not applied the answer's index yet. In
-    /// nanoseconds on the boot clock; 0 before the first request.
+    /// When the lease from the leader's last response expires, even if this node has not applied the index in that
+    /// response yet. In nanoseconds on the boot clock; 0 before the first request.
     answered_until: AtomicU64,
-    /// The cluster's time minus this node's boot clock, in milliseconds.
+    /// The cluster time minus this node's boot clock, in milliseconds.
     wall_offset: AtomicI64,
-    /// The last lease length of a leader that differed from this node's own, in nanoseconds. Stored so that each
-    /// difference is logged only once.
+    /// The most recent leader lease duration that differed from this node's own, in nanoseconds. Stored so that each
+    /// mismatch is logged only once.
     other_lease: AtomicU64,
     changed: watch::Sender<()>,
     /// Notified when a call waits for a fresh registry.
@@ -82,7 +82,7 @@ fn millis(time: Duration) -> i64 {
 }
 
 impl Freshness {
-    /// Step 4: makes the registry fresh until `t0 + lease`. The cluster's time was `leader_wall` at about `now`.
+    /// Step 4: makes the registry fresh until `t0 + lease`. The cluster time was `leader_wall` at about `now`.
     pub fn renew(&self, t0: Duration, lease: Duration, leader_wall: Timestamp, now: Duration) {
         self.wall_offset.store(leader_wall.0.saturating_sub(millis(now)), Ordering::Relaxed);
         self.until.fetch_max(nanos(t0 + lease), Ordering::Release);
@@ -104,7 +104,7 @@ impl Freshness {
         own.min(promised)
     }
 
-    /// Ends the freshness immediately, because the node was removed.
+    /// Marks the registry as stale immediately, because the node was removed.
     pub fn end(&self) {
         self.until.store(0, Ordering::Release);
     }
@@ -114,18 +114,17 @@ impl Freshness {
         nanos(now) < self.until.load(Ordering::Acquire)
     }
 
-    /// Returns for how long the registry has been stale at `now`, or zero if it is fresh.
+    /// Returns how long the registry has been stale at `now`, or zero if it is fresh.
     pub fn stale_for(&self, now: Duration) -> Duration {
         now.saturating_sub(Duration::from_nanos(self.until.load(Ordering::Acquire)))
     }
 
-    /// Records that the leader answered the request that was sent at `t0`. An error from the leader counts as an answer
-    /// too.
+    /// Records that the leader responded to the request sent at `t0`. Error responses also count.
     pub fn answered(&self, t0: Duration, lease: Duration) {
         self.answered_until.fetch_max(nanos(t0 + lease), Ordering::Relaxed);
     }
 
-    /// Returns how long ago the lease of the leader's last answer expired, or zero if it is valid. Unlike
+    /// Returns how long ago the lease from the leader's last response expired, or zero if it is still valid. Unlike
     /// [`Freshness::stale_for`], this does not include the time that this node needs to apply missed entries.
     pub fn unanswered_for(&self, now: Duration) -> Duration {
         let first = self.answered_until.compare_exchange(
@@ -137,8 +136,7 @@ impl Freshness {
         now.saturating_sub(Duration::from_nanos(first.err().unwrap_or(nanos(now))))
     }
 
-    /// Returns the cluster's time as far as this node knows it. It determines whether certificates and tokens have
-    /// expired.
+    /// Returns this node's estimate of the cluster time, which determines whether certificates and tokens have expired.
     pub fn leader_wall(&self, now: Duration) -> Timestamp {
         Timestamp(self.wall_offset.load(Ordering::Relaxed).saturating_add(millis(now)))
     }
@@ -149,7 +147,7 @@ impl Freshness {
     }
 }
 
-/// The promises of step 2 that this node, as leader, made to the other nodes.
+/// The promises that this node made to other nodes as leader (step 2).
 #[derive(Debug, Default)]
 pub struct Promises {
     state: Mutex<PromiseState>,
@@ -159,14 +157,14 @@ pub struct Promises {
 struct PromiseState {
     /// The term that the promises belong to.
     term: u64,
-    /// When this node first noticed that it leads in that term.
+    /// When this node first noticed that it was the leader for that term.
     since: Duration,
     until: BTreeMap<NodeId, Duration>,
 }
 
 impl Promises {
-    /// Step 6: records that this node noticed at `now` that it leads in `term`. Has no effect if the current or a later
-    /// term is already recorded.
+    /// Step 6: records that this node noticed at `now` that it is the leader for `term`. Has no effect if the current
+    /// or a later term is already recorded.
     pub fn lead(&self, term: u64, now: Duration) {
         let mut state = self.state.lock();
         if state.term < term {
@@ -181,12 +179,13 @@ impl Promises {
         *until = (*until).max(received + lease);
     }
 
-    /// Returns when this node first noticed that it leads in its term.
+    /// Returns when this node first noticed that it was the leader for its term.
     pub fn led_since(&self) -> Duration {
         self.state.lock().since
     }
 
-    /// Returns when all promises to `node`, of this leader and of earlier ones, have expired on every clock.
+    /// Returns the time by which all promises to `node`, from this or any earlier leader, will have expired on every
+    /// clock.
     pub fn over(&self, node: NodeId, lease: Duration) -> Duration {
         let state = self.state.lock();
         let own = state.until.get(&node).copied().unwrap_or_default();
@@ -219,7 +218,7 @@ mod tests {
         assert_eq!(freshness.stale_for(at(5_999)), Duration::ZERO);
         assert_eq!(freshness.stale_for(at(6_500)), at(500));
         assert_eq!(freshness.leader_wall(at(5_700)), Timestamp(1_000_500));
-        // An older answer that arrives later does not shorten the freshness.
+        // An older response that arrives out of order does not shorten the lease.
         freshness.renew(at(4_000), L, Timestamp(1_000_000), at(5_200));
         assert!(freshness.is_fresh(at(5_999)));
     }

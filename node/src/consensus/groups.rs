@@ -1,4 +1,4 @@
-//! The Raft groups of this node. The registry determines which groups are started, stopped and deleted.
+//! This node's Raft groups. The registry determines which groups are started, stopped and deleted.
 
 pub mod applied;
 pub mod committer;
@@ -58,7 +58,7 @@ const MARKER: &[u8] = b"group/";
 
 /// A Raft group on this node.
 pub struct Group {
-    /// The id of the group.
+    /// The group ID.
     pub id: GroupId,
     /// The openraft handle.
     pub raft: Raft,
@@ -66,14 +66,14 @@ pub struct Group {
     pub state: Arc<GroupState>,
     /// Linearizable reads of this group.
     pub reads: ReadRounds,
-    /// Sends delayed commit notices immediately, while this node leads.
+    /// Flushes delayed commit notices while this node is the leader.
     pub notices: CommitNotices,
     /// Whether the timers are stopped because the database is idle.
     pub(super) rest: Rest,
 }
 
 impl Group {
-    /// Returns the leader of the group, as far as this node knows it.
+    /// Returns the group's leader, as far as this node knows.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.raft.metrics().borrow_watched().current_leader.map(NodeId)
@@ -106,7 +106,7 @@ impl Group {
     }
 }
 
-/// The running groups of this node by id.
+/// The groups running on this node, by ID.
 #[derive(Default)]
 pub struct Groups {
     running: RwLock<BTreeMap<GroupId, Arc<Group>>>,
@@ -172,7 +172,7 @@ impl ClusterMachine {
         }
     }
 
-    /// Notifies the subscribers of the audit log.
+    /// Notifies audit log subscribers.
     fn announce_audit(&self) {
         let Some(consensus) = self.consensus.upgrade() else { return };
         let sequence = self.cluster.audit_sequence();
@@ -292,7 +292,7 @@ impl Consensus {
             enable_pre_vote: Some(true),
             // After a restart, a former leader must be elected again. If it were restored as the leader of its old
             // term, it would not know what was committed, and would serve stale reads. Entries that it sent before they
-            // were on its own disk would be lost, and it would reuse their log ids.
+            // were on its own disk would be lost, and it would reuse their log IDs.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
@@ -346,9 +346,9 @@ impl Consensus {
         self.store.write(marker, Durability::Synced)?;
         let group = self.start_group(id.into(), Arc::new(DatabaseMachine)).await?;
         // Every founding node initializes the group with the same voters, even if one of them has already been removed
-        // from the cluster. The others are a majority, and their leader removes it from the group. With different
-        // voters, a founding node could become the leader of a separate, empty group. openraft rejects this call if the
-        // group already has a log.
+        // from the cluster. The others are a majority, and their leader removes it from the group. If the voter sets
+        // differed, a founding node could become the leader of a separate, empty group. openraft rejects this call if
+        // the group already has a log.
         if !record.founding_node_ids.contains(&self.node_id().0) {
             return Ok(());
         }
@@ -373,8 +373,8 @@ impl Consensus {
             if let Err(e) = running.raft.shutdown().await {
                 tracing::warn!(database = %id, error = %e, "database group did not shut down cleanly");
             }
-            // Wait for tasks that still apply entries. They hold a reference to the state. Without the key of the
-            // group, they would fail and stop the node.
+            // Wait for tasks that are still applying entries and hold a reference to the state. Without the group's
+            // key, they would fail and stop the node.
             let patience = Instant::now() + Duration::from_secs(5);
             while Arc::strong_count(&running.state) > 1 && Instant::now() < patience {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -382,9 +382,9 @@ impl Consensus {
         }
         // Also wait for the entries and votes that openraft queued before it stopped. It does not queue new ones.
         self.committer.drained().await.map_err(|error| Error::Stopped(error.to_string()))?;
-        // This synced write also makes the deletion in the registry durable, which is an earlier, unsynced write in the
-        // same write-ahead log. Otherwise a power failure could undo the deletion after the key is destroyed, and the
-        // node would restart with a database that it cannot open.
+        // This synced write also makes the registry deletion durable, because that was an earlier, unsynced write in
+        // the same write-ahead log. Otherwise a power failure could undo the deletion after the key is destroyed, and
+        // the node would restart with a database that it cannot open.
         let mut marker = Batch::default();
         marker.put(NODE_SPACE, marker_key(id), Vec::new());
         self.store.write(marker, Durability::Synced)?;

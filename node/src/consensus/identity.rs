@@ -1,4 +1,4 @@
-//! The identity of this node: a record in the data folder. It survives restarts, but not the loss of the folder.
+//! This node's identity: a record in the data folder. It survives restarts, but not the loss of the folder.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::{
     storage::{self, Batch, Durability, Space, Store, Table},
 };
 
-/// The storage space of the node's own records.
+/// The keyspace for the node's own records.
 pub const NODE_SPACE: Space = Space { table: Table::Node, group: GroupId::CLUSTER, generation: 0 };
 
 const IDENTITY_KEY: &[u8] = b"identity";
 
-/// The identity of this node.
+/// This node's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Empty while the node is passive.
@@ -25,21 +25,19 @@ pub struct Identity {
     pub node_id: NodeId,
     /// Random bytes that identify this data folder.
     pub incarnation: Incarnation,
-    /// The members at the time when this node became a member. Used until the registry is available.
+    /// The members at the time this node joined. Used until the registry is available.
     pub peers: BTreeMap<NodeId, Member>,
 }
 
 impl Identity {
-    /// Reads the record of the data folder, or creates one with a new incarnation if the folder is empty.
+    /// Reads the record from the data folder, or creates one with a new incarnation if the folder is empty.
     ///
     /// # Errors
     /// Storage errors, or a malformed record.
     pub fn load_or_make(store: &dyn Store) -> storage::Result<Self> {
         if let Some(bytes) = store.get(NODE_SPACE, IDENTITY_KEY)? {
             return Self::decode(&bytes).ok_or_else(|| {
-                storage::Error::Folder(
-                    "the identity record of the data folder is damaged".to_owned(),
-                )
+                storage::Error::Folder("the data folder's identity record is damaged".to_owned())
             });
         }
         let bytes: [u8; 16] = rand::random();
@@ -87,7 +85,7 @@ impl Identity {
         !self.cluster_id.is_empty()
     }
 
-    /// Returns the Hello with which this node introduces itself to peers.
+    /// Returns the Hello that this node sends to its peers.
     #[must_use]
     pub fn hello(&self, age: log::FolderAge) -> peer::Hello {
         peer::Hello {

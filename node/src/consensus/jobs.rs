@@ -1,11 +1,11 @@
-//! The background jobs of a member.
+//! A member's background jobs.
 
 use super::Consensus;
 use crate::jobs::{AtEnd, Job};
 
 macro_rules! jobs {
     ($($name:literal $when:literal $run:ident;)*) => {
-        /// The background jobs of a member. They start when the node becomes a member.
+        /// A member's background jobs. They start when the node becomes a member.
         pub const JOBS: &[Job<Consensus>] = &[$(Job {
             name: $name,
             when: $when,

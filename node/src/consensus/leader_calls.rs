@@ -1,4 +1,4 @@
-//! Calls that only the leader of a group can answer: promoting and demoting voters, and transferring leadership.
+//! Calls that only the leader of a group can serve: promoting and demoting voters, and transferring leadership.
 //!
 //! Any node accepts such a call and forwards it to the leader with the caller's thumbprint. As with every forwarded
 //! call, the leader authorizes the caller again with its own fresh registry. It records the call in the audit log
@@ -23,7 +23,7 @@ impl Consensus {
     /// in the audit log first.
     ///
     /// # Errors
-    /// The refusal of the leader; [`Error::NoLeader`] or [`Error::NotLeader`] if no leader was found before the
+    /// A refusal from the leader; [`Error::NoLeader`] or [`Error::NotLeader`] if no leader was found before the
     /// deadline; [`Error::Timeout`] if the action may have been performed.
     pub async fn ask_leader(
         &self,
@@ -35,7 +35,7 @@ impl Consensus {
     ) -> Result<(), Error> {
         let request_id = request_id.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
         let call = LeaderCall { group: group.0, action: Some(action), request_id };
-        // Once an attempt was sent, the action may have been performed, even if a later attempt fails.
+        // Once an attempt has been sent, the action may have been performed, even if a later attempt fails.
         let mut sent = false;
         loop {
             let sent_before = sent;
@@ -100,7 +100,7 @@ impl Consensus {
         self.lead_here(&permit, from, call, deadline).await
     }
 
-    /// Records the call in the audit log and then performs it, if this node leads. `permit` is the result of
+    /// Records the call in the audit log and then performs it, if this node is the leader. `permit` is the result of
     /// authorizing the client on this node. `from` is the node that received the call from the client.
     async fn lead_here(
         &self,
@@ -146,7 +146,7 @@ impl Consensus {
         let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
         let proposal = Proposal {
             group: GroupId::CLUSTER.0,
-            // A new id for each call: a repeated action is performed again and recorded again.
+            // A new ID for each call: a repeated action is performed again and recorded again.
             request_id: RequestId::random().as_bytes().to_vec(),
             registry_revision: permit.revision(),
             command: Some(proposal::Command::Cluster(command)),

@@ -14,7 +14,7 @@ use crate::{
     jobs::{AtEnd, Jobs},
 };
 
-/// Longest time that a graceful shutdown waits for other nodes to take over the groups.
+/// How long a graceful shutdown waits for other nodes to take over the groups.
 const HAND_OVER: Duration = Duration::from_secs(3);
 
 impl Consensus {
@@ -99,8 +99,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Refuses the data folder of another node. Otherwise two nodes whose folders and master keys were swapped would
-    /// run under each other's node id, with the wrong certificate and address.
+    /// Refuses a data folder that belongs to a different node. Otherwise two nodes whose folders and master keys were
+    /// swapped would run under each other's node ID, with the wrong certificate and address.
     pub(in crate::consensus) fn check_name(&self) -> Result<(), Error> {
         let (id, configured) = (self.node_id(), &self.config.node.name);
         match self.registry().node(id) {
@@ -116,7 +116,7 @@ impl Consensus {
         }
     }
 
-    /// Transfers the leadership of all groups from this node, then stops the groups.
+    /// Transfers leadership of all groups away from this node, then stops the groups.
     pub async fn shutdown(&self) {
         self.write_last_denials().await;
         let groups = self.groups.all();
@@ -131,8 +131,8 @@ impl Consensus {
     }
 }
 
-/// Begins a session of the data folder (steps 1 and 5 of `folder_age`). Fails if a peer has already proved that the
-/// folder is an older copy.
+/// Begins a data folder session (steps 1 and 5 of `folder_age`). Fails if a peer has already proved that the folder is
+/// an older copy.
 fn begin_session(parts: &Parts) -> Result<Ages, Error> {
     let expected = parts.expected.as_ref();
     if let Some(why) = expected.map(|expected| &expected.refused).filter(|why| !why.is_empty()) {
@@ -143,7 +143,7 @@ fn begin_session(parts: &Parts) -> Result<Ages, Error> {
     parts.sentinel.begin_session(age.clone())?;
     let (sentinel, on_fatal) = (parts.sentinel.clone(), parts.on_fatal.clone());
     let ages = Ages::load(parts.store.as_ref(), age, move |why| {
-        // The process ends even if the sentinel cannot store the reason.
+        // The process exits even if the sentinel cannot store the reason.
         if let Err(error) = sentinel.refuse(&why) {
             tracing::error!(%error, "failed to record in the sentinel why this data folder was rejected");
         }

@@ -1,13 +1,13 @@
-//! Forms and joins clusters, and changes the members of groups (`voters`).
+//! Forms and joins clusters, and changes group membership (`voters`).
 //!
 //! A node with an empty data folder is passive. It becomes a member in one of three ways:
-//! 1. `bootstrap`, over the admin socket: creates a cluster of one node. The certificate of the first Cluster Admin is
+//! 1. `bootstrap`, over the admin socket: creates a single-node cluster. The certificate of the first Cluster Admin is
 //!    passed with this call.
 //! 2. A formation file: creates a cluster with all its nodes at once. Each node probes all others first. If another
-//!    node already belongs to the cluster, the empty data folder of this node was wiped, and this node stays passive.
-//!    The node with the lowest id initializes the cluster group with all nodes in the first membership, so that no node
-//!    ever leads alone.
-//! 3. `join`, with a token of a running cluster: the cluster assigns a new node id.
+//!    node already belongs to the cluster, this node's data folder must have been wiped, so it stays passive. The node
+//!    with the lowest ID initializes the cluster group with all nodes in the first membership, so that no node ever
+//!    leads alone.
+//! 3. `join`, with a token from a running cluster: the cluster assigns a new node ID.
 
 pub(super) mod voters;
 
@@ -37,10 +37,9 @@ use crate::{
     names::{GroupId, Incarnation, NodeId, RequestId, Thumbprint},
 };
 
-/// Interval between two probes of the other nodes before the formation.
+/// How often the other nodes are probed before cluster formation.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
-/// Longest wait for a membership change. After this timeout, the change itself continues, and its result is checked
-/// later.
+/// How long to wait for a membership change. After a timeout, the change continues and its result is checked later.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Consensus {
@@ -182,9 +181,9 @@ impl Consensus {
         });
     }
 
-    /// Initializes the cluster group with all founders as voters, if this node is the founder with the lowest id.
-    /// openraft refuses a second initialization. Called at every start, because a crash may have interrupted the first
-    /// attempt.
+    /// Initializes the cluster group with all founders as voters, if this node is the founder with the lowest ID.
+    /// openraft refuses a second initialization. Called at every startup, because a crash may have interrupted the
+    /// first attempt.
     pub(super) async fn initialize_if_first(&self) -> Result<(), Error> {
         let identity = self.identity();
         let founder = identity.peers.keys().next() == Some(&identity.node_id);
@@ -261,7 +260,7 @@ impl Consensus {
     /// Joins a running cluster. This node must be passive.
     ///
     /// # Errors
-    /// `ALREADY_FORMED`; `JOIN_REFUSED` if the address cannot be reached; `JOIN_TOKEN_REFUSED` and other refusals of
+    /// `ALREADY_FORMED`; `JOIN_REFUSED` if the address cannot be reached; `JOIN_TOKEN_REFUSED` and other refusals from
     /// the cluster; [`Error::NoLeader`] if the cluster is unavailable; [`Error::Timeout`].
     pub async fn join(
         &self,
@@ -323,13 +322,13 @@ impl Consensus {
     }
 }
 
-/// The result of probing the nodes of a formation file.
+/// The result of probing the nodes in a formation file.
 enum Probed {
-    /// These nodes did not answer.
+    /// These nodes did not respond.
     Waiting(Vec<String>),
-    /// The named node already belongs to the cluster, which knows this node with a different data folder.
+    /// The named node already belongs to the cluster, which has a different data folder on record for this node.
     Wiped(String),
-    /// All nodes answered.
+    /// All nodes responded.
     Ready(BTreeMap<NodeId, Member>),
 }
 
@@ -360,8 +359,8 @@ pub(super) fn administrator_command(der: Vec<u8>, name: String) -> PutCertificat
     }
 }
 
-/// Returns the request id for a join. It is the same for each retry with the same token and data folder, so that a node
-/// whose answer was lost gets the same answer again.
+/// Returns the request ID for a join. It is the same for each retry with the same token and data folder, so that a node
+/// whose response was lost gets the same response again.
 pub(super) fn join_request_id(token: &str, incarnation: Incarnation) -> String {
     use sha2::{Digest as _, Sha256};
     let digest = Sha256::new().chain_update(token).chain_update(incarnation.as_bytes()).finalize();

@@ -1,27 +1,27 @@
 //! Raft groups. Only this module uses openraft.
 //!
-//! The `cluster` group spans all nodes and holds the registry. Each database has a group of its own on the nodes that
-//! its record names. All groups of a node share one store, one committer (one fsync serves many groups) and one channel
-//! to each peer.
+//! The `cluster` group spans all nodes and holds the registry. Each database has a group of its own on the nodes listed
+//! in its record. All groups of a node share one store, one committer (one fsync serves many groups) and one channel to
+//! each peer.
 //!
 //! | file | content |
 //! | --- | --- |
 //! | `lifecycle`, `jobs` | starts and stops the groups; the background jobs of a member |
 //! | `membership`, `duties` | forming, joining and leaving a cluster; reactions to registry changes |
 //! | `proposals` | turns authorized commands into log entries, on this node or on the leader |
-//! | `reads` | reads of databases, on this node or on a node that holds them |
-//! | `leader_calls` | calls that only the leader of a group can answer |
+//! | `reads` | database reads, on this node or on a node that holds them |
+//! | `leader_calls` | calls that only the leader of a group can serve |
 //! | `own_commands` | commands that a node proposes on its own behalf |
-//! | `audit` | reading the audit log, signing checkpoints of it, and recording denials in it |
+//! | `audit` | reading the audit log, signing checkpoints, and recording denials |
 //! | `freshness` | strict revocation: how old a registry may be, and which nodes a revocation waits for |
 //! | `handover` | transfers leadership away from slow or isolated nodes |
 //! | `disk_space` | full disks: which writes are refused, and which node leads instead |
 //! | `peers`, `peer_calls` | the client side and the server side of calls between nodes |
 //! | `groups` | Raft groups: log, committer, state machine, snapshots, network |
 //! | `status` | the status of nodes and groups, for display |
-//! | `identity`, `types`, `error` | the identity of this node; openraft's types as protobuf; errors |
+//! | `identity`, `types`, `error` | this node's identity; openraft's types as protobuf; errors |
 //!
-//! **Invariant:** nothing enters a log without a [`Permit`](crate::authz::Permit) of its author, and a forwarded
+//! **Invariant:** nothing enters a log without a [`Permit`](crate::authz::Permit) for its author, and a forwarded
 //! command contains the thumbprint of its author, never that of the node that forwards it.
 
 pub mod audit;
@@ -82,7 +82,7 @@ pub struct Parts {
     pub formation: Option<Formation>,
     /// The encrypted store.
     pub store: Arc<dyn Store>,
-    /// The free space of the store's file system.
+    /// The free space on the store's file system.
     pub room: Arc<Room>,
     /// The node's certificate and key.
     pub tls: Arc<CurrentIdentity>,
@@ -100,7 +100,7 @@ pub struct Parts {
 /// The state of this node in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// The node belongs to no cluster. The text contains the reason and what to do.
+    /// The node is not part of a cluster. The message explains why and what to do.
     Passive(String),
     /// The node is a member, but does not have the registry of its cluster yet.
     Joining,
@@ -110,14 +110,14 @@ pub enum State {
     Removed,
 }
 
-/// The Raft groups of this node, and the operations on them.
+/// This node's Raft groups, and the operations on them.
 pub struct Consensus {
     config: Arc<Config>,
     formation: Option<Formation>,
     store: Arc<dyn Store>,
     room: Arc<Room>,
     full_disks: disk_space::FullDisks,
-    /// The followers that get freshness answers too late while this node leads the cluster group.
+    /// The followers that get freshness responses too late while this node leads the cluster group.
     late_answers: handover::late_leaders::LateAnswers,
     last_appends: groups::lost_leaders::LastAppends,
     presence: groups::idle::Presence,
@@ -139,7 +139,7 @@ pub struct Consensus {
     audit_changes: watch::Sender<u64>,
     denials: audit::denials::Denials,
     ineffective: proposals::ineffective::IneffectiveCommands,
-    /// The last checkpoint of the audit log that is stored in the sentinel.
+    /// The last audit log checkpoint that is stored in the sentinel.
     noted_checkpoint: parking_lot::Mutex<Option<audit::Noted>>,
     introductions: Introductions,
     /// Nodes that this leader added as learners and will promote to voters.
@@ -147,17 +147,17 @@ pub struct Consensus {
     /// Held while this node becomes a member.
     becoming: tokio::sync::Mutex<()>,
     last_stamp: AtomicI64,
-    /// The clocks of the members, from which the leader computes the cluster's time.
+    /// The clocks of the members, from which the leader computes the cluster time.
     cluster_time: freshness::cluster_time::ClusterTime,
     jobs: Jobs,
     this: Weak<Self>,
 }
 
-/// A fresh registry and the current time, for the authorization of a call.
+/// A fresh registry and the current time, for authorizing a call.
 pub struct Fresh {
     /// The registry.
     pub registry: Arc<Registry>,
-    /// The cluster's time, as announced by the leader.
+    /// The cluster time, as announced by the leader.
     pub at: Timestamp,
 }
 
@@ -168,8 +168,7 @@ impl Consensus {
         self.state.subscribe()
     }
 
-    /// Returns the registry of this node, which may be stale. For display only: authorization uses
-    /// [`Consensus::fresh`].
+    /// Returns this node's registry, which may be stale. For display only: authorization uses [`Consensus::fresh`].
     #[must_use]
     pub fn registry(&self) -> Arc<Registry> {
         self.cluster.registry()
@@ -181,13 +180,13 @@ impl Consensus {
         self.registry_changes.subscribe()
     }
 
-    /// Returns the identity of this node.
+    /// Returns this node's identity.
     #[must_use]
     pub fn identity(&self) -> Arc<Identity> {
         self.identity.load_full()
     }
 
-    /// Returns this node's id, or 0 while it is passive.
+    /// Returns this node's ID, or 0 while it is passive.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.identity.load().node_id
@@ -199,7 +198,7 @@ impl Consensus {
         self.tls.load().thumbprint()
     }
 
-    /// Returns the certificate and key of this node.
+    /// Returns this node's certificate and key.
     #[must_use]
     pub fn tls(&self) -> Arc<TlsIdentity> {
         self.tls.load()
@@ -211,17 +210,16 @@ impl Consensus {
         self.freshness.is_fresh(self.clock.boot())
     }
 
-    /// Returns the registry for the authorization of a call. It is at least as new as every acknowledged revocation.
+    /// Returns the registry for authorizing a call. It is at least as new as every acknowledged revocation.
     ///
     /// # Errors
-    /// [`Error::NotMember`] if this node belongs to no cluster; [`Error::Stale`] or [`Error::StaleOnFullDisk`] if the
-    /// registry was not confirmed in time.
+    /// [`Error::NotMember`] if this node does not belong to a cluster; [`Error::Stale`] or [`Error::StaleOnFullDisk`]
+    /// if the registry was not confirmed in time.
     pub async fn fresh(&self, deadline: Instant) -> Result<Fresh, Error> {
         if let State::Passive(why) = &*self.state.borrow() {
             return Err(Error::NotMember(why.clone()));
         }
-        // Futures that are rarely awaited are boxed, here and below, so that they do not enlarge the future of every
-        // call.
+        // Futures that are rarely awaited are boxed, here and below, so that they do not enlarge every call's future.
         if self.lease().is_zero() {
             Box::pin(self.renew_freshness()).await?;
             return Ok(self.fresh_now());
@@ -238,7 +236,7 @@ impl Consensus {
         Fresh { registry, at: self.freshness.leader_wall(self.clock.boot()) }
     }
 
-    /// Returns the cluster's time, which determines expiry. Only valid while this node leads the cluster group.
+    /// Returns the cluster time, which determines expiry. Only valid while this node leads the cluster group.
     fn time_as_leader(&self) -> freshness::cluster_time::Moment {
         if self.config.authorization.log_time_floor
             && let Ok(group) = self.group(GroupId::CLUSTER)
@@ -250,10 +248,10 @@ impl Consensus {
         self.cluster_time.now(self.clock.wall(), self.clock.boot(), members)
     }
 
-    /// Returns the result of [`Self::time_as_leader`] if the leader may already announce it to other nodes.
+    /// Returns the result of [`Self::time_as_leader`] if the leader is ready to announce it to other nodes.
     ///
     /// # Errors
-    /// [`Error::Stale`] for a short time after all nodes were restarted, while the time may depend on a single wrong
+    /// [`Error::Stale`] for a short time after a full cluster restart, while the time may depend on a single wrong
     /// clock.
     fn time_to_tell(&self) -> Result<freshness::cluster_time::Moment, Error> {
         let moment = self.time_as_leader();
@@ -261,8 +259,8 @@ impl Consensus {
         told.then_some(moment).ok_or(Error::Stale)
     }
 
-    /// Returns the cluster's time as far as this node knows it, even if the registry is stale. Before the first answer
-    /// of a leader, the result is close to the Unix epoch.
+    /// Returns this node's estimate of the cluster time, even if the registry is stale. Until a leader first responds,
+    /// the result is close to the Unix epoch.
     #[must_use]
     pub fn leader_time(&self) -> Timestamp {
         self.freshness.leader_wall(self.clock.boot())
@@ -287,7 +285,7 @@ impl Consensus {
         })
     }
 
-    /// Returns the lease L: how long a registry stays fresh after its confirmation.
+    /// Returns the lease L: how long a registry stays fresh after it is confirmed.
     fn lease(&self) -> Duration {
         Duration::from_millis(self.config.authorization.freshness_ms)
     }

@@ -1,5 +1,4 @@
-//! The server side of calls between nodes: which peers are admitted, and how each call of the peer protocol is
-//! answered.
+//! The server side of calls between nodes: which peers are admitted, and how each peer call is handled.
 
 use std::{
     sync::Arc,
@@ -143,8 +142,8 @@ impl PeerHandler for Peers {
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest) {
         let Some(member) = self.0.known_member(from) else { return };
         if let Err(seen) = self.0.ages.hear(from, &member.incarnation, request.age.as_ref()) {
-            // A slow channel can deliver an outdated age late, so this does not prove a rollback. The age in the next
-            // Hello decides.
+            // A slow channel can deliver an outdated age, so this does not prove a rollback. The age in the next Hello
+            // is authoritative.
             tracing::debug!(peer = %from, %seen, "a peer reported an outdated data folder age");
         }
     }
@@ -185,9 +184,9 @@ impl PeerHandler for Peers {
 }
 
 impl Consensus {
-    /// Checks the certificate and the Hello of a peer. Returns the node id of the peer.
+    /// Checks a peer's certificate and Hello, and returns its node ID.
     ///
-    /// Refuses removed nodes, nodes of other clusters, and data folders that were wiped or rolled back.
+    /// Refuses removed nodes, nodes from other clusters, and data folders that were wiped or rolled back.
     fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefused> {
         let identity = self.identity();
         if !identity.is_member() {
@@ -317,8 +316,8 @@ impl Consensus {
         }
     }
 
-    /// Tells a node with an empty data folder whether the cluster is already formed. Before the formation, every node
-    /// in the formation file gets an answer. Afterwards only members get one, because a node in the file may have been
+    /// Tells a node with an empty data folder whether the cluster is already formed. Before formation, every node in
+    /// the formation file gets a response. Afterwards only members get one, because a node in the file may have been
     /// removed.
     fn answer_probe(
         &self,

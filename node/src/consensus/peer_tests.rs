@@ -1,5 +1,5 @@
-//! Tests of the peer protocol between two nodes, over real TLS on the loopback interface: which peers are admitted, in
-//! which order calls are answered, and what ends a channel.
+//! Tests for the peer protocol between two nodes, over real TLS on the loopback interface: which peers are admitted,
+//! the order of responses, and what closes a channel.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::wildcard_enum_match_arm)]
 
@@ -65,7 +65,7 @@ use crate::{
 };
 
 const CLUSTER: &str = "2f5e0d57-4d31-4c5a-9a8f-0e6f4c1f7a10";
-/// A group whose read index is never answered.
+/// A group that never responds to read index requests.
 const SILENT: u64 = 999;
 const SOON: Duration = Duration::from_secs(10);
 
@@ -213,7 +213,7 @@ impl PeerHandler for Fake {
     }
 }
 
-/// A peer listener. Dropping it ends every connection.
+/// A peer listener. Dropping it closes every connection.
 pub(super) struct Listener {
     pub(super) address: SocketAddr,
     accepting: AbortHandle,
@@ -302,7 +302,7 @@ impl Pair {
         self.channels.peer(NodeId(2)).unwrap()
     }
 
-    /// Opens a stream with the identity `tls`, and sends `frames` without waiting for answers.
+    /// Opens a stream with the identity `tls`, and sends `frames` without waiting for responses.
     async fn stream(
         &self,
         tls: TlsIdentity,
@@ -776,8 +776,8 @@ pub(super) async fn until(mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A member that answers the first append immediately. After that, it collects `batch` appends and answers the last one
-/// first. It reports conflicts at the indexes in `conflicts`.
+/// A member that responds to the first append immediately. After that, it collects `batch` appends and responds to the
+/// last one first. It reports conflicts at the indexes in `conflicts`.
 struct LastFirst {
     hello: Hello,
     batch: usize,
@@ -787,7 +787,7 @@ struct LastFirst {
     taken: Arc<AtomicUsize>,
 }
 
-/// A value of `batch` with which no append is ever answered.
+/// A `batch` value that makes the member never respond to appends.
 const NEVER: usize = usize::MAX;
 
 #[tonic::async_trait]
@@ -859,7 +859,7 @@ fn raft_append(index: u64) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// Returns a member that answers like [`LastFirst`], and the number of appends that it has received.
+/// Returns a member that responds like [`LastFirst`], and the number of appends that it has received.
 async fn last_first(
     batch: usize,
     conflicts: &[u64],
@@ -881,7 +881,7 @@ async fn last_first(
     (pair, listener, taken)
 }
 
-/// Returns the network to node 2. Each answer to an append must arrive within `append_timeout` after the previous one.
+/// Returns the network to node 2. Each append response must arrive within `append_timeout` of the previous one.
 async fn network(pair: &Pair, append_timeout: Duration) -> Network {
     let network = GroupNetwork::new(pair.channels.clone(), GroupId(5), SnapshotsSent::default());
     network.with_append_timeout(append_timeout).new_client(2, &Member::default()).await
@@ -918,7 +918,7 @@ async fn slow_member_gets_enough_time_and_no_duplicate_appends() {
 async fn a_conflict_ends_the_pipeline_where_it_happened() {
     let (pair, _listener, _) = last_first(8, &[5], Duration::ZERO).await;
     let mut network = network(&pair, SHORT).await;
-    // A leader's input stays open. This must not delay the answers.
+    // A leader's input stays open. This must not delay the responses.
     let input = stream::iter((1..=9).map(raft_append)).chain(stream::pending());
     let option = RPCOption::new(Duration::from_millis(150));
     let answers = network.stream_append(input, option).await.unwrap();

@@ -1,4 +1,4 @@
-//! Reads of databases. A node that does not hold the database forwards them to one that does.
+//! Database reads. A node that does not hold the database forwards them to one that does.
 
 use std::{pin::pin, time::Instant};
 
@@ -16,10 +16,10 @@ use crate::{
 };
 
 impl Consensus {
-    /// Answers a read on this node, or forwards it to a node that holds the database.
+    /// Serves a read on this node, or forwards it to a node that holds the database.
     ///
     /// # Errors
-    /// The refusal of the read, or an availability error such as [`Error::NoLeader`].
+    /// A refusal, or an availability error such as [`Error::NoLeader`].
     pub async fn read(
         &self,
         permit: &DatabasePermit,
@@ -29,7 +29,7 @@ impl Consensus {
         let group = self.groups.find(GroupId::from(permit.database()));
         let work = pin!(async {
             match group {
-                // This replica may lag behind because its disk is full. A node with free space answers instead.
+                // This replica may lag behind because its disk is full. A node with free space serves the read instead.
                 Some(group) if self.is_full() && !group.is_leader() && !read.stale_ok() => {
                     Box::pin(self.read_there(permit, read, deadline)).await
                 }

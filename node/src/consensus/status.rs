@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Consensus {
-    /// Returns the status of every node in the registry, with its groups. A node that does not answer is marked as
+    /// Returns the status of every node in the registry, with its groups. A node that does not respond is marked as
     /// unreachable.
     pub async fn status_all(&self) -> Vec<NodeStatus> {
         let registry = self.registry();
@@ -36,7 +36,7 @@ impl Consensus {
         NodeStatus { node: self.node(id), ..NodeStatus::default() }
     }
 
-    /// Returns the status of this node, with its groups.
+    /// Returns this node's status, with its groups.
     #[must_use]
     pub fn status_local(&self) -> NodeStatus {
         NodeStatus {

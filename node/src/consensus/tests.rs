@@ -1,4 +1,4 @@
-//! Tests of one group on several nodes in one process, with real TLS, channels, logs, states and snapshots.
+//! Tests for one group on several nodes in one process, with real TLS, channels, logs, states and snapshots.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -53,7 +53,7 @@ impl Watermarks for Unwatched {
     }
 }
 
-/// A state machine that stores the request id of each command under its index.
+/// A state machine that stores the request ID of each command under its index.
 struct Keeping;
 
 impl Machine for Keeping {
@@ -177,13 +177,13 @@ async fn leader<'n>(nodes: &[&'n Node]) -> &'n Node {
     found.unwrap()
 }
 
-/// Writes each number, with retries until it is accepted. A new leader refuses writes for some milliseconds.
+/// Writes each number, retrying until it is accepted. A new leader refuses writes for a few milliseconds.
 async fn write(nodes: &[&Node], numbers: std::ops::Range<u64>) {
     join_all(numbers.map(|number| async move {
         for _ in 0..200 {
             let leader = leader(nodes).await;
             if let Ok(written) = leader.raft.client_write(command(number)).await {
-                // The answer arrives before the state is written.
+                // The response arrives before the state is written.
                 until(|| leader.state.applied().0 >= written.log_id.index).await;
                 return;
             }
@@ -372,6 +372,6 @@ async fn a_late_node_catches_up_by_snapshot() {
     let all: Vec<_> = nodes.iter().collect();
     write(&all, 300..310).await;
     agree(&all).await;
-    // The state came by snapshot. openraft's metrics show it a little later, so wait for them.
+    // The state arrived in a snapshot. openraft's metrics show it a little later, so wait for them.
     until(|| late.raft.metrics().borrow_watched().snapshot.is_some()).await;
 }

@@ -1,7 +1,7 @@
-//! The types that openraft is configured with, and their conversion from and to protobuf.
+//! The types that openraft is configured with, and their conversion to and from protobuf.
 //!
 //! openraft's serde types are not a wire format. Everything that is sent to another process or written to disk is a
-//! message of `rookery.log.v1` or `rookery.peer.v1`, and everything that is read back is validated here.
+//! `rookery.log.v1` or `rookery.peer.v1` message, and everything that is read back is validated here.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -30,12 +30,12 @@ pub type Entry = alias::EntryOf<Types>;
 pub type StoredMembership = alias::StoredMembershipOf<Types>;
 /// Voters and learners.
 pub type Membership = openraft::Membership<u64, Member>;
-/// The metrics of a group at one moment.
+/// A point-in-time copy of a group's metrics.
 pub type Metrics = openraft::RaftMetrics<Types>;
 /// The log position and membership that a snapshot covers.
 pub type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 
-/// Returns whether a follower answered its leader's heartbeats within the last `time`. Only the leader has this
+/// Returns whether a follower acknowledged its leader's heartbeats within the last `time`. Only the leader has this
 /// information. On other nodes, the result is always false.
 pub fn answered_within(metrics: &Metrics, node: u64, time: Duration) -> bool {
     let last = metrics.heartbeat.as_ref().and_then(|all| all.get(&node).copied().flatten());
@@ -58,7 +58,7 @@ impl fmt::Display for CommandBytes {
     }
 }
 
-/// The reply of the state machine to a command; `None` for blank and membership entries.
+/// The state machine's reply to a command; `None` for blank and membership entries.
 #[derive(Clone, Default)]
 pub struct Outcome(pub Option<Box<log::Applied>>);
 
@@ -163,8 +163,8 @@ pub fn entry_to(entry: &Entry) -> log::Entry {
 pub fn entry_from(entry: log::Entry) -> Result<Entry, Malformed> {
     use log::entry::Payload;
     let log_id =
-        entry.log_id.as_ref().map(log_id_from).ok_or(Malformed("entry without position"))?;
-    let payload = match entry.payload.ok_or(Malformed("entry without payload"))? {
+        entry.log_id.as_ref().map(log_id_from).ok_or(Malformed("the log entry has no position"))?;
+    let payload = match entry.payload.ok_or(Malformed("the log entry has no payload"))? {
         Payload::Blank(log::Blank {}) => openraft::EntryPayload::Blank,
         Payload::Command(bytes) => openraft::EntryPayload::Normal(CommandBytes(bytes)),
         Payload::Membership(membership) => {
@@ -291,7 +291,11 @@ pub fn append_from(
     append: peer::AppendRequest,
 ) -> Result<openraft::raft::AppendEntriesRequest<Types>, Malformed> {
     Ok(openraft::raft::AppendEntriesRequest {
-        vote: append.vote.as_ref().map(vote_from).ok_or(Malformed("append without vote"))?,
+        vote: append
+            .vote
+            .as_ref()
+            .map(vote_from)
+            .ok_or(Malformed("the append request has no vote"))?,
         prev_log_id: append.previous.as_ref().map(log_id_from),
         leader_commit: append.committed.as_ref().map(log_id_from),
         entries: append.entries.into_iter().map(entry_from).collect::<Result<_, _>>()?,

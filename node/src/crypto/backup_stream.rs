@@ -1,9 +1,9 @@
-//! The format of encrypted backups: a stream of chunks. Each chunk is authenticated together with its position, and the
+//! The encrypted backup format: a stream of chunks. Each chunk is authenticated together with its position, and the
 //! last chunk is marked.
 //!
 //! ```text
 //! stream = header (149) ‖ chunk 0 ‖ chunk 1 ‖ … ‖ last chunk                              integers are big endian
-//! header = "ROOKERYB" (8) ‖ version 1 (1) ‖ key id (8) ‖ database (8) ‖ chain (16) ‖ sequence (8) ‖ previous (32)
+//! header = "ROOKERYB" (8) ‖ version 1 (1) ‖ key ID (8) ‖ database (8) ‖ chain (16) ‖ sequence (8) ‖ previous (32)
 //!          ‖ chunk bytes (4) ‖ salt (32) ‖ check (32)
 //! chunk  = ciphertext (chunk bytes; 0 to chunk bytes in the last chunk) ‖ tag (16)
 //! nonce  = zeros (15) ‖ number of the chunk (8) ‖ 1 for the last chunk, else 0 (1)
@@ -11,20 +11,20 @@
 //!
 //! The cipher is XChaCha20-Poly1305 in the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015: online
 //! authenticated encryption), which detects reordering, truncation and appended data. HKDF-SHA256 (RFC 5869) derives
-//! two keys from the backup key and the salt. The `info` input of HKDF selects the key:
+//! two keys from the backup key and the salt. HKDF's `info` input selects the key:
 //! - `"rookery backup v1 chunks" ‖ header without check`: the key that encrypts the chunks. If any bit of the header
 //!   was changed, no chunk can be decrypted.
 //! - `"rookery backup v1 check" ‖ header without check`: the `check` field, which authenticates the header before any
-//!   chunk is read. It also guarantees that only one key can open the stream (key commitment). The tags of this cipher
-//!   alone do not guarantee that.
+//!   chunk is read. It also guarantees that only one key can open the stream (key commitment). The cipher's tags alone
+//!   do not guarantee that.
 //!
 //! Each stream has its own keys, because its salt has 256 random bits. Nonces can therefore be counters.
 //!
 //! A chain consists of a full backup (sequence 0) and its incremental backups (sequence 1, 2, …). Each header contains
-//! the id of the chain, the sequence, and in `previous` the `check` field of the preceding backup (zeros in a full
-//! backup). The reader therefore refuses an incremental backup of another chain or database, and one that follows
-//! another attempt at the preceding backup. [`Expected::After`] requires a [`WholeBackup`], which exists only for a
-//! backup that was completely written or read.
+//! the chain ID and the sequence number. Its `previous` field holds the preceding backup's `check` field (zeros in a
+//! full backup). The reader therefore refuses an incremental backup from a different chain or database, and one that
+//! follows a different attempt at the preceding backup. [`Expected::After`] requires a [`WholeBackup`], which exists
+//! only for a backup that was completely written or read.
 //!
 //! The header is not encrypted, and the size of the stream reveals the length of the content.
 
@@ -60,15 +60,15 @@ const TAG_BYTES: usize = 16;
 /// An error when writing or reading a backup stream. After an error, no more content is written or returned.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The stream does not have this format, or has an unknown version.
+    /// The stream is not in this format, or has an unknown version.
     #[error("not an encrypted backup: {0}")]
     Malformed(&'static str),
-    /// The stream was encrypted with another key.
+    /// The stream was encrypted with a different key.
     #[error("the backup was encrypted with key {expected}, but key {given} was given")]
     WrongKey {
-        /// The key id in the header.
+        /// The key ID in the header.
         expected: KeyId,
-        /// The id of the given key.
+        /// The ID of the given key.
         given: KeyId,
     },
     /// The header failed authentication with this key.
@@ -100,10 +100,10 @@ pub enum BackupError {
         max = limits::BACKUP_CHUNK_BYTES_MAX
     )]
     ChunkBytes(usize),
-    /// The group has no data key, or none with the id that the backup header contains.
+    /// The group has no data key, or none with the ID given in the backup header.
     #[error("there is no key for this backup: {0}")]
     NoKey(String),
-    /// The operating system returned no random bytes.
+    /// The operating system's random number generator failed.
     #[error("{0}")]
     Random(String),
     /// An earlier read or write failed, or the backup was not read to its end.
@@ -117,7 +117,7 @@ impl From<BackupError> for io::Error {
     }
 }
 
-/// The key of a backup: a data key of a database, or a separate key for backups.
+/// A backup key: either a database's data key or a dedicated key.
 ///
 /// It never encrypts data directly: each backup is encrypted with keys derived from it. A backup therefore does not
 /// help an attacker to decrypt other data that is sealed with the same data key.
@@ -127,14 +127,14 @@ pub struct BackupKey {
 }
 
 impl BackupKey {
-    /// Creates a backup key from a separate key, which must have 32 random bytes.
+    /// Creates a backup key from a dedicated key, which must be 32 random bytes.
     #[must_use]
     pub fn given(key: SecretKey) -> Self {
         let id = KeyId::of("rookery backup key v1", key.expose());
         Self { key, id }
     }
 
-    /// Returns the newest data key of a group as a backup key. Only this node can read such a backup, and only until it
+    /// Returns a group's newest data key as a backup key. Only this node can read such a backup, and only until it
     /// destroys the data key, which happens when the database is deleted or a key rotation completes.
     ///
     /// # Errors
@@ -143,7 +143,7 @@ impl BackupKey {
         keys.data_keys(group).last().map(Self::copy).ok_or_else(|| no_key(group, None))
     }
 
-    /// Returns the data key of a group that has the id from a backup header. It may be an older data key.
+    /// Returns the group's data key that matches the ID in a backup header. This may be an older key.
     ///
     /// # Errors
     /// [`BackupError::NoKey`].
@@ -152,7 +152,7 @@ impl BackupKey {
         held.find(|key| key.id == id).ok_or_else(|| no_key(group, Some(id)))
     }
 
-    /// Returns the id of the key, as used in headers and errors.
+    /// Returns the ID of the key, as used in headers and errors.
     #[must_use]
     pub fn id(&self) -> KeyId {
         self.id
@@ -176,7 +176,7 @@ fn no_key(group: GroupId, id: Option<KeyId>) -> BackupError {
     })
 }
 
-/// The id of a backup chain: a full backup and its incremental backups.
+/// The ID of a backup chain: a full backup and its incremental backups.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ChainId([u8; 16]);
 
@@ -192,8 +192,8 @@ impl fmt::Debug for ChainId {
     }
 }
 
-/// The backup that a reader expects. If the stream contains another backup, the reader returns an error that names the
-/// difference, before it returns any content.
+/// The backup that a reader expects. If the stream contains a different backup, the reader reports the mismatch before
+/// returning any content.
 #[derive(Debug, Clone, Copy)]
 pub enum Expected<'a> {
     /// A full backup of this database, from any chain.
@@ -206,7 +206,7 @@ pub enum Expected<'a> {
 /// authenticate it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupHeader {
-    /// The id of the backup key.
+    /// The ID of the backup key.
     pub key: KeyId,
     /// The database that was backed up.
     pub database: DatabaseId,

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! sealed = version 1 (1 byte) ‖ nonce (24) ‖ ciphertext ‖ tag (16)        XChaCha20-Poly1305, random nonce
-//! associated data = "rookery cluster secret" ‖ version ‖ key id (8) ‖ owner (32) ‖ purpose (the rest)
+//! associated data = "rookery cluster secret" ‖ version ‖ key ID (8) ‖ owner (32) ‖ purpose (the rest)
 //! ```
 //!
 //! All fields of the associated data except the last have a fixed width, so different owners and purposes always have
-//! different encodings. The cluster secret itself is also in the replicated state, sealed for each member with its
-//! sealing key.
+//! different encodings. The cluster secret itself is also in the replicated state, sealed for each member with that
+//! member's sealing key.
 
 use zeroize::Zeroizing;
 
@@ -22,7 +22,7 @@ const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 const DOMAIN: &[u8; 22] = b"rookery cluster secret";
 
-/// A cluster secret and its id in the replicated state.
+/// A cluster secret and its ID in the replicated state.
 #[derive(Debug)]
 pub struct ClusterSecret {
     id: u64,
@@ -42,7 +42,7 @@ impl ClusterSecret {
         Ok(Self { id, key: SecretKey::take(&mut key) })
     }
 
-    /// Returns the id of the cluster secret in the replicated state.
+    /// Returns the ID of the cluster secret in the replicated state.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id

@@ -1,20 +1,20 @@
-//! The encryption of the storage engine's files: an authenticated header, then authenticated frames.
+//! Encryption of the storage engine's files: an authenticated header, then authenticated frames.
 //!
 //! ```text
-//! header = "ROOKERYF" (8) ‖ version 2 (1) ‖ key version (4, big endian) ‖ key id (8) ‖ nonce (24) ‖ tag (16) ‖ zeros
+//! header = "ROOKERYF" (8) ‖ version 2 (1) ‖ key version (4, big endian) ‖ key ID (8) ‖ nonce (24) ‖ tag (16) ‖ zeros
 //!          to 4,096 bytes
 //! frame  = length of the content (4, big endian) ‖ tag (16) ‖ content (1 to 4,076), encrypted
 //! ```
 //!
-//! The nonce is random for each file. The tag in the header is the XChaCha20-Poly1305 tag of an empty content, with the
+//! The nonce is random for each file. The tag in the header is the XChaCha20-Poly1305 tag of an empty message, with the
 //! preceding fields and the file name as associated data. A frame is encrypted with XChaCha20-Poly1305 and the nonce
 //! `nonce[..16] ‖ offset of the frame in the file (8, big endian)`. Headers and frames have different keys, both
 //! derived from the file key.
 //!
 //! A frame is therefore authentic only at its own offset in its own file. Changed, missing and reordered frames are
-//! detected, and so are frames of other files. The cipher cannot detect that a file was truncated at the end of a
-//! frame. The sentinel detects this for logs and the manifest for tables, because they record the minimum length. Files
-//! are only appended to, so no nonce is used twice.
+//! detected, and so are frames from other files. The cipher cannot detect that a file was truncated at a frame
+//! boundary. Such truncation is detected by recording minimum lengths: in the sentinel for logs, and in the manifest
+//! for tables. Files are append-only, so no nonce is used twice.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ const TAG_BYTES: usize = 16;
 const FIELDS_BYTES: usize = 8 + 1 + 4 + 8 + NONCE_BYTES;
 const HEADER_LABEL: &str = "rookery file header v2";
 
-/// Creates and authenticates the headers of files with the file keys of a keyring.
+/// Creates and authenticates file headers using a keyring's file keys.
 #[derive(Clone)]
 pub struct FileCipher {
     keyring: Arc<Keyring>,
@@ -48,7 +48,7 @@ impl FileCipher {
         Self { keyring }
     }
 
-    /// Returns the version of the file key in a header, or `None` if the header is malformed. Does not authenticate the
+    /// Returns the file key version from a header, or `None` if the header is malformed. Does not authenticate the
     /// header.
     #[must_use]
     pub fn key_version(header: &[u8]) -> Option<u32> {
@@ -214,7 +214,7 @@ impl FrameCipher {
     }
 }
 
-/// Splits a frame. Returns the length of the content, the bytes for length and tag, and the content.
+/// Splits a frame into its content length, its length and tag bytes, and its content.
 fn split(frame: &mut [u8]) -> Result<(u32, &mut [u8], &mut [u8])> {
     let length = frame.len().saturating_sub(FRAME_OVERHEAD_BYTES);
     if length == 0 || frame.len() > FRAME_BYTES_MAX {

@@ -89,7 +89,7 @@ pub(super) fn lock(folder: &Path) -> Result<File> {
 /// file exists.
 ///
 /// Afterwards the old content is overwritten with zeros. This has no effect on copy-on-write file systems, and it does
-/// not reach spare blocks of flash disks.
+/// not reach spare blocks on SSDs.
 ///
 /// # Errors
 /// [`Error::Io`]. After an error, either the old or the new file exists, and a temporary file may remain.

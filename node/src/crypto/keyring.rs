@@ -1,14 +1,14 @@
 //! The keyring: all data keys of a node in one small file, sealed with the master key.
 //!
 //! ```text
-//! file    = "ROOKERYK" (8) ‖ version 1 (1) ‖ purpose (1) ‖ master key id (8) ‖ nonce (24) ‖ ciphertext ‖ tag (16)
+//! file    = "ROOKERYK" (8) ‖ version 1 (1) ‖ purpose (1) ‖ master key ID (8) ‖ nonce (24) ‖ ciphertext ‖ tag (16)
 //! content = next version (4) ‖ { kind (1) ‖ group (8) ‖ version (4) ‖ key (32) }*          integers are big endian
 //! ```
 //!
 //! The first 18 bytes are the associated data. Key versions are unique within the keyring and never reused, so the
 //! version in a record identifies exactly one key. Each key belongs to an owner: a Raft group, or the files of the
-//! storage engine. The last key of an owner seals new data. Every change of the keyring increases `next version`, even
-//! if it only destroys keys. The sentinel stores this number and thereby detects an older copy of the keyring.
+//! storage engine. An owner's newest key seals new data. Every keyring change increases `next version`, even if it only
+//! destroys keys. The sentinel stores this number so that it can detect an older copy of the keyring.
 //!
 //! **Invariant:** all keys in memory are also on disk. A change is written, synced and renamed into place before it
 //! becomes visible in memory.
@@ -58,7 +58,7 @@ pub struct Keyring {
     keys: ArcSwap<Keys>,
     /// The key that seals the keyring file. Locked while a change is written.
     wrap: Mutex<Wrap>,
-    /// The lock of the data folder, which this process holds as long as the file is open.
+    /// The data folder lock, held for as long as this file is open.
     _lock: File,
 }
 
@@ -100,31 +100,31 @@ impl Wrap {
         Ok([header.as_slice(), &nonce, &body, &tag].concat())
     }
 
-    /// Decrypts the content of a keyring file. The error contains the reason if this is not possible.
+    /// Decrypts a keyring file, or returns an error that explains why it cannot.
     fn open(&self, path: &Path, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
         let damaged = |why| Error::Keyring { path: path.to_owned(), why };
         let Some((header, body)) = sealed.split_first_chunk::<HEADER_BYTES>() else {
-            return Err(damaged("it is too short"));
+            return Err(damaged("the file is too short"));
         };
         let (magic, rest) = header.split_at(8);
         let (kind, id) = rest.split_at(2);
         if magic != MAGIC {
-            return Err(damaged("it is not a keyring"));
+            return Err(damaged("the file is not a keyring"));
         }
         if kind != [VERSION, PURPOSE] {
             return Err(damaged("its format version is not supported"));
         }
         if id != self.master.0 {
-            let expected = KeyId(id.try_into().map_err(|_| damaged("it is too short"))?);
+            let expected = KeyId(id.try_into().map_err(|_| damaged("the file is too short"))?);
             return Err(Error::WrongMasterKey { expected, given: self.master });
         }
         let (Some((nonce, _)), Some((_, tag))) =
             (body.split_first_chunk::<NONCE_BYTES>(), body.split_last_chunk::<TAG_BYTES>())
         else {
-            return Err(damaged("it is too short"));
+            return Err(damaged("the file is too short"));
         };
         let Some(ciphertext) = body.get(NONCE_BYTES..body.len() - TAG_BYTES) else {
-            return Err(damaged("it is too short"));
+            return Err(damaged("the file is too short"));
         };
         let mut content = Zeroizing::new(ciphertext.to_vec());
         seal::decrypt(self.key.expose(), *nonce, header, &mut content, *tag)
@@ -134,7 +134,7 @@ impl Wrap {
 }
 
 impl Keyring {
-    /// Opens the keyring of a data folder, and locks the folder for this process. Creates the folder and the keyring if
+    /// Opens a data folder's keyring, and locks the folder for this process. Creates the folder and the keyring if
     /// there is no data yet.
     ///
     /// # Errors
@@ -145,8 +145,8 @@ impl Keyring {
         Self::open_with(folder, Wrap::new(master), None)
     }
 
-    /// Opens the keyring of a data folder with a recovery export instead of the master key, and locks the folder for
-    /// this process. If the keyring file is missing, uses the copy in the export, but does not write it to the folder.
+    /// Opens a data folder's keyring with a recovery export instead of the master key, and locks the folder for this
+    /// process. If the keyring file is missing, uses the copy in the export, but does not write it to the folder.
     ///
     /// # Errors
     /// Same as for [`Keyring::open`]; [`Error::WrongMasterKey`] if the master key was rotated after the export.
@@ -173,7 +173,7 @@ impl Keyring {
         Ok(Arc::new(Self { path, keys, wrap: Mutex::new(wrap), _lock: lock }))
     }
 
-    /// Returns the id of the master key that seals the keyring of a data folder, or `None` if there is no keyring.
+    /// Returns the ID of the master key that seals a data folder's keyring, or `None` if there is no keyring.
     ///
     /// # Errors
     /// [`Error::Keyring`] if the file is not a keyring; [`Error::Io`].
@@ -183,8 +183,8 @@ impl Keyring {
         let id = sealed.get(HEADER_BYTES - 8..HEADER_BYTES).and_then(|id| id.try_into().ok());
         let why = match id {
             Some(id) if sealed.starts_with(MAGIC) => return Ok(Some(KeyId(id))),
-            Some(_) => "it is not a keyring",
-            None => "it is too short",
+            Some(_) => "the file is not a keyring",
+            None => "the file is too short",
         };
         Err(Error::Keyring { path, why })
     }
@@ -195,7 +195,7 @@ impl Keyring {
         self.keys.load()
     }
 
-    /// Returns the id of the master key that seals the keyring.
+    /// Returns the ID of the master key that seals the keyring.
     #[must_use]
     pub fn master_key_id(&self) -> KeyId {
         self.wrap.lock().master
@@ -226,7 +226,7 @@ impl Keyring {
         })
     }
 
-    /// Creates a new file key. All files that are created after this use it.
+    /// Creates a new file key, which is used for all files created from now on.
     ///
     /// # Errors
     /// Same as for [`Keyring::create`].
@@ -281,7 +281,7 @@ impl Keyring {
         if let Some(folder) = self.path.parent() {
             passphrase::settle(folder, master)?;
         }
-        // The administrator may now delete the old master key. Therefore check that the new one opens the file on disk.
+        // The administrator may now delete the old master key, so check that the new one opens the file on disk.
         let written = read(&self.path)?.unwrap_or_default();
         if wrap.open(&self.path, &written)?.as_slice() != self.keys.load().content() {
             let why = "its content differs from what was just written";
@@ -311,7 +311,7 @@ impl Keyring {
     }
 }
 
-/// Writes the keyring file. All writes of it go through this function.
+/// Writes the keyring file. All keyring writes go through this function.
 fn write(path: &Path, sealed: &[u8]) -> Result<()> {
     let failed = || Error::io(format!("the keyring {} cannot be written", path.display()));
     fault_point!("keyring-write-before").map_err(failed())?;
@@ -330,7 +330,11 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>> {
     let len_max = limits::KEYRING_BYTES_MAX + HEADER_BYTES + NONCE_BYTES + TAG_BYTES;
     file.take(len_max as u64 + 1).read_to_end(&mut sealed).map_err(failed())?;
     if sealed.len() > len_max {
-        return Err(Error::Keyring { path: path.to_owned(), why: "it is too long" });
+        const { assert!(limits::KEYRING_BYTES_MAX == 2 * 1024 * 1024, "update the messages") };
+        return Err(Error::Keyring {
+            path: path.to_owned(),
+            why: "the file exceeds the 2 MiB limit",
+        });
     }
     Ok(Some(sealed))
 }
@@ -365,7 +369,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Seals content for its place, with the newest data key of the group.
+    /// Seals content with the group's newest data key, binding it to `place`.
     ///
     /// # Errors
     /// [`Error::NoKey`], [`Error::Random`].
@@ -388,7 +392,7 @@ impl Keys {
         seal::seal(self.key(at), version, nonces.take()?, place, content)
     }
 
-    /// Opens content that was sealed for this place.
+    /// Opens content that was sealed for `place`.
     ///
     /// # Errors
     /// [`Error::NotAuthentic`] if it was changed, moved, or sealed with a key that was destroyed; [`Error::NoKey`].
@@ -402,19 +406,19 @@ impl Keys {
         seal::open(self.key(*at), place, sealed)
     }
 
-    /// Returns the revision of the keyring, which increases with every change. An older copy of the keyring has a lower
+    /// Returns the keyring revision, which increases with every change. An older copy of the keyring has a lower
     /// revision.
     #[must_use]
     pub fn revision(&self) -> u32 {
         self.next_version
     }
 
-    /// Returns the versions of the keys of a group, in ascending order. The last one seals new data.
+    /// Returns a group's key versions, in ascending order. The last one seals new data.
     pub fn versions(&self, group: GroupId) -> impl Iterator<Item = u32> + '_ {
         self.versions_of(Owner::Group(group))
     }
 
-    /// Returns the versions of the file keys, in ascending order. New files use the last one.
+    /// Returns the file key versions, in ascending order. New files use the last one.
     pub fn file_versions(&self) -> impl Iterator<Item = u32> + '_ {
         self.versions_of(Owner::Files)
     }
@@ -510,7 +514,7 @@ impl Keys {
 
     fn parse(content: &[u8]) -> std::result::Result<Self, &'static str> {
         if content.len() > limits::KEYRING_BYTES_MAX {
-            return Err("it holds too many keys");
+            return Err("its keys exceed the 2 MiB limit");
         }
         let Some((next_version, entries)) = content.split_first_chunk::<4>() else {
             return Err("its content is too short");
@@ -521,7 +525,7 @@ impl Keys {
         for entry in entries.chunks(ENTRY_BYTES) {
             let (owner, version) = parse_entry(entry).ok_or("it contains an unknown entry")?;
             if version >= next_version {
-                return Err("a key version is higher than the next one");
+                return Err("a key version is ahead of the version counter");
             }
             let versions = owners.entry(owner).or_default();
             if versions.last().is_some_and(|(last, _)| *last >= version) {
@@ -556,7 +560,7 @@ fn next_version(version: u32) -> Result<u32> {
     version.checked_add(1).ok_or_else(used_up)
 }
 
-/// Returns the keyring content with a new random key of `owner` at the end.
+/// Returns the keyring content with a new random key for `owner` appended.
 fn append(content: &[u8], version: u32, owner: Owner) -> Result<Zeroizing<Vec<u8>>> {
     let next = next_version(version)?;
     let (kind, group) = match owner {
@@ -681,7 +685,7 @@ mod tests {
             refused(&folder, &master);
         }
         fs::write(&path, vec![b'R'; limits::KEYRING_BYTES_MAX + 1_000]).unwrap();
-        assert!(refused(&folder, &master).to_string().contains("too long"));
+        assert!(refused(&folder, &master).to_string().contains("the file exceeds the 2 MiB limit"));
         fs::write(&path, &good).unwrap();
         Keyring::open(&folder, &master).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Sources of the master key: a key of 256 bits from a file, the environment or a command, or a passphrase.
+//! Master key sources: a 256-bit key from a file, the environment or a command, or a passphrase.
 
 use std::{
     fmt, fs,
@@ -16,11 +16,11 @@ use crate::{
     os::{command::secret_output, terminal},
 };
 
-/// Timeout of a command that prints the master key or a passphrase.
+/// Timeout for a command that prints the master key or a passphrase.
 pub const MASTER_KEY_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum length of a key from a file or a command. Any valid key is shorter. Longer input is refused without being
-/// read to its end.
+/// read in full.
 const INPUT_BYTES_MAX: usize = 128;
 
 /// A source of the master key.
@@ -44,11 +44,11 @@ pub enum PassphraseSource {
     File(PathBuf),
     /// A program and its arguments. The program must print the passphrase within 30 seconds.
     Command(Vec<String>),
-    /// A prompt on the terminal of this process.
+    /// A prompt on the controlling terminal.
     Prompt,
 }
 
-/// Formats the source for messages. Arguments of a command are left out, because they may be secret.
+/// Formats the source for messages. Command arguments are omitted, because they may be secret.
 impl fmt::Display for MasterKeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let program = |words: &[String]| words.first().cloned().unwrap_or_default();
@@ -73,17 +73,15 @@ impl fmt::Display for MasterKeySource {
 pub struct MasterKey {
     key: SecretKey,
     id: KeyId,
-    /// True if the salt of this key is still in `master.kdf.next`. That file is renamed when this key seals the
-    /// keyring.
+    /// True if this key's salt is still in `master.kdf.next`. That file is renamed once this key seals the keyring.
     pub(super) settles: bool,
 }
 
 impl MasterKey {
-    /// Loads the master key of a data folder. Blocks for at most 30 seconds, or until the user has entered a
-    /// passphrase.
+    /// Loads a data folder's master key. Blocks for at most 30 seconds, or until the user has entered a passphrase.
     ///
-    /// `sealed_by` is the id of the master key that seals the keyring of the folder. If it is `None`, there is no
-    /// keyring yet, and a missing salt for the passphrase is created.
+    /// `sealed_by` is the ID of the master key that seals the folder's keyring. If it is `None`, there is no keyring
+    /// yet, and the passphrase salt is created if it is missing.
     ///
     /// # Errors
     /// [`Error::MasterKey`]. The message contains the source and the reason, but never the key.
@@ -132,12 +130,12 @@ impl MasterKey {
         Ok(Self { key, id, settles: false })
     }
 
-    /// Returns the same key with this value of `settles`.
+    /// Returns this key with `settles` set to the given value.
     pub(super) fn settling(self, settles: bool) -> Self {
         Self { settles, ..self }
     }
 
-    /// Returns the id of the key, as used in messages and in the keyring's header.
+    /// Returns the ID of the key, as used in messages and in the keyring's header.
     #[must_use]
     pub fn id(&self) -> KeyId {
         self.id
@@ -254,7 +252,7 @@ fn hexadecimal(content: &[u8]) -> std::result::Result<SecretKey, String> {
 }
 
 fn read_bounded(from: impl Read, bytes_max: usize) -> std::io::Result<Zeroizing<Vec<u8>>> {
-    // Allocated at full size, because a buffer that grows would leave parts of the key in memory.
+    // Preallocated, because a growing buffer would leave parts of the key in memory.
     let mut content = Zeroizing::new(Vec::with_capacity(bytes_max + 1));
     from.take(bytes_max as u64 + 1).read_to_end(&mut content)?;
     Ok(content)

@@ -5,8 +5,8 @@
 //! Slot:         32 bytes of a LockedBytes that 128 keys share
 //! ```
 //!
-//! Locked pages count against the limit of the process (`ulimit -l`). [`Protection`] shows whether this limit is high
-//! enough.
+//! Locked pages count against the process's locked memory limit (`ulimit -l`). [`Protection`] shows whether this limit
+//! is high enough.
 
 #![allow(unsafe_code)] // For system calls that the standard library does not offer. Comments explain why each one is sound.
 
@@ -26,12 +26,12 @@ use zeroize::Zeroize;
 /// Call it at the start of `main`, before any key is read.
 ///
 /// # Errors
-/// The error of the system call that failed. The process can continue, but with less protection.
+/// The error from the system call that failed. The process can continue, but with less protection.
 pub fn harden() -> io::Result<()> {
     // SAFETY: PR_SET_DUMPABLE takes an integer and accesses no memory of this process.
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) })?;
     let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `none` exists during the whole call and is only read.
+    // SAFETY: `none` outlives the call and is only read.
     check(unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const none) })
 }
 
@@ -46,11 +46,11 @@ pub struct Protection {
     pub locked_bytes: u64,
     /// Bytes of key memory that should be locked, in whole pages.
     pub held_bytes: u64,
-    /// The limit of locked memory. `None` if there is no limit.
+    /// The locked memory limit, or `None` if unlimited.
     pub limit_bytes: Option<u64>,
     /// True if no core dumps are written.
     pub core_dumps_off: bool,
-    /// True if no process of the same user can attach to this one or read its memory.
+    /// True if no other process running as the same user can attach to this one or read its memory.
     pub dumpable_off: bool,
 }
 
@@ -68,8 +68,8 @@ impl Protection {
         }
     }
 
-    /// Returns the limit of locked memory that this process needs: four times the key memory. While the keyring is
-    /// changed, two copies of it are in memory, and the rest is a reserve.
+    /// Returns the locked memory limit that this process needs: four times the key memory. A keyring change temporarily
+    /// needs two copies; the rest is headroom.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
         self.held_bytes.saturating_mul(4).max(NEEDED_BYTES_MIN)
@@ -94,7 +94,7 @@ impl fmt::Display for Protection {
     }
 }
 
-/// Minimum of [`Protection::needed_bytes`], because the key memory can grow after startup.
+/// Lower bound for [`Protection::needed_bytes`], because the key memory can grow after startup.
 const NEEDED_BYTES_MIN: u64 = 256 * 1024;
 
 static HELD_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -103,7 +103,7 @@ static LOCKED_BYTES: AtomicU64 = AtomicU64::new(0);
 /// Returns a soft limit of this process, or `None` if there is no limit or it is unknown.
 fn limit(resource: libc::__rlimit_resource_t) -> Option<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` exists during the whole call, which writes to it.
+    // SAFETY: `limit` outlives the call, which writes to it.
     let told = unsafe { libc::getrlimit(resource, &raw mut limit) } == 0;
     (told && limit.rlim_cur != libc::RLIM_INFINITY).then_some(limit.rlim_cur)
 }
@@ -129,8 +129,8 @@ impl LockedBytes {
     /// Allocates `len` zero bytes.
     ///
     /// # Errors
-    /// Fails if there is no memory. If the pages cannot be locked, this is not an error, but a warning is logged once.
-    /// The limit is `ulimit -l`.
+    /// Fails if out of memory. Failure to lock the pages is not an error; it only logs a one-time warning. The limit is
+    /// `ulimit -l`.
     pub fn zeroed(len: usize) -> io::Result<Self> {
         let page_bytes = page_bytes();
         let inner_bytes = len.max(1).next_multiple_of(page_bytes);
@@ -149,7 +149,7 @@ impl LockedBytes {
             return Err(io::Error::last_os_error());
         }
         let mapping = NonNull::new(mapping.cast::<u8>());
-        let mapping = mapping.ok_or_else(|| io::Error::other("mapped at zero"))?;
+        let mapping = mapping.ok_or_else(|| io::Error::other("mmap returned a null pointer"))?;
         // If a call below fails, dropping this value unmaps the pages.
         let mut bytes = Self { mapping, inner_bytes, page_bytes, len: len.max(1), locked: false };
         HELD_BYTES.fetch_add(inner_bytes as u64, Ordering::Relaxed);
@@ -227,11 +227,11 @@ fn warn_unlocked(error: &io::Error) {
 
 /// Length of a [`Slot`]: one key.
 const SLOT_BYTES: usize = 32;
-/// Number of slots in a page of 4 KiB.
+/// Number of slots in a 4 KiB page.
 const SLOTS: u32 = 128;
 
-/// 32 bytes in locked memory, wiped when dropped. Slots share pages, so a key uses only 32 bytes of the limit of locked
-/// memory.
+/// 32 bytes in locked memory, wiped when dropped. Slots share pages, so a key counts only 32 bytes against the locked
+/// memory limit.
 pub(super) struct Slot {
     bytes: NonNull<[u8; SLOT_BYTES]>,
     page: usize,
@@ -252,7 +252,7 @@ struct Page {
 static PAGES: Mutex<Vec<Page>> = Mutex::new(Vec::new());
 
 impl Slot {
-    /// Returns 32 zero bytes. Aborts the process if there is no memory, like any other allocation.
+    /// Returns 32 zero bytes. Aborts the process if out of memory, like any other allocation.
     pub(super) fn zeroed() -> Self {
         let mut pages = PAGES.lock();
         let with_room = pages.iter().position(|page| page.taken != u128::MAX);
@@ -272,7 +272,7 @@ impl Slot {
     }
 
     pub(super) fn bytes(&self) -> &[u8; SLOT_BYTES] {
-        // SAFETY: only this slot uses these bytes. They are initialized, and stay mapped until the process ends.
+        // SAFETY: only this slot uses these bytes. They are initialized, and stay mapped until the process exits.
         unsafe { self.bytes.as_ref() }
     }
 

@@ -1,5 +1,5 @@
-//! Keys and encryption. No other module uses an AEAD directly or handles the bytes of data keys. "Seal" means to
-//! encrypt with authentication, and "open" means to authenticate and decrypt.
+//! Keys and encryption. No other module uses an AEAD directly or handles raw data keys. "Seal" means to encrypt with
+//! authentication, and "open" means to authenticate and decrypt.
 //!
 //! ```text
 //! master key (file, environment, command, passphrase; never stored)
@@ -60,15 +60,15 @@ pub enum Error {
     /// The master key cannot be loaded from its source. The message says what to do.
     #[error("master key: {0}")]
     MasterKey(String),
-    /// The keyring was sealed with another master key.
+    /// The keyring was sealed with a different master key.
     #[error(
         "the keyring of this data folder was sealed by master key {expected}, but master key {given} was given; \
          nothing was changed"
     )]
     WrongMasterKey {
-        /// The id of the master key in the header of the keyring.
+        /// The master key ID in the keyring header.
         expected: KeyId,
-        /// The id of the given master key.
+        /// The ID of the given master key.
         given: KeyId,
     },
     /// The data folder contains data, but no keyring to decrypt it with.
@@ -105,20 +105,21 @@ pub enum Error {
     /// The group has no data key: it never had one, or it was destroyed.
     #[error("no data key for group {0}")]
     NoKey(GroupId),
-    /// Sealed data failed authentication. It was changed, or it was sealed with another key or for another place.
+    /// Sealed data failed authentication. It was changed, or it was sealed with a different key or for a different
+    /// location.
     #[error("integrity check failed: {0}")]
     NotAuthentic(&'static str),
-    /// A file of the storage engine was written with a key that is not in this keyring.
+    /// A storage engine file was written with a key that is not in this keyring.
     #[error(
         "the file was written with file key {id} (version {version}), which is not in this keyring"
     )]
     OtherFileKey {
-        /// The key id in the file's header.
+        /// The key ID in the file's header.
         id: KeyId,
         /// The key version in the file's header.
         version: u32,
     },
-    /// The operating system returned no random bytes.
+    /// The operating system's random number generator failed.
     #[error("cannot get random bytes from the operating system: {0}")]
     Random(String),
 }
@@ -134,14 +135,14 @@ impl Error {
     }
 }
 
-/// A result with the [`Error`] of this module.
+/// A result with this module's [`Error`] type.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A secret key of 32 bytes in locked memory. It is wiped when dropped and never printed.
+/// A 32-byte secret key in locked memory. It is wiped when dropped and never printed.
 pub struct SecretKey(memory::Slot);
 
 impl SecretKey {
-    /// Returns a new key from the random number generator of the operating system.
+    /// Returns a new key from the operating system's random number generator.
     ///
     /// # Errors
     /// [`Error::Random`].
@@ -181,9 +182,9 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// The id of a key: the first 8 bytes of a domain-separated SHA-256 of it.
+/// A key ID: the first 8 bytes of the key's domain-separated SHA-256 hash.
 ///
-/// It is safe to print, because it does not help to find the key: a key has 256 random bits or is derived from a
+/// It is safe to print, because it does not help to recover the key: a key has 256 random bits or is derived from a
 /// passphrase with Argon2id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct KeyId([u8; 8]);
@@ -208,11 +209,10 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// Fills `bytes` from the random number generator of the operating system.
+/// Fills `bytes` from the operating system's random number generator.
 ///
 /// Keys and nonces come directly from the operating system, not from a generator in this process. Otherwise a copy of
-/// the process (a fork, or a restored snapshot of a virtual machine) would continue the same random sequence and use a
-/// nonce twice.
+/// the process (a fork, or a restored VM snapshot) would continue the same random sequence and use a nonce twice.
 ///
 /// # Errors
 /// [`Error::Random`].

@@ -1,8 +1,8 @@
-//! Opening the keyring of a data folder at startup, with the current or the next master key.
+//! Opens a data folder's keyring at startup, with the current or the next master key.
 //!
-//! A rotation of the master key atomically replaces the keyring file with one that is sealed with the next master key.
-//! The file contains the id of its master key. At startup the node uses the master key with this id, and reports
-//! whether it was the current or the next one.
+//! A master key rotation atomically replaces the keyring file with one that is sealed with the next master key. The
+//! file contains the ID of its master key. At startup the node uses the master key with this ID, and reports whether it
+//! was the current or the next one.
 
 use std::{path::Path, sync::Arc};
 
@@ -17,8 +17,8 @@ pub struct OpenedKeyring {
     pub by_next: bool,
 }
 
-/// Opens the keyring of a data folder with the master key from `current`, or from `next` if the keyring is sealed with
-/// that one. If the folder has neither a keyring nor data, creates a keyring with the master key from `current`.
+/// Opens a data folder's keyring with the master key from `current`, or from `next` if the keyring is sealed with that
+/// one. If the folder has neither a keyring nor data, creates a keyring with the master key from `current`.
 ///
 /// # Errors
 /// Same as for [`MasterKey::load`] and [`Keyring::open`]. After an error, nothing has changed.
@@ -56,7 +56,7 @@ fn finish(folder: &Path, master: &MasterKey, by_next: bool) -> Result<OpenedKeyr
     Ok(OpenedKeyring { keyring, by_next })
 }
 
-/// Returns the error for the case that neither master key opens the keyring.
+/// Returns the error to report when neither master key opens the keyring.
 fn neither(expected: KeyId, current: Result<MasterKey>, next: Result<MasterKey>) -> Error {
     match (current, next) {
         (Ok(current), Ok(next)) => Error::MasterKey(format!(
@@ -113,7 +113,7 @@ mod tests {
         opened.keyring.rewrap(&MasterKey::load_next(&it.new, &it.data).unwrap()).unwrap();
         drop(opened);
         assert!(open_keyring(&it.data, &it.old, Some(&it.new)).unwrap().by_next);
-        // The file of the old master key is already deleted, but the configuration still names it.
+        // The old master key file has already been deleted, but the configuration still names it.
         let MasterKeySource::File(path) = &it.old else { unreachable!() };
         fs::remove_file(path).unwrap();
         assert!(open_keyring(&it.data, &it.old, Some(&it.new)).unwrap().by_next);

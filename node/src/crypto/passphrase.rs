@@ -1,5 +1,5 @@
-//! Derives the master key from a passphrase with Argon2id (RFC 9106). Salt and parameters are in a small file in the
-//! data folder.
+//! Derives the master key from a passphrase with Argon2id (RFC 9106). The salt and parameters are stored in a small
+//! file in the data folder.
 //!
 //! ```text
 //! master.kdf = "ROOKERYP" (8) ‖ version 1 (1) ‖ memory in KiB (4) ‖ passes (4) ‖ lanes (4) ‖ salt (32) ‖ tag (32)
@@ -9,9 +9,9 @@
 //! ```
 //!
 //! The file contains no secret. Its parameters are checked against limits, so a malicious file cannot exhaust memory or
-//! CPU time. The tag detects a wrong passphrase and a changed file. Without the tag, both would look like a keyring of
-//! another master key. A passphrase is useless without its file, so a lost file is never replaced: a new file is
-//! created only if there is no keyring.
+//! CPU time. The tag detects a wrong passphrase and a changed file. Without the tag, both would look like a keyring
+//! sealed with a different master key. A passphrase is useless without its file, so a lost file is never replaced: a
+//! new file is created only if there is no keyring.
 //!
 //! A rotation to a new passphrase writes `master.kdf.next` before it replaces the keyring, and then renames
 //! `master.kdf.next` to `master.kdf`. At any time, one of the two files therefore belongs to the master key that seals
@@ -31,7 +31,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use super::{Error, KeyId, MasterKey, Result, SecretKey, folder, random, refuse_master};
 use crate::limits;
 
-/// Name of the file in the data folder with salt and parameters.
+/// Name of the file in the data folder that holds the salt and parameters.
 pub const KDF_FILE: &str = "master.kdf";
 /// Name of the same file for the next master key, during a rotation.
 const KDF_NEXT_FILE: &str = "master.kdf.next";
@@ -42,7 +42,7 @@ const SALT_BYTES: usize = 32;
 const FIELDS_BYTES: usize = 8 + 1 + 3 * 4 + SALT_BYTES;
 const TAG_BYTES: usize = 32;
 
-/// The parameters of Argon2id and the salt.
+/// The Argon2id parameters and salt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Stretch {
     memory_kib: u32,
@@ -52,8 +52,8 @@ struct Stretch {
 }
 
 impl Stretch {
-    /// Returns the parameters of the second recommended option of RFC 9106, section 4 (64 MiB, three passes, four
-    /// lanes), with a new salt.
+    /// Returns the second recommended parameter set from RFC 9106, section 4 (64 MiB, three passes, four lanes), with a
+    /// new salt.
     fn new() -> Result<Self> {
         let mut salt = [0; SALT_BYTES];
         random(&mut salt)?;
@@ -102,7 +102,7 @@ impl Stretch {
         Ok((Self { memory_kib, passes, lanes, salt: *salt }, tag))
     }
 
-    /// Derives the master key and the tag of the file from a passphrase.
+    /// Derives the master key and the file's tag from a passphrase.
     fn derive(&self, passphrase: &[u8]) -> Result<(MasterKey, [u8; TAG_BYTES])> {
         let failed = |why: String| {
             Error::MasterKey(format!("cannot derive a key from the passphrase: {why}"))
@@ -134,12 +134,12 @@ impl Stretch {
     }
 }
 
-/// Derives the master key of a data folder from a passphrase. `sealed_by` is the id of the master key that seals the
-/// keyring. If it is `None`, there is no keyring yet, and missing salt and parameters are created.
+/// Derives a data folder's master key from a passphrase. `sealed_by` is the ID of the master key that seals the
+/// keyring. If it is `None`, there is no keyring yet, and the salt and parameters are created if they are missing.
 ///
 /// # Errors
-/// [`Error::MasterKey`] if there is a keyring but no file, if the file is damaged or its parameters exceed a limit, or
-/// if the passphrase is wrong.
+/// [`Error::MasterKey`] if there is a keyring but no KDF file, if the file is damaged or its parameters exceed a limit,
+/// or if the passphrase is wrong.
 pub(super) fn load(
     folder: &Path,
     passphrase: &[u8],
@@ -169,8 +169,8 @@ pub(super) fn load(
     }
 }
 
-/// Derives the next master key for a rotation, with a new salt. When this key seals the keyring, [`settle`] renames the
-/// file with the salt.
+/// Derives the next master key for a rotation, with a new salt. Once this key seals the keyring, [`settle`] renames the
+/// salt file.
 pub(super) fn next(folder: &Path, passphrase: &[u8]) -> Result<MasterKey> {
     let key = make(&folder.join(KDF_NEXT_FILE), passphrase)?;
     Ok(key.settling(true))
@@ -218,7 +218,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>> {
     Ok(Some(content))
 }
 
-/// Removes the line ending of a passphrase and checks its length.
+/// Strips the line ending from a passphrase and checks its length.
 ///
 /// # Errors
 /// [`Error::MasterKey`] if the passphrase is too short or too long.
@@ -256,7 +256,7 @@ mod tests {
         key
     }
 
-    /// Checks the test vector of RFC 9106, section 5.3, with the same library function as [`Stretch::derive`].
+    /// Checks the test vector from RFC 9106, section 5.3, with the same library function as [`Stretch::derive`].
     #[test]
     fn argon2id_matches_the_rfc_9106_test_vector() {
         let data = argon2::AssociatedData::new(&[4; 12]).unwrap();
@@ -297,7 +297,8 @@ mod tests {
         };
         check(b"correct horse batterz", "wrong, or");
         let good = fs::read(&path).unwrap();
-        // Flips one bit of each field. If the parameters stay valid, they also stay small, so that the test is fast.
+        // Flips one bit in each field, chosen so that parameters that remain valid are small enough to keep the test
+        // fast.
         for (at, part) in [
             (0, "not a passphrase parameter file"),
             (8, "version"),
@@ -348,7 +349,7 @@ mod tests {
         let new = next(&data, other).unwrap();
         let has =
             |passphrase: &[u8], sealed_by| load(&data, passphrase, Some(sealed_by)).unwrap().id();
-        // Until the keyring is replaced, the old passphrase must work, and afterwards the new one.
+        // The old passphrase must work until the keyring is replaced, and the new one must work afterwards.
         assert_eq!(has(PASSPHRASE, old.id()), old.id());
         assert_eq!(has(other, new.id()), new.id());
         settle(&data, &old).unwrap();

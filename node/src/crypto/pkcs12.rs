@@ -1,9 +1,9 @@
-//! Password checks and decryption of PKCS#12 files (RFC 7292, RFC 8018). This is only for files of other programs. The
-//! node does not protect its own data this way.
+//! Password checks and decryption of PKCS#12 files (RFC 7292, RFC 8018). This is only for files created by other
+//! programs. The node does not protect its own data this way.
 //!
 //! Old, weak ciphers are supported because such files still exist. Their content is public (certificates), ignored
 //! (private keys), or wiped after use (the private key of an imported server certificate). This module does not limit
-//! the rounds of key derivation: the caller must check [`Scheme::rounds`] and [`Mac::rounds`] first.
+//! the number of key derivation rounds: the caller must check [`Scheme::rounds`] and [`Mac::rounds`] first.
 
 use cbc::cipher::{BlockModeDecrypt as _, KeyIvInit as _, block_padding::Pkcs7};
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 pub struct Password {
     /// UTF-8, for PBES2.
     text: Zeroizing<Vec<u8>>,
-    /// UTF-16, big endian, with a terminating zero, for the key derivation of PKCS#12 itself (RFC 7292, B.1).
+    /// UTF-16, big endian, with a terminating zero, for PKCS#12's own key derivation (RFC 7292, B.1).
     wide: Zeroizing<Vec<u8>>,
 }
 
@@ -25,7 +25,7 @@ impl Password {
     /// Encodes a password, which may be empty.
     #[must_use]
     pub fn new(text: &str) -> Self {
-        // Allocated at full size, because a buffer that grows would leave copies of the password in memory.
+        // Preallocated, because a growing buffer would leave copies of the password in memory.
         let mut wide = Zeroizing::new(Vec::with_capacity(2 * text.len() + 2));
         wide.extend(text.encode_utf16().flat_map(u16::to_be_bytes));
         wide.extend([0, 0]);
@@ -42,7 +42,7 @@ impl Password {
 /// The hash function of a [`Mac`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hash {
-    /// SHA-1, in files of older programs.
+    /// SHA-1, used by older programs.
     Sha1,
     /// SHA-224.
     Sha224,
@@ -57,11 +57,11 @@ pub enum Hash {
 /// The MAC that authenticates a file and verifies its password (RFC 7292, section 5.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mac {
-    /// The hash function of the key derivation and of the HMAC.
+    /// The hash function used for key derivation and the HMAC.
     pub hash: Hash,
-    /// The salt of the key derivation.
+    /// The key derivation salt.
     pub salt: Vec<u8>,
-    /// The number of rounds of the key derivation.
+    /// The number of key derivation rounds.
     pub rounds: u32,
     /// The expected MAC, from the file.
     pub expected: Vec<u8>,
@@ -93,7 +93,7 @@ impl Mac {
     }
 }
 
-/// An old cipher that the PKCS#12 standard itself defines (RFC 7292, appendix C).
+/// A legacy cipher defined by PKCS#12 itself (RFC 7292, appendix C).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldCipher {
     /// pbeWithSHAAnd3-KeyTripleDES-CBC.
@@ -102,24 +102,24 @@ pub enum OldCipher {
     Rc2,
 }
 
-/// The encryption of a part of a file.
+/// The encryption scheme for one part of a file.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Scheme {
     /// PBES2 with PBKDF2 and AES.
     Modern(Box<pbes2::Parameters>),
-    /// An old cipher, with the key derivation of PKCS#12.
+    /// A legacy cipher with PKCS#12 key derivation.
     Old {
         /// The cipher.
         cipher: OldCipher,
-        /// The salt of the key derivation.
+        /// The key derivation salt.
         salt: Vec<u8>,
-        /// The number of rounds of the key derivation.
+        /// The number of key derivation rounds.
         rounds: u32,
     },
 }
 
 impl Scheme {
-    /// Parses the AlgorithmIdentifier of PBES2. Returns `None` if it is malformed or not supported, e.g. scrypt.
+    /// Parses a PBES2 AlgorithmIdentifier. Returns `None` if it is malformed or not supported, e.g. scrypt.
     #[must_use]
     pub fn modern(algorithm_der: &[u8]) -> Option<Self> {
         let EncryptionScheme::Pbes2(parameters) = EncryptionScheme::try_from(algorithm_der).ok()?
@@ -146,7 +146,7 @@ impl Scheme {
     #[must_use]
     pub fn cost(&self) -> u64 {
         let runs = match self {
-            // A run with SHA-1 yields 20 bytes, which is less than an AES-192 key.
+            // A run with SHA-1 yields 20 bytes, which is too short for an AES-192 key.
             Self::Modern(parameters) => {
                 let prf = parameters.kdf.pbkdf2().map(|kdf| kdf.prf);
                 let bytes = match prf {
@@ -156,7 +156,7 @@ impl Scheme {
                 };
                 parameters.encryption.key_size().div_ceil(bytes) as u64
             }
-            // A 3DES key has 24 bytes and takes two runs. The initialisation vector takes another one.
+            // A 3DES key is 24 bytes long and takes two runs. The initialisation vector takes another one.
             Self::Old { cipher: OldCipher::TripleDes, .. } => 3,
             Self::Old { cipher: OldCipher::Rc2, .. } => 2,
         };

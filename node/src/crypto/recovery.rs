@@ -1,17 +1,16 @@
 //! Recovery of a data folder without its master key, with an export file and a recovery key that is shown once.
 //!
 //! ```text
-//! file    = "ROOKERYR" (8) ‖ version 1 (1) ‖ recovery key id (8) ‖ master key id (8) ‖ nonce (24) ‖ ciphertext ‖ tag (16)
+//! file    = "ROOKERYR" (8) ‖ version 1 (1) ‖ recovery key ID (8) ‖ master key ID (8) ‖ nonce (24) ‖ ciphertext ‖ tag (16)
 //! content = wrapping key (32) ‖ a copy of the keyring file
 //! ```
 //!
 //! The fields before the nonce are the associated data. The wrapping key is derived from the master key and opens the
 //! keyring of the data folder. It works until the master key is rotated, even for data keys that are created after the
-//! export. The copy of the keyring is for the case that the keyring file is lost.
+//! export. The copy of the keyring is included in case the keyring file is lost.
 //!
 //! The recovery key has 256 random bits, so it cannot be guessed. It is not a passphrase, because it need not be
-//! memorized. Its text consists of 52 letters and digits in base 32 (RFC 4648) and a checksum of 4 characters, in
-//! groups of four.
+//! memorized. Its text form consists of 52 base32 characters (RFC 4648) and a 4-character checksum, in groups of four.
 
 use std::{fmt, path::Path};
 
@@ -111,9 +110,9 @@ impl fmt::Debug for RecoveryKey {
 
 /// The content of a recovery export.
 pub struct RecoveryExport {
-    /// The id of the master key that sealed the keyring at the time of the export.
+    /// The ID of the master key that sealed the keyring at the time of the export.
     pub master: KeyId,
-    /// The key that opens keyrings that are sealed with this master key.
+    /// The key that opens any keyring sealed with this master key.
     pub(super) wrapping_key: SecretKey,
     /// The content of the keyring file at the time of the export.
     pub(super) keyring: Vec<u8>,
@@ -153,13 +152,16 @@ impl RecoveryExport {
     /// Opens the content of an export file. `path` is only used in errors.
     ///
     /// # Errors
-    /// [`Error::MasterKey`] if the export was made for another recovery key, is damaged, or is not an export.
+    /// [`Error::MasterKey`] if the export was made for a different recovery key, is damaged, or is not an export.
     pub fn open(path: &Path, content: &[u8], key: &RecoveryKey) -> Result<Self> {
         let shown = path.display();
         let refuse = |why: String| Error::MasterKey(format!("the recovery export {shown} {why}"));
         let short = || refuse("is too short".to_owned());
         if content.len() > limits::KEYRING_BYTES_MAX + 4096 {
-            return Err(refuse("is too long".to_owned()));
+            return Err(refuse(format!(
+                "is larger than {} bytes",
+                limits::KEYRING_BYTES_MAX + 4096
+            )));
         }
         let (fields, rest) = content.split_at_checked(FIELDS_BYTES).ok_or_else(short)?;
         let (nonce, rest) = rest.split_first_chunk::<NONCE_BYTES>().ok_or_else(short)?;

@@ -1,12 +1,12 @@
 //! Sealed records: encrypted with XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha) and a random nonce, and bound to their
-//! place.
+//! location.
 //!
 //! ```text
 //! sealed = version 1 (1 byte) ‖ key version (4, big endian) ‖ nonce (24) ‖ ciphertext ‖ tag (16)
 //! associated data = "rookery seal" ‖ version ‖ key version ‖ purpose (1) ‖ group (8) ‖ table (1) ‖ key (the rest)
 //! ```
 //!
-//! All fields of the associated data except the last have a fixed width, so different places always have different
+//! All fields of the associated data except the last have a fixed width, so different locations always have different
 //! encodings.
 
 use super::{Error, Result, random};
@@ -21,7 +21,7 @@ const DOMAIN: &[u8; 12] = b"rookery seal";
 /// Number of bytes that sealing adds to a record.
 pub const SEAL_OVERHEAD_BYTES: usize = HEADER_BYTES + NONCE_BYTES + TAG_BYTES;
 
-/// The purpose of a sealed record. The record cannot be opened for another purpose.
+/// The purpose of a sealed record. The record cannot be opened for a different purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// A value of a table.
@@ -45,8 +45,8 @@ impl Purpose {
     }
 }
 
-/// The place of a sealed record, which is part of the associated data. A record that was moved to another place cannot
-/// be opened.
+/// The location of a sealed record, which is part of the associated data. A record that was moved elsewhere cannot be
+/// opened.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'a> {
     /// The purpose of the record.
@@ -78,7 +78,7 @@ impl Place<'_> {
 pub struct Nonces(std::vec::IntoIter<[u8; NONCE_BYTES]>);
 
 impl Nonces {
-    /// Generates the nonces of `count` records.
+    /// Generates nonces for `count` records.
     ///
     /// # Errors
     /// [`Error::Random`].

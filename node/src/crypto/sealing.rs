@@ -1,4 +1,4 @@
-//! Public-key encryption of secrets for one node: anyone with its public key can seal a secret, and only this node can
+//! Public-key encryption of secrets for one node: anyone with its public key can seal a secret, and only that node can
 //! open it.
 //!
 //! ```text
@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 use super::{Error, Keyring, Place, Purpose, Result, SecretKey, folder, random};
 use crate::names::GroupId;
 
-/// Name of the file in the data folder with the private key.
+/// Name of the private key file in the data folder.
 pub const SEALING_KEY_FILE: &str = "sealing";
 /// Number of bytes that sealing adds to the plaintext.
 pub const SEALING_OVERHEAD_BYTES: usize = 1 + ENCAPSULATED_BYTES + TAG_BYTES;
@@ -38,7 +38,7 @@ const VERSION: u8 = 1;
 const ENCAPSULATED_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 const DOMAIN: &[u8] = b"rookery sealing v1\0";
-/// The place (associated data) that the private key is sealed for.
+/// The location (associated data) that the sealed private key is bound to.
 const PLACE: Place<'static> =
     Place { purpose: Purpose::SealingKey, group: GroupId::CLUSTER, table: 0, key: b"sealing key" };
 
@@ -51,7 +51,7 @@ pub struct SealingKey {
 }
 
 impl SealingKey {
-    /// Reads the sealing key of a data folder. Creates it if it does not exist.
+    /// Reads a data folder's sealing key. Creates it if it does not exist.
     ///
     /// # Errors
     /// [`Error::NotAuthentic`] if the file was changed or belongs to another folder; [`Error::Io`], [`Error::Random`].
@@ -71,7 +71,7 @@ impl SealingKey {
         Ok(key)
     }
 
-    /// Writes the key file again, sealed with the newest data key of the node.
+    /// Rewrites the key file, sealed with the node's newest data key.
     ///
     /// # Errors
     /// [`Error::Io`], [`Error::Random`]. After an error, the key file is still valid.
@@ -95,7 +95,7 @@ impl SealingKey {
         Ok(Self { secret, public: SealingPublicKey(public) })
     }
 
-    /// Returns the public key, with which others seal secrets for this node.
+    /// Returns the public key, which others use to seal secrets for this node.
     #[must_use]
     pub fn public(&self) -> SealingPublicKey {
         self.public
@@ -104,7 +104,7 @@ impl SealingKey {
     /// Opens a secret that was sealed for this key, with the same purpose and context.
     ///
     /// # Errors
-    /// [`Error::NotAuthentic`] if it was sealed for another key, purpose or context, or was changed.
+    /// [`Error::NotAuthentic`] if it was sealed for a different key, purpose or context, or was changed.
     pub fn open(&self, purpose: &str, context: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
         let refused = || Error::NotAuthentic("the secret was not sealed for this node and purpose");
         let [VERSION, rest @ ..] = sealed else {

@@ -1,4 +1,4 @@
-//! Tests of the cryptographic primitives with the vectors of Project Wycheproof.
+//! Tests for the cryptographic primitives against the Project Wycheproof vectors.
 //!
 //! They also check the number of vectors, so that a test fails if its vectors are not loaded.
 #![allow(clippy::unwrap_used)]
@@ -36,7 +36,7 @@ fn xchacha20_poly1305_agrees_with_wycheproof() {
     let mut other_nonces = 0;
     for test in set.test_groups.iter().flat_map(|group| &group.tests) {
         let key: &[u8; 32] = test.key.as_slice().try_into().unwrap();
-        // The functions only accept nonces of 24 bytes.
+        // The functions only accept 24-byte nonces.
         let Ok(nonce) = <[u8; 24]>::try_from(test.nonce.as_slice()) else {
             assert_eq!(test.result, TestResult::Invalid, "{}", test.tc_id);
             other_nonces += 1;
@@ -161,7 +161,7 @@ fn password_based_encryption_agrees_with_wycheproof() {
         let prf =
             prf.into_iter().find(|(hash, _)| text.contains(&format!("Hmac{hash}And"))).unwrap().1;
         for test in set.test_groups.iter().flat_map(|group| &group.tests) {
-            // `Password` only accepts text, so vectors with other passwords are skipped.
+            // `Password` only accepts text, so vectors with non-UTF-8 passwords are skipped.
             let Ok(password) = std::str::from_utf8(&test.password) else {
                 others += 1;
                 continue;

@@ -17,7 +17,7 @@ use crate::{
     storage::Overlay,
 };
 
-/// Applies a validated batch. Nothing is written until every write and the size limit have passed.
+/// Applies a validated batch. Nothing is written until all preconditions and the size limit have been checked.
 pub(super) fn apply(
     entry: &Entry<'_>,
     command: &DatabaseCommand,
@@ -26,7 +26,7 @@ pub(super) fn apply(
 ) -> Result<DatabaseOutcome, Stop> {
     let database = records::database_of(state.space());
     let mut changes = Vec::with_capacity(command.writes.len());
-    // A batch of small writes can replace gigabytes of documents, so not all old documents may be kept in memory.
+    // A batch of small writes can replace gigabytes of documents, so the old documents cannot always be kept in memory.
     let mut memory = limits::BATCH_BYTES_MAX;
     for (place, write) in command.writes.iter().enumerate() {
         let bytes = state.get(&records::document_key(&write.id))?;
@@ -71,7 +71,8 @@ pub(super) fn apply(
 struct Stored {
     collection: String,
     json_bytes: u64,
-    /// The whole record; `None` if the old documents of the batch take too much memory. It is then read again.
+    /// The whole record; `None` if the batch's old documents use too much memory. In that case the record is read
+    /// again.
     bytes: Option<Vec<u8>>,
 }
 

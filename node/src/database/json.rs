@@ -20,7 +20,7 @@ pub struct InvalidJson {
     pub column: usize,
     /// Offset of the first byte that breaks the rule.
     pub offset: usize,
-    /// The broken rule.
+    /// The violated rule.
     pub rule: Rule,
 }
 
@@ -103,7 +103,7 @@ impl Rule {
 /// Checks that `bytes` are a valid document.
 ///
 /// # Errors
-/// The first broken rule. Duplicate names are detected at the end of their object.
+/// The first violated rule. Duplicate names are detected at the end of their object.
 pub fn validate(bytes: &[u8]) -> Result<(), InvalidJson> {
     scan(bytes).map_err(|Violation { offset, rule }| {
         let (line, column) = line_and_column(bytes, offset);
@@ -133,7 +133,7 @@ fn scan(bytes: &[u8]) -> Step {
     Parser { bytes, at: 0, open: Vec::new(), names: Vec::new(), members: 0 }.document()
 }
 
-/// A broken rule and its byte offset.
+/// A violated rule and its byte offset.
 struct Violation {
     offset: usize,
     rule: Rule,
@@ -369,7 +369,7 @@ fn escape(bytes: &[u8], at: usize) -> Step<(char, usize)> {
     Ok((character, at + 2))
 }
 
-/// Decodes `\uXXXX`, or a surrogate pair of two of them.
+/// Decodes `\uXXXX`, or a surrogate pair.
 fn unicode_escape(bytes: &[u8], at: usize) -> Step<(char, usize)> {
     let lone = Violation { offset: at, rule: Rule::LoneSurrogate };
     let high = hex4(bytes, at + 2)?;
@@ -452,7 +452,7 @@ mod tests {
             r#"{"a":"\u0000\ud83d\ude00\"\\\/\b\f\n\r\t"}"#,
             // Names with a special meaning elsewhere are ordinary names here.
             r#"{"@metadata":1,"__proto__":2,"$type":3,"":4}"#,
-            // Equal names in different objects.
+            // The same name in different objects.
             r#"{"a":{"a":{"a":1}},"b":[{"a":1},{"a":1}]}"#,
             "{\"\u{7f}é\u{2028}\":\"\u{ffff}\"}",
         ] {

@@ -1,9 +1,8 @@
 //! The state machine of a database group: it stores documents, identically on every replica.
 //!
-//! A command is a batch of writes that is applied completely or not at all. First, every write is validated, and its
-//! precondition is checked against the state before the batch. Then all writes are applied. A refused batch changes
-//! nothing except the kept results ([`crate::results`]). Every stored document is one valid JSON object, kept byte for
-//! byte ([`json`]).
+//! A command is a batch of writes that is applied atomically. First, every write is validated, and its precondition is
+//! checked against the state before the batch. Then all writes are applied. A refused batch changes nothing except the
+//! stored results ([`crate::results`]). Every stored document is one valid JSON object, kept byte for byte ([`json`]).
 //!
 //! Reads ([`get`], [`list`]) take a consistent view of the store and never change it.
 //!
@@ -11,7 +10,7 @@
 //! time, and the node that proposed the command has authorized it.
 //!
 //! **Invariant:** the rules in [`check`] are part of the log format. Entries outlive builds, so the rules and limits
-//! that `apply` enforces may change only with the version of `Command`.
+//! that `apply` enforces may change only with a new `Command` version.
 
 mod documents;
 pub mod json;
@@ -42,7 +41,7 @@ use crate::{
     storage::Overlay,
 };
 
-/// Returns the operation that the author of a command needs a permit for. Every command on documents requires `ReadWrite`.
+/// Returns the operation that the author of a command needs a permit for. Every document command requires `ReadWrite`.
 #[must_use]
 pub fn operation(command: &DatabaseCommand) -> DatabaseOperation {
     match command.writes.as_slice() {
@@ -61,10 +60,10 @@ pub fn since(command: &DatabaseCommand) -> u32 {
 /// Validates a command before it is proposed. `apply` checks the same rules again.
 ///
 /// A write without an operation is refused here, but stops the node in `apply`: in the log, it can only be an operation
-/// of a newer build that this build cannot decode.
+/// from a newer build that this build cannot decode.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the path of the field.
+/// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the field path.
 pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
     let writes = &command.writes;
     if writes.is_empty() {
@@ -117,7 +116,7 @@ fn check_write(write: &DocumentWrite) -> Result<&dyn Write, Refusal> {
 /// Applies the entry at `index` to the state of its database.
 ///
 /// # Errors
-/// Only errors after which the node must stop, see [`Error`]. A refusal is returned as the outcome, not as an error.
+/// Only fatal errors; see [`Error`]. A refusal is returned as the outcome, not as an error.
 pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<Applied, Error> {
     let batch = match &command.command {
         Some(command::Command::Database(database)) => database,

@@ -7,8 +7,8 @@
 //! The binding contains the caller, the scope and the fields of the query, each with a length prefix. A token contains
 //! no secret and needs none, because it grants nothing. Every page is authorized like the first one, and the position
 //! only moves the start of a scan inside a query that the caller may run anyway. A forged position can only skip
-//! records that the caller may read. The binding ensures that a token of another query is refused instead of returning
-//! the wrong page.
+//! records that the caller may read. The binding ensures that a token from a different query is refused instead of
+//! returning the wrong page.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use sha2::{Digest as _, Sha256};
@@ -25,17 +25,17 @@ const BINDING_BYTES: usize = 16;
 /// The reason why a page token was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The token is malformed or of another version.
+    /// The token is malformed or has an unsupported version.
     #[error(
         "the page token is malformed; pass `next_page_token` from the previous response unchanged"
     )]
     Malformed,
-    /// The token belongs to another caller or another query.
+    /// The token belongs to a different caller or query.
     #[error("the page token belongs to a different query; start again from the first page")]
     OtherQuery,
 }
 
-/// Validates the maximum number of records on a page; 0 selects the default.
+/// Validates the page size; 0 selects the default.
 ///
 /// # Errors
 /// The size exceeds the limit. The message continues a sentence that starts with the field name.
@@ -117,7 +117,7 @@ fn documents(caller: Option<Thumbprint>, database: DatabaseId, query: &ListQuery
         .field(&[u8::from(query.ids_only)])
 }
 
-/// Returns the token for the page after the id `after`.
+/// Returns the token for the page after the ID `after`.
 #[must_use]
 pub fn encode(
     caller: Option<Thumbprint>,
@@ -128,7 +128,7 @@ pub fn encode(
     documents(caller, database, query).encode(after.as_bytes())
 }
 
-/// Returns the id after which the next page starts. It always matches the prefix of the query.
+/// Returns the ID after which the next page starts. It always matches the prefix of the query.
 ///
 /// # Errors
 /// [`Refused`].

@@ -1,4 +1,4 @@
-//! Reads documents by id or in pages, the collections of a database, and their sizes.
+//! Reads documents by ID or in pages, the collections of a database, and their sizes.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -31,7 +31,7 @@ pub fn size(read: &dyn Read, space: Space) -> Result<Size, Error> {
     records::size(read.get(space, &[records::SIZE])?.as_deref())
 }
 
-/// A page of collections, in the byte order of their names.
+/// A page of collections, sorted bytewise by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Collections {
     /// Name and size of each collection that has documents. The empty name is for documents without a collection.
@@ -75,13 +75,13 @@ pub fn collections(
 /// The filters and the start of a page of documents.
 #[derive(Debug, Clone, Default)]
 pub struct ListQuery {
-    /// Only ids with this prefix; empty for all.
+    /// Only IDs with this prefix; empty for all.
     pub prefix: String,
     /// Only documents in this collection.
     pub collection: Option<CollectionName>,
-    /// Only ids after this one in byte order.
+    /// Only IDs after this one in byte order.
     pub after: Option<DocumentId>,
-    /// Maximum number of documents; 0 for `limits::PAGE_SIZE_DEFAULT`, reduced to `limits::PAGE_SIZE_MAX`.
+    /// Maximum number of documents; 0 for `limits::PAGE_SIZE_DEFAULT`, capped at `limits::PAGE_SIZE_MAX`.
     pub page_size: usize,
     /// Whether to leave `json` empty.
     pub ids_only: bool,
@@ -100,19 +100,19 @@ fn page_or_default(asked: usize) -> usize {
     }
 }
 
-/// A page of documents, in the byte order of their ids.
+/// A page of documents, sorted bytewise by ID.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Page {
     /// The documents.
     pub documents: Vec<Document>,
-    /// The id after which the next page starts; `None` on the last page.
+    /// The ID after which the next page starts; `None` on the last page.
     pub next_after: Option<String>,
 }
 
 /// Returns a page of documents. `read` should be a consistent view. Otherwise documents that are deleted during the
 /// read may be missing.
 ///
-/// A page ends when it is full, or before a document with which it would exceed `limits::PAGE_BYTES_MAX` bytes of ids,
+/// A page ends when it is full, or when the next document would take it over `limits::PAGE_BYTES_MAX` bytes of IDs,
 /// collections and JSON. JSON counts even if `ids_only` omits it. A page always contains at least one document if any
 /// is left.
 ///
@@ -158,7 +158,7 @@ fn add_document(
     Ok(page.add(records::document(records::database_of(space), id, record)))
 }
 
-/// Finds the ids in the index, then checks each document: without a consistent view, it may have left the collection in
+/// Finds the IDs in the index, then checks each document: without a consistent view, it may have left the collection in
 /// the meantime.
 fn list_collection(
     read: &dyn Read,
@@ -188,7 +188,7 @@ fn list_collection(
             return Ok(());
         }
     }
-    // Some ids may have been skipped, so continue after the last one that was read.
+    // Some IDs may have been skipped, so continue after the last one that was read.
     page.page.next_after = last.filter(|_| more);
     Ok(())
 }
@@ -205,7 +205,7 @@ struct Filling<'q> {
 }
 
 impl Filling<'_> {
-    /// Adds a document, or ends the page before it.
+    /// Adds a document, or ends the page if the document does not fit.
     fn add(&mut self, mut document: Document) -> ControlFlow<()> {
         let bytes = document.id.len() + document.collection.len() + document.json.len();
         if self.query.ids_only {
@@ -234,7 +234,7 @@ impl Range {
         let prefix = [table, query.prefix.as_bytes()].concat();
         let to = records::after_prefix(&prefix);
         let after = query.after.as_ref().map(|after| {
-            // Appending a zero byte gives the first key after this id.
+            // Appending a zero byte gives the first key after this ID.
             [table, after.as_str().as_bytes(), &[0]].concat()
         });
         let from = after.into_iter().chain([prefix]).max().unwrap_or_default();

@@ -1,15 +1,15 @@
-//! Keys of a database's records inside its space, and functions to read and write them.
+//! Keys of a database's records inside its keyspace, and functions to read and write them.
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `10` id | `DocumentRecord` |
-//! | `11` length of collection (1 byte) collection id | empty; only for documents with a collection |
+//! | `10` ID | `DocumentRecord` |
+//! | `11` length of collection (1 byte) collection ID | empty; only for documents with a collection |
 //! | `12` | [`Size`] of the database: number of documents, their bytes; 8 bytes each, big endian |
 //! | `13` collection | [`Size`] of a collection that has documents; the empty name is for documents without a collection |
 //!
-//! The last component of a key has no length prefix, so documents are in the byte order of their ids. All earlier
-//! components have one, so the keys of different collections never mix. `00` to `0f` belong to the layer above (applied
-//! position, membership), `70` and `71` to [`crate::results`].
+//! The last component of a key has no length prefix, so documents are sorted bytewise by ID. All earlier components
+//! have one, so the keys of different collections never mix. `00` to `0f` belong to the layer above (applied position,
+//! membership), `70` and `71` to [`crate::results`].
 
 use std::collections::BTreeMap;
 
@@ -42,12 +42,12 @@ pub(super) const COLLECTION_SIZE: u8 = Prefix::CollectionSize as u8;
 pub struct Size {
     /// Number of documents.
     pub documents: u64,
-    /// Length of their JSON as written, without ids, collections and metadata.
+    /// Length of their JSON as written, without IDs, collections and metadata.
     pub bytes: u64,
 }
 
 impl Size {
-    /// Returns the size that counts against the size limit of a database. It includes a fixed amount for the id, the
+    /// Returns the size that counts against the database size limit. It includes a fixed amount for the ID, the
     /// collection and the metadata of each document, so that many tiny documents cannot fill a disk.
     #[must_use]
     pub fn counted_bytes(self) -> u64 {
@@ -81,7 +81,7 @@ impl Size {
         let (documents, size) = bytes.split_at_checked(8).unwrap_or_default();
         match (number(documents), number(size)) {
             (Ok(documents), Ok(bytes)) => Ok(Self { documents, bytes }),
-            (Err(_), _) | (_, Err(_)) => Err(Error::corrupt("size", "not 16 bytes")),
+            (Err(_), _) | (_, Err(_)) => Err(Error::corrupt("size", "it is not 16 bytes long")),
         }
     }
 
@@ -91,11 +91,11 @@ impl Size {
 }
 
 /// The number and size of the documents that a batch adds and removes, by collection. The new sizes are written once
-/// for each batch, not for each write. A batch has at most `limits::BATCH_WRITES_MAX` writes.
+/// per batch, not per write. A batch has at most `limits::BATCH_WRITES_MAX` writes.
 #[derive(Debug, Default)]
 pub(super) struct Recount<'b>(BTreeMap<&'b str, Change>);
 
-/// The change of a size. It has two sums instead of a difference, because sizes are unsigned.
+/// A change in size, stored as two sums instead of a difference because sizes are unsigned.
 #[derive(Debug, Default)]
 struct Change {
     added: Size,
@@ -109,13 +109,13 @@ impl Change {
 }
 
 impl<'b> Recount<'b> {
-    /// Adds a document that the batch stores.
+    /// Counts a document that the batch stores.
     pub(super) fn add(&mut self, collection: &'b str, bytes: u64) -> Result<(), Error> {
         let change = self.0.entry(collection).or_default();
         sum(&mut change.added, Size::of_one(bytes))
     }
 
-    /// Adds a document that the batch replaces or deletes.
+    /// Counts a document that the batch replaces or deletes.
     pub(super) fn remove(&mut self, collection: &'b str, bytes: u64) -> Result<(), Error> {
         let change = self.0.entry(collection).or_default();
         sum(&mut change.removed, Size::of_one(bytes))
@@ -148,7 +148,7 @@ impl<'b> Recount<'b> {
         Err(refusal("DATABASE_FULL", message).into())
     }
 
-    /// Writes the new sizes. Deletes the record of a collection without documents.
+    /// Writes the new sizes. Deletes the record of an empty collection.
     pub(super) fn write(self, state: &mut Overlay<'_>) -> Result<(), Error> {
         let mut all = Change::default();
         for (collection, change) in self.0 {
@@ -190,7 +190,7 @@ pub(super) fn collection_size_key(collection: &str) -> Vec<u8> {
     [&[COLLECTION_SIZE], collection.as_bytes()].concat()
 }
 
-/// Returns the key of a document. It is also the lower bound for all ids that start with `id`.
+/// Returns the key of a document. It is also the lower bound for all IDs that start with `id`.
 pub(crate) fn document_key(id: &str) -> Vec<u8> {
     [&[DOCUMENT], id.as_bytes()].concat()
 }
@@ -221,12 +221,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<DocumentRecord, Error> {
 }
 
 /// Returns the etag of a document. It changes with every write. A later database with the same name never has the same
-/// etags, because database ids are not reused.
+/// etags, because database IDs are not reused.
 pub(super) fn etag(database: DatabaseId, record: &DocumentRecord) -> String {
     format!("{database}-{}-{}", record.revision, record.ordinal)
 }
 
-/// Returns the database whose documents are stored in a space.
+/// Returns the database whose documents are stored in a keyspace.
 pub(super) fn database_of(space: Space) -> DatabaseId {
     DatabaseId(space.group.0)
 }

@@ -1,4 +1,4 @@
-//! Validates read requests of clients, and answers them from the state of the database.
+//! Validates client read requests and serves them from the database state.
 //!
 //! An RPC with the option `read` only needs an implementation of [`ReadRequest`].
 
@@ -32,15 +32,15 @@ pub struct Reader {
     pub database: DatabaseId,
 }
 
-/// The database state that a read uses for its answer.
+/// The database state that a read is served from.
 pub struct View<'a> {
     /// The records.
     pub read: &'a dyn Read,
-    /// Space of the records.
+    /// The keyspace that holds the records.
     pub space: Space,
     /// Log position of the state, and revision of the registry that authorized the read.
     pub position: Position,
-    /// Name of the node that sends the answer.
+    /// Name of the node that sends the response.
     pub node: &'a str,
     /// The size limit of the database.
     pub size_bytes_max: u64,
@@ -50,21 +50,21 @@ pub struct View<'a> {
 pub trait ReadRequest: Message + Clone + Default + ReadRpc + 'static {
     /// The validated request.
     type Query: Send + Sync;
-    /// The answer.
+    /// The response.
     type Response: Message + Default;
-    /// Whether the answer needs a consistent view of several records.
+    /// Whether the read needs a consistent view of several records.
     const CONSISTENT: bool = true;
 
-    /// Returns whether the caller accepts a stale answer.
+    /// Returns whether the caller accepts a stale response.
     fn stale_ok(&self) -> bool;
 
-    /// Validates the request. Runs on the node that received it and on the node that answers.
+    /// Validates the request. Runs on the node that received it and on the node that serves it.
     ///
     /// # Errors
     /// The invalid field and the reason.
     fn query(&self, reader: Reader) -> Result<Self::Query, Refusal>;
 
-    /// Answers the request from the state.
+    /// Serves the request from the state.
     ///
     /// # Errors
     /// A refusal for the client, or a record that cannot be read.
@@ -86,21 +86,21 @@ pub trait AnyRead: Send {
     fn is_consistent(&self) -> bool;
     /// Returns the name of the RPC and the encoded request, to forward it to another node.
     fn encode_request(&self) -> (&'static str, Vec<u8>);
-    /// Answers the request from the state of this node.
+    /// Serves the request from this node's state.
     ///
     /// # Errors
     /// Same as for [`ReadRequest::answer`].
     fn answer(&mut self, view: &View<'_>) -> Result<(), Stop>;
-    /// Decodes the answer of another node.
+    /// Decodes the response from another node.
     ///
     /// # Errors
-    /// The answer is malformed.
+    /// The response is malformed.
     fn decode_answer(&mut self, bytes: &[u8]) -> Result<(), DecodeError>;
-    /// Returns the encoded answer, to send it to another node.
+    /// Returns the encoded response, to send it to another node.
     fn encode_answer(&self) -> Vec<u8>;
 }
 
-/// A read and its answer.
+/// A read and its response.
 pub struct PendingRead<R: ReadRequest> {
     request: R,
     query: R::Query,
@@ -119,7 +119,7 @@ impl<R: ReadRequest> PendingRead<R> {
         Ok(Self { request: request.clone(), query, reader, response: None })
     }
 
-    /// Returns the answer, if there is one.
+    /// Returns the response, if there is one.
     pub fn into_response(self) -> Option<R::Response> {
         self.response
     }
@@ -174,7 +174,7 @@ macro_rules! reads {
         /// Decodes and validates a read that another node forwarded.
         ///
         /// # Errors
-        /// No RPC of this version has this name, or the request is invalid.
+        /// This version has no such RPC, or the request is invalid.
         pub fn decode(
             rpc: &str,
             request: &[u8],
@@ -203,7 +203,7 @@ fn invalid(field: &str, why: impl ToString) -> Refusal {
     refusal_at("INVALID_ARGUMENT", field, why.to_string())
 }
 
-/// Validates the maximum number of records on a page.
+/// Validates the page size.
 fn page_size(asked: u32) -> Result<usize, Refusal> {
     page_token::page_size(asked).map_err(|why| invalid("page_size", why))
 }
@@ -240,7 +240,10 @@ impl ReadRequest for ListDocumentsRequest {
 
     fn query(&self, reader: Reader) -> Result<ListQuery, Refusal> {
         if self.prefix.len() > limits::DOCUMENT_ID_BYTES_MAX {
-            return Err(invalid("prefix", "exceeds the maximum length of a document ID"));
+            return Err(invalid(
+                "prefix",
+                format!("must not be longer than {} bytes", limits::DOCUMENT_ID_BYTES_MAX),
+            ));
         }
         let collection = match self.collection.as_str() {
             "" => None,

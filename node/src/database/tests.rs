@@ -1,4 +1,4 @@
-//! Tests of the state machine and of reads.
+//! Tests for the state machine and reads.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use proptest::prelude::*;
@@ -80,7 +80,7 @@ impl Database {
         Some((document.collection, String::from_utf8(document.json).unwrap(), document.etag))
     }
 
-    /// Returns all ids of a query, following the page tokens.
+    /// Returns all IDs of a query, following the page tokens.
     fn ids(&self, query: &ListQuery) -> Vec<String> {
         let mut query = query.clone();
         let mut ids = Vec::new();
@@ -180,7 +180,7 @@ fn a_full_database_refuses_only_writes_that_grow_it() {
     // Only the size after the whole batch matters.
     let swap = vec![put_write("b", "c", &json(1_000)), delete_write("a")];
     assert_eq!(write(swap, one), (None, one));
-    // Under a lower limit, documents can be made smaller or deleted, but not larger.
+    // After the limit is lowered, documents can shrink or be deleted, but cannot grow.
     assert_eq!(write(vec![put_write("b", "c", &json(1_001))], 10), (full, one));
     assert_eq!(write(vec![put_write("b", "", &json(1_000))], 10), (None, one));
     assert_eq!(write(vec![put_write("b", "", &json(900))], 10), (None, one - 100));
@@ -255,7 +255,7 @@ fn a_repeated_request_id_is_answered_and_not_applied_again() {
     let absent = || when(Condition::MustNotExist(true), put_write("x", "", "{}"));
     let first = database.apply(&command(1, 1_000, vec![absent()]));
     assert_eq!(refused(&first), None);
-    // The retry has a different time and index, but gets the first answer, including its index.
+    // The retry has a different time and index, but gets the first response, including its index.
     assert_eq!(database.apply(&command(1, 2_000, vec![absent()])), first);
     // Refusals are kept too, even if the same command would succeed now.
     let second = database.apply(&command(2, 2_000, vec![absent()]));
@@ -271,7 +271,8 @@ fn a_repeated_request_id_is_answered_and_not_applied_again() {
     assert_eq!(refused(&database.apply(&other_author)), reused);
     assert_eq!(database.apply(&command(1, 4_000, vec![absent()])), first);
 
-    // The result is kept for one hour of log time. After that, the id counts as new, whether the result was pruned or not.
+    // The result is kept for one hour of log time. After that, the ID counts as new, whether the result was pruned or
+    // not.
     assert_eq!(database.apply(&command(1, 1_000 + KEPT_MS, vec![absent()])), first);
     // A result is kept until enough entries have followed it, even if the clock jumps in either direction.
     assert_eq!(database.apply(&command(1, 400 * KEPT_MS, vec![absent()])), first);
@@ -326,7 +327,7 @@ fn old_results_are_pruned_in_bounded_steps() {
         database.apply(&command(n, -5, vec![delete_write("x")]));
     }
     assert_eq!(kept(&database), 600);
-    // These results have expired, but not enough entries have followed them. This happens after a leader whose clock
+    // These results have expired, but not enough entries have followed them. This happens if an earlier leader's clock
     // was behind.
     for n in 10_000..10_000 + limits::RESULTS_PRUNED_EVERY {
         database.apply(&command(n, KEPT_MS, vec![delete_write("x")]));
@@ -384,7 +385,7 @@ fn pagination_returns_exactly_the_matching_documents() {
     let only = page(ListQuery { ids_only: true, ..ListQuery::default() });
     assert!(only.documents.iter().all(|document| document.json.is_empty()));
     assert_eq!(only.next_after, None);
-    // `after` cannot lead to records outside the prefix.
+    // `after` cannot reach records outside the prefix.
     let after = DocumentId::parse("A").unwrap();
     let outside = ListQuery { prefix: "b".into(), after: Some(after), ..ListQuery::default() };
     let found: Vec<_> = page(outside).documents.into_iter().map(|d| d.id).collect();
@@ -489,7 +490,7 @@ fn command_and_record_encodings_are_stable() {
     );
 }
 
-/// Generates the writes of a random history, with colliding ids and often correct etags.
+/// Generates a random write history, with colliding IDs and etags that often match.
 fn random_writes() -> impl Strategy<Value = Vec<Vec<(u8, u8, u8)>>> {
     prop::collection::vec(prop::collection::vec((0..6u8, 0..4u8, 0..5u8), 1..4), 1..60)
 }
@@ -548,7 +549,7 @@ fn documents_and_bytes_are_counted_by_collection() {
     check(&database, &[("", 1, 3), ("c", 1, 2), ("cc", 1, 7)]);
     database.write(vec![delete_write("x"), put_write("b", "cc", "{ }")]);
     check(&database, &[("cc", 2, 10)]);
-    // Refused writes are not counted, and writes without a change are not counted twice.
+    // Refused writes are not counted, and no-op writes are not counted twice.
     let refused = when(Condition::MustNotExist(true), put_write("a", "z", "{}"));
     database.write(vec![put_write("new", "z", "{}"), refused]);
     database.write(vec![put_write("a", "cc", "{\"n\":1}")]);

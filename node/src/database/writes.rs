@@ -28,7 +28,7 @@ pub(super) trait Write {
         FIRST_COMMAND_VERSION
     }
 
-    /// Returns the number of bytes that count against the size limit of a batch.
+    /// Returns the number of bytes that count against the batch size limit.
     fn payload_bytes(&self) -> usize {
         0
     }
@@ -38,7 +38,8 @@ pub(super) trait Write {
         Ok(())
     }
 
-    /// Returns the change to the stored document. It cannot write, because a later write may still refuse the batch.
+    /// Returns the change to the stored document. Stores nothing, because a later write may still cause the batch to be
+    /// refused.
     fn prepare(&self, stored: Option<&DocumentRecord>) -> Result<Change<'_>, Refusal>;
 }
 

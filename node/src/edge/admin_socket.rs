@@ -1,8 +1,8 @@
 //! The admin socket: gRPC over `<data>/admin.sock`, for the owner of the node's files.
 //!
 //! It requires no certificate, so that a new node can be set up, and administrators without a valid certificate can
-//! restore their access. Instead, the socket has mode 0600 in a folder with mode 0700, and the user of the connecting
-//! process (`SO_PEERCRED`) must be the user of this process or root.
+//! restore their access. Instead, the socket has mode 0600 in a folder with mode 0700, and the connecting process must
+//! run as the same user as the node, or as root (`SO_PEERCRED`).
 
 use std::{
     fs, io,
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits;
 
-/// Binds the socket. Replaces the socket file of a process that no longer runs.
+/// Binds the socket. Replaces a stale socket file left by an earlier process.
 ///
 /// # Errors
 /// Another node uses this data folder, or the folder is not writable.
@@ -55,7 +55,7 @@ pub fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Called with the id of a refused user; `None` if the kernel did not report it.
+/// Called with the UID of a refused user, or `None` if the kernel did not report it.
 pub type Refusals = Arc<dyn Fn(Option<u32>) + Send + Sync>;
 
 /// Serves until `shutdown`, then removes the socket.
@@ -94,7 +94,7 @@ pub async fn serve(
     let _ = fs::remove_file(path); // If this fails, the next start replaces the socket.
 }
 
-/// Returns whether the user of the connecting process is the owner of the socket or root. The owner is the user of this
+/// Returns whether the connecting process runs as root or as the socket's owner, which is the user that runs this
 /// process.
 fn is_allowed(stream: &UnixStream, own_user: u32) -> bool {
     let user = stream.peer_cred().map(|peer| peer.uid());

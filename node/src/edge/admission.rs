@@ -1,8 +1,8 @@
 //! Checks the caller of an RPC before its message is read, and limits the size of the message.
 //!
-//! 1. Rate limit of the certificate ([`allowance`](super::allowance)).
-//! 2. Authorization by the rule of the RPC. Server operations are fully authorized here. For database operations, the
-//!    handler checks the access to the database, because the message contains its name.
+//! 1. The per-certificate rate limit ([`allowance`](super::allowance)).
+//! 2. Authorization against the RPC's rule. Server operations are fully authorized here. For database operations, the
+//!    handler checks access, because the database name is in the message.
 //! 3. The message, up to the size that this caller may send to this RPC.
 //!
 //! **Invariant:** this layer can refuse a call but never permits one. The handler authorizes each call again after the
@@ -36,10 +36,10 @@ use crate::{
     limits,
 };
 
-/// The header with the compression algorithm of the message.
+/// The header that specifies the message's compression algorithm.
 const ENCODING: &str = "grpc-encoding";
 
-/// Middleware around the services of the client listener.
+/// Middleware for the client listener's services.
 pub async fn admit(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     if let Some(refused) = grpc::refuse_pages(request.headers()) {
         return refused;
@@ -85,7 +85,7 @@ impl Edge {
         Ok(response)
     }
 
-    /// Returns the maximum message size of this caller for this RPC; `None` if the caller sends a stream of messages.
+    /// Returns the maximum message size for this caller and RPC; `None` if the caller sends a stream of messages.
     async fn message_bytes_max(
         &self,
         arrived: Arrived,
@@ -114,9 +114,9 @@ impl Edge {
     /// Refuses callers who are not allowed to call this RPC, whatever the message contains. Otherwise returns the
     /// maximum message size in bytes.
     ///
-    /// A call can be admitted with the registry that this node has, even if it is outdated. Before a call is refused, a
-    /// fresh registry is required, because the certificate may have just been registered. Callers without a certificate
-    /// are refused at once.
+    /// A call can be admitted with the local registry, even if it is stale. Before a call is refused, a fresh registry
+    /// is required, because the certificate may have just been registered. Callers without a certificate are refused
+    /// immediately.
     async fn judge(
         &self,
         arrived: Arrived,
@@ -157,7 +157,7 @@ fn decide(context: &CallContext, rule: RpcRule) -> Result<(), Denied> {
     }
 }
 
-/// Returns the maximum request size of a caller. Only callers with write access to a database may send documents.
+/// Returns the maximum request size for a caller. Only callers with write access to a database may send documents.
 fn bytes_max(caller: Option<&Registration>, rule: RpcRule, rpc: &Rpc) -> usize {
     let Some(caller) = caller else { return limits::STRANGER_REQUEST_BYTES_MAX };
     match rule {
@@ -173,7 +173,7 @@ fn bytes_max(caller: Option<&Registration>, rule: RpcRule, rpc: &Rpc) -> usize {
     }
 }
 
-/// Middleware around the pages of the Studio. Limits the number of large forms that are read concurrently.
+/// Middleware for Studio pages. Limits the number of large forms that are read concurrently.
 pub async fn admit_form(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     let reads_nothing = matches!(*request.method(), Method::GET | Method::HEAD);
     if reads_nothing || form_bytes(request.body()) <= limits::REQUEST_BYTES_MAX {
@@ -193,7 +193,7 @@ pub async fn admit_form(State(edge): State<Arc<Edge>>, request: Request, next: N
     next.run(request).await
 }
 
-/// Returns the size of a form according to its headers, or the maximum size if they do not contain it.
+/// Returns the form size declared in the headers, or the maximum size if they declare no size.
 fn form_bytes(form: &Body) -> usize {
     let most = form.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
     most.unwrap_or(limits::STUDIO_FORM_BYTES_MAX)

@@ -1,4 +1,4 @@
-//! Limits for the rate and the memory of requests, for each certificate and for the whole node.
+//! Request rate and memory limits, per certificate and per node.
 //!
 //! | limit | for a certificate | for the node | if exceeded |
 //! | --- | --- | --- | --- |
@@ -6,9 +6,9 @@
 //! | memory, requests up to [`limits::LARGE_REQUEST_BYTES`] | half the node limit | [`limits::REQUESTS_BYTES_MAX`] | refused |
 //! | memory, larger requests | half the node limit | a separate limit of the same size | refused |
 //!
-//! The memory of a request is counted from the time its size is known until the call is answered. If there is no
-//! memory, a request is refused and does not wait: its unread data would fill the flow control window of the connection
-//! and block the other requests. The checks take no lock and allocate no memory.
+//! A request's memory is counted from the time its size is known until the handler responds. If no memory is available,
+//! the request is refused rather than queued: its unread data would fill the connection's flow control window and block
+//! the other requests. The checks take no lock and allocate no memory.
 
 use std::{
     sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -23,19 +23,19 @@ use tonic::{Code, Status};
 
 use crate::{config, edge::convert, limits};
 
-/// The limit that a request exceeded. Also a label of the metrics.
+/// The limit that a request exceeded. Also used as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// Calls per second of a certificate.
+    /// Calls per second, per certificate.
     Calls,
-    /// Bytes per second of a certificate.
+    /// Bytes per second, per certificate.
     Bytes,
     /// Memory for requests.
     Memory,
 }
 
 impl Limit {
-    /// Returns the label for the metrics.
+    /// Returns the metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -81,14 +81,14 @@ impl From<Exceeded> for Status {
     }
 }
 
-/// A token bucket that is stored as a single number: the time until which all tokens are used (generic cell rate
+/// A token bucket stored as a single number: the time at which the bucket will be full again (generic cell rate
 /// algorithm).
 #[derive(Debug, Default)]
 struct Bucket(AtomicU64);
 
 impl Bucket {
-    /// Takes tokens for `cost` nanoseconds, or returns the time to wait. A single request may overdraw the bucket, so
-    /// that large requests are possible.
+    /// Consumes `cost` nanoseconds' worth of tokens, or returns the time to wait. A single request may overdraw the
+    /// bucket, so that large requests are possible.
     fn take(&self, now: u64, cost: u64) -> Result<(), Duration> {
         const BURST: u64 = limits::CLIENT_BURST.as_nanos() as u64;
         if cost == 0 {
@@ -108,8 +108,7 @@ impl Bucket {
     }
 }
 
-/// The current usage by all connections of one certificate. For connections without a certificate, the usage is counted
-/// per connection.
+/// Current usage across all connections that share a certificate. Anonymous connections are counted individually.
 #[derive(Debug, Default)]
 pub struct Allowance {
     calls: Bucket,
@@ -117,12 +116,12 @@ pub struct Allowance {
     held: Held,
 }
 
-/// Memory of the open requests in bytes. Small and large requests are counted separately, so that uploads do not block
-/// small calls.
+/// Memory held by in-flight requests, in bytes. Small and large requests are counted separately, so that uploads do not
+/// block small calls.
 #[derive(Debug, Default)]
 struct Held([AtomicUsize; 2]);
 
-/// The limits of a node, and the current usage by all its requests.
+/// Node-wide limits and the current usage across all requests.
 #[derive(Debug)]
 pub struct Budget {
     began: Instant,
@@ -166,27 +165,27 @@ impl Budget {
         of.calls.take(self.now(), self.call_cost).map_err(exceeded)
     }
 
-    /// Waits for permission to read a large form of the Studio. Returns `None` after a timeout. Forms have a separate
-    /// limit, because the page calls the services while the form is still in memory.
+    /// Waits for permission to read a large Studio form. Returns `None` after a timeout. Forms have a separate limit,
+    /// because the page calls the services while the form is still in memory.
     pub async fn form(&self) -> Option<SemaphorePermit<'_>> {
         timeout(limits::STUDIO_FORM_WAIT, self.forms.acquire()).await.ok()?.ok()
     }
 
-    /// Creates the counter for the memory of a request.
+    /// Creates the memory counter for a request.
     #[must_use]
     pub fn request<'a>(&'a self, of: &'a Allowance) -> Memory<'a> {
         Memory { budget: self, of, bytes: 0, charged: [0; 2] }
     }
 }
 
-/// The memory of a request, released when dropped.
+/// Memory reserved for a request, released on drop.
 #[derive(Debug)]
 pub struct Memory<'a> {
     budget: &'a Budget,
     of: &'a Allowance,
     /// Size of the request so far.
     bytes: usize,
-    /// Bytes that were counted as memory of small and of large requests.
+    /// Bytes charged to the small-request and large-request budgets.
     charged: [usize; 2],
 }
 
@@ -198,7 +197,7 @@ impl Memory<'_> {
     pub fn take(&mut self, bytes: usize) -> Result<(), Exceeded> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes <= limits::TINY_REQUEST_BYTES {
-            return Ok(()); // Not counted, because the call itself uses more memory.
+            return Ok(()); // Not counted: smaller than the per-call overhead.
         }
         let cost = self.budget.kib_cost.saturating_mul(bytes.div_ceil(1024) as u64);
         let exceeded = |retry_after| Exceeded { limit: Limit::Bytes, retry_after };

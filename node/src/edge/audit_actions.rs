@@ -12,9 +12,9 @@ use crate::{
 };
 
 impl Edge {
-    /// Records an administrative action that is not a command of the log. Must be called before the action is
-    /// performed. If it returns an error, the action must not be performed. A retry with the same request id creates
-    /// another record, because it performs the action again.
+    /// Records an administrative action that does not go through the log as a command. Must be called before the action
+    /// is performed. If this function returns an error, the action must not be performed. A retry with the same request
+    /// ID creates another record, because it performs the action again.
     ///
     /// # Errors
     /// The record could not be written, or the caller is no longer permitted to perform the action.
@@ -28,7 +28,7 @@ impl Edge {
         self.audited_as(context, None, operation, target, details).await
     }
 
-    /// Same as [`Edge::audited`], for an action with a request id. The record contains this id.
+    /// Same as [`Edge::audited`], for an action with a request ID. The record contains this ID.
     ///
     /// # Errors
     /// See [`Edge::audited`].

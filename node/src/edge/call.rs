@@ -1,8 +1,8 @@
 //! The outermost layer of every request: deadline, metrics, and uniform errors.
 //!
-//! All errors of this server have `google.rpc` details. Errors without details come from tonic, when it cannot decode a
-//! message. Their codes are INTERNAL or OUT_OF_RANGE, and their texts contain names of message fields. This layer
-//! replaces them with INVALID_ARGUMENT or RESOURCE_EXHAUSTED and a text for clients.
+//! All errors from this server have `google.rpc` details. Errors without details come from tonic, when it cannot decode
+//! a message. Their codes are INTERNAL or OUT_OF_RANGE, and their messages contain protobuf field names. This layer
+//! replaces them with INVALID_ARGUMENT or RESOURCE_EXHAUSTED and a client-facing message.
 
 use std::{
     pin::Pin,
@@ -34,16 +34,16 @@ use crate::{
     limits, second_factor,
 };
 
-/// The deadline of a call, an extension of every request.
+/// The call deadline, attached to every request as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline(pub Instant);
 
-/// Digest of the session token, an extension of requests with a well-formed token. The token itself is removed from the
-/// request.
+/// Digest of the session token, attached as an extension to requests with a well-formed token. The token itself is
+/// removed from the request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SessionDigest(pub [u8; 32]);
 
-/// Middleware around the router of the client listener.
+/// Middleware for the client listener's router.
 pub async fn call(
     State(metrics): State<Arc<Metrics>>,
     mut request: Request,
@@ -87,7 +87,7 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// Returns the client's `grpc-timeout`, limited to the server's maximum. Returns the default if it is missing or
+/// Returns the client's `grpc-timeout`, capped at the server's maximum. Returns the default if the header is missing or
 /// malformed.
 fn time_allowed(headers: &HeaderMap) -> Duration {
     headers
@@ -114,7 +114,7 @@ fn timeout_value(value: &[u8]) -> Option<Duration> {
     })
 }
 
-/// Replaces errors of tonic's codec with errors of this server.
+/// Replaces tonic codec errors with this server's own errors.
 fn own_status(response: Response) -> Response {
     let Some(status) = Status::from_header_map(response.headers()) else { return response };
     if !status.details().is_empty() {
@@ -158,10 +158,10 @@ fn code(response: &Response, is_grpc: bool) -> Code {
 fn with_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Only the assets of the Studio may be cached. Their handler sets its own Cache-Control header.
+    // Only Studio assets may be cached. Their handler sets its own Cache-Control header.
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"));
-    // Pages of the Studio set another policy, because `no-referrer` makes browsers submit forms with `Origin: null`.
+    // Studio pages set a different policy, because `no-referrer` makes browsers submit forms with `Origin: null`.
     headers.entry(header::REFERRER_POLICY).or_insert(HeaderValue::from_static("no-referrer"));
     headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(
         "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
@@ -169,8 +169,8 @@ fn with_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// Ends a stream when the certificate of its connection loses rights or expires, or when the stream reaches its maximum
-/// age. Data that is ready is still sent: the stream can only end while its body has no data.
+/// Ends a stream when the client certificate loses permissions or expires, or when the stream reaches its maximum age.
+/// Data that is ready is still sent: the stream is terminated only while it is waiting for more data.
 fn bounded(response: Response, call: OpenCall, is_grpc: bool, life: Duration) -> Response {
     let ending = call.connection().ending().clone();
     let cut = Box::pin(ending.token().clone().cancelled_owned());
@@ -242,9 +242,9 @@ impl HttpBody for Bounded {
 /// Why a stream was ended.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 enum StreamEnd {
-    #[error("the certificate of this connection lost permissions")]
+    #[error("the client certificate lost permissions")]
     RightsLost,
-    #[error("the certificate of this connection has expired")]
+    #[error("the client certificate has expired")]
     Expired,
     #[error("an administrator closed the connection")]
     Cut,

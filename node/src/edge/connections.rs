@@ -1,17 +1,17 @@
 //! The open connections: their limits and their certificates.
 //!
-//! A connection is counted from accept to close, in total and by address. Two kinds can be evicted to make room:
-//! handshakes in progress, and **strangers**, which are connections without a registered certificate. Each kind has a
-//! limit, in total and by address. [`evictable`](crate::edge::evictable) selects the connection to evict. A registered
-//! client is therefore refused only if the limit is reached by registered clients alone.
+//! A connection is counted from accept to close, in total and per address. Two kinds can be evicted to make room:
+//! handshakes in progress, and connections without a registered certificate (`strangers` in the code). Each kind has a
+//! limit, in total and per address. [`evictable`](crate::edge::evictable) selects the connection to evict. A registered
+//! client is therefore refused only if registered clients occupy all slots.
 //!
-//! When a certificate loses rights, [`Connections::revoke`] ends the streams of its connections at once and the
+//! When a certificate loses permissions, [`Connections::revoke`] terminates its streams immediately and closes its
 //! connections two seconds later. [`Connections::expire`] does the same for expired certificates. During this delay,
 //! the next call gets an error message that explains the reason, instead of a connection reset. All calls are
 //! authorized with the updated registry, on old and on new connections.
 //!
 //! [`Connections::cut`] closes connections in the same way when an administrator requests it. The certificate keeps its
-//! rights, so the holder can connect again.
+//! permissions, so the holder can connect again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,7 +59,7 @@ pub struct Bounds {
     pub strangers_per_address_max: usize,
     /// Timeout for the TLS handshake, counted from accept.
     pub handshake_timeout: Duration,
-    /// Idle timeout of a connection without a registered certificate.
+    /// Idle timeout for connections without a registered certificate.
     pub stranger_idle_timeout: Duration,
     /// Minimum time that a client has to read a response, even if the deadline of the call is earlier.
     pub unread_time_min: Duration,
@@ -85,14 +85,14 @@ impl Bounds {
         per_address_max: limits::PEER_CONNECTIONS_MAX,
         handshakes_max: limits::PEER_CONNECTIONS_MAX / 2,
         handshakes_per_address_max: limits::PEER_CONNECTIONS_MAX / 4,
-        strangers_max: 0, // Connections of other clients are closed after the handshake.
+        strangers_max: 0, // Non-member connections are closed after the handshake.
         strangers_per_address_max: 0,
         handshake_timeout: limits::HANDSHAKE_TIMEOUT,
         stranger_idle_timeout: limits::STRANGER_IDLE_TIMEOUT,
         unread_time_min: limits::UNREAD_TIME_MIN,
     };
 
-    /// Returns the same limits, reduced for a listener that accepts at most `connections`.
+    /// Returns these limits scaled down for a listener that accepts at most `connections` connections.
     #[must_use]
     pub fn within(self, connections: usize) -> Self {
         let half = (connections / 2).max(1);
@@ -112,16 +112,16 @@ impl Bounds {
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// Its certificate lost rights, or its second-factor session ended.
+    /// Its certificate lost permissions, or its second-factor session ended.
     RightsLost,
     /// Its certificate has expired.
     Expired,
-    /// An administrator closed the connection. The certificate keeps its rights.
+    /// An administrator closed the connection. The certificate keeps its permissions.
     Cut,
 }
 
 impl Reason {
-    /// Returns the reason as a text for administrators.
+    /// Returns the reason as text for administrators.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -132,7 +132,7 @@ impl Reason {
     }
 }
 
-/// The next connection id. Ids are unique across all listeners.
+/// The next connection ID. IDs are unique across all listeners.
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// Whether and why a connection is closing. Only the first reason is stored.
@@ -163,7 +163,7 @@ impl Ending {
     }
 }
 
-/// An open connection. Each of its requests has it as an extension.
+/// An open connection, attached to each of its requests as an extension.
 pub struct Connection {
     /// Unique in this process.
     pub id: u64,
@@ -181,13 +181,13 @@ pub struct Connection {
     last_call_ms: AtomicU64,
     /// The last minute (Unix time) in which a use of the certificate was recorded.
     noted: AtomicI64,
-    /// Number of calls whose responses are not completely sent.
+    /// Number of calls whose responses have not been fully sent.
     open_calls: AtomicUsize,
     /// When the last call ended, in milliseconds since `began`.
     last_end_ms: AtomicU64,
     /// Budget for responses that the client has not read yet.
     pub unread: Arc<unread::Budget>,
-    /// Limits the streams of the health service.
+    /// Limits the number of health check streams.
     pub(super) health_streams: Arc<Semaphore>,
     ending: Arc<Ending>,
     /// Usage of the rate and memory limits, shared by all connections of a certificate.
@@ -274,7 +274,7 @@ impl fmt::Debug for Connection {
 pub struct Connections {
     bounds: Bounds,
     table: Mutex<Table>,
-    /// Notified when an evicted connection was closed.
+    /// Notified when an evicted connection closes.
     left: Notify,
     unread: NodeBudget,
 }
@@ -297,8 +297,8 @@ struct Table {
 }
 
 impl Table {
-    /// Evicts one connection. If `address` is set, only a connection from this address. Returns false if no connection
-    /// can be evicted.
+    /// Evicts one connection. If `address` is set, considers only connections from this address. Returns false if no
+    /// connection can be evicted.
     fn evict(&mut self, address: Option<IpAddr>) -> bool {
         let from = |connections: &mut Evictable| match address {
             Some(address) => connections.evict_from(address),
@@ -401,7 +401,7 @@ impl Connections {
         self.table.lock().preferred = addresses;
     }
 
-    /// Ends the streams of these certificates at once, and closes their connections after
+    /// Terminates these certificates' streams immediately, and closes their connections after
     /// [`limits::REVOKED_CONNECTION_LINGER`].
     pub fn revoke(&self, thumbprints: &[Thumbprint]) {
         let table = self.table.lock();
@@ -412,8 +412,8 @@ impl Connections {
         }
     }
 
-    /// Closes the connections whose certificates have expired at `now`, in the same way as [`Self::revoke`]. Returns
-    /// their number. The cost depends only on the number of expired connections.
+    /// Closes the connections whose certificates have expired by `now`, in the same way as [`Self::revoke`]. Returns
+    /// the number of connections closed. The cost depends only on the number of expired connections.
     pub fn expire(&self, now: Timestamp) -> usize {
         let mut table = self.table.lock();
         let mut ended = 0;
@@ -428,7 +428,7 @@ impl Connections {
     }
 
     /// Closes the connections of these certificates, in the same way as [`Self::revoke`]. If `only` is set, closes only
-    /// the connection with this id. Returns the number of connections that were not already closing.
+    /// the connection with this ID. Returns the number of connections that were not already closing.
     pub fn cut(&self, whose: &[Thumbprint], only: Option<u64>) -> usize {
         let table = self.table.lock();
         let connections = whose.iter().filter_map(|whose| table.by_thumbprint.get(whose));
@@ -436,8 +436,8 @@ impl Connections {
         wanted.filter(|(_, ending)| ending.end(Reason::Cut)).count()
     }
 
-    /// Returns up to `limit` connections with ids greater than `after`, ordered by id, and the total number of
-    /// connections. Both include only connections of the certificates in `whose`, or all connections if it is empty.
+    /// Returns up to `limit` connections with IDs greater than `after`, ordered by ID, and the total number of
+    /// connections. If `whose` is not empty, both are restricted to those certificates.
     #[must_use]
     pub fn list(
         &self,
@@ -459,7 +459,7 @@ impl Connections {
         (page.collect(), of().map(BTreeMap::len).sum())
     }
 
-    /// Returns the number of open connections of a certificate.
+    /// Returns the number of open connections that use a certificate.
     #[must_use]
     pub fn of(&self, thumbprint: &Thumbprint) -> usize {
         self.table.lock().by_thumbprint.get(thumbprint).map_or(0, BTreeMap::len)
@@ -547,7 +547,7 @@ impl Slot {
 }
 
 /// Returns when a certificate expires. `None` if the certificate cannot be parsed. Such a certificate cannot be
-/// registered, so it has no rights.
+/// registered, so it has no permissions.
 fn not_after(certificate: &PeerCertificate) -> Option<Timestamp> {
     certificates::parse(&certificate.der).ok().map(|parsed| parsed.not_after)
 }
@@ -669,8 +669,8 @@ mod tests {
         let connections = table(100, 100, 100);
         let hosts = [1, 2, 2, 3];
         let strangers = hosts.map(|host| stranger(&connections, &format!("10.0.0.{host}:1")));
-        // At most two strangers are allowed. The third one evicts the oldest of all. The fourth one evicts the oldest
-        // from the address with two connections.
+        // At most two unregistered clients are allowed. The third evicts the oldest connection overall. The fourth
+        // evicts the oldest from the address that has two connections.
         assert_eq!(evicted(&strangers), [0, 1]);
     }
 

@@ -1,4 +1,4 @@
-//! Converts errors of the layers below to errors for clients: a `google.rpc.Status` with a stable reason.
+//! Converts lower-layer errors to client errors: a `google.rpc.Status` with a stable reason.
 //!
 //! | code | reasons | what the client does |
 //! | --- | --- | --- |
@@ -22,7 +22,7 @@
 //! | UNAVAILABLE | `NODE_STOPPED` | asks another node |
 //! | DEADLINE_EXCEEDED | `DEADLINE_EXCEEDED` with `outcome = unknown` | retries with the same `request_id` |
 //!
-//! Messages say what happened, why, and what to do. Internal causes are written only to the log of the node.
+//! Messages say what happened, why, and what to do. Internal causes are written only to the node's log.
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
@@ -40,7 +40,7 @@ use crate::{
 pub const DOMAIN: &str = "rookery";
 /// Retry delay during an election or while a node catches up.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Metadata key of a refusal: time until a retry can succeed, in milliseconds.
+/// Refusal metadata key for the time until a retry can succeed, in milliseconds.
 const RETRY_AFTER_MS: &str = "retry_after_ms";
 /// Maximum length of a message. Message and details are sent in HTTP headers.
 const MESSAGE_CHARS_MAX: usize = 1_024;
@@ -49,7 +49,7 @@ const VALUE_CHARS_MAX: usize = 256;
 /// Maximum number of metadata entries in a refusal.
 const METADATA_MAX: usize = 16;
 
-/// Builder of a status.
+/// A status builder.
 pub struct Answer {
     code: Code,
     reason: String,
@@ -60,7 +60,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Creates a status with a stable `reason` and a message for people.
+    /// Creates a status with a stable `reason` and a human-readable message.
     #[must_use]
     pub fn new(code: Code, reason: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl Answer {
         }
     }
 
-    /// Adds a metadata entry for programs.
+    /// Adds a machine-readable metadata entry.
     #[must_use]
     pub fn with(mut self, key: &str, value: impl Display) -> Self {
         self.metadata.insert(cut(key, VALUE_CHARS_MAX), cut(&value.to_string(), VALUE_CHARS_MAX));
@@ -127,7 +127,8 @@ fn cut(text: &str, chars_max: usize) -> String {
     text.chars().take(chars_max).collect()
 }
 
-/// Converts an authorization denial. The details contain the rule, the required rights and the caller's rights.
+/// Converts an authorization denial. The details contain the rule, the required permissions and the caller's
+/// permissions.
 #[must_use]
 pub fn denied(denied: &Denied) -> Status {
     let code = code_of(denied.reason.code());
@@ -149,7 +150,7 @@ pub fn denied(denied: &Denied) -> Status {
     }
 }
 
-/// Returns the gRPC code for a reason of the state machines.
+/// Returns the gRPC code for a state machine's refusal reason.
 fn code_of(reason: &str) -> Code {
     match reason {
         "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" => Code::InvalidArgument,
@@ -170,7 +171,7 @@ fn code_of(reason: &str) -> Code {
         "ENTRY_REFUSED" => Code::Internal,
         other if other.starts_with("CERTIFICATE_") => Code::Unauthenticated,
         // WELL_KNOWN, DATABASE_DISABLED, NOT_FORMED, ALREADY_FORMED, NODE_ID_REUSED, SECONDARY_CERTIFICATE,
-        // CONFIRMATION_REQUIRED, LAST_VOTER, SECOND_FACTOR_*, and reasons of newer nodes: the current state of the
+        // CONFIRMATION_REQUIRED, LAST_VOTER, SECOND_FACTOR_*, and reasons from newer nodes: the current state of the
         // cluster does not allow the call.
         _ => Code::FailedPrecondition,
     }
@@ -190,7 +191,7 @@ pub fn refusal(refusal: Refusal) -> Status {
     answer.status()
 }
 
-/// Returns the error for an invalid field of the request.
+/// Returns the error for an invalid request field.
 #[must_use]
 pub fn invalid(path: &str, why: impl Display) -> Status {
     let message = format!("{path}: {why}.");
@@ -209,7 +210,7 @@ pub fn malformed() -> Status {
     .status()
 }
 
-/// Returns the error for a message that exceeds the limit of its RPC or its caller.
+/// Returns the error for a message that exceeds the size limit for its RPC or caller.
 #[must_use]
 pub fn too_large(bytes_max: usize) -> Status {
     let message = format!(
@@ -220,8 +221,7 @@ pub fn too_large(bytes_max: usize) -> Status {
         .status()
 }
 
-/// Returns the error for an object that does not exist. Must only be sent to callers who may know that it does not
-/// exist.
+/// Returns the not-found error. Send it only to callers who are allowed to know whether the object exists.
 #[must_use]
 pub fn not_found(what: &str, name: impl Display) -> Status {
     let message = format!("The {what} “{name}” was not found. Check the spelling.");
@@ -279,7 +279,7 @@ pub fn deadline_exceeded() -> Status {
     .status()
 }
 
-/// Converts an error of the consensus layer.
+/// Converts a consensus error.
 #[must_use]
 pub fn status(error: consensus::Error) -> Status {
     let unavailable = |reason: &str, message: &str| {
@@ -298,7 +298,7 @@ pub fn status(error: consensus::Error) -> Status {
         ),
         consensus::Error::NotLeader => unavailable(
             "NOT_LEADER",
-            "The leader of the Raft group changed during the call. Nothing was written. Retry the call.",
+            "The Raft leader changed during the call. Nothing was written. Retry the call.",
         ),
         consensus::Error::Timeout => deadline_exceeded(),
         consensus::Error::Stale => stale("it cannot reach a leader"),

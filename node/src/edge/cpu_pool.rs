@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::{edge::convert, limits};
 
-/// The limits of a node for concurrent and waiting jobs.
+/// Node-wide limits on running and queued jobs.
 #[derive(Debug)]
 pub struct Work {
     /// Permits for running and waiting jobs.
@@ -31,8 +31,8 @@ impl Work {
         }
     }
 
-    /// Runs `job` on a blocking thread as soon as fewer than the maximum number of jobs are running. A job still counts
-    /// as running after its call was cancelled, so that cancelled calls cannot use more cores.
+    /// Runs `job` on a blocking thread once a slot is free. A job still counts as running after its call was cancelled,
+    /// so that cancelled calls cannot exceed the concurrency limit.
     ///
     /// # Errors
     /// RESOURCE_EXHAUSTED if too many jobs are waiting; INTERNAL if the job did not finish.

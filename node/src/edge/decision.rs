@@ -1,13 +1,13 @@
 //! Authorizes requests. Calls reach the layers below only through this module.
 //!
-//! 1. Get the deadline and the connection of the call.
+//! 1. Get the call's deadline and connection.
 //! 2. Wait for a fresh registry, which is guaranteed to contain all acknowledged revocations.
 //! 3. Identify the caller. The registry is searched by the SHA-256 of the certificate, and the registered DER must be
 //!    equal to the presented one. [`unregistered_certificates`](super::unregistered_certificates) handles well-known
 //!    admins and renewed certificates. If the caller has a second-factor session with a token, the call must include
 //!    the token.
-//! 4. Authorize the operation with `authz`, at the time of the leader's clock. The decision is valid for this request
-//!    only and is not cached.
+//! 4. Authorize the operation with `authz`, using the leader's clock. The decision is valid for this request only and
+//!    is not cached.
 //! 5. For a call to a database: check that it exists and is enabled. This comes last, so that callers without access
 //!    learn nothing about it.
 //!
@@ -47,7 +47,7 @@ pub struct CallContext {
     pub at: Timestamp,
     /// The registry that is used to authorize the call.
     pub registry: Arc<Registry>,
-    /// The connection of the call.
+    /// The connection on which the call arrived.
     pub connection: Arc<Connection>,
     /// If the caller is a well-known admin: a registration that was created from the certificate. See
     /// [`unregistered_certificates`](super::unregistered_certificates).
@@ -57,7 +57,7 @@ pub struct CallContext {
 }
 
 impl CallContext {
-    /// Looks up the certificate of the connection in the registry and returns the caller.
+    /// Looks up the connection's certificate in the registry and returns the caller.
     #[must_use]
     pub fn caller(&self) -> Caller<'_> {
         let Some(certificate) = &self.connection.certificate else { return Caller::Anonymous };
@@ -88,7 +88,7 @@ impl CallContext {
     }
 
     /// Returns the clearance of the caller. Returns User for callers without a registration, although they have even
-    /// fewer rights.
+    /// fewer permissions.
     #[must_use]
     pub fn clearance(&self) -> Clearance {
         self.registration().map_or(Clearance::User, |registration| registration.clearance)
@@ -107,7 +107,7 @@ impl CallContext {
 pub struct Call<Q, P = Permit> {
     /// The request.
     pub message: Q,
-    /// The permit for the operation of the RPC.
+    /// The permit for the RPC's operation.
     pub permit: P,
     /// The caller and the time of the decision.
     pub context: CallContext,
@@ -126,7 +126,7 @@ impl<Q, P> Call<Q, P> {
         edge.decide_extensions(&self.extensions, operation).await.map(|(permit, _)| permit)
     }
 
-    /// Returns the extensions of the request, for streams that are authorized again for each message.
+    /// Returns the request extensions, for streams that are authorized again for each message.
     pub fn extensions(&self) -> &Extensions {
         &self.extensions
     }
@@ -158,7 +158,7 @@ impl Edge {
         Ok(Call { message, permit, context, extensions })
     }
 
-    /// Same as [`Self::decide`], but needs only the extensions of the request.
+    /// Same as [`Self::decide`], but needs only the request extensions.
     ///
     /// # Errors
     /// See [`Self::decide`].
@@ -178,8 +178,8 @@ impl Edge {
         Ok((permit, context))
     }
 
-    /// Authorizes a call to a database. If the database does not exist, callers get the same error as without access to
-    /// it. Only callers who may see all databases get NOT_FOUND.
+    /// Authorizes a call to a database. A nonexistent database produces the same error as one that the caller cannot
+    /// access. Only callers who may see all databases get NOT_FOUND.
     ///
     /// # Errors
     /// Returns the status for the client. Only callers with access get `DATABASE_DISABLED`.
@@ -318,7 +318,7 @@ pub(super) struct Arrived {
 pub(super) fn arrived(extensions: &Extensions) -> Result<Arrived, Status> {
     let connection = extensions.get::<Arc<Connection>>().cloned().ok_or_else(|| {
         convert::internal(
-            "Could not identify the connection of the call",
+            "Could not identify the client connection",
             "the request has no connection extension",
         )
     })?;

@@ -1,4 +1,4 @@
-//! The interface of the edge to the layers below. Tests of the edge implement it without Raft.
+//! The interface between the edge and the lower layers. Edge tests implement it without Raft.
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ use crate::{
     own_certificate::{self, Looked},
 };
 
-/// The cluster that a node has joined, and the node's id there.
+/// The cluster that a node has joined, and the node's ID there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// Id of the cluster (UUID).
+    /// Cluster ID (UUID).
     pub cluster_id: String,
-    /// Id of this node.
+    /// ID of this node.
     pub node_id: NodeId,
 }
 
@@ -41,14 +41,14 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the state of this node: whether it belongs to a cluster.
     fn state(&self) -> State;
 
-    /// Waits until the registry of this node contains all acknowledged changes of rights, and returns it.
+    /// Waits until the local registry contains all acknowledged permission changes, and returns it.
     ///
     /// # Errors
     /// [`Error::Stale`] if this does not happen in time.
     async fn fresh(&self, deadline: Instant) -> Result<Fresh, Error>;
 
-    /// Proposes a command to the cluster group. If the command removes rights, waits until no node accepts them any
-    /// more.
+    /// Proposes a command to the cluster group. If the command revokes permissions, waits until the revocation is in
+    /// effect on every node.
     async fn propose_cluster(
         &self,
         permit: Permit,
@@ -64,7 +64,7 @@ pub trait Engine: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<Applied, Error>;
 
-    /// Proposes writes to the database of the permit.
+    /// Proposes writes to the permit's database.
     async fn propose_database(
         &self,
         permit: DatabasePermit,
@@ -81,7 +81,7 @@ pub trait Engine: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<(), Error>;
 
-    /// Returns the open join tokens without their secrets.
+    /// Returns the outstanding join tokens without their secrets.
     async fn join_tokens(
         &self,
         permit: Permit,
@@ -103,8 +103,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the other nodes' hashes of the last record in this view.
     async fn audit_heads(&self, view: &AuditView) -> Vec<PeerHead>;
 
-    /// Asks the leader of a group to promote or demote a member, or to transfer the leadership. The leader first
-    /// records the action in the audit log.
+    /// Asks the leader of a group to promote or demote a member, or to transfer leadership. The leader first records
+    /// the action in the audit log.
     async fn ask_leader(
         &self,
         permit: Permit,
@@ -122,8 +122,8 @@ pub trait Engine: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<u64, Error>;
 
-    /// Reads this node's certificate again from its configured source. Returns its thumbprint, and whether the node
-    /// will use it.
+    /// Reloads this node's certificate from its configured source. Returns its thumbprint, and whether the node will
+    /// use it.
     async fn reload_certificate(
         &self,
         permit: Permit,
@@ -135,11 +135,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the status of this node and its groups.
     async fn status_local(&self) -> NodeStatus;
 
-    /// Returns the id of this node, or 0 if it belongs to no cluster.
+    /// Returns the ID of this node, or 0 if it belongs to no cluster.
     fn node_id(&self) -> NodeId;
 
     /// Sends queries or actions to individual nodes, on behalf of the permit's author. Each node authorizes the author
-    /// again. The answers are in the order of the calls.
+    /// again. Responses are returned in request order.
     async fn ask_nodes(
         &self,
         permit: &Permit,
@@ -147,7 +147,7 @@ pub trait Engine: Send + Sync + 'static {
         deadline: Instant,
     ) -> Vec<Result<LocalAnswer, Silence>>;
 
-    /// Returns the status of all nodes. Nodes that do not answer in time are marked as unreachable.
+    /// Returns the status of all nodes. Nodes that do not respond in time are marked as unreachable.
     async fn status_all(&self, deadline: Instant) -> Vec<NodeStatus>;
 
     /// Creates a single-node cluster on this node and registers its first Cluster Admin.

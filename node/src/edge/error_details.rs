@@ -1,4 +1,4 @@
-//! Encodes the details of an error (`google.rpc.Status`). Equal errors have equal bytes.
+//! Encodes the details of an error (`google.rpc.Status`). Equal errors always produce identical bytes.
 //!
 //! tonic-types keeps metadata in a hash map, so the order of the entries would differ between equal errors.
 

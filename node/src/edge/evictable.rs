@@ -2,7 +2,7 @@
 //!
 //! The oldest connection from the address with the most connections is evicted first. A flood from one address
 //! therefore evicts only its own connections. Legitimate handshakes take milliseconds, so they are rarely the oldest.
-//! Addresses of members are preferred: their connections are evicted only when no others are left.
+//! Member addresses have priority: their connections are evicted only when no others are left.
 
 use std::{
     cmp::Reverse,
@@ -47,7 +47,7 @@ impl Evictable {
         self.addresses.get(&address).map_or(0, |of| of.connections.len())
     }
 
-    /// Adds a connection. Ids increase with time. `evicted` is cancelled when the connection is evicted.
+    /// Adds a connection. IDs increase with time. `evicted` is cancelled when the connection is evicted.
     pub fn insert(
         &mut self,
         address: IpAddr,
@@ -80,13 +80,13 @@ impl Evictable {
         removed
     }
 
-    /// Evicts the oldest connection from the address with the most connections, and returns its id.
+    /// Evicts the oldest connection from the address with the most connections, and returns its ID.
     pub fn evict(&mut self) -> Option<u64> {
         let (.., address) = *self.order.last()?;
         self.evict_from(address)
     }
 
-    /// Evicts the oldest connection from an address, and returns its id.
+    /// Evicts the oldest connection from an address, and returns its ID.
     pub fn evict_from(&mut self, address: IpAddr) -> Option<u64> {
         let oldest = *self.addresses.get(&address)?.connections.keys().next()?;
         self.remove(address, oldest)?.cancel();

@@ -24,13 +24,13 @@ fn place(registration: &Registration, at: Timestamp) -> usize {
     STATES.iter().position(|it| *it == word).unwrap_or_default()
 }
 
-/// Returns the full days from `at` to `not_after`. Negative if `not_after` has passed.
+/// Returns the number of whole days from `at` to `not_after`. Negative if `not_after` has passed.
 #[must_use]
 pub fn days_left(not_after: Timestamp, at: Timestamp) -> i64 {
     not_after.0.saturating_sub(at.0).div_euclid(DAY_MS)
 }
 
-/// Statistics of all registered certificates for the metrics.
+/// Statistics on all registered certificates, exported as metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Survey {
     /// Number of certificates in each state, in the order of [`STATES`].
@@ -63,7 +63,7 @@ impl PartialOrd for ByTitle {
     }
 }
 
-/// Computes the statistics of all registered certificates.
+/// Computes statistics on all registered certificates.
 #[must_use]
 pub fn survey(registry: &Registry, at: Timestamp) -> Survey {
     let mut survey = Survey::default();

@@ -70,7 +70,7 @@ async fn only_grpc(request: axum::extract::Request, next: Next) -> Response {
 ///
 /// Browsers send the user's client certificate with requests from any website, and tonic does not check the
 /// Content-Type. A page can send the gRPC content type to another origin only after a CORS preflight request, which
-/// this server never allows. Pages of the same origin send `Sec-Fetch-Site` or `Origin`, which gRPC clients never do.
+/// this server never allows. Same-origin pages send `Sec-Fetch-Site` or `Origin`, which gRPC clients never do.
 pub fn refuse_pages(headers: &HeaderMap) -> Option<Response> {
     let from_a_page =
         headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site");

@@ -21,7 +21,7 @@ use crate::{
 
 /// Maximum time that a check waits for a fresh registry.
 const FRESH_WITHIN: Duration = Duration::from_millis(200);
-/// Interval of the checks for `Watch` streams.
+/// Health check interval for `Watch` streams.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether a node can currently serve calls.
@@ -37,13 +37,13 @@ pub struct Health {
 }
 
 impl Health {
-    /// Starts the health check task. The task ends when the service and all its streams are dropped.
+    /// Starts the health check task. The task exits when the service and all its streams are dropped.
     #[must_use]
     pub fn new(engine: Arc<dyn Engine>) -> Self {
         let (sender, watched) = watch::channel(None);
         let checked = engine.clone();
         tokio::spawn(async move {
-            // The task must end as soon as the last stream ends. Until then, it keeps the engine and the store open.
+            // The task must exit as soon as the last stream closes, because it keeps the engine and the store open.
             let checking = async {
                 while !sender.is_closed() {
                     let now = Some(status(checked.as_ref()).await);
@@ -100,7 +100,7 @@ impl Service for Health {
         let place = connection.map(|it| it.health_streams.clone().try_acquire_owned());
         let place = place.transpose().map_err(|_| too_many_streams())?;
         if !is_known(&request.get_ref().service) {
-            // The protocol requires an open stream, because the service may be added later.
+            // The protocol requires the stream to stay open, because the service may be added later.
             let unknown = Ok::<_, Status>(response(ServingStatus::ServiceUnknown));
             let stream = tokio_stream::once(unknown).chain(tokio_stream::pending());
             return Ok(Response::new(Box::pin(held(stream, place))));
@@ -111,7 +111,7 @@ impl Service for Health {
     }
 }
 
-/// Returns the same stream. Releases `place` when the stream ends.
+/// Wraps a stream so that the `place` permit is released when the stream ends.
 fn held<S: Stream>(stream: S, place: Option<OwnedSemaphorePermit>) -> impl Stream<Item = S::Item> {
     stream.map(move |item| {
         let _held = &place;

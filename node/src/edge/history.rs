@@ -1,12 +1,13 @@
-//! Metrics of the last hour: number of calls, failures, denials, and latency.
+//! Metrics for the last hour: number of calls, failures, denials, and latency.
 //!
 //! ```text
 //! call ─► counters: latency bucket +1, and failed or denied +1          (relaxed atomic additions, no lock)
 //!            └── every 10 s: read and reset ─► a sample, one of 360     (the sampler's task)
 //! ```
 //!
-//! The width of a bucket is at most an eighth of its latency, so the error of a percentile is at most 12.5 %. This
-//! module uses its own array of counters, because recording into an hdrhistogram needs exclusive access or a queue.
+//! A bucket's width is at most an eighth of the latency that it represents, so percentiles are accurate to within 12.5
+//! %. This module uses its own array of counters, because recording into an hdrhistogram needs exclusive access or a
+//! queue.
 
 use std::{
     collections::VecDeque,
@@ -28,14 +29,14 @@ use crate::{
 /// Each power of two is divided into `1 << SUB_BITS` buckets.
 const SUB_BITS: u32 = 3;
 const SUB: u64 = 1 << SUB_BITS;
-/// Latencies from 2^28 µs (268 s) share the last bucket. The maximum deadline of calls is shorter.
+/// Latencies of 2^28 µs (268 s) or more share the last bucket. The maximum call timeout is shorter than that.
 const TOP_BITS: u32 = 27;
 const BUCKETS: usize = ((TOP_BITS - SUB_BITS + 2) as usize) * SUB as usize;
 
 /// Outcome of a call, as shown to administrators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// The call was answered, even if only with an error such as "not found".
+    /// The call was served, even if the result was an error such as "not found".
     Answered,
     /// The node could not serve the call.
     Failed,
@@ -68,7 +69,7 @@ impl Fate {
     }
 }
 
-/// The counters of the calls since the last sample, and the samples of the last hour.
+/// Call counters since the last sample, and the samples for the last hour.
 pub struct History {
     buckets: [AtomicU64; BUCKETS],
     failed: AtomicU64,
@@ -89,7 +90,7 @@ impl Default for History {
 }
 
 impl History {
-    /// Counts an answered call.
+    /// Counts a completed call.
     pub fn note(&self, code: Code, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         if let Some(bucket) = self.buckets.get(bucket(us)) {
@@ -111,8 +112,8 @@ impl History {
         let counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.swap(0, Ordering::Relaxed)).collect();
         let calls = counts.iter().sum();
-        // A concurrent call may be counted in a bucket of this sample, but as failed only in the next one. `min`
-        // ensures that a sample never has more failed calls than calls in total.
+        // A concurrent call may have its latency counted in this sample and its failure in the next. `min` ensures that
+        // a sample never has more failed calls than total calls.
         let taken = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed).min(calls);
         let sample = Sample {
             from_unix_ms: from.0,
@@ -142,7 +143,7 @@ impl History {
         samples.push_back(sample);
     }
 
-    /// Returns the samples of the last hour, oldest first.
+    /// Returns the samples for the last hour, oldest first.
     #[must_use]
     pub fn samples(&self) -> Vec<Sample> {
         self.samples.lock().iter().cloned().collect()
@@ -161,7 +162,7 @@ fn bucket(us: u64) -> usize {
     usize::try_from(index).unwrap_or(usize::MAX).min(BUCKETS - 1)
 }
 
-/// Returns the middle of a bucket in microseconds.
+/// Returns the midpoint of a bucket in microseconds.
 fn middle(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < SUB {
@@ -172,7 +173,7 @@ fn middle(bucket: usize) -> u64 {
     from + (1_u64 << shift) / 2
 }
 
-/// Returns a percentile of the latency in microseconds: at least 1, or 0 if there were no calls.
+/// Returns a latency percentile in microseconds: at least 1, or 0 if there were no calls.
 fn percentile(counts: &[u64], calls: u64, percent: u64) -> u64 {
     let rank = calls.saturating_mul(percent).div_ceil(100);
     let mut seen = 0;
@@ -186,7 +187,7 @@ fn percentile(counts: &[u64], calls: u64, percent: u64) -> u64 {
 }
 
 /// Returns the time until the next sample and the start of its interval. Samples end at multiples of the interval. If
-/// the next multiple is less than half an interval away, the one after it is used. This happens after a start, or if
+/// the next multiple is less than half an interval away, the one after it is used. This happens after startup, or if
 /// the last sample was taken slightly too early.
 fn next_sample(now: Timestamp, every_ms: i64) -> (Duration, Timestamp) {
     let left = every_ms - now.0.rem_euclid(every_ms);
@@ -195,7 +196,7 @@ fn next_sample(now: Timestamp, every_ms: i64) -> (Duration, Timestamp) {
     (wait, Timestamp(now.0.saturating_add(left).saturating_sub(every_ms)))
 }
 
-/// Creates samples at multiples of the interval, so that the samples of all nodes cover the same times.
+/// Creates samples at multiples of the interval, so that samples are aligned across nodes.
 pub async fn sample_regularly(metrics: &Metrics) {
     let every = i64::try_from(limits::METRICS_INTERVAL.as_millis()).unwrap_or(i64::MAX);
     let mut counted = Instant::now();

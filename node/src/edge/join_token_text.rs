@@ -20,7 +20,7 @@ use crate::{limits, names::Thumbprint};
 const VERSION: &str = "rookery1";
 /// Length of the secret in bytes.
 pub const SECRET_BYTES: usize = 32;
-/// Maximum length of an id in characters.
+/// Maximum length of an ID in characters.
 const ID_CHARS_MAX: usize = 64;
 /// Length of a pin in bytes.
 const PIN_BYTES: usize = 32;
@@ -38,7 +38,7 @@ pub struct Malformed;
 /// A join token. The secret is zeroized on drop and never appears in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Id of the token in the cluster's state.
+    /// ID of the token in the cluster's state.
     pub id: String,
     secret: Zeroizing<[u8; SECRET_BYTES]>,
     /// SHA-256 of the members' certificates: at least one, at most [`limits::NODES_MAX`].
@@ -46,11 +46,11 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
-    /// Creates a token with a random id and secret. A node can use the token to join through any member that has one of
+    /// Creates a token with a random ID and secret. A node can use the token to join through any member that has one of
     /// these certificates. Duplicates and certificates beyond [`limits::NODES_MAX`] are ignored.
     ///
     /// # Errors
-    /// The operating system provides no random bytes.
+    /// The operating system fails to provide random bytes.
     pub fn random(members: impl IntoIterator<Item = Thumbprint>) -> Result<Self, getrandom::Error> {
         let mut seen = BTreeSet::new();
         let pins = members.into_iter().filter(|it| seen.insert(*it)).take(limits::NODES_MAX);
@@ -62,7 +62,7 @@ impl JoinToken {
         Ok(Self { id: hex::encode(id), secret, pins })
     }
 
-    /// Returns the secret. Only for the call that sends it to a member.
+    /// Returns the secret. Use it only to send the secret to a member.
     #[must_use]
     pub fn expose_secret(&self) -> &[u8; SECRET_BYTES] {
         &self.secret

@@ -1,4 +1,4 @@
-//! The page at `/` of the client listener, which explains how to log in.
+//! The client listener's landing page (`/`), which explains how to log in.
 //!
 //! It contains no information about the cluster, not even its name, and no data from the request.
 

@@ -1,11 +1,11 @@
-//! Collects the uses of certificates on this node until they are reported to the cluster.
+//! Collects certificate usage on this node until it is reported to the cluster.
 //!
 //! ```text
 //! request ─► connection: recorded in this minute? ──yes──► nothing (one atomic load)
 //!                         └──no──► a locked map, once per minute and connection ─► RecordUse, once per interval
 //! ```
 //!
-//! The benchmark `decide` measures the cost of the first line.
+//! The `decide` benchmark measures the fast path (the first line).
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -24,7 +24,7 @@ pub fn minute(at: Timestamp) -> i64 {
     at.0.div_euclid(MINUTE_MS)
 }
 
-/// The uses that were not yet reported to the cluster: the last minute for each certificate.
+/// Usage not yet reported to the cluster: the minute in which each certificate was last used.
 #[derive(Debug, Default)]
 pub struct Uses {
     waiting: Mutex<BTreeMap<Thumbprint, i64>>,
@@ -43,12 +43,12 @@ impl Uses {
         }
     }
 
-    /// Removes and returns all uses, for a report to the cluster.
+    /// Drains the recorded usage so that it can be reported to the cluster.
     pub fn take(&self) -> BTreeMap<Thumbprint, i64> {
         std::mem::take(&mut *self.waiting.lock())
     }
 
-    /// Puts back uses that could not be reported.
+    /// Requeues usage that could not be reported.
     pub fn put_back(&self, untold: impl IntoIterator<Item = (Thumbprint, i64)>) {
         untold.into_iter().for_each(|(thumbprint, minute)| self.note(thumbprint, minute));
     }

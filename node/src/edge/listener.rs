@@ -1,20 +1,20 @@
-//! The accept loops of the client and the peer listener, from the TCP connection to requests with an authenticated
+//! The accept loops for the client and peer listeners. They turn TCP connections into requests with an authenticated
 //! certificate.
 //!
 //! ```text
 //! accept -> counted -> first byte is TLS? -> handshake -> admitted? -> HTTP/2 or HTTP/1.1 -> router
 //!    |         |              |                  |             |            |
 //!    |    full: evict     no: close          timeout or    peer port:    limits for streams, headers and idle time;
-//!    |    or close        without a reply    evicted:      not a         ends when the certificate loses rights
+//!    |    or close        without a reply    evicted:      not a         closes when permissions are revoked
 //!    |                                       close         member: close
-//!    out of file descriptors: pause, then continue
+//!    out of file descriptors: back off, then continue
 //! ```
 //!
 //! **Invariant:** a request reaches the router only with its [`Connection`] in its extensions. The connection's
 //! identity comes only from the TLS handshake and never from a header.
 //!
-//! A client without a registered certificate is a **stranger**. Its connection has a short idle timeout and is evicted
-//! if the listener is full.
+//! A connection without a registered certificate (`stranger` in the code) has a short idle timeout and is evicted if
+//! the listener is full.
 //!
 //! Not supported: plaintext, session resumption, upgrades, CONNECT.
 
@@ -69,10 +69,10 @@ impl Surface {
     }
 }
 
-/// Decides after the handshake whether to keep a connection. The peer listener keeps only connections of members.
+/// Decides after the handshake whether to keep a connection. The peer listener keeps only connections from members.
 pub type Admission = Arc<dyn Fn(Option<&PeerCertificate>) -> bool + Send + Sync>;
 
-/// Returns whether a certificate is registered, or can be registered by renewal with its first call.
+/// Returns whether a certificate is registered, or can be registered as a renewal on its first call.
 pub type Registered = Arc<dyn Fn(&PeerCertificate) -> bool + Send + Sync>;
 
 /// Called for connections that [`Admission`] refused, and for handshakes without a valid client certificate.
@@ -90,11 +90,11 @@ pub struct Listener {
     pub router: Router,
     /// The connections of this listener.
     pub connections: Arc<Connections>,
-    /// Metrics of connections.
+    /// Connection metrics.
     pub metrics: Arc<Metrics>,
     /// Decides which connections are kept. `None`: all of them, because each request is authorized.
     pub admission: Option<Admission>,
-    /// Distinguishes registered clients from strangers. `None`: no connection is treated as a stranger.
+    /// Distinguishes registered from unregistered clients. `None`: all clients are treated as registered.
     pub registered: Option<Registered>,
     /// Called for connections that were refused because of their certificate.
     pub refusals: Option<Refusals>,
@@ -112,7 +112,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(limits::ACCEPT_BACKLOG)
 }
 
-/// Accepts connections until `shutdown`, then waits a limited time for open calls.
+/// Accepts connections until `shutdown`, then waits a limited time for in-flight calls.
 pub async fn serve(listener: Listener, shutdown: CancellationToken) {
     let Listener {
         surface,
@@ -170,7 +170,7 @@ fn full_name(full: Full) -> &'static str {
     }
 }
 
-/// Ignores connections that the client has already closed. Pauses after other errors, such as a lack of file
+/// Ignores connections that the client has already closed. Backs off after other errors, such as a lack of file
 /// descriptors or memory.
 async fn after_failed_accept(surface: Surface, error: &io::Error) {
     let gone = matches!(
@@ -272,7 +272,7 @@ async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remo
     let unread = slot.connections().unread().clone();
     let serving = http_connection(&shared, &slot, connection, stream, is_stranger);
     tokio::select! {
-        // With HTTP/1.1, this task also sends the responses, so unread responses must end it.
+        // With HTTP/1.1, this task also sends the responses, so it must exit if they stay unread.
         () = until_overdue(serving, unread) => {}
         () = slot.evicted() => shared.refuse("evicted"),
     }
@@ -284,8 +284,8 @@ enum Failed {
     Closed,
     /// The client disconnected or aborted the handshake.
     Tls,
-    /// This node refused the client, because it has no certificate, a malformed one, or did not prove that it has the
-    /// private key.
+    /// This node refused the client, because it presented no certificate or a malformed one, or did not prove
+    /// possession of the private key.
     Refused,
 }
 
@@ -305,7 +305,7 @@ async fn handshake(
 ) -> Result<TlsStream<TcpStream>, Failed> {
     let mut first = [0_u8];
     match stream.peek(&mut first).await {
-        // rustls would answer plaintext with an alert. Clients without TLS get no reply at all.
+        // rustls would respond to plaintext with an alert. Clients without TLS get no reply at all.
         Ok(1) if first[0] == TLS_HANDSHAKE => {}
         Ok(1) => return Err(Failed::NotTls),
         Ok(_) | Err(_) => return Err(Failed::Closed),
@@ -323,7 +323,7 @@ async fn handshake(
     })
 }
 
-/// Serves requests until the client disconnects, the node shuts down, or the certificate loses rights or expires.
+/// Serves requests until the client disconnects, the node shuts down, or the certificate loses permissions or expires.
 async fn http_connection(
     shared: &Arc<Shared>,
     slot: &Slot,
@@ -367,14 +367,14 @@ async fn http_connection(
         () = lingered(&connection) => limits::SHUTDOWN_GRACE,
         () = idle_stranger(shared, slot, &connection), if is_stranger => limits::DEADLINE_MAX,
     };
-    // 3. Accept no new requests, and wait until the open ones are finished.
+    // 3. Accept no new requests, and wait for in-flight requests to finish.
     serving.as_mut().graceful_shutdown();
     let _ended = timeout(grace, serving).await;
 }
 
-/// Completes when a stranger has been idle for too long. Never completes if its certificate was registered in the
-/// meantime, because the client may be about to send a request. The lower stream limit for strangers then applies until
-/// the client reconnects.
+/// Completes when an unregistered client has been idle for too long. Never completes if its certificate was registered
+/// in the meantime, because the client may be about to send a request. Such a client keeps the lower stream limit until
+/// it reconnects.
 async fn idle_stranger(shared: &Shared, slot: &Slot, connection: &Connection) {
     let idle_timeout = slot.connections().bounds().stranger_idle_timeout;
     loop {

@@ -1,4 +1,4 @@
-//! Live data of this node for administrators: the open connections of both listeners, and the metrics of the last hour.
+//! Live node data for administrators: open connections on both listeners, and metrics for the last hour.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct Live {
     pub client: Arc<Connections>,
     /// The connections of the peer listener.
     pub peer: Arc<Connections>,
-    /// Metrics, including those of the last hour.
+    /// Metrics, including those for the last hour.
     pub metrics: Arc<Metrics>,
 }
 

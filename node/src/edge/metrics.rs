@@ -48,7 +48,7 @@ struct Limited {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Decision {
     operation: &'static str,
-    /// "allowed" or the reason of the denial.
+    /// "allowed" or the reason for the denial.
     result: &'static str,
 }
 
@@ -72,7 +72,7 @@ struct OfClearance {
     clearance: &'static str,
 }
 
-/// The metrics of the edge. All labels come from fixed sets, except the names of groups.
+/// Edge metrics. All labels come from fixed sets, except group names.
 pub struct Metrics {
     registry: Mutex<Registry>,
     requests: Family<Request, Counter>,
@@ -95,7 +95,7 @@ pub struct Metrics {
     log_dropped: Counter,
     storage_operations: Family<StorageOperation, Counter>,
     peer_calls: Counter,
-    /// Metrics of the last hour, for users without Prometheus.
+    /// Metrics for the last hour, for users without Prometheus.
     pub history: History,
 }
 
@@ -130,7 +130,7 @@ impl Default for Metrics {
     }
 }
 
-/// Upper limits of the latency buckets in seconds.
+/// Upper bounds of the latency buckets in seconds.
 const SECONDS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 
@@ -215,7 +215,7 @@ impl Metrics {
         registry.register("peer_calls", "Calls sent to other nodes", self.peer_calls.clone());
     }
 
-    /// Counts an answered request. The latency is recorded only for RPCs. The RPCs that a page calls are counted
+    /// Counts a completed request. The latency is recorded only for RPCs. The RPCs that a page calls are counted
     /// separately.
     pub fn answered(&self, label: Label, code: Code, took: Duration) {
         self.requests.get_or_create(&Request { rpc: label.name, code: code_name(code) }).inc();
@@ -236,7 +236,7 @@ impl Metrics {
         OpenConnection(gauge)
     }
 
-    /// Counts a connection that ended before its first call.
+    /// Counts a connection that closed before its first call.
     pub fn refused(&self, surface: Surface, why: &'static str) {
         self.refused.get_or_create(&Failure { listener: surface.name(), why }).inc();
     }
@@ -246,7 +246,7 @@ impl Metrics {
         self.limited.get_or_create(&Limited { limit: limit.name() }).inc();
     }
 
-    /// Counts an authorization decision. `result` is "allowed" or the reason of the denial.
+    /// Counts an authorization decision. `result` is "allowed" or the reason for the denial.
     pub fn decided(&self, operation: &'static str, result: &'static str) {
         self.decisions.get_or_create(&Decision { operation, result }).inc();
     }
@@ -297,8 +297,8 @@ impl Metrics {
     }
 }
 
-/// Returns the label of a group. It contains the id of the database and not its name, because the metrics can be read
-/// without permissions.
+/// Returns the label of a group. It uses the database ID rather than the name, because the metrics can be read without
+/// permissions.
 fn told_to_anybody(group: u64) -> String {
     if group == 0 { "cluster".to_owned() } else { format!("database {group}") }
 }

@@ -25,8 +25,8 @@
 //! **Invariant:** an authorization decision is valid for one request only. The permissions of a connection are not
 //! cached. [`connections`] only remembers that a connection must be closed.
 //!
-//! **Invariant:** every handler of a client RPC takes a [`Call`](decision::Call) with the permit for its operation. The
-//! only exception is `WhoAmI`, which shows callers their own identity. A test calls every RPC of the contract without a
+//! **Invariant:** every client RPC handler takes a [`Call`](decision::Call) with the permit for its operation. The only
+//! exception is `WhoAmI`, which shows callers their own identity. A test calls every RPC in the contract without a
 //! certificate.
 
 pub mod admin_socket;
@@ -78,7 +78,7 @@ pub struct Node {
     pub name: String,
     /// Certificate and private key.
     pub identity: Arc<CurrentIdentity>,
-    /// The CA certificate for certificate packages, with which clients verify the nodes of this cluster. `None`:
+    /// The CA certificate included in certificate packages. Clients use it to verify this cluster's nodes. `None`:
     /// packages contain the nodes' own certificates instead.
     pub ca_pem: Option<String>,
     /// Private key for secrets that were encrypted for this node.
@@ -93,14 +93,14 @@ pub struct Edge {
     pub node: Node,
     /// The clock of this node. Authorization decisions in a cluster use the leader's clock instead.
     pub clock: Arc<dyn Clock>,
-    /// Metrics of calls and connections.
+    /// Call and connection metrics.
     pub metrics: Arc<Metrics>,
     /// Limits concurrent CPU-intensive work.
     pub work: Work,
     /// Recognizes well-known admins and renewed certificates, and records when certificates were last used.
     pub recognition: Recognition,
-    /// Open connections and the metrics of the last hour.
+    /// Open connections and the metrics for the last hour.
     pub live: Arc<Live>,
-    /// Limits the rate of requests and their memory.
+    /// Limits request rate and memory use.
     pub budget: Budget,
 }

@@ -61,8 +61,7 @@ async fn metrics_page(State(edge): State<Arc<Edge>>) -> Response {
     response
 }
 
-/// Serves until `shutdown`. The number of open connections is limited. Further connections wait in the backlog of the
-/// socket.
+/// Serves until `shutdown`. The number of open connections is limited. Further connections wait in the listen backlog.
 pub async fn serve(tcp: TcpListener, router: Router, shutdown: CancellationToken) {
     let places = Arc::new(Semaphore::new(limits::LOCAL_CONNECTIONS_MAX));
     loop {

@@ -15,7 +15,7 @@ use tonic::Code;
 
 use crate::edge::{Edge, call, convert};
 
-const MESSAGE: &str = "The certificate of this node has expired, so the node refuses clients. An administrator must \
+const MESSAGE: &str = "This node's certificate has expired, so the node refuses clients. An administrator must \
      replace the certificate files on the node or run `rookery cert server replace`.";
 
 /// Calls that are still served: those that replace the certificate, and those that an administrator needs first, such
@@ -33,7 +33,7 @@ const ANSWERED: [&str; 10] = [
     "/grpc.health.v1.Health/",
 ];
 
-/// Middleware around the router of the client listener.
+/// Middleware for the client listener's router.
 pub async fn refuse(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     let expired = edge.node.identity.load().not_after() < edge.clock.wall();
     let path = request.uri().path();

@@ -1,5 +1,5 @@
-//! Server reflection, v1 and v1alpha, for callers with a registered certificate. It describes only the services for
-//! clients.
+//! Server reflection, v1 and v1alpha, for callers with a registered certificate. It describes only the client-facing
+//! services.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, task};
 

@@ -1,8 +1,8 @@
 //! Reads the message of a call and enforces its limits, before the message reaches the service.
 //!
-//! Tonic would read, decompress and decode the whole message at once. This module instead gets the size from the header
-//! of the message, reserves memory before reading, and decompresses in pieces. Tonic then receives an uncompressed
-//! message. The memory stays reserved until the call is answered.
+//! Tonic would read, decompress and decode the whole message at once. This module instead gets the size from the
+//! message header, reserves memory before reading, and decompresses incrementally. Tonic then receives an uncompressed
+//! message. The memory stays reserved until the handler responds.
 
 use std::{
     collections::VecDeque,
@@ -30,7 +30,7 @@ use crate::{
 
 /// Compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
 const HEADER_BYTES: usize = 5;
-/// A message that arrives in several frames is stored in pieces of this size. Each piece is freed after tonic has
+/// A message that arrives in several frames is stored in chunks of this size. Each chunk is freed after tonic has
 /// copied it.
 const PIECE_BYTES: usize = 64 * 1024;
 
@@ -41,7 +41,7 @@ pub struct Bounds {
     pub bytes_max: usize,
     /// Describes the message, so that its elements can be counted.
     pub shape: Option<&'static Shape>,
-    /// Whether the message may be compressed with gzip, according to the headers of the call.
+    /// Whether the message may be compressed with gzip, according to the request headers.
     pub gzip: bool,
 }
 
@@ -69,7 +69,7 @@ impl From<Exceeded> for Unread {
 /// Reads the message of a call that has exactly one request message.
 ///
 /// # Errors
-/// The first reason to stop reading.
+/// The message is malformed or too large, or a limit is exceeded.
 pub async fn read(
     mut body: Body,
     bounds: Bounds,
@@ -146,7 +146,7 @@ async fn data(body: &mut Body) -> Result<Option<Bytes>, Status> {
     Ok(None)
 }
 
-/// Counts the elements in the beginning of a message, so that a message with too many elements is refused early. The
+/// Counts the elements in the first part of a message, so that a message with too many elements is refused early. The
 /// codec later checks the whole message.
 fn look_at(beginning: &[u8], shape: Option<&'static Shape>) -> Result<(), Status> {
     match shape.map_or(Ok(()), |shape| codec::check(shape, beginning)) {
@@ -191,7 +191,7 @@ async fn unpack(
     Ok(message)
 }
 
-/// Combines frames into larger pieces, because a client can send frames of a single byte.
+/// Combines frames into larger chunks, because a client can send single-byte frames.
 struct Pieces {
     done: VecDeque<Bytes>,
     open: BytesMut,
@@ -224,7 +224,7 @@ impl Pieces {
     }
 }
 
-/// A message and its header, in pieces. Tonic reads it as the request body.
+/// A message and its header, in chunks. Tonic reads it as the request body.
 #[derive(Debug, Default)]
 pub struct Message {
     pieces: VecDeque<Bytes>,

@@ -86,7 +86,7 @@ pub struct Label {
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// An RPC, including RPCs that a page of the Studio calls within this process.
+    /// An RPC, including RPCs that a Studio page calls in-process.
     Rpc,
     /// A page or one of its assets.
     Page,

@@ -1,11 +1,11 @@
 //! Server streams. Each message is authorized like a separate call.
 //!
-//! A caller can lose its rights while a stream is open. Three rules limit what the stream can still send:
+//! A caller can lose its permissions while a stream is open. Three rules limit what the stream can still send:
 //!
-//! 1. Before each message is sent, the operation is authorized again, with a fresh registry and the time of the
-//!    leader's clock ([`judged`], [`Edge::still_permitted`]). A node that was disconnected or suspended therefore sends
-//!    nothing until its registry is fresh, and an expired certificate receives no further messages.
-//! 2. An idle stream ends as soon as its certificate loses rights or expires (`connections`, `call`).
+//! 1. Before each message is sent, the operation is authorized again, with a fresh registry and the leader's clock
+//!    ([`judged`], [`Edge::still_permitted`]). A node that was disconnected or suspended therefore sends nothing until
+//!    its registry is fresh, and an expired certificate receives no further messages.
+//! 2. An idle stream ends as soon as its certificate loses permissions or expires (`connections`, `call`).
 //! 3. Every stream ends after [`limits::STREAM_LIFE_MAX`].
 //!
 //! Rule 1 does not apply to the health service. It reports to all callers whether the node is serving, and must do so

@@ -1,15 +1,15 @@
-//! Limits for responses that clients read slowly or not at all.
+//! Limits on responses that clients read slowly or not at all.
 //!
 //! A client can request many large documents and read none of the responses. HTTP/2 flow control then keeps the
-//! responses in the memory of the node. There are three limits:
+//! responses in the node's memory. There are three limits:
 //!
-//! 1. **Bytes.** The size of a large response is reserved in the budget of its connection and in the budget of the
-//!    node. If a budget is exhausted, reads of documents wait ([`Room`]), and other calls fail with `UNREAD_RESPONSES`.
+//! 1. **Bytes.** The size of a large response is reserved in both the connection's and the node's budget. If a budget
+//!    is exhausted, document reads wait ([`Room`]), and other calls fail with `UNREAD_RESPONSES`.
 //! 2. **Time.** The client must read a response before the deadline of its call, and each further message of a stream
 //!    within [`limits::DEADLINE_DEFAULT`]. While more than half of the node's budget is used, the limit is
 //!    [`limits::UNREAD_TIME_SHORT`]. If the limit is exceeded, the stream is reset ([`until_overdue`]).
-//! 3. **Buffers.** The HTTP/2 layer gets the response in copies of at most [`limits::RESPONSE_PIECE_BYTES`]. After the
-//!    response was dropped, only some of these copies can remain in the buffers.
+//! 3. **Buffers.** The HTTP/2 layer receives the response as copied chunks of at most [`limits::RESPONSE_PIECE_BYTES`].
+//!    Once the response is dropped, only a few of these chunks can remain buffered.
 
 use std::{
     future::poll_fn,
@@ -38,7 +38,7 @@ use crate::{
 
 /// Bytes per permit of the semaphores below.
 const UNIT_BYTES: usize = 1024;
-/// While a response is unread: interval for checking the node's budget.
+/// How often the node's budget is checked while a response is unread.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn units(bytes: usize) -> u32 {
@@ -46,7 +46,7 @@ fn units(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// Budget for the unread responses of all connections of a listener.
+/// Budget for unread responses across all of a listener's connections.
 #[derive(Clone)]
 pub struct NodeBudget {
     units: Arc<Semaphore>,
@@ -62,7 +62,7 @@ impl NodeBudget {
         Self { units: Arc::new(units), time_min }
     }
 
-    /// Returns the bytes of unread responses, rounded up.
+    /// Returns the total size of unread responses in bytes, rounded up.
     #[cfg(test)]
     pub fn used_bytes(&self) -> usize {
         limits::UNREAD_BYTES_MAX - self.units.available_permits() * UNIT_BYTES
@@ -73,7 +73,7 @@ impl NodeBudget {
     }
 }
 
-/// Budget for the unread responses of one connection.
+/// Per-connection budget for unread responses.
 pub struct Budget {
     connection: Arc<Semaphore>,
     node: NodeBudget,
@@ -109,8 +109,8 @@ impl Budget {
     }
 }
 
-/// Reserves the budget for the response of a read. If the budget is exhausted, the response is dropped and the read is
-/// repeated later, so that waiting responses use no memory.
+/// Reserves budget for a read response. If the budget is exhausted, the response is dropped and the read is repeated
+/// later, so that waiting responses use no memory.
 ///
 /// ```text
 /// loop { read; if fits { return response } else { drop it, wait for room } }
@@ -159,10 +159,11 @@ fn no_room() -> Status {
     .status()
 }
 
-/// A response body that sends large messages in pieces and counts them until the client has read them.
+/// A response body that sends large messages in chunks and counts them against the budget until the client has read
+/// them.
 pub struct Counted {
     body: Body,
-    /// The part of the current message that was not sent yet.
+    /// The part of the current message that has not been sent yet.
     rest: Bytes,
     reservation: Option<Arc<Reservation>>,
     budget: Arc<Budget>,
@@ -312,7 +313,7 @@ pub async fn until_overdue(serving: impl Future, node: NodeBudget) {
     .await;
 }
 
-/// Spawns the calls of HTTP/2 connections and ends those whose responses stay unread.
+/// Spawns HTTP/2 calls and cancels those whose responses stay unread.
 #[derive(Clone)]
 pub struct CallExecutor(pub NodeBudget);
 

@@ -30,8 +30,8 @@ pub struct Recognition {
     /// Recent certificate usage.
     pub uses: Uses,
     renewals: Semaphore,
-    /// The last minute in which the renewal of a key was requested. The requests must be limited: each one adds an
-    /// entry to the log, and the holder of a key can create any number of certificates for it.
+    /// The minute in which renewal was last requested for each key. Requests must be rate-limited: each one adds a log
+    /// entry, and a key holder can create any number of certificates for the same key.
     asked: Mutex<BTreeMap<KeyDigest, i64>>,
 }
 
@@ -98,7 +98,8 @@ impl Edge {
                 follows = %sibling.thumbprint,
                 "a renewed certificate was registered automatically under the security policy"
             ),
-            // Another node may have registered it first. The registry that is read below then contains it.
+            // Another node may have registered the certificate first. If so, it will be in the registry that is read
+            // below.
             Err(error) => tracing::info!(
                 thumbprint = %certificate.thumbprint, %error, "a renewed certificate was not registered"
             ),

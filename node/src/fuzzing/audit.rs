@@ -1,4 +1,4 @@
-//! An export of the audit log, as a verifier receives it.
+//! Fuzzes the verification of audit log exports.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{
     tls::Signed,
 };
 
-/// Checks that a verified export has the number of records that it states, and that a modified export is refused. The
+/// Checks that a verified export contains the stated number of records, and that a modified export is refused. The
 /// input is used as a whole export, and as a script that modifies a valid one.
 pub(super) fn export(bytes: &[u8]) -> bool {
     let valid = valid();

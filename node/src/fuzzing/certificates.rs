@@ -1,4 +1,4 @@
-//! Uploads: X.509 certificates in DER and PEM, PKCS#12 files, certificate requests, and the identity of a server.
+//! Fuzzes uploads: X.509 certificates in DER and PEM, PKCS#12 files, certificate requests, and server identities.
 
 use std::{
     sync::LazyLock,

@@ -1,4 +1,4 @@
-//! Entries of the cluster group's log, applied to its state. Whatever the log contains, replicas must agree, and no
+//! Fuzzes the cluster group's state machine with log entries. Whatever the log contains, replicas must agree, and no
 //! author may exceed their clearance.
 
 mod seeds;
@@ -32,9 +32,9 @@ use cluster_command::Command as C;
 pub(super) use seeds::seeds;
 
 const NOW: i64 = 1_750_000_000_000;
-/// Lowest request id of the fuzzed entries. The entries that create the initial state use lower ones.
+/// Lowest request ID of the fuzzed entries. The entries that create the initial state use lower ones.
 const FIRST_REQUEST: u64 = 1_000;
-/// Holders of certificates. Some are registered in the initial state, the last ones are not.
+/// Certificate holders. All but the last few are registered in the initial state.
 const HOLDERS: [&str; 10] =
     ["n1", "n2", "root", "root2", "op", "alice", "bob", "carol", "dave", "n3"];
 
@@ -61,7 +61,7 @@ fn thumb(name: &str) -> Thumbprint {
     Thumbprint::of(&DERS[name])
 }
 
-/// Maps a field of one byte to a holder, so that short inputs refer to registered certificates.
+/// Maps a one-byte field to a holder, so that short inputs refer to registered certificates.
 fn holder(bytes: &[u8]) -> Option<&'static str> {
     let [one] = bytes else { return None };
     HOLDERS.get(usize::from(*one) % HOLDERS.len()).copied()
@@ -120,7 +120,7 @@ fn author(number: u8) -> (Vec<u8>, String) {
     }
 }
 
-/// Returns the cluster id and the audit log of the initial state.
+/// Returns the cluster ID and the audit log of the initial state.
 pub(super) fn audit_log() -> (String, Vec<AuditRecord>) {
     let cluster = Cluster::load(&FORMED.memory, FORMED.space).unwrap();
     let chunk = cluster::audit_chunk(&FORMED.memory, FORMED.space, 0).unwrap();
@@ -199,7 +199,7 @@ fn entry(by: u8, later: u8, bytes: &[u8], place: u64) -> Option<Command> {
     let mut inner = ClusterCommand::decode(bytes).ok()?;
     expand(&mut inner);
     let later_ms = i64::from(later) * i64::from(later) * 1_000;
-    // Entries at odd positions may repeat the request id of the previous entry.
+    // Entries at odd positions may repeat the request ID of the previous entry.
     let request = FIRST_REQUEST + (place & !u64::from(by >> 7));
     Some(enveloped(request, by & 0x7f, later_ms, inner))
 }
@@ -252,7 +252,7 @@ fn run(bytes: &[u8]) -> (Vec<(u64, Command, Applied)>, StateHash) {
     (entries, replica.hash)
 }
 
-/// Returns the records that make up the registry: without the audit log, the usage of certificates, and stored results.
+/// Returns the records that make up the registry, excluding the audit log, certificate usage and stored results.
 fn registered(replica: &Replica) -> Records {
     let mut records = replica.memory.records(replica.space);
     records.retain(|key, _| {

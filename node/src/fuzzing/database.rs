@@ -1,4 +1,4 @@
-//! Documents: valid JSON, the effect of batches, the keys of records, and page tokens.
+//! Fuzzes JSON validation, write batches, record keys and page tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use crate::{
 
 const GROUP: u64 = 7;
 const NOW: i64 = 1_750_000_000_000;
-/// One-byte document ids are mapped to these, so that generated commands often hit the same documents.
+/// One-byte document IDs are mapped to these, so that generated commands often hit the same documents.
 const IDS: [&str; 4] = ["a", "ab", "b", "é"];
 
 // ---- documents ----
@@ -69,7 +69,7 @@ pub(super) fn document_seeds() -> Vec<Vec<u8>> {
 
 // ---- commands ----
 
-/// Checks entries of a database's log: replicas agree, a refusal changes nothing, and the stored documents match the replies.
+/// Checks database log entries: replicas agree, a refusal changes nothing, and the stored documents match the replies.
 pub(super) fn commands(bytes: &[u8]) -> bool {
     let (replies, _) = replies(bytes);
     let mut outcomes = replies.iter().map(|applied| applied.outcome.as_ref());
@@ -112,7 +112,7 @@ pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
     (entries.into_iter().map(|(_, applied)| applied).collect(), step_by_step.hash)
 }
 
-/// Returns whether an error may stop the node. Only commands of a newer version may.
+/// Returns whether an error may stop the node. Only commands from a newer version may.
 pub(super) fn stops(error: &Error) -> bool {
     match error {
         Error::UnknownVersion { .. } | Error::UnknownCommand { .. } => true,
@@ -174,7 +174,7 @@ fn check_applied(
                 );
             }
         }
-        // The stored result of an earlier entry with the same request id. The model already contains its changes.
+        // The stored result of an earlier entry with the same request ID. The model already contains its changes.
         applied::Outcome::Database(_) if of_documents(before) == of_documents(after) => {}
         applied::Outcome::Database(outcome) => {
             assert_eq!(database::check(batch), Ok(()), "an invalid command was applied");

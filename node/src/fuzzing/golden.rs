@@ -1,7 +1,7 @@
 //! Golden replies of both state machines to fixed entries, and the resulting states.
 //!
-//! Nodes of two versions apply the same log, so any difference in this file means that their replicas would diverge.
-//! The file may change only with the version of a command. `UPDATE_GOLDEN=1` rewrites it.
+//! Nodes running different versions apply the same log, so any difference in this file means that their replicas would
+//! diverge. The file may change only with a new command version. `UPDATE_GOLDEN=1` rewrites it.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -90,7 +90,7 @@ fn print_kinds(printed: &mut String) {
     }
 }
 
-/// Returns the first `count` fields of a message: numbers, and strings of one byte.
+/// Returns the first `count` fields of a message: numbers, and one-byte strings.
 fn fields(random: &[u8], count: u8) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (number, value) in (1..=u32::from(count)).zip(random.chunks(2)) {

@@ -29,7 +29,7 @@ impl<'a> Input<'a> {
         taken
     }
 
-    /// Takes bytes with a length prefix (2 bytes).
+    /// Takes bytes with a 2-byte length prefix.
     pub(super) fn piece(&mut self) -> &'a [u8] {
         let most = self.short();
         self.bytes(most)

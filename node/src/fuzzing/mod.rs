@@ -1,20 +1,20 @@
 //! The bodies of the fuzz targets: properties that must hold for all bytes from a disk, a peer or a client.
 //!
-//! Each body is a function of bytes that panics if a property does not hold. `fuzz/` builds a libFuzzer program from
-//! each. The tests here run all of them on arbitrary bytes and on mutated valid input (`FUZZ_SEED` repeats a run,
+//! Each body takes a byte slice and panics if a property does not hold. `fuzz/` builds a libFuzzer program from each.
+//! The tests here run all of them on arbitrary bytes and on mutated valid input (`FUZZ_SEED` repeats a run,
 //! `FUZZ_CASES` runs more cases). The bodies check more than the absence of panics:
 //!
 //! | subject | property |
 //! | --- | --- |
 //! | refused input | changes nothing, and the error has a bounded length |
 //! | accepted input | encodes to the same bytes again, or decodes to the same value |
-//! | log entries | replicas agree in state and replies, even with other batches or restarts in between |
+//! | log entries | replicas agree in state and replies, even with different batching or restarts in between |
 //! | sealed bytes | open unchanged or not at all |
 //! | memory and time | are bounded by the size of the input |
 //!
-//! Compiled only for tests and with the feature `fuzzing`. The node itself does not use it.
+//! Compiled only for tests and with the `fuzzing` feature. The node itself does not use it.
 
-#![allow(clippy::unwrap_used, clippy::panic)] // A broken property must end the run.
+#![allow(clippy::unwrap_used, clippy::panic)] // A violated property must abort the run.
 
 mod audit;
 mod certificates;

@@ -1,4 +1,4 @@
-//! Text from people and other programs: names, tokens, codes, the configuration.
+//! Fuzzes text input from users and other programs: names, tokens, codes and configuration.
 
 use std::path::Path;
 
@@ -188,9 +188,8 @@ pub(super) fn factor_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Checks that an accepted configuration is the same after writing and parsing it, and that errors have a bounded
-/// length. The first byte selects the kind of text: the file, a formation, or variables and flags on top of a valid
-/// file.
+/// Checks that an accepted configuration survives a write/parse round trip, and that errors have a bounded length. The
+/// first byte selects the kind of text: the file, a formation, or variables and flags on top of a valid file.
 pub(super) fn config(bytes: &[u8]) -> bool {
     let mut input = Input::new(bytes);
     let kind = input.byte();

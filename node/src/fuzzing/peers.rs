@@ -1,4 +1,5 @@
-//! Messages from peers. Those that consensus accepts must be consistent, and stay the same when they are forwarded.
+//! Fuzzes peer messages. Messages that the consensus layer accepts must be consistent, and must not change when
+//! forwarded.
 
 use prost::Message;
 use rookery_proto::{log::v1 as log, peer::v1 as peer};
@@ -16,7 +17,8 @@ use crate::{
     names::NodeId,
 };
 
-/// Checks that a decoded message encodes to the same value, and that the parts that consensus uses convert back unchanged.
+/// Checks that a decoded message survives an encode/decode round trip, and that conversion to consensus types is
+/// lossless.
 #[allow(clippy::wildcard_enum_match_arm)] // The other messages are only decoded.
 pub(super) fn messages(bytes: &[u8]) -> bool {
     let mut input = Input::new(bytes);

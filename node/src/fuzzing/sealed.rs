@@ -1,4 +1,4 @@
-//! Sealed data of every kind: modified data must not open.
+//! Fuzzes every kind of sealed data. Modified data must fail to decrypt.
 
 use std::{
     io::{Cursor, Read as _, Write as _},
@@ -24,8 +24,8 @@ const GROUP: GroupId = GroupId(3);
 const PURPOSES: [Purpose; 4] =
     [Purpose::Record, Purpose::Sentinel, Purpose::SealingKey, Purpose::ServerCertificates];
 
-/// A temporary data folder of this process, a few kilobytes. It may be left behind; a later process with the same
-/// id removes it.
+/// A per-process temporary data folder, a few kilobytes in size. It may be left behind; a later process with the same
+/// PID removes it.
 struct Folder {
     path: PathBuf,
     master: MasterKey,
@@ -34,7 +34,7 @@ struct Folder {
 impl Folder {
     fn new(what: &str) -> Self {
         let path = std::env::temp_dir().join(format!("rookery-fuzz-{what}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path); // Left by an earlier process with the same id.
+        let _ = std::fs::remove_dir_all(&path); // Left by an earlier process with the same PID.
         Self { path, master: MasterKey::random().unwrap() }
     }
 
@@ -54,7 +54,7 @@ static KEYRING: LazyLock<Arc<Keyring>> = LazyLock::new(|| {
 
 // ---- records ----
 
-/// Checks that a record opens only at its own place and with its own content, and that arbitrary bytes never open.
+/// Checks that a record decrypts only if it was neither moved nor modified, and that arbitrary bytes never decrypt.
 pub(super) fn record(bytes: &[u8]) -> bool {
     let mut input = Input::new(bytes);
     let (purpose, table) = (PURPOSES[usize::from(input.byte()) % 4], input.byte());
@@ -73,7 +73,7 @@ pub(super) fn record(bytes: &[u8]) -> bool {
     }
     let arbitrary = input.rest();
     assert!(keys.open(&place, arbitrary).is_err(), "arbitrary bytes open");
-    // The same bytes must not open in any other place.
+    // The same bytes must not decrypt at any other location.
     let longer = [key, &[0]].concat();
     for elsewhere in [
         Place { key: &longer, ..place },
@@ -110,9 +110,9 @@ pub(super) fn script_seeds() -> Vec<Vec<u8>> {
     (0..8).map(|what| vec![what, 0, 0, 20, 0, 0, 30, 5]).chain([Vec::new()]).collect()
 }
 
-// ---- headers of files ----
+// ---- file headers ----
 
-/// Checks that the header and a frame of a file open only if they are unchanged. The input is used as a script, and as
+/// Checks that a file's header and frame decrypt only if they are unchanged. The input is used as a script, and as
 /// arbitrary bytes.
 pub(super) fn file_header(bytes: &[u8]) -> bool {
     const NAME: &str = "000012.log";
@@ -256,8 +256,8 @@ pub(super) fn backup_seeds() -> Vec<Vec<u8>> {
 
 // ---- secrets for members ----
 
-/// Checks secrets that are sealed to a node or by the cluster secret. They must open only if unchanged, and only for
-/// their own purpose and owner.
+/// Checks secrets that are sealed to a node or with the cluster secret. They must decrypt only if unchanged, and only
+/// for their own purpose and owner.
 pub(super) fn secret(bytes: &[u8]) -> bool {
     static SEALING: LazyLock<SealingKey> = LazyLock::new(|| SealingKey::make().unwrap());
     let owner = Thumbprint::of(b"owner");

@@ -26,10 +26,10 @@ use crate::{
 const GROUP: u64 = 5;
 
 /// Checks that an accepted snapshot contains exactly the records that were sent. A refused one must leave the state
-/// unchanged and no records behind.
+/// unchanged and must not leave records behind.
 ///
 /// Random input cannot contain a valid header or trailer. The lowest two bits of the first byte select which of them is
-/// replaced by a valid one: 1 the header, 2 the trailer.
+/// replaced by a valid one: 1 for the header, 2 for the trailer.
 pub(super) fn receive(bytes: &[u8]) -> bool {
     let mut input = Input::new(bytes);
     let mode = input.byte();
@@ -76,7 +76,7 @@ pub(super) fn receive(bytes: &[u8]) -> bool {
     whole
 }
 
-/// Checks what openraft assumes about the metadata of a snapshot. If an assumption does not hold, openraft stops the node.
+/// Checks openraft's assumptions about snapshot metadata. If an assumption does not hold, openraft stops the node.
 fn check_accepted(meta: &SnapshotMeta, vote: &Vote) {
     let last = meta.last_log_id.expect("a position");
     assert!(last.leader_id <= vote.leader_id);
@@ -107,7 +107,7 @@ fn take(
     taken
 }
 
-/// Splits the stream at the end of records, like a sender. Without valid records, splits it anywhere.
+/// Splits the stream at record boundaries, as a sender would. If the records are invalid, splits at arbitrary offsets.
 fn cut(stream: &[u8], chunk_bytes: usize) -> Vec<&[u8]> {
     let mut chunks = Vec::new();
     let mut rest = stream;
@@ -141,7 +141,7 @@ fn record_bytes(rest: &[u8]) -> Option<usize> {
     (bytes <= rest.len()).then_some(bytes)
 }
 
-/// Reads the records of a body with a separate implementation; `None` if the body breaks a rule.
+/// Reads the records of a body with an independent implementation; `None` if the body breaks a rule.
 fn records(body: &[u8]) -> Option<Records> {
     let mut records = Records::new();
     let mut rest = body;

@@ -1,4 +1,4 @@
-//! An in-memory store: each space is a map, and a view is a copy.
+//! An in-memory store: each keyspace is a map, and a view is a copy.
 
 use std::{
     collections::BTreeMap,
@@ -13,15 +13,15 @@ use crate::{
     storage::{self, Batch, Change, Durability, Overlay, Read, Space, StateHash, Store, Table},
 };
 
-/// The records of one space.
+/// The records of one keyspace.
 pub(super) type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Returns the space of a group's state, in its first generation.
+/// Returns the keyspace of a group's state, in its first generation.
 pub(super) fn space(group: u64) -> Space {
     Space { table: Table::State, group: GroupId(group), generation: 0 }
 }
 
-/// Records by space.
+/// Records by keyspace.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Memory {
     pub(super) spaces: BTreeMap<Space, Records>,
@@ -173,7 +173,7 @@ impl Replica {
         Ok(answer)
     }
 
-    /// Checks what must hold for every state: the hash matches the records, and these are small enough for a snapshot.
+    /// Checks the state invariants: the hash matches the records, and the records are small enough for a snapshot.
     pub(super) fn check(&self) {
         let records = self.memory.records(self.space);
         assert_eq!(hash_of(&records), self.hash, "the state hash does not match the records");

@@ -1,28 +1,30 @@
-//! Limits of the audit log and of commands that only add records to it.
+//! Limits on the audit log and on commands whose only effect is an audit record.
 
 use std::time::Duration;
 
 /// Maximum number of records in the audit log. Older ones are pruned, up to a checkpoint.
 pub const AUDIT_RECORDS_MAX: u64 = 1_000_000;
-/// Maximum size of the records in the audit log in bytes. Older ones are pruned, up to a checkpoint.
+/// Maximum size of the records in the audit log, in bytes. Older ones are pruned, up to a checkpoint.
 pub const AUDIT_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// Maximum number of older administrative records that are kept in addition to these limits.
+/// Maximum number of older administrative records that are kept beyond the limits above.
 pub const AUDIT_OLDER_RECORDS_MAX: u64 = 500_000;
-/// Maximum size of these older records in bytes.
+/// Maximum size of these older records, in bytes.
 pub const AUDIT_OLDER_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Longest text in an audit record, in characters. Longer texts are truncated and followed by their digest.
+/// Maximum length of a string in an audit record, in characters. Longer strings are truncated and suffixed with their
+/// digest.
 pub const AUDIT_TEXT_CHARS_MAX: usize = 256;
-/// Longest list in an audit record, in characters. Sufficient for the maximum number of grants of a certificate.
+/// Maximum length of a list in an audit record, in characters. Sufficient for the maximum number of grants per
+/// certificate.
 pub const AUDIT_LIST_CHARS_MAX: usize = 64 * 1024;
 /// Maximum number of changed records that one audit record lists.
 pub const AUDIT_CHANGES_MAX: usize = 1_024;
-/// Maximum number of fields of a command or record that an audit record lists.
+/// Maximum number of fields that an audit record lists per command or record.
 pub const AUDIT_FIELDS_MAX: usize = 32;
 /// Number of new records after which the leader writes a checkpoint, even before [`AUDIT_CHECKPOINT_INTERVAL`] has passed.
 pub const AUDIT_CHECKPOINT_RECORDS: u64 = 1_000;
 /// Maximum time until new records are covered by a checkpoint.
 pub const AUDIT_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Longest line of an audit export in bytes.
+/// Maximum line length in an audit export, in bytes.
 pub const AUDIT_LINE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum number of records that are scanned for one page of the audit list, including those that do not match the filter.
 pub const AUDIT_LOOKED_AT_MAX: u64 = 20_000;
@@ -34,11 +36,11 @@ pub const AUDIT_CHUNK_BYTES: usize = 1024 * 1024;
 pub const AUDIT_WALKS_MAX: usize = 2;
 /// Maximum number of concurrent streams of new audit records on a node.
 pub const AUDIT_TAILS_MAX: usize = 64;
-/// Messages that are queued for the reader of such a stream.
+/// Number of messages buffered for each audit stream reader.
 pub const AUDIT_TAIL_QUEUE: usize = 16;
 /// How long an audit stream or export waits for a slow reader before it disconnects the reader.
 pub const AUDIT_TAIL_PATIENCE: Duration = Duration::from_secs(5);
-/// Maximum number of distinct denials of unregistered callers that a node buffers before they are written to the log.
+/// Maximum number of distinct denials that a node buffers for unregistered callers before writing them to the log.
 pub const DENIALS_KEPT_MAX: usize = 512;
 /// Maximum number of distinct denials that a node buffers for each registered caller.
 pub const DENIALS_KEPT_PER_ACTOR_MAX: usize = 16;
@@ -46,23 +48,24 @@ pub const DENIALS_KEPT_PER_ACTOR_MAX: usize = 16;
 pub const DENIALS_ACTORS_MAX: usize = 2_048;
 /// Maximum number of denials in one log entry.
 pub const DENIALS_PER_ENTRY_MAX: usize = 64;
-/// Time between two log entries with denials of one node.
+/// How often a node writes a batch of denials to the log.
 pub const DENIALS_INTERVAL: Duration = Duration::from_millis(1_000);
-/// Burst size: records that a node may write at once for denials of unregistered callers.
+/// Burst size for a node's denial records for unregistered callers.
 pub const DENIALS_BURST: u32 = 256;
-/// Burst size for denials of all registered callers together.
+/// Burst size for denial records across all registered callers.
 pub const DENIALS_SHARED_BURST: u32 = 1_024;
-/// Time until each of these two budgets grows by one record.
+/// Time to refill one record in each of the two budgets above.
 pub const DENIALS_REFILL: Duration = Duration::from_secs(5);
-/// Burst size for denials of one registered caller.
+/// Burst size for denial records per registered caller.
 pub const DENIALS_ACTOR_BURST: u32 = 32;
-/// Time until the budget of this caller grows by one record.
+/// Time to refill one record in a registered caller's budget.
 pub const DENIALS_ACTOR_REFILL: Duration = Duration::from_secs(60);
-/// A denied registered caller gets at least one record of its own within this time, even if the budgets are exhausted.
+/// A registered caller that is denied gets at least one itemised record in each such interval, even if the budgets are
+/// exhausted.
 pub const DENIALS_ACTOR_ITEMISED_WITHIN: Duration = Duration::from_secs(3600);
-/// Burst size for commands of one certificate that are refused or affect only this certificate.
+/// Per-certificate burst size for commands that are refused or affect only their author.
 pub const INEFFECTIVE_COMMANDS_BURST: u32 = 512;
-/// Time until the budget for such commands grows by one.
+/// Time to refill one token in the ineffective command budget.
 pub const INEFFECTIVE_COMMANDS_REFILL: Duration = Duration::from_secs(1);
-/// Maximum number of certificates for which a leader tracks such a budget.
+/// Maximum number of certificates for which a leader tracks an ineffective command budget.
 pub const INEFFECTIVE_COMMANDS_ACTORS_MAX: usize = 10_000;

@@ -1,8 +1,8 @@
-//! Limits of connections, their streams, and open files.
+//! Limits on connections, their streams, and open files.
 
 use std::time::Duration;
 
-/// Timeout for the handshake of a client or peer connection, from accept to the end of TLS.
+/// Handshake timeout for client and peer connections, from accept until the TLS handshake completes.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of open connections on the client listener, including handshakes.
 pub const CONNECTIONS_MAX: usize = 10_000;
@@ -20,28 +20,29 @@ pub const STRANGER_STREAMS_MAX: u32 = 32;
 pub const HEALTH_STREAMS_PER_CONNECTION_MAX: usize = 2;
 /// How long a connection without a registered certificate may be idle.
 pub const STRANGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limit of open files that a node requests at startup. Sufficient for all connections, the store and everything else.
+/// Open file limit that a node requests at startup. Sufficient for all connections, the store and everything else.
 pub const OPEN_FILES_WANTED: u64 = 16_384;
-/// Minimum limit of open files that a node needs to start.
+/// Minimum open file limit that a node needs to start.
 pub const OPEN_FILES_MIN: u64 = 576;
-/// Number of open files besides clients, peers and SST files of the store: logs, the ops listener, the admin socket.
+/// File descriptors reserved for everything other than clients, peers and SST files: logs, the ops listener and the
+/// admin socket.
 pub const OPEN_FILES_OTHER: u64 = 256;
 
-/// Returns how many SST files the store keeps open if the process may open `open_files` files.
+/// Returns how many SST files the store keeps open, given an open file limit of `open_files`.
 #[must_use]
 pub fn table_files_max(open_files: u64) -> u64 {
     (open_files / 4).min(1_024)
 }
 
-/// Returns how many connections the peer listener accepts if the process may open `open_files`. The same number is
+/// Returns how many connections the peer listener accepts, given an open file limit of `open_files`. The same number is
 /// reserved for connections to other nodes.
 #[must_use]
 pub fn peer_connections_max(open_files: u64) -> usize {
     usize::try_from(open_files / 8).unwrap_or(usize::MAX).min(PEER_CONNECTIONS_MAX)
 }
 
-/// Returns how many connections the client listener accepts if the process may open `open_files`: what remains after
-/// the store, the peers and [`OPEN_FILES_OTHER`].
+/// Returns how many connections the client listener accepts, given an open file limit of `open_files`. Clients get what
+/// remains after the store, the peers and [`OPEN_FILES_OTHER`].
 #[must_use]
 pub fn client_connections_max(open_files: u64) -> usize {
     let peers = 2 * peer_connections_max(open_files) as u64;
@@ -51,7 +52,7 @@ pub fn client_connections_max(open_files: u64) -> usize {
 }
 /// Maximum number of concurrent HTTP/2 streams on one client connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// Longest lifetime of any stream that a server sends. Afterwards, the client opens a new one.
+/// Maximum lifetime of a server stream. When it expires, the client opens a new one.
 pub const STREAM_LIFE_MAX: Duration = Duration::from_secs(3600);
 /// How often connections are checked for expired certificates.
 pub const EXPIRY_LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,22 +60,22 @@ pub const EXPIRY_LOOK_INTERVAL: Duration = Duration::from_millis(250);
 pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// Maximum number of connections that the kernel queues until they are accepted.
 pub const ACCEPT_BACKLOG: u32 = 1_024;
-/// Pause after a connection could not be accepted because of missing file descriptors or memory.
+/// Backoff after an accept fails for lack of file descriptors or memory.
 pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum size of the headers of one request in bytes.
+/// Maximum total header size per request, in bytes.
 pub const HEADER_LIST_BYTES_MAX: u32 = 32 * 1024;
-/// Timeout for the headers of an HTTP/1.1 request, and for the idle time between two requests.
+/// Timeout for reading HTTP/1.1 request headers. Also the idle timeout between requests.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout from the end of the handshake to the first request.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Idle time after which an HTTP/2 connection is pinged.
 pub const PING_INTERVAL: Duration = Duration::from_secs(15);
-/// Timeout for the answer to a ping.
+/// Timeout for a ping response.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection stays open after the permissions of its certificate were revoked, so that the next call gets
-/// an error that explains the refusal.
+/// How long a connection stays open after its certificate's permissions are revoked, so that the next call gets an
+/// error that explains the refusal.
 pub const REVOKED_CONNECTION_LINGER: Duration = Duration::from_secs(2);
-/// How long open calls may continue during shutdown.
+/// How long in-flight calls may continue during shutdown.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent calls on the ops listener and on the admin socket.
 pub const LOCAL_CONNECTIONS_MAX: usize = 64;

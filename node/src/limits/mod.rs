@@ -1,4 +1,4 @@
-//! All limits of the node: queues, messages, names, documents and timeouts.
+//! All of the node's limits: queues, messages, names, documents and timeouts.
 
 mod audit;
 mod certificates;

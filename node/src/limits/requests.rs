@@ -1,13 +1,13 @@
-//! Limits of client requests and responses.
+//! Limits on client requests and responses.
 
 use std::time::Duration;
 
-/// Largest gRPC message from a client in bytes.
+/// Maximum size of a gRPC message from a client, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Largest request in bytes for RPCs that write no documents.
+/// Maximum request size in bytes for RPCs that do not write documents.
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// Largest request in bytes from a caller without a registered certificate. Such requests do not use the memory budget
-/// of [`REQUESTS_BYTES_MAX`], so a flood of them does not affect registered callers.
+/// Maximum request size in bytes for a caller without a registered certificate. Such requests do not use the memory
+/// budget of [`REQUESTS_BYTES_MAX`], so a flood of them does not affect registered callers.
 pub const STRANGER_REQUEST_BYTES_MAX: usize = TINY_REQUEST_BYTES;
 /// Maximum size of all requests that a client sends in one stream, in bytes.
 pub const CLIENT_STREAM_BYTES_MAX: usize = 1024 * 1024;
@@ -20,32 +20,32 @@ pub const TINY_REQUEST_BYTES: usize = 1024;
 pub const LARGE_REQUEST_BYTES: usize = 1024 * 1024;
 /// Retry delay for a request that was refused for lack of memory.
 pub const REQUEST_MEMORY_RETRY: Duration = Duration::from_millis(500);
-/// Burst size of the rate limits for calls and bytes of one certificate: as much as the full rate allows in this time.
+/// Burst size for the per-certificate call and byte rate limits, expressed as a duration at the full rate.
 pub const CLIENT_BURST: Duration = Duration::from_secs(5);
-/// Longest deadline of a call. Longer deadlines of clients are reduced to it.
+/// Maximum call deadline. Longer client deadlines are capped at this value.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
-/// Default deadline of a call.
+/// Default call deadline.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
-/// Maximum size of large responses that the client of one connection has not read yet, in bytes. Further responses wait.
+/// Maximum total size of unread large responses per connection, in bytes. Further responses have to wait.
 pub const UNREAD_CONNECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum size of large responses that the clients of a node have not read yet, in bytes.
+/// Maximum total size of unread large responses per node, in bytes.
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Timeout for receiving the rest of a refused request.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum part of a response that is passed to HTTP/2 at once for one call, in bytes. Smaller responses do not count
-/// as unread.
+/// Maximum number of response bytes passed to HTTP/2 at a time, per call. Responses smaller than this do not count as
+/// unread.
 pub const RESPONSE_PIECE_BYTES: usize = 64 * 1024;
-/// Maximum size of the response data that HTTP/2 buffers for one call of a client, in bytes.
+/// Maximum number of response bytes that HTTP/2 buffers per client call.
 pub const RESPONSE_BUFFER_BYTES: usize = 256 * 1024;
-/// Minimum time that a client has to read a response, even if its deadline ends earlier.
+/// Minimum time allowed for a client to read a response, even if its deadline expires earlier.
 pub const UNREAD_TIME_MIN: Duration = Duration::from_secs(10);
-/// Time that a client has to read a response while half of [`UNREAD_BYTES_MAX`] is used.
+/// Time allowed for a client to read a response once half of [`UNREAD_BYTES_MAX`] is in use.
 pub const UNREAD_TIME_SHORT: Duration = Duration::from_secs(5);
-/// Default page size of a list.
+/// Default page size for list requests.
 pub const PAGE_SIZE_DEFAULT: usize = 100;
-/// Largest page of a list.
+/// Maximum page size for list requests.
 pub const PAGE_SIZE_MAX: usize = 1_000;
-/// Longest page token in characters.
+/// Maximum length of a page token, in characters.
 pub const PAGE_TOKEN_CHARS_MAX: usize = 2_048;
-/// Time by which a call may exceed its deadline, so that its own error arrives before the call is cancelled.
+/// Grace period after a call's deadline, so that the call can return its own error before it is cancelled.
 pub const DEADLINE_SLACK: Duration = Duration::from_millis(500);

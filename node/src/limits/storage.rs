@@ -1,40 +1,40 @@
-//! Limits of keys and files in a data folder.
+//! Limits on keys and files in a data folder.
 
 use std::time::Duration;
 
-/// Largest keyring in bytes. Sufficient for about 46,000 keys.
+/// Maximum size of a keyring, in bytes. Sufficient for about 46,000 keys.
 pub const KEYRING_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Allowed memory in KiB for deriving a master key from a passphrase (Argon2id, RFC 9106).
 pub const KDF_MEMORY_KIB: std::ops::RangeInclusive<u32> = 19 * 1024..=1024 * 1024;
-/// Allowed number of passes for this derivation.
+/// Allowed number of Argon2id passes.
 pub const KDF_PASSES: std::ops::RangeInclusive<u32> = 1..=16;
-/// Allowed number of lanes for this derivation.
+/// Allowed number of Argon2id lanes.
 pub const KDF_LANES: std::ops::RangeInclusive<u32> = 1..=16;
-/// Allowed length of a passphrase in bytes.
+/// Allowed passphrase length, in bytes.
 pub const PASSPHRASE_BYTES: std::ops::RangeInclusive<usize> = 12..=1024;
-/// Maximum number of records that one step of a key rotation re-encrypts.
+/// Maximum number of records re-encrypted per key rotation step.
 pub const RESEAL_RECORDS_MAX: usize = 128;
-/// Maximum size of the records that one step of a key rotation re-encrypts, in bytes.
+/// Maximum number of bytes re-encrypted per key rotation step.
 pub const RESEAL_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum number of records that one step of a key rotation scans.
+/// Maximum number of records scanned per key rotation step.
 pub const RESEAL_LOOKS_MAX: usize = 8 * 1024;
-/// Maximum number of errors that the verification of a store lists. All errors are counted.
+/// Maximum number of errors that store verification lists. Further errors are only counted.
 pub const VERIFY_FAILURES_MAX: usize = 100;
 /// Maximum delay before the sentinel syncs a write that no caller waits for.
 pub const SENTINEL_SYNC_DELAY: Duration = Duration::from_millis(100);
-/// Largest record of the durable sentinel in bytes. Sufficient for about 40,000 groups.
+/// Maximum size of a durable sentinel record, in bytes. Sufficient for about 40,000 groups.
 pub const SENTINEL_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Allowed size of the disk space reserve of the data folder in MiB.
+/// Allowed size of the data folder's disk space reserve, in MiB.
 pub const RESERVE_MIB: std::ops::RangeInclusive<u64> = 16..=65_536;
-/// Maximum number of starts that a node remembers and reports to its peers, to detect a rollback of its data folder.
-/// Sufficient for many restarts without contact to a peer.
+/// Maximum number of sessions (one per startup) that a node remembers and reports to its peers, to detect a rollback of
+/// its data folder. Sufficient for many restarts without contact with a peer.
 pub const FOLDER_SESSIONS_TOLD: usize = 64;
-/// How often a node with growing logs reports the new age of its data folder to its peers. The rollback of a shorter
-/// time is not detected.
+/// How often a node with growing logs reports the new age of its data folder to its peers. A rollback by less than this
+/// interval is not detected.
 pub const FOLDER_TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Default chunk size of an encrypted backup in bytes of content.
+/// Default chunk size for encrypted backups, in plaintext bytes.
 pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;
-/// Smallest chunk size of an encrypted backup in bytes of content.
+/// Minimum chunk size for encrypted backups, in plaintext bytes.
 pub const BACKUP_CHUNK_BYTES_MIN: usize = 1024;
-/// Largest chunk size of an encrypted backup in bytes of content. A reader keeps one chunk in memory.
+/// Maximum chunk size for encrypted backups, in plaintext bytes. A reader keeps one chunk in memory.
 pub const BACKUP_CHUNK_BYTES_MAX: usize = 1024 * 1024;

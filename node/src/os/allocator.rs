@@ -1,6 +1,6 @@
 //! An allocator that wipes memory when it is freed.
 //!
-//! Passwords, tokens and private keys in requests pass through buffers of the TLS, HTTP/2 and protobuf libraries. These
+//! Passwords, tokens and private keys in requests pass through buffers in the TLS, HTTP/2 and protobuf libraries. These
 //! libraries free their buffers without wiping them, so the secrets would stay readable until the memory is reused.
 
 #![allow(unsafe_code)] // `GlobalAlloc` is an unsafe trait.
@@ -10,11 +10,11 @@ use std::alloc::{GlobalAlloc, Layout, System};
 /// Wipes memory when it is freed, and delegates everything else to another allocator.
 pub struct Wiping<A = System>(pub A);
 
-// SAFETY: all memory comes from the inner allocator, with the layouts that the caller vouches for. `realloc` is the default
-// of the trait: it allocates, copies and frees, so that the former place is wiped too.
+// SAFETY: all memory comes from the inner allocator, with the layouts that the caller vouches for. `realloc` uses the
+// trait's default implementation, which allocates, copies and frees, so the old block is wiped too.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Wiping<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller keeps the contract of `alloc`, which is the same.
+        // SAFETY: the caller upholds the contract of `alloc`, and the inner allocator has the same contract.
         unsafe { self.0.alloc(layout) }
     }
 
@@ -24,8 +24,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Wiping<A> {
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: the caller gives up a block of `layout.size()` bytes that it owns exclusively. `explicit_bzero` writes to
-        // that block only, and is never optimized away.
+        // SAFETY: the caller gives up a block of `layout.size()` bytes that it owns exclusively. `explicit_bzero`
+        // writes to that block only, and is never optimized away.
         unsafe { libc::explicit_bzero(memory.cast(), layout.size()) };
         // SAFETY: the block came from the inner allocator with this layout.
         unsafe { self.0.dealloc(memory, layout) }
@@ -49,10 +49,10 @@ mod tests {
         legible: AtomicUsize,
     }
 
-    // SAFETY: it passes everything on to the system's allocator.
+    // SAFETY: every call is delegated to the system allocator.
     unsafe impl GlobalAlloc for Counting {
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-            // SAFETY: the same contract.
+            // SAFETY: the caller upholds the same contract.
             unsafe { System.alloc(layout) }
         }
 
@@ -62,7 +62,7 @@ mod tests {
             self.freed.fetch_add(bytes.len(), Ordering::Relaxed);
             let legible = bytes.iter().filter(|byte| **byte != 0).count();
             self.legible.fetch_add(legible, Ordering::Relaxed);
-            // SAFETY: the same contract.
+            // SAFETY: the caller upholds the same contract.
             unsafe { System.dealloc(memory, layout) }
         }
     }
@@ -72,7 +72,7 @@ mod tests {
         let allocator = Wiping(Counting::default());
         let (small, large) =
             (Layout::array::<u8>(100).unwrap(), Layout::array::<u8>(5_000).unwrap());
-        // SAFETY: each block is used within its layout, and freed once with it.
+        // SAFETY: each block is accessed only within its bounds, and freed once with the layout it was allocated with.
         unsafe {
             let memory = allocator.alloc(small);
             memory.write_bytes(7, small.size());

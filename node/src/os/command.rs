@@ -14,17 +14,17 @@ use zeroize::Zeroizing;
 
 /// Maximum size of the standard error output that is logged, in bytes.
 const STDERR_BYTES_MAX: u64 = 4 * 1024;
-/// Pause between two checks whether the command has exited.
+/// Polling interval while waiting for the command to exit.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Runs a command and returns its standard output. Its standard error is logged with `purpose` as the message.
 ///
 /// At most `bytes_max` bytes of the output are read. To detect longer output, pass one byte more than is allowed. The
-/// command runs in a process group of its own, which is killed on timeout.
+/// command runs in its own process group, which is killed on timeout.
 ///
 /// # Errors
-/// The reason, as text that follows the command's name: the command cannot be started, fails, or is killed because it
-/// takes longer than `limit`.
+/// The reason, worded to follow the command's name: the command cannot be started, fails, or is killed because it takes
+/// longer than `limit`.
 pub fn secret_output(
     program: &str,
     arguments: &[String],
@@ -50,7 +50,7 @@ pub fn secret_output(
     }
     let outcome = wait(&mut child, &output, limit);
     if outcome.is_err() {
-        // The process may have exited or been killed already. Both calls are safe, and `wait` reaps it.
+        // The process may already have exited or been killed. Both calls are safe, and `wait` reaps it.
         let _ = child.kill();
         let _ = child.wait();
     }
@@ -95,8 +95,8 @@ fn wait(
     }
 }
 
-/// Kills the command and all processes that it started. The command must not be reaped yet, because its process id
-/// could be reused.
+/// Kills the command and all processes that it started. The command must not have been reaped yet, because its process
+/// ID could be reused.
 fn end_group(child: &Child) {
     // The group may have no processes left.
     let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
@@ -104,7 +104,7 @@ fn end_group(child: &Child) {
 
 fn log_lines(program: &str, purpose: &'static str, stderr: impl Read) {
     let mut text = Vec::new();
-    // After a read error, log the text that was read before it.
+    // On a read error, log whatever was read so far.
     let _ = stderr.take(STDERR_BYTES_MAX).read_to_end(&mut text);
     for line in String::from_utf8_lossy(&text).lines() {
         tracing::warn!(program, line = %line.escape_debug(), "{purpose}");

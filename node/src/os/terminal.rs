@@ -8,7 +8,7 @@ use std::{
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
-/// Prompts on the terminal of this process, even if standard input is redirected. Reads at most `bytes_max` bytes.
+/// Prompts on the controlling terminal, even if standard input is redirected. Reads at most `bytes_max` bytes.
 ///
 /// # Errors
 /// There is no terminal, it cannot be read, or the line is too long.
@@ -29,14 +29,14 @@ fn read_line(mut from: impl io::Read, bytes_max: usize) -> io::Result<Zeroizing<
     let mut byte = Zeroizing::new([0]);
     while from.by_ref().read(byte.as_mut_slice())? == 1 && byte[0] != b'\n' {
         if line.len() == bytes_max {
-            return Err(io::Error::other("the line is too long"));
+            return Err(io::Error::other(format!("the input is longer than {bytes_max} bytes")));
         }
         line.push(byte[0]);
     }
     Ok(line)
 }
 
-/// Turns off the terminal's echo until it is dropped.
+/// Disables terminal echo until dropped.
 struct Silent<'a> {
     terminal: &'a File,
     before: Termios,

@@ -72,7 +72,7 @@ impl Kept {
         self.current.and_then(|current| self.find(&current))
     }
 
-    /// Returns the last certificate that the node found in the configured source and has used.
+    /// Returns the certificate most recently adopted from the configured source.
     #[must_use]
     pub fn source(&self) -> Option<Thumbprint> {
         self.source
@@ -84,7 +84,8 @@ impl Kept {
         self.identities.iter().find(|kept| kept.thumbprint() == *thumbprint).cloned()
     }
 
-    /// Finds the first stored identity that is listed in a node's record. The record lists the current certificate first.
+    /// Finds the first stored identity that is listed in a node's record. The record lists the current certificate
+    /// first.
     #[must_use]
     pub fn first_of(&self, record: &NodeRecord) -> Option<Arc<TlsIdentity>> {
         std::iter::once(&record.thumbprint)
@@ -125,8 +126,8 @@ impl Kept {
     }
 
     /// Returns whether the source contains no new certificate: `found` is either the last one that was used from it, or
-    /// the current one. The latter is recorded, so that it does not count as new when another certificate has replaced
-    /// it.
+    /// the current one. In the second case, `found` is recorded so that it is not mistaken for a new certificate after
+    /// it has been replaced.
     pub fn holds_nothing_new(&mut self, found: Thumbprint) -> Result<bool, crypto::Error> {
         if self.source == Some(found) {
             return Ok(true);
@@ -153,12 +154,12 @@ impl Kept {
         Ok(true)
     }
 
-    /// Encrypts the file again, with the newest key.
+    /// Re-encrypts the file with the newest key.
     pub fn reseal(&mut self) -> Result<(), crypto::Error> {
         self.change(self.identities.clone(), self.current, self.source)
     }
 
-    /// Writes the file first, then changes the state in memory.
+    /// Writes the file first, then updates the in-memory state.
     fn change(
         &mut self,
         identities: Vec<Arc<TlsIdentity>>,

@@ -14,12 +14,12 @@
 //! | `watch` | reacts to changed files and to SIGHUP |
 //!
 //! The node presents the certificate in its data folder ([ADR 13](../../../docs/adr/0013-server-certificates.md)). The
-//! source is read when it changes. If the cluster has installed a certificate, this one stays in use until the source
-//! contains a new one. Read-only sources such as commands therefore need no special handling, and no key is ever
+//! source is read when it changes. If the cluster has installed a certificate, that certificate stays in use until the
+//! source contains a new one. Read-only sources such as commands therefore need no special handling, and no key is ever
 //! written unencrypted.
 //!
-//! **Invariant:** before new handshakes present a certificate, it is registered for this node and then stored durably
-//! in the data folder.
+//! **Invariant:** before a certificate is presented in handshakes, it is registered for this node and then stored
+//! durably in the data folder.
 //!
 //! **Invariant:** a certificate and its key are deleted only after the cluster has removed the certificate from this
 //! node's record. Until then, a peer that was offline may know this node only by the old certificate.
@@ -55,7 +55,7 @@ use crate::{
     tls::{CurrentIdentity, IdentityError, TlsIdentity},
 };
 
-/// The reason why this node cannot use a certificate or execute a step, and how to fix it.
+/// Why this node cannot use a certificate or execute a step, and how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The configured source cannot be read, or its content is invalid.
@@ -70,7 +70,7 @@ pub enum Error {
     /// The cluster refused the command.
     #[error("cluster request failed: {0}")]
     Refused(String),
-    /// The command to the cluster failed for another reason.
+    /// The cluster command failed for another reason.
     #[error("cluster request failed: {0}")]
     Cluster(String),
     /// The step must wait: there is no leader, or this node has not applied the change yet.
@@ -85,12 +85,12 @@ pub enum Looked {
     Unchanged,
     /// The source contains a new certificate. This node presents it as soon as the other nodes know it.
     Taken,
-    /// The source contains a new certificate, which must wait until the running replacement ends.
+    /// The source contains a new certificate, which must wait until the replacement in progress finishes.
     Waiting,
 }
 
 impl Looked {
-    /// Returns the word for API responses.
+    /// Returns the name used in API responses.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -113,10 +113,10 @@ pub struct OwnCertificate {
     candidate: Mutex<Option<Arc<TlsIdentity>>>,
     /// Locked while the source is read and checked.
     looking: tokio::sync::Mutex<()>,
-    /// The certificate that the cluster refused, the revision of the registry at that time, and the reason. At the same
-    /// revision it would be refused again.
+    /// The certificate that the cluster refused, the registry revision at that time, and the reason. Retrying at the
+    /// same revision would only fail again.
     refused: Mutex<Option<(Thumbprint, u64, String)>>,
-    /// The error of the last step, so that the same error is logged only once.
+    /// The error from the last step, so that the same error is logged only once.
     told: Mutex<Option<String>>,
     /// Whether the source was valid when it was last read.
     sound: AtomicBool,
@@ -199,7 +199,7 @@ impl OwnCertificate {
         Ok((thumbprint, if waits { Looked::Waiting } else { Looked::Taken }))
     }
 
-    /// Encrypts the stored certificates and keys again, with the node's newest key.
+    /// Re-encrypts the stored certificates and keys with the node's newest key.
     ///
     /// # Errors
     /// The file cannot be written; the old one remains.
@@ -233,14 +233,14 @@ impl OwnCertificate {
     }
 }
 
-/// Returns the identity with which a node starts, together with its other stored identities.
+/// Returns the identity that a node starts with, together with its other stored identities.
 ///
 /// A member starts with the certificate in its data folder. If the source has changed while the node was down, the node
-/// switches to the new certificate after the start, because the other nodes do not know it yet. A passive node starts
-/// with the certificate in the source.
+/// switches to the new certificate only after startup, because the other nodes do not know it yet. A passive node
+/// starts with the certificate in the source.
 ///
 /// # Errors
-/// The source contains no usable identity, and for a member the data folder contains none either.
+/// The source contains no usable identity, and, if the node is a member, neither does the data folder.
 pub fn begin(
     kept: &mut Kept,
     found: Result<TlsIdentity, IdentityError>,

@@ -27,12 +27,12 @@ pub enum Source {
         /// A file with its password; `None` if it has no password.
         password: Option<PathBuf>,
     },
-    /// A command that prints certificate and key in PEM on its standard output, within 30 s.
+    /// A command that prints the certificate and key in PEM to standard output within 30 s.
     Exec(Vec<String>),
 }
 
 impl Source {
-    /// Returns the source that section `[tls]` configures.
+    /// Returns the source configured in the `[tls]` section.
     #[must_use]
     pub fn of(tls: &Tls) -> Self {
         if let Some(words) = &tls.certificate_exec {
@@ -54,10 +54,10 @@ impl Source {
         }
     }
 
-    /// Reads certificate and key. Blocks the thread.
+    /// Reads the certificate and key. Blocks the thread.
     ///
     /// # Errors
-    /// The first problem, and how to fix it. The message never contains any content of the source.
+    /// The first problem, and how to fix it. The message never contains any content from the source.
     pub fn read(&self) -> Result<TlsIdentity, IdentityError> {
         match self {
             Self::Pem { certificate, key } => TlsIdentity::load(certificate, key),

@@ -1,7 +1,7 @@
 //! Decides and executes the next step for this node's certificate, based on the log and the source.
 //!
 //! Every step can be repeated, and everything that determines the next step is stored in the log or on this node's
-//! disk. A node that was killed at any point therefore continues where it stopped.
+//! disk. A node that was killed at any point therefore resumes where it left off.
 
 use std::{
     sync::Arc,
@@ -27,11 +27,11 @@ use crate::{
     tls::TlsIdentity,
 };
 
-/// Purpose for which the private keys of a replacement are encrypted. They can be decrypted only with the same purpose.
+/// The purpose label used to encrypt private keys during a replacement. Decryption requires the same label.
 const PURPOSE: &str = "server certificate key";
-/// Timeout for the command of a step.
+/// Timeout for a command proposed by a step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum time to wait until the channels to other nodes are open with a new certificate.
+/// Maximum time to wait for peer channels to reconnect with a new certificate.
 const CHANNELS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Encrypts the private key of a new certificate for its node.
@@ -47,13 +47,13 @@ pub fn seal_key(
     recipient.seal(PURPOSE, &context(replacement, node), key)
 }
 
-/// Returns the context of an encrypted key: its replacement and its node. The key can be decrypted only with the same
+/// Returns the context that an encrypted key is bound to: the replacement and the node. Decryption requires the same
 /// context.
 fn context(replacement: &[u8], node: NodeId) -> Vec<u8> {
     [replacement, &node.0.to_be_bytes()].concat()
 }
 
-/// The reason why another identity is presented.
+/// Why the node switches to a different identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum From {
     /// The configured source contains it.
@@ -116,7 +116,7 @@ impl OwnCertificate {
             self.report_error(running, node, error).await?;
         }
         let target = installed?;
-        // During the swap, an error is about the swap itself and is cleared when the swap succeeds.
+        // During the swap, any error relates to the swap itself and is cleared when the swap succeeds.
         let stale_error = !node.error.is_empty() && running.phase() != Phase::Swapping;
         if node.installed_unix_ms == 0 || stale_error {
             self.report(running, node, Report::Installed(Done {})).await?;
@@ -204,7 +204,8 @@ impl OwnCertificate {
         if !self.consensus.registry().is_certificate_of(me, &thumbprint) {
             return Err(Error::Waits); // Committed, but not applied on this node yet.
         }
-        // Do not wait for offline nodes. They can still recognise this node by its old certificate, which remains stored.
+        // Do not wait for offline nodes. They can still recognise this node by its old certificate, which remains
+        // stored.
         let index = self.consensus.registry().revision;
         let _all = self.consensus.known_to_all(index).await;
         self.present(&found, From::Source)?;
@@ -271,7 +272,7 @@ impl OwnCertificate {
 
     // ---- replacement and source ----
 
-    /// If the cluster no longer knows the presented certificate, presents a stored one that it knows.
+    /// If the cluster no longer recognizes the current certificate, switches to a stored one that it does recognize.
     fn heal(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
         let current = self.current.load().thumbprint();
         if !self.consensus.is_fresh() || registry.is_certificate_of(me, &current) {

@@ -1,4 +1,4 @@
-//! Watches for changed files and SIGHUP, and reads the source again.
+//! Watches for file changes and SIGHUP, and reloads the source.
 
 use std::{collections::BTreeSet, ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,9 +14,9 @@ use tokio::{
 
 use super::{Looked, OwnCertificate};
 
-/// How long to wait for further changes after each change, because certificate and key change one after the other.
+/// Debounce delay after each change, because the certificate and key are updated separately.
 const SETTLE: Duration = Duration::from_millis(200);
-/// Maximum number of such waits in a row.
+/// Maximum number of consecutive debounce delays.
 const SETTLE_TIMES_MAX: usize = 4;
 /// How long an invalid source may take to become valid before an error is logged.
 const SECOND_LOOK: Duration = Duration::from_millis(500);
@@ -86,8 +86,8 @@ async fn look(own: &Arc<OwnCertificate>) {
     }
 }
 
-/// Watches the folders of the files. This also reports a file that is replaced, and a symbolic link that is switched
-/// (`..data` of a Kubernetes volume).
+/// Watches the files' parent folders. This also detects replaced files and retargeted symbolic links (`..data` in a
+/// Kubernetes volume).
 fn watcher(files: &[PathBuf], sender: mpsc::Sender<()>) -> notify::Result<RecommendedWatcher> {
     let folders: BTreeSet<PathBuf> =
         files.iter().filter_map(|path| path.parent().map(PathBuf::from)).collect();
@@ -104,7 +104,7 @@ fn watcher(files: &[PathBuf], sender: mpsc::Sender<()>) -> notify::Result<Recomm
     Ok(watcher)
 }
 
-/// Returns whether an event may have changed the source. Read accesses and changes of other files do not count.
+/// Returns whether an event may have changed the source. Reads, and changes to other files, do not count.
 fn matters(event: &notify::Event, names: &BTreeSet<OsString>) -> bool {
     let written = AccessKind::Close(AccessMode::Write);
     if matches!(event.kind, EventKind::Access(kind) if kind != written) {

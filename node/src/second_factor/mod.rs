@@ -1,4 +1,4 @@
-//! Second factors of users: codes of an authenticator app, recovery codes, session tokens. Pure.
+//! Pure functions for second factors: authenticator app codes, recovery codes and session tokens.
 //!
 //! ```text
 //! secret (20 random bytes) ── RFC 4226 over T = time / 30 s ──> six digits      (totp)
@@ -20,13 +20,13 @@ use zeroize::Zeroizing;
 pub use enrolment::{Enrolment, qr_text};
 pub use totp::{Code, SECRET_BYTES, STEP_SECONDS, matching_step, step};
 
-/// Number of recovery codes of a second factor.
+/// Number of recovery codes issued with each second factor.
 pub const RECOVERY_CODES: usize = 10;
-/// Random bytes of a recovery code. 80 bits cannot be guessed, even without a limit on attempts.
+/// Number of random bytes in a recovery code. 80 bits cannot be guessed, even without a limit on attempts.
 pub const RECOVERY_BYTES: usize = 10;
-/// Random bytes of a session token.
+/// Number of random bytes in a session token.
 pub const TOKEN_BYTES: usize = 32;
-/// The metadata key for the session token of a call.
+/// The metadata key that carries a call's session token.
 pub const SESSION_HEADER: &str = "rookery-session";
 
 /// Returns the digest that is stored instead of a session token, or `None` if the text is not a token.
@@ -76,7 +76,7 @@ pub fn recovery_digest(text: &str) -> Option<[u8; 32]> {
     (random.len() == RECOVERY_BYTES).then(|| Sha256::digest(&*random).into())
 }
 
-/// Returns the position of a recovery code in the list of digests. Always compares all of them, for constant time.
+/// Returns the index of a recovery code in the list of digests. Always compares all of them, to run in constant time.
 #[must_use]
 pub fn recovery_place(digest: &[u8; 32], digests: &[Vec<u8>]) -> Option<u32> {
     let places = (0_u32..).zip(digests);

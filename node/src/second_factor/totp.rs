@@ -1,4 +1,4 @@
-//! One-time passwords with six digits: HOTP (RFC 4226) over the time (RFC 6238), with HMAC-SHA-1 and steps of 30 seconds.
+//! Six-digit time-based one-time passwords (RFC 6238, built on RFC 4226), with HMAC-SHA-1 and 30-second steps.
 //!
 //! Every authenticator app supports these parameters. Collision attacks on SHA-1 do not affect HMAC.
 
@@ -13,9 +13,9 @@ use crate::names::Timestamp;
 pub const SECRET_BYTES: usize = 20;
 /// Length of a time step (RFC 6238, X).
 pub const STEP_SECONDS: u64 = 30;
-/// Steps before and after the current one that are accepted, because clocks differ and typing takes time.
+/// Number of steps accepted on either side of the current one, to allow for clock skew and typing time.
 const WINDOW: u64 = 1;
-/// Digits of a code.
+/// Number of digits in a code.
 const DIGITS: u32 = 6;
 
 /// A code as it was entered.
@@ -43,13 +43,14 @@ impl std::fmt::Debug for Code {
     }
 }
 
-/// Returns the time step at a moment (RFC 6238, T).
+/// Returns the time step that contains `at` (RFC 6238, T).
 #[must_use]
 pub fn step(at: Timestamp) -> u64 {
     u64::try_from(at.0).unwrap_or(0) / (STEP_SECONDS * 1000)
 }
 
-/// Returns the step near `at` that has this code. Always computes all codes, for constant time.
+/// Returns the time step near `at` whose code matches. Always computes every code in the window, to run in constant
+/// time.
 #[must_use]
 pub fn matching_step(secret: &[u8], code: &Code, at: Timestamp) -> Option<u64> {
     let now = step(at);
@@ -94,7 +95,7 @@ mod tests {
 
     #[test]
     fn totp_matches_the_rfc_6238_test_vectors() {
-        // Appendix B, the rows for SHA-1: seconds, eight digits, and the last six of them.
+        // Appendix B, SHA-1 rows: the time in seconds, the eight-digit code, and its last six digits.
         for (seconds, eight, six) in [
             (59, 94_287_082, "287082"),
             (1_111_111_109, 7_081_804, "081804"),
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn code_is_accepted_one_step_early_or_late() {
-        // 081804 is the code of step 37037036, which begins at 1111111080 s and ends before 1111111110 s.
+        // 081804 is the code for step 37037036, which begins at 1111111080 s and ends before 1111111110 s.
         let code = Code::parse("081804").unwrap();
         for (second, matches) in [
             (1_111_111_049, false),

@@ -1,4 +1,4 @@
-//! Implements [`Engine`] with the Raft groups of this node.
+//! Implements [`Engine`] with this node's Raft groups.
 
 use std::sync::Arc;
 
@@ -174,7 +174,7 @@ impl Engine for RaftEngine {
     }
 
     async fn status_all(&self, deadline: Instant) -> Vec<NodeStatus> {
-        // Consensus already limits the time for the response of each node.
+        // The consensus layer already applies a timeout to each node's response.
         let all = timeout_at(deadline, self.consensus.status_all()).await;
         all.unwrap_or_else(|_elapsed| vec![self.consensus.status_local()])
     }

@@ -1,14 +1,14 @@
 //! Assembles the layers of a node and runs them until the node is stopped or fails.
 //!
-//! 1. Core dumps are disabled to protect secrets, and the limit of open files is raised.
+//! 1. Core dumps are disabled to protect secrets, and the open file limit is raised.
 //! 2. All sockets are bound, so that a port conflict is found before anything changes on disk.
 //! 3. The master key, keyring, sentinel and store are opened, in this order.
 //! 4. Consensus starts if the node's identity and logs match the sentinel.
 //! 5. The listeners, background jobs and the admin socket start.
 //!
-//! Shutdown takes at most ten seconds: open client calls finish and new ones are refused, leadership is transferred,
-//! the groups stop, and then the peer listener stops. After a storage failure, the process logs the reason and exits
-//! immediately, because further work could depend on data that was never written.
+//! Shutdown takes at most ten seconds: in-flight client calls finish and new ones are refused, leadership is
+//! transferred, the groups stop, and then the peer listener stops. After a storage failure, the process logs the reason
+//! and exits immediately, because further work could depend on data that was never written.
 
 pub mod engine;
 pub mod router;
@@ -63,7 +63,7 @@ use crate::{
 
 /// How long shutdown waits for background jobs that finish by themselves.
 const JOBS_END: Duration = Duration::from_secs(1);
-/// How long shutdown waits until consensus has transferred leadership and stopped.
+/// How long shutdown waits for the consensus layer to transfer leadership and stop.
 const CONSENSUS_END: Duration = Duration::from_secs(5);
 
 /// Runs a node until `shutdown` completes.
@@ -92,8 +92,8 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
     }
 }
 
-/// Raises the limit of open files. Otherwise an attacker could exhaust it with idle connections and stop the store.
-/// Returns the limit, which determines the maximum number of connections.
+/// Raises the open file limit. Otherwise an attacker could exhaust it with idle connections and stop the store. Returns
+/// the limit, which determines the maximum number of connections.
 fn raise_open_files() -> anyhow::Result<u64> {
     let limit = os::raise_open_files_limit(limits::OPEN_FILES_WANTED);
     let OpenFilesLimit { soft, hard } = limit.context("cannot set the open file limit")?;
@@ -116,10 +116,10 @@ fn raise_open_files() -> anyhow::Result<u64> {
     Ok(soft)
 }
 
-/// How long the process may take to exit after a failure, even if the disk or the reader of the log output blocks.
+/// How long the process may take to exit after a failure, even if the disk or the log consumer blocks.
 const FAILED_END: Duration = Duration::from_secs(3);
 
-/// Exits the process after a failure, even if a thread is blocked by the disk or by the reader of the log output.
+/// Exits the process after a failure, even if a thread is blocked by the disk or by the log consumer.
 fn end_in_time() {
     std::thread::spawn(|| {
         std::thread::sleep(FAILED_END);
@@ -144,7 +144,7 @@ pub fn told_to_stop() -> std::io::Result<impl Future<Output = ()>> {
             tokio::select! {
                 _ = terminate.recv() => return,
                 _ = interrupt.recv() => return,
-                _ = hangup.recv() => {} // Handled by the watcher of the node's certificate.
+                _ = hangup.recv() => {} // Handled by the node certificate watcher.
             }
         }
     })
@@ -180,7 +180,7 @@ struct Storage {
     sealing: Arc<SealingKey>,
     kept: Kept,
     sentinel: Sentinel,
-    /// The content of the sentinel before this start.
+    /// The sentinel's contents from the previous run.
     expected: Option<SentinelRecord>,
 }
 
@@ -212,7 +212,7 @@ struct Running {
     clients: CancellationToken,
     client_tasks: Vec<JoinHandle<()>>,
     jobs: Jobs,
-    /// Stops the peer listener and the watcher of the node's certificate.
+    /// Stops the peer listener and the node certificate watcher.
     peers: CancellationToken,
     peer_tasks: Vec<JoinHandle<()>>,
 }
@@ -419,7 +419,7 @@ fn warn_of_dates(identity: &TlsIdentity) {
     }
 }
 
-/// Reads the CA that clients use to verify this cluster. `None`: clients use the node certificates.
+/// Reads the CA that clients use to verify this cluster. `None` means that clients use the node certificates.
 fn read_ca(config: &Config) -> anyhow::Result<Option<String>> {
     let Some(path) = &config.tls.ca else { return Ok(None) };
     let text = std::fs::read_to_string(path)
@@ -434,15 +434,15 @@ fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)>
     Ok((listener, path))
 }
 
-/// Returns the check for connections to the peer listener. It accepts members and, until the cluster is formed, the
-/// nodes in the formation file.
+/// Returns the admission check for the peer listener. It accepts members and, until the cluster is formed, the nodes in
+/// the formation file.
 fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admission {
     Arc::new(move |certificate| {
         let Some(certificate) = certificate else { return false };
         let registry = consensus.registry();
         if consensus.is_any_member(&certificate.thumbprint) {
-            // The registry of this node may be outdated and lack the member. In this case, the known thumbprint is
-            // sufficient.
+            // This node's registry may be outdated and not contain the member yet. In that case, the known thumbprint
+            // is sufficient.
             let registered = registry.certificate(&certificate.thumbprint);
             return registered.is_none_or(|registered| *registered.der == *certificate.der);
         }
@@ -451,8 +451,8 @@ fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admi
     })
 }
 
-/// Returns the check for whether a client's certificate is registered, or will be registered by the renewal policy with
-/// its first call.
+/// Returns a predicate that checks whether a client's certificate is registered, or will be registered on its first
+/// call under the renewal policy.
 fn registered_clients(consensus: Arc<Consensus>) -> Registered {
     Arc::new(move |certificate| {
         let registry = consensus.registry();

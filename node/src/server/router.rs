@@ -1,4 +1,4 @@
-//! The router of the client listener: services, pages, and the layers that every call passes.
+//! The client listener's router: services, pages, and the layers that every call passes through.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::{
     studio,
 };
 
-/// Returns the router of the client listener.
+/// Returns the router for the client listener.
 ///
 /// # Errors
-/// The API description in this program cannot be read.
+/// The embedded API description cannot be read.
 pub fn of_clients(services: &Arc<Services>) -> Result<Router, tonic_reflection::server::Error> {
     let edge = &services.edge;
     let router = services::of_clients(services);
@@ -25,7 +25,7 @@ pub fn of_clients(services: &Arc<Services>) -> Result<Router, tonic_reflection::
     let count = middleware::from_fn_with_state(edge.metrics.clone(), call::call);
     // gRPC itself returns UNIMPLEMENTED for an unknown method of a known service. `fallback` handles all other paths.
     let expiry = middleware::from_fn_with_state(edge.clone(), own_expiry::refuse);
-    // The Studio is a regular client of these services. Its calls pass the same layers.
+    // The Studio is a regular client of these services. Its calls pass through the same layers.
     let forms = middleware::from_fn_with_state(edge.clone(), admission::admit_form);
     let studio = studio::router(router.clone().layer(count.clone())).layer(forms);
     let router = router.merge(studio).route("/", get(landing::page)).fallback(landing::unknown);

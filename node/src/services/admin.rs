@@ -1,4 +1,4 @@
-//! The service of the admin socket. Its caller owns the node's files and therefore needs no certificate.
+//! The admin socket service. Its caller owns the node's files and therefore needs no certificate.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use crate::{
 
 /// The reason that is logged for commands from the admin socket.
 const REASON: &str = "admin socket";
-/// The name of the recovery export in the audit log. The table of operations does not contain it, because only the
-/// owner of the node's files can request it.
+/// The name of the recovery export in the audit log. The operation table does not contain it, because only the owner of
+/// the node's files can request it.
 const EXPORT_RECOVERY: &str = "export-recovery";
 
 /// The admin service.
@@ -68,7 +68,7 @@ impl Service {
         let refused = |why: certificates::Refused| convert::invalid("admin_certificate", why);
         let given = zeroize::Zeroizing::new(asked.admin_certificate);
         if certificates::is_pkcs12(&given) {
-            // Do not ask for the password of the PKCS#12 file. The owner can extract the certificate and send only that.
+            // Do not ask for the PKCS#12 password. The owner can extract the certificate and send only that.
             let why = "must be a certificate in PEM or DER format, not a PKCS#12 file";
             return Err(convert::invalid("admin_certificate", why));
         }

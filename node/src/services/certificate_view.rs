@@ -1,4 +1,4 @@
-//! Converts registered certificates to the messages of the API.
+//! Converts registered certificates to API messages.
 
 use rookery_proto::{
     log::v1 as log,
@@ -39,7 +39,7 @@ pub(in crate::services) fn entry(
     shown(&all, registry, at)
 }
 
-/// Returns the entry from a record in the result of a command.
+/// Builds the entry from a record returned by a command.
 pub(in crate::services) fn record(
     record: log::CertificateRecord,
     registry: &Registry,
@@ -52,7 +52,7 @@ pub(in crate::services) fn record(
     shown(&all, registry, at).ok_or_else(|| unreadable(&"it contains no certificate"))
 }
 
-/// Removes the DER of the certificates, for lists.
+/// Strips the DER bytes from the certificates, for list responses.
 pub(in crate::services) fn without_bytes(mut certificate: Certificate) -> Certificate {
     certificate.der.clear();
     certificate.secondaries.iter_mut().for_each(|secondary| secondary.der.clear());

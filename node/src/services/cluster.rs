@@ -211,8 +211,7 @@ impl Service {
         registry.nodes().filter_map(|node| self.0.engine.member(NodeId(node.id))).collect()
     }
 
-    /// Converts the error of an operation that only the leader of a group can perform. Names the leader if it is
-    /// another node.
+    /// Converts an error from a leader-only operation. Names the leader if it is a different node.
     fn led_elsewhere(&self, error: consensus::Error, group: GroupId, leader: u64) -> Status {
         let consensus::Error::NotLeader = error else { return convert::status(error) };
         let Some(node) = self.0.engine.member(NodeId(leader)) else {
@@ -222,7 +221,7 @@ impl Service {
             Code::Unavailable,
             "NOT_LEADER",
             format!(
-                "This operation must run on the leader of the group. Connect to node {} at {}.",
+                "This operation must run on the group leader. Connect to node {} at {}.",
                 node.name, node.client_address
             ),
         )
@@ -252,7 +251,8 @@ impl Service {
     }
 }
 
-/// Returns the certificates of all members: first the current ones, then the others in their records.
+/// Returns the thumbprints of all members' certificates: the current ones first, then any others listed in the member
+/// records.
 fn presented(registry: &Registry) -> impl Iterator<Item = Thumbprint> {
     let in_force = registry.nodes().map(|node| &node.thumbprint);
     let next = registry.nodes().flat_map(|node| &node.other_thumbprints);

@@ -1,4 +1,4 @@
-//! Connects the handlers with the RPCs and their access rules in the `.proto` files.
+//! Connects the handlers to the RPCs and their access rules in the `.proto` files.
 //!
 //! A missing handler, or a handler with the wrong signature, is a compile error.
 
@@ -18,8 +18,7 @@ use crate::{
 /// A stream of responses.
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Configures compression and the maximum message sizes of a service. `edge/rpcs.rs` has lower limits for the requests
-/// of each RPC.
+/// Configures compression and the maximum message sizes of a service. `edge/rpcs.rs` sets lower per-RPC request limits.
 macro_rules! bounded {
     ($server:path, $service:expr) => {
         <$server>::new($service)
@@ -151,7 +150,7 @@ macro_rules! contract {
 
 rookery_proto::rpcs!(contract);
 
-/// Returns a router with the service of the admin socket.
+/// Returns a router with the admin socket service.
 pub fn of_admin_socket(services: &Arc<Services>) -> Router {
     let service = super::admin::Service::new(services);
     with(

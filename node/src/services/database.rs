@@ -33,7 +33,7 @@ use crate::{
 
 /// How long `CreateDatabase` waits for the leader of the new database.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
-/// Pause between two attempts to reach the leader.
+/// Delay between attempts to reach the leader.
 const LEADER_INTERVAL: Duration = Duration::from_millis(50);
 
 service! {
@@ -176,7 +176,7 @@ impl Service {
         Ok(self.record(&database_of(outcome)?, &context.registry))
     }
 
-    /// Waits until the group of a new database answers a read. If no leader is elected in time, the database is created
+    /// Waits until a new database's group serves a read. If no leader is elected in time, the database is created
     /// anyway, and the client's first call waits for the leader.
     async fn await_leader(&self, record: &log::DatabaseRecord, context: &CallContext) {
         let until = context.deadline.min(Instant::now() + LEADER_WITHIN);
@@ -198,7 +198,7 @@ impl Service {
             let look = until.min(Instant::now() + Duration::from_secs(1));
             let Ok(mut read) = PendingRead::new(&request, &permit) else { return };
             match self.0.engine.read(&permit, &mut read, look).await {
-                Ok(()) | Err(consensus::Error::Refused(_)) => return, // The group has answered.
+                Ok(()) | Err(consensus::Error::Refused(_)) => return, // The group has responded.
                 Err(_) => sleep(LEADER_INTERVAL).await,
             }
         }

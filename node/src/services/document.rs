@@ -1,4 +1,4 @@
-//! The document service: writes of documents.
+//! The document service, which handles document writes.
 
 use std::sync::Arc;
 
@@ -106,7 +106,7 @@ impl Service {
         self.0.engine.propose_database(permit, id, command, context.deadline).await
     }
 
-    /// Performs a single write. Errors contain no field path of a batch, because the client did not send a batch.
+    /// Performs a single write. Field paths in errors omit the batch prefix, because the client did not send a batch.
     async fn write_one(
         &self,
         permit: DatabasePermit,
@@ -133,7 +133,7 @@ fn without_place(refusal: Refusal) -> Refusal {
     Refusal { field, ..refusal }
 }
 
-/// Returns the results of a batch, or `None` if the outcome has another type.
+/// Returns the results of a batch, or `None` if the outcome has a different type.
 fn results(applied: Applied) -> Result<Option<(Vec<DocumentResult>, Position)>, Refusal> {
     let position = Position { index: applied.index, registry_revision: applied.registry_revision };
     match applied.outcome {

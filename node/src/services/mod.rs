@@ -1,17 +1,17 @@
-//! The RPCs for clients, with one file or folder per service. `contract` connects each handler with its RPC. A handler
-//! has these steps:
+//! The RPCs for clients, with one file or folder per service. `contract` connects each handler to its RPC. A handler
+//! follows these steps:
 //!
 //! 1. It gets a `Call` with the caller and the permit for the operation. The message is decoded but not validated,
-//!    except for the name of a database.
+//!    except for the database name.
 //! 2. It parses every field once. Commands are validated with the same rules as in `apply`, so nothing invalid reaches
 //!    the log.
 //! 3. It calls consensus with the permit.
 //! 4. It converts the result.
 //!
-//! Reads of a database have no handler: `database::requests` performs them.
+//! Database reads have no handler: `database::requests` performs them.
 
-/// Declares the `Service` of a module. Its methods are the handlers that `contract` connects with their RPCs. The
-/// module imports `Arc` and `Services`.
+/// Declares the `Service` of a module. Its methods are the handlers that `contract` connects to their RPCs. The module
+/// must import `Arc` and `Services`.
 macro_rules! service {
     ($(#[$doc:meta])+) => {
         $(#[$doc])+
@@ -80,7 +80,7 @@ pub struct Services {
     pub edge: Arc<Edge>,
     /// The keys of this node. `None` only in tests, where a node may have no data folder.
     pub keys: Option<Arc<NodeKeys>>,
-    /// The running checks of second-factor codes.
+    /// Second-factor code checks in progress.
     pub code_checks: Arc<CodeChecks>,
 }
 
@@ -91,8 +91,8 @@ impl Services {
         Arc::new(Self { edge, keys, code_checks: Arc::default() })
     }
 
-    /// Performs a read of a database. If the client still has to read earlier responses, a large response may have to
-    /// wait. In this case, access is checked and the data is read again.
+    /// Performs a database read. A large response may have to wait until the client has consumed earlier responses.
+    /// After such a wait, both the access check and the read are repeated.
     async fn read<R>(&self, mut call: DatabaseCall<R>) -> Result<Response<R::Response>, Status>
     where
         R: ReadRequest + DatabaseRequest,
@@ -122,7 +122,7 @@ impl Deref for Services {
     }
 }
 
-/// Parses the client's request id. Returns a new one if the client sent none.
+/// Parses the client's request ID. Returns a new one if the client sent none.
 fn request_id(text: &str) -> Result<RequestId, Status> {
     if text.is_empty() {
         return Ok(RequestId::random());
@@ -154,8 +154,8 @@ async fn propose(
     propose_renamed(edge, permit, context, id, command, |field| field).await
 }
 
-/// Same as [`propose`], for commands whose fields have other names than those of the request. `renamed` returns the
-/// name in the request, for error messages.
+/// Same as [`propose`], for commands whose field names differ from the request's. `renamed` returns the request field
+/// name to use in error messages.
 async fn propose_renamed(
     edge: &Edge,
     permit: Permit,
@@ -201,5 +201,5 @@ fn outcome_or(
 }
 
 fn unexpected_outcome() -> Status {
-    convert::internal("Could not read the result of the command", "unexpected outcome type")
+    convert::internal("Could not read the command result", "unexpected outcome type")
 }

@@ -1,7 +1,7 @@
-//! The monitoring service: open connections and the metrics of the last hour, for all nodes.
+//! The monitoring service: open connections and the metrics for the last hour, for all nodes.
 //!
 //! Each node reports its own data. The other nodes are called on behalf of the caller, and each one checks the caller's
-//! access again (`consensus::peers::node_calls`). The response lists the nodes that did not answer.
+//! access again (`consensus::peers::node_calls`). The response lists the nodes that did not respond.
 
 use std::sync::Arc;
 
@@ -127,7 +127,7 @@ impl Service {
 }
 
 impl Service {
-    /// Returns all members, or only this node, sorted by id.
+    /// Returns all members, or only this node, sorted by ID.
     fn nodes(&self, context: &CallContext, local_only: bool) -> Vec<NodeId> {
         if local_only {
             return vec![self.0.engine.node_id()];
@@ -152,7 +152,7 @@ impl Service {
         Ok(vec![NodeId(node.id)])
     }
 
-    /// Calls these nodes, including this one, and returns their answers in the same order.
+    /// Calls these nodes, including this one, and returns their responses in the same order.
     async fn ask(
         &self,
         permit: &Permit,
@@ -178,7 +178,7 @@ impl Service {
         nodes.into_iter().map(answer).collect()
     }
 
-    /// Returns the certificate as a target of the action `Cut`, for the rules about certificates.
+    /// Returns the certificate as the target of a `Cut` action, for the certificate rules.
     fn target(&self, thumbprint: &Thumbprint, context: &CallContext) -> Target {
         let target = context.registry.target_of(thumbprint, context.thumbprint(), context.at);
         let loaded = *thumbprint == self.0.node.identity.load().thumbprint();
@@ -231,7 +231,7 @@ impl Service {
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns the entry of a node that answered.
+    /// Returns the entry for a node that responded.
     fn node_answer(&self, id: NodeId, registry: &Registry) -> NodeAnswer {
         let record = registry.node(id);
         NodeAnswer {
@@ -247,8 +247,8 @@ fn silent(answer: NodeAnswer, why: &Silence) -> NodeAnswer {
     NodeAnswer { answered: false, why: why.to_string(), ..answer }
 }
 
-/// Returns the certificates whose connections are selected: all certificates of the entry for a primary, otherwise only
-/// the given one.
+/// Returns the certificates whose connections are selected. A primary selects its whole entry; any other certificate
+/// selects only itself.
 fn entry(thumbprint: &Thumbprint, registry: &Registry) -> Vec<Thumbprint> {
     let named = registry.certificate_details(thumbprint);
     match named.filter(|named| !named.is_secondary()) {

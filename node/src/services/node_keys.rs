@@ -1,8 +1,8 @@
 //! Administration of this node's keys: status, rotation, and the recovery export.
 //!
-//! No function returns a key, except [`NodeKeys::export`], with which the owner of the node's files can decrypt them
+//! No function returns a key, except [`NodeKeys::export`], which lets the owner of the node's files decrypt them
 //! without the master key. The next master key is configured in `[encryption.next]`, which is read again for each
-//! rotation. Requests never contain a key or the path of one.
+//! rotation. Requests never contain a key or a key file path.
 
 use std::{
     collections::BTreeMap,
@@ -34,11 +34,11 @@ use crate::{
     },
 };
 
-/// Storage location of the record about the last recovery export.
+/// Keyspace that records the last recovery export.
 const SPACE: Space = Space { table: Table::Node, group: GroupId::CLUSTER, generation: 0 };
 const EXPORTED_KEY: &[u8] = b"recovery export";
 
-/// An error of an operation on the keys.
+/// An error from a key operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The configuration names no next master key, or it cannot be read.
@@ -49,10 +49,10 @@ pub enum Error {
         "the next master key ({0}) is already in use; set its source in [encryption] and delete [encryption.next]"
     )]
     SameKey(KeyId),
-    /// A recovery export was made before.
+    /// A recovery export has already been created.
     #[error("a recovery export of this node already exists; use --force to create another one")]
     Exported,
-    /// The keyring or the source of a key failed.
+    /// The keyring or a key source failed.
     #[error(transparent)]
     Crypto(#[from] crypto::Error),
     /// The store failed.
@@ -91,7 +91,7 @@ pub struct NodeKeys {
 }
 
 impl NodeKeys {
-    /// Creates the keys and resumes unfinished rotations.
+    /// Sets up key administration and resumes unfinished rotations.
     ///
     /// # Errors
     /// The rotation thread cannot be started, or the configuration names no master key.
@@ -191,10 +191,11 @@ impl NodeKeys {
     }
 
     /// Creates a recovery export, which opens this node's data folder without its master key. Returns the content of
-    /// the file, the recovery key for the file, and the id of the current master key.
+    /// the file, the recovery key for the file, and the ID of the current master key.
     ///
     /// # Errors
-    /// [`Error::Exported`] if there was an export before and `force` is false; [`Error::Crypto`], [`Error::Storage`].
+    /// [`Error::Exported`] if an export has already been created and `force` is false; [`Error::Crypto`],
+    /// [`Error::Storage`].
     pub fn export(&self, force: bool) -> Result<(Vec<u8>, Zeroizing<String>, KeyId), Error> {
         let _no_rotation = self.source.lock();
         if !force && self.exported()?.is_some() {
@@ -210,7 +211,7 @@ impl NodeKeys {
         Ok((content, key.expose_text(), master))
     }
 
-    /// Returns the time of the last export and the id of its master key.
+    /// Returns the time of the last export and the ID of its master key.
     ///
     /// # Errors
     /// [`Error::Storage`].
@@ -292,7 +293,7 @@ fn source(configured: Configured<'_>) -> MasterKeySource {
     }
 }
 
-/// Returns the remaining steps after a rotation of the master key.
+/// Returns the remaining steps after a master key rotation.
 fn settle_advice(in_use: &MasterKeySource, configured: &MasterKeySource) -> String {
     format!(
         "next: in [encryption], replace {configured} with {in_use}, and delete [encryption.next]. Keep the old key \
@@ -333,7 +334,7 @@ fn memory_status() -> MemoryStatus {
     }
 }
 
-/// Logs at startup how much memory is locked and which limit is needed.
+/// Logs at startup how much memory is locked and what limit is needed.
 fn tell_of_memory() {
     let now = Protection::now();
     if now.all_locked() {
@@ -349,7 +350,7 @@ fn tell_of_memory() {
     }
 }
 
-/// Converts an error for the caller. The message may contain file names of the node, but never a key.
+/// Converts an error for the caller. The message may contain local file names, but never a key.
 pub fn status(error: &Error) -> Status {
     let reason = match error {
         Error::Configuration(_) => "NO_NEXT_MASTER_KEY",
@@ -362,14 +363,15 @@ pub fn status(error: &Error) -> Status {
     convert::Answer::new(Code::FailedPrecondition, reason, sentence(&error.to_string())).status()
 }
 
-/// Makes a complete sentence of an error message.
+/// Turns an error message into a complete sentence.
 fn sentence(words: &str) -> String {
     let mut letters = words.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(letters).chain(['.']).collect()
 }
 
-/// The error of a node without a data folder. Occurs only in tests.
+/// Returns the error for a node without a data folder. Occurs only in tests.
 pub fn no_keys() -> Status {
-    convert::Answer::new(Code::FailedPrecondition, "NO_KEYS", "This node has no keys.").status()
+    convert::Answer::new(Code::FailedPrecondition, "NO_KEYS", "This node has no encryption keys.")
+        .status()
 }

@@ -1,4 +1,4 @@
-//! Parses the fields of requests about certificates. Errors contain the path of the field.
+//! Parses certificate-related request fields. Errors include the field path.
 
 use rookery_proto::{log::v1 as log, security::v1::Grant};
 use tonic::Status;
@@ -18,7 +18,7 @@ pub(in crate::services) fn certificate_name(text: &str) -> Result<CertificateNam
     Ok(name)
 }
 
-/// Validates a note and the owner of a certificate.
+/// Validates a certificate's note and owner.
 pub(in crate::services) fn remarks(note: &str, owner: &str) -> Result<(), Status> {
     names::check_note(note).map_err(|why| convert::invalid("note", why))?;
     names::check_owner(owner).map_err(|why| convert::invalid("owner", why))?;
@@ -26,7 +26,7 @@ pub(in crate::services) fn remarks(note: &str, owner: &str) -> Result<(), Status
     readable("owner", owner)
 }
 
-/// Rejects misleading characters: two names that look the same must not differ in invisible characters.
+/// Rejects misleading characters, so that two names cannot differ only by invisible characters.
 fn readable(field: &str, text: &str) -> Result<(), Status> {
     if !certificates::is_misleading(text) {
         return Ok(());

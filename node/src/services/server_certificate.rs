@@ -1,4 +1,4 @@
-//! The certificates of the nodes, and their replacement in the whole cluster.
+//! Node certificates and their cluster-wide replacement.
 //!
 //! The private keys of a replacement are in memory only briefly. They are encrypted for each node before anything is
 //! proposed, and the plaintext is zeroized together with the request.
@@ -84,8 +84,8 @@ impl Service {
             forced: asked.force,
             supersede: asked.supersede,
         };
-        // The encrypted keys differ in each attempt. A retry is therefore recognised by the id of the replacement, not
-        // by a request id.
+        // The encrypted keys differ in each attempt. A retry is therefore recognised by the replacement ID, not by a
+        // request ID.
         let command = Command::StartCertificateReplacement(start);
         let outcome = propose(&self.0, permit, &context, RequestId::random(), command).await?;
         let replacement = replacement_of(outcome, &self.0.engine.registry())?;
@@ -142,7 +142,7 @@ impl Service {
 
 /// A new node certificate with its key, already validated.
 struct Taken {
-    /// The name of the node. Empty: for all nodes that do not get their own certificate.
+    /// The node name. If empty, the certificate applies to every node that is not given its own.
     node: String,
     identity: TlsIdentity,
 }
@@ -174,7 +174,13 @@ fn take(
 ) -> Result<Taken, Status> {
     let field = format!("certificates[{place}].content");
     if password.chars().count() > limits::PASSWORD_CHARS_MAX {
-        return Err(convert::invalid(&field, "the password is too long"));
+        return Err(convert::invalid(
+            &field,
+            format!(
+                "the password must not be longer than {} characters",
+                limits::PASSWORD_CHARS_MAX
+            ),
+        ));
     }
     let unfit = |why: certificates::Refused| convert::invalid(&field, why);
     let found = certificates::server_identity(content, password).map_err(unfit)?;
@@ -192,7 +198,7 @@ fn for_each_node<'a>(registry: &Registry, taken: &'a [Taken]) -> Result<New<'a>,
     for (place, new) in taken.iter().enumerate() {
         let field = format!("certificates[{place}].node");
         if !new.node.is_empty() && registry.node_by_name(&new.node).is_none() {
-            return Err(convert::invalid(&field, "no node has this name"));
+            return Err(convert::invalid(&field, "does not match any node in the cluster"));
         }
         if taken[..place].iter().any(|earlier| earlier.node == new.node) {
             return Err(convert::invalid(&field, "is specified more than once"));

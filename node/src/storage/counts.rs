@@ -1,9 +1,9 @@
-//! Counters of storage operations, for metrics. They show how many operations a write needs, which does not depend on
-//! the speed of the machine.
+//! Storage operation counters, for metrics. They show how many operations a write needs, which does not depend on
+//! machine speed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A counter of operations.
+/// An operation counter.
 pub(super) struct Count(AtomicU64);
 
 impl Count {
@@ -16,13 +16,13 @@ impl Count {
     }
 }
 
-/// Number of single records read from the store.
+/// Number of point reads from the store.
 pub(super) static READS: Count = Count(AtomicU64::new(0));
 /// Number of batches written to the store.
 pub(super) static WRITES: Count = Count(AtomicU64::new(0));
-/// Number of syncs of the write-ahead log.
+/// Number of write-ahead log syncs.
 pub(super) static SYNCS: Count = Count(AtomicU64::new(0));
-/// Number of syncs of the sentinel.
+/// Number of sentinel syncs.
 pub(super) static SENTINEL_SYNCS: Count = Count(AtomicU64::new(0));
 
 /// Returns the number of operations of each kind since the process started.

@@ -1,11 +1,11 @@
-//! The Rust part of `env_shim.cc`, which encrypts and authenticates the files of RocksDB. All unsafe code of the
-//! storage layer is in this file, so it also contains a snapshot that owns a reference to its database.
+//! The Rust part of `env_shim.cc`, which encrypts and authenticates RocksDB's files. All unsafe code in the storage
+//! layer is in this file, including a snapshot that owns a reference to its database.
 //!
-//! Every file that RocksDB opens through this environment has the format of [`crypto::FileCipher`]: write-ahead logs,
+//! Every file that RocksDB opens through this environment uses the [`crypto::FileCipher`] format: write-ahead logs,
 //! tables, manifests, options, `CURRENT`, `IDENTITY`. RocksDB's own text log would bypass this environment, so its
-//! messages go to the log of the process instead (`rocks.rs`). `LOCK` is empty. All files have mode 0600.
+//! messages go to the process log instead (`rocks.rs`). `LOCK` is empty. All files have mode 0600.
 
-#![allow(unsafe_code)] // For the C++ interface of RocksDB. Comments explain why each block is sound.
+#![allow(unsafe_code)] // For RocksDB's C++ interface. Comments explain why each block is sound.
 
 use std::{
     ffi::{c_char, c_int, c_void},
@@ -72,7 +72,7 @@ pub(super) fn encrypting(cipher: FileCipher) -> Env {
     unsafe { Env::from_raw(rookery_encrypting_env(&raw const callbacks)) }
 }
 
-/// Copies the message of an error into a buffer of the C++ code. The message is truncated to fit and ends with a zero.
+/// Copies an error message into a buffer owned by the C++ code. The message is truncated to fit and NUL-terminated.
 ///
 /// # Safety
 /// `reason` must point to `len` writable bytes.
@@ -80,7 +80,7 @@ unsafe fn explain(error: &crypto::Error, reason: *mut c_char, len: usize) {
     let text = error.to_string();
     let Some(room) = len.checked_sub(1) else { return };
     let text = text.as_bytes().get(..room).unwrap_or(text.as_bytes());
-    // SAFETY: the text and its final zero fit into `len` bytes, and the two buffers do not overlap.
+    // SAFETY: the text and its NUL terminator fit into `len` bytes, and the two buffers do not overlap.
     unsafe {
         std::ptr::copy_nonoverlapping(text.as_ptr().cast(), reason, text.len());
         *reason.add(text.len()) = 0;
@@ -117,7 +117,7 @@ unsafe extern "C" fn new_header(
         let header = std::slice::from_raw_parts_mut(header, len);
         let result = match header.try_into() {
             Ok(header) => cipher.new_header(&name, header),
-            Err(_) => Err(crypto::Error::NotAuthentic("the header has the wrong length")),
+            Err(_) => Err(crypto::Error::NotAuthentic("the file header has the wrong length")),
         };
         match result {
             Ok(()) => 0,

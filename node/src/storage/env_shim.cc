@@ -18,7 +18,7 @@
 #include "rocksdb/file_system.h"
 #include "rocksdb/io_status.h"
 
-// Same as in db/c.cc of RocksDB; build.rs checks this. `rocksdb_env_destroy` deletes the struct and `rep`.
+// Same as in RocksDB's db/c.cc; build.rs checks this. `rocksdb_env_destroy` deletes the struct and `rep`.
 struct rocksdb_env_t {
   rocksdb::Env* rep;
   bool is_default;
@@ -27,8 +27,8 @@ struct rocksdb_env_t {
 extern "C" {
 
 // Callbacks into Rust. On failure, `open` returns null, and the functions that return int return a value other than 0.
-// `new_header` and `open` also write an error message to `reason`, with at most `reason_len` bytes including the final
-// zero.
+// `new_header` and `open` also write an error message to `reason`, with at most `reason_len` bytes including the NUL
+// terminator.
 struct rookery_cipher {
   void* context;
   std::size_t header_bytes;
@@ -254,7 +254,7 @@ class SequentialFile final : public rocksdb::FSSequentialFile {
     return Advance(len, nullptr, IOOptions(), &done, nullptr);
   }
 
-  // Reads up to `len` bytes and adds their number to `done`. Copies them to `to`, unless it is null.
+  // Reads up to `len` bytes and adds the count to `done`. Copies them to `to`, unless it is null.
   IOStatus Advance(std::uint64_t len, char* to, const IOOptions& options, std::uint64_t* done,
                    IODebugContext* dbg) {
     while (*done < len) {
@@ -544,7 +544,7 @@ class FileSystem final : public rocksdb::FileSystemWrapper {
     return path.substr(path.find_last_of('/') + 1);
   }
 
-  // Removes the access of other users, because RocksDB creates files that everybody can read.
+  // Restricts access to the owner, because RocksDB creates world-readable files.
   static IOStatus MakePrivate(const std::string& path) {
     return chmod(path.c_str(), S_IRUSR | S_IWUSR) == 0
                ? IOStatus::OK()

@@ -1,4 +1,4 @@
-//! Records the first failure of the storage, after which nothing more is written, and reports it to a callback.
+//! Records the first storage failure and reports it to a callback. Nothing is written after a failure.
 
 use std::{sync::OnceLock, thread};
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 type Told = Box<dyn FnOnce(&str) + Send>;
 
-/// The first failure, if there was one, and the callback that is called for it.
+/// The first failure, if any, and the callback to notify.
 #[derive(Default)]
 pub struct Failing {
     why: OnceLock<String>,
@@ -14,15 +14,15 @@ pub struct Failing {
 }
 
 impl Failing {
-    /// Returns the reason of the first failure, or `None` if there was no failure. After a failure, nothing may be
+    /// Returns the reason for the first failure, or `None` if there was no failure. After a failure, nothing may be
     /// written.
     #[must_use]
     pub fn why(&self) -> Option<&str> {
         self.why.get().map(String::as_str)
     }
 
-    /// Sets the callback for the first failure. It is called once, on another thread, or immediately if there was a
-    /// failure already.
+    /// Sets the callback for the first failure. It is called once, on another thread, or immediately if a failure has
+    /// already occurred.
     pub fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
         let mut told = self.told.lock();
         match self.why.get() {
@@ -34,7 +34,7 @@ impl Failing {
         }
     }
 
-    /// Records a failure and calls the callback. Does nothing if there was a failure already.
+    /// Records a failure and calls the callback. Does nothing if a failure has already been recorded.
     pub fn fail(&self, why: &str) {
         let told = {
             let mut told = self.told.lock();

@@ -3,17 +3,16 @@
 //!
 //! Other modules use [`Read`], [`Batch`] and [`Store`]. A key belongs to a [`Space`]: a table, a Raft group and a
 //! generation of that group's state. A scan therefore never leaves its group. Values are sealed when they are written
-//! and opened when they are read, with the data key of the group. The associated data contains the purpose, the table
-//! and the complete key. If a record was moved, swapped or changed, a read therefore returns an error and never the
-//! record.
+//! and opened when they are read, with the group's data key. The associated data contains the purpose, the table and
+//! the complete key. As a result, reading a record that was moved, swapped or modified always fails.
 //!
 //! | table | holds | synced |
 //! | --- | --- | --- |
-//! | `Node` | data of this node itself: identity, generations | yes |
+//! | `Node` | node-local data: identity, generations | yes |
 //! | `Raft` | log entries, votes, committed and purged positions of every group | appends and votes |
 //! | `State` | replicated state of the groups: registry, databases, documents | no; restored from the Raft log after a crash |
 
-#![allow(clippy::type_complexity)] // The closure of a scan is clearer as a full type than as an alias.
+#![allow(clippy::type_complexity)] // The scan closure type is clearer spelled out than aliased.
 
 mod counts;
 mod env;
@@ -35,10 +34,10 @@ pub use sentinel::Sentinel;
 
 use crate::names::GroupId;
 
-/// A table, which is a column family of RocksDB.
+/// A table, stored as a RocksDB column family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
-    /// Data of this node itself.
+    /// Node-local data.
     Node,
     /// Raft logs and votes.
     Raft,
@@ -46,7 +45,7 @@ pub enum Table {
     State,
 }
 
-/// The part of the store that a key belongs to: one table, one group, one generation of its state.
+/// A keyspace: one table, one group, one generation of its state.
 ///
 /// A Raft snapshot is installed into a new generation. A single batch then makes that generation the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,18 +58,18 @@ pub struct Space {
     pub generation: u32,
 }
 
-/// An error of the storage layer or in the stored data.
+/// A storage failure, or a problem with the stored data.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// RocksDB or the file system failed; the node must stop.
     #[error("storage failed: {0}")]
     Engine(String),
-    /// A record failed authentication: it was changed, moved, or sealed with a key that is lost.
-    #[error("a record of {space:?} cannot be authenticated: {why}")]
+    /// A record failed authentication: it was changed, moved, or sealed with a key that has been lost.
+    #[error("a record in {space:?} cannot be authenticated: {why}")]
     Corrupt {
-        /// The space of the record.
+        /// The record's keyspace.
         space: Space,
-        /// The check that failed, without content.
+        /// The check that failed. Never includes record content.
         why: &'static str,
     },
     /// The data key of a group is missing or destroyed.
@@ -82,17 +81,17 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the error of a failed file operation.
+    /// Wraps the error from a failed file operation.
     #[must_use]
     pub fn file(error: std::io::Error) -> Self {
         Self::Engine(error.to_string())
     }
 }
 
-/// A result with the [`Error`] of this module.
+/// A result with this module's [`Error`] type.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The result of the `visit` closure of a scan, which decides whether the scan continues.
+/// The return value of a scan's `visit` closure, which decides whether the scan continues.
 pub use std::ops::ControlFlow;
 
 /// Reads decrypted values by key, or scans them in the byte order of their keys.
@@ -115,21 +114,21 @@ pub trait Read: Send + Sync {
         visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
     ) -> Result<()>;
 
-    /// Returns the record with the highest key in a space, or `None` if the space is empty.
+    /// Returns the record with the highest key in a keyspace, or `None` if the keyspace is empty.
     ///
     /// # Errors
     /// Same as for [`Read::get`].
     fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Vec<u8>)>>;
 }
 
-/// One change of a batch.
+/// A single change in a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Stores a value.
     Put(Space, Vec<u8>, Vec<u8>),
     /// Removes a key.
     Delete(Space, Vec<u8>),
-    /// Removes the keys from the first (inclusive) to the second (exclusive; `None`: the end of the space).
+    /// Removes a key range. The start is inclusive and the end is exclusive; `None` means the end of the keyspace.
     DeleteRange(Space, Vec<u8>, Option<Vec<u8>>),
 }
 
@@ -151,13 +150,13 @@ impl Batch {
         self.changes.push(Change::Delete(space, key.into()));
     }
 
-    /// Adds a change that removes a range of keys. `to` is exclusive; `None` means the end of the space.
+    /// Adds a change that removes a range of keys. `to` is exclusive; `None` means the end of the keyspace.
     pub fn delete_range(&mut self, space: Space, from: impl Into<Vec<u8>>, to: Option<Vec<u8>>) {
         self.changes.push(Change::DeleteRange(space, from.into(), to));
     }
 }
 
-/// The durability of a write at the time when the call returns.
+/// How durable a write is when the call returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// Written to the write-ahead log and fsynced.

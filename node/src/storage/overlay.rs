@@ -1,5 +1,5 @@
-//! Pending changes on top of a store. They allow applying several log entries as one batch, in which later entries see
-//! the changes of earlier ones.
+//! Pending changes on top of a store. This lets several log entries be applied as one batch, with each entry seeing the
+//! changes made by earlier ones.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +10,10 @@ use sha2::{Digest, Sha256};
 
 use super::{Batch, Read, Result, Space};
 
-/// A space of a store with pending changes, and the resulting state hash.
+/// A keyspace with pending changes, and the resulting state hash.
 ///
-/// The state hash is an additive multiset hash: the sum modulo 2^256 of SHA-256(length of key, key, value) of every
-/// record (Bellare and Micciancio 1997, AdHash). It detects replicas that diverged because of a fault. It does not
+/// The state hash is an additive multiset hash: the sum modulo 2^256 of SHA-256(key length, key, value) over all
+/// records (Bellare and Micciancio 1997, AdHash). It detects replicas that diverged because of a fault. It does not
 /// protect against an attacker who can choose records.
 pub struct Overlay<'a> {
     base: &'a dyn Read,
@@ -27,8 +27,7 @@ pub struct Overlay<'a> {
 /// The data that [`Overlay::undo`] needs to restore the marked state.
 struct Marked {
     hash: StateHash,
-    /// The changed keys in the order of their changes, each with the pending change that it had before, or `None` if it
-    /// had none.
+    /// The undo log: each changed key with its previous pending change, if any, oldest first.
     before: Vec<(Vec<u8>, Option<Option<Vec<u8>>>)>,
 }
 
@@ -78,7 +77,7 @@ impl StateHash {
         bytes
     }
 
-    /// Returns the hash with these 32 bytes.
+    /// Restores a hash from its 32 stored bytes.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; 32]) -> Self {
         let mut words = [0; 4];
@@ -90,13 +89,13 @@ impl StateHash {
 }
 
 impl<'a> Overlay<'a> {
-    /// Creates an overlay on `base`, whose records of `space` have the state hash `hash`.
+    /// Creates an overlay on `base`. `hash` is the current state hash of `space` in `base`.
     #[must_use]
     pub fn new(base: &'a dyn Read, space: Space, hash: StateHash) -> Self {
         Self { base, space, pending: BTreeMap::new(), hash, watched: None, marked: None }
     }
 
-    /// Returns the space that the overlay changes.
+    /// Returns the keyspace that the overlay changes.
     #[must_use]
     pub fn space(&self) -> Space {
         self.space
@@ -172,7 +171,7 @@ impl<'a> Overlay<'a> {
         self.watched = None;
     }
 
-    /// Starts to record the original value of every key that is changed.
+    /// Starts recording the original value of every key that is changed.
     pub fn watch(&mut self) {
         self.watched = Some(BTreeMap::new());
     }
@@ -267,7 +266,7 @@ mod tests {
 
     const SPACE: Space = Space { table: Table::State, group: GroupId(1), generation: 0 };
 
-    /// A store with only one space.
+    /// A store with a single keyspace.
     struct Base(BTreeMap<Vec<u8>, Vec<u8>>);
 
     impl Base {

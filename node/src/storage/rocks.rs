@@ -1,27 +1,26 @@
-//! The implementation of the store with RocksDB: sealed values in encrypted files.
+//! The RocksDB-backed store: sealed values in encrypted files.
 //!
-//! A key on disk is `group (8, big endian) ‖ generation (4, big endian) ‖ key`, so a space is one range of its column
-//! family. These first 12 bytes are the prefix for scans and filters. A value is sealed for its purpose, group, table
-//! and complete key on disk.
+//! A key on disk is `group (8, big endian) ‖ generation (4, big endian) ‖ key`, so a keyspace is a contiguous range in
+//! its column family. These first 12 bytes are the prefix for scans and filters. A value is sealed for its purpose,
+//! group, table and complete key on disk.
 //!
-//! Options of RocksDB, with the reasons:
+//! RocksDB options and their rationale:
 //! - All files are read and written through the encrypting environment. Write-ahead logs are never recycled, files are
 //!   not memory-mapped, and direct I/O is off. Otherwise data could bypass the cipher, or a nonce could be used twice.
-//! - If a write-ahead log is damaged, the node does not start. Only an incomplete last record is tolerated. The default
-//!   mode of RocksDB would silently drop everything after a flipped bit. Each log also records where the preceding log
-//!   ends, so an older log that is missing or truncated is detected too. A power cut can cause the same error, if the
-//!   disk keeps later writes and loses earlier ones. This can only happen in the few milliseconds between the creation
-//!   of a log and the sync of the preceding full one. The node must then join the cluster again with an empty data
-//!   folder. No mode of RocksDB detects that the newest log was truncated at the end of a record, but the sentinel does
+//! - If a write-ahead log is damaged, the node does not start. Only an incomplete last record is tolerated. RocksDB's
+//!   default mode would silently drop everything after a flipped bit. Each log also records where the preceding log
+//!   ends, so an older log that is missing or truncated is detected too. A power cut can cause the same error if the
+//!   disk keeps later writes and loses earlier ones. This can only happen in the few milliseconds between creating a
+//!   log and syncing the previous one. The node must then rejoin the cluster with an empty data folder. No RocksDB
+//!   recovery mode detects that the newest log was truncated at a record boundary, but the sentinel does
 //!   (`sentinel.rs`).
 //! - All column families are flushed together, so the replicated state always matches the log position that is stored
 //!   with it.
 //! - No compression: the length of a compressed value would reveal something about its content.
 //! - After the first failed write, nothing more is written. This includes failures of a background flush or compaction.
-//!   The callback of [`Rocks::on_failure`] is called, and the process ends. The automatic recovery of RocksDB is off,
-//!   because it could restore partial writes.
-//! - The free space of the file system is checked before each write ([`Room`]). While there is not enough, automatic
-//!   compaction is off.
+//!   The [`Rocks::on_failure`] callback runs, and the process exits. RocksDB's automatic recovery is off, because it
+//!   could restore partial writes.
+//! - Free disk space is checked before each write ([`Room`]). While space is low, automatic compaction is off.
 
 use std::{
     fs::{self, OpenOptions},
@@ -68,12 +67,12 @@ use readers::{Readers, Reading};
 pub use reseal::{Named, Step, Unused, Walk};
 pub use verify::{Failure, Verified, verify};
 
-/// Length of the prefix of each key: group and generation.
+/// Length of the key prefix: group and generation.
 const PREFIX_BYTES: usize = 8 + 4;
 const BLOCK_CACHE_BYTES: usize = 64 * 1024 * 1024;
-/// Size of the write buffer of each of the four column families.
+/// Write buffer size for each of the four column families.
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
-/// Total size of the write buffers of all column families.
+/// Total write buffer size across all column families.
 const WRITE_BUFFERS_BYTES: usize = 48 * 1024 * 1024;
 const WAL_BYTES_MAX: u64 = 128 * 1024 * 1024;
 const MANIFEST_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -90,7 +89,7 @@ impl Table {
         }
     }
 
-    /// Returns the number of the table in the associated data of its values. Never change these numbers.
+    /// Returns the table number used in the associated data of sealed values. Never change these numbers.
     fn number(self) -> u8 {
         match self {
             Self::Node => 1,
@@ -109,11 +108,11 @@ pub struct Rocks {
 struct Inner {
     database: Arc<DB>,
     keyring: Arc<Keyring>,
-    /// The folder of the RocksDB files, for messages.
+    /// The RocksDB folder, for use in messages.
     path: PathBuf,
     room: Arc<Room>,
     failing: Failing,
-    /// Writes hold this lock shared. Key rotations hold it exclusively for short moments (`reseal.rs`).
+    /// Writes take this lock in shared mode. Key rotations briefly take it exclusively (`reseal.rs`).
     gate: RwLock<()>,
     readers: Readers,
 }
@@ -159,14 +158,15 @@ impl Rocks {
         Ok(Arc::new(Self { inner, _watch: watch }))
     }
 
-    /// Sets the callback for the first failed write, flush, compaction, or change of the keyring. It is called once, on
-    /// another thread, or immediately if there was a failure already. The process must then end, because it is unknown
-    /// which data is on the disk.
+    /// Sets the callback for the first failed write, flush, compaction, or keyring change. It is called once, on
+    /// another thread, or immediately if a failure has already occurred. The process must then exit, because the
+    /// on-disk state is unknown.
     pub fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
         self.inner.failing.on_failure(callback);
     }
 
-    /// Writes the data in memory to SST files, so that the next start has little to replay from the write-ahead log.
+    /// Flushes the memtables to SST files, so that little of the write-ahead log has to be replayed at the next
+    /// startup.
     ///
     /// # Errors
     /// [`Error::Engine`].
@@ -186,7 +186,7 @@ impl Rocks {
         self.inner.failing.why().is_some()
     }
 
-    /// Compacts the range of a space, which removes deleted records from the tables.
+    /// Compacts a keyspace, which removes deleted records from the SST files.
     ///
     /// # Errors
     /// [`Error::Engine`].
@@ -267,8 +267,7 @@ fn open_database(store: &Path, env: &rocksdb::Env, create: bool) -> Result<DB> {
     })
 }
 
-/// Returns the maximum number of SST files that RocksDB keeps open: its share of the limit of open files of this
-/// process.
+/// Returns the maximum number of SST files that RocksDB keeps open: its share of the process's open file limit.
 fn table_files_max() -> i32 {
     let limit = os::open_files_limit().map_or(u64::MAX, |limit| limit.soft);
     i32::try_from(limits::table_files_max(limit)).unwrap_or(i32::MAX)
@@ -319,8 +318,8 @@ fn family_options(env: &rocksdb::Env, cache: &Cache) -> Result<Options> {
         .map_err(|error| Error::Engine(error.to_string()))?;
     options.set_env(env);
     options.set_prefix_extractor(SliceTransform::create_fixed_prefix(PREFIX_BYTES));
-    // Speeds up lookups of keys that do not exist. They are frequent, because each write looks up the result of its
-    // request id, and most request ids are new.
+    // Speeds up lookups of keys that do not exist. These are common, because each write looks up the result of its
+    // request ID, and most request IDs are new.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.05);
     options.set_compression_type(DBCompressionType::None);
@@ -330,8 +329,7 @@ fn family_options(env: &rocksdb::Env, cache: &Cache) -> Result<Options> {
     Ok(options)
 }
 
-/// Forwards the log messages of RocksDB with level warning or higher. Messages with a lower level contain the keys of
-/// records.
+/// Forwards RocksDB log messages at warning level or above. Messages at lower levels contain record keys.
 fn log(level: LogLevel, line: &str) {
     let line = line.trim_end().escape_debug();
     match level {
@@ -343,7 +341,7 @@ fn log(level: LogLevel, line: &str) {
 
 /// Truncates the newest write-ahead log to length 0 if the machine crashed between its creation and its first sync.
 ///
-/// Such a log has an incomplete header or one of zeros, and it never contained synced data.
+/// Such a log has an incomplete or all-zero header, and it never contained synced data.
 fn empty_unwritten_log(store: &Path) -> Result<()> {
     let Some(path) = newest_log(store)? else { return Ok(()) };
     let failed = |error: io::Error| file_error("cannot be checked", &path, &error);
@@ -390,14 +388,14 @@ fn prefix(space: Space) -> [u8; PREFIX_BYTES] {
     prefix
 }
 
-/// Returns the generation in the prefix of a key, or `None` if the key belongs to another group.
+/// Returns the generation from a key's prefix, or `None` if the key belongs to another group.
 fn generation_of(key: &[u8], group: GroupId) -> Option<u32> {
     let (of, rest) = key.split_first_chunk::<8>()?;
     let (generation, _) = rest.split_first_chunk::<4>()?;
     (u64::from_be_bytes(*of) == group.0).then(|| u32::from_be_bytes(*generation))
 }
 
-/// Returns the options for iterators that cross the boundaries of key prefixes.
+/// Returns the options for iterators that cross key prefix boundaries.
 fn total_order() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_total_order_seek(true);
@@ -462,8 +460,8 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.end = None;
-        // This may run on the thread itself, if it drops the last reference to the store. It must not wait for its own
-        // end.
+        // This may run on the watcher thread itself, if that thread drops the last reference to the store. A thread
+        // must not join itself.
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
@@ -535,7 +533,7 @@ impl Inner {
         Error::Engine(why)
     }
 
-    /// Converts the result of a keyring change. If the keyring could not be written, the storage has failed, as after a
+    /// Converts the result of a keyring change. A failed keyring write counts as a storage failure, like any other
     /// failed write.
     fn keyring<T>(&self, changed: crypto::Result<T>) -> Result<T> {
         changed.map_err(|error| {
@@ -546,7 +544,7 @@ impl Inner {
         })
     }
 
-    /// Checks whether a background job of RocksDB has failed, and reports the failure.
+    /// Checks whether a RocksDB background job has failed, and reports the failure.
     fn check_background(&self) {
         let errors = self.database.property_int_value(BACKGROUND_ERRORS);
         if errors.ok().flatten().is_some_and(|errors| errors > 0) {
@@ -603,7 +601,10 @@ impl Inner {
                     let to = match to {
                         Some(to) => full_key(*space, to),
                         None => after_prefix(&prefix(*space)).ok_or_else(|| {
-                            Error::Engine("the last space has no upper bound".to_owned())
+                            Error::Engine(
+                                "cannot delete the key range: its prefix has no successor"
+                                    .to_owned(),
+                            )
                         })?,
                     };
                     // RocksDB returns an error for a range that ends before it begins. Here such a range is valid and
@@ -730,7 +731,7 @@ fn scan(
     let mut iterator = source.iterator(&handle, options);
     iterator.seek(&from);
     while let Some((full_key, sealed)) = iterator.item() {
-        // The iterator bounds already exclude keys of other spaces. This is a second check.
+        // The iterator bounds already exclude keys from other keyspaces. This is a second check.
         let Some(key) = full_key.strip_prefix(prefix.as_slice()) else { break };
         let value = inner.open(space, full_key, sealed)?;
         if visit(key, value).is_break() {
@@ -817,7 +818,7 @@ impl Store for Rocks {
 
     fn clear_group(&self, group: GroupId) -> Result<()> {
         if group == GroupId::CLUSTER {
-            return Err(Error::Folder("the cluster group's records are never cleared".to_owned()));
+            return Err(Error::Folder("cannot clear the cluster group's records".to_owned()));
         }
         let mut batch = Batch::default();
         for table in TABLES {

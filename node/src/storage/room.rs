@@ -1,6 +1,6 @@
-//! Monitors the free disk space of the data folder, and keeps a reserve for the case that the disk is full.
+//! Monitors the free disk space in the data folder, and keeps a reserve in case the disk fills up.
 //!
-//! A failed write ends the node, so the free space is checked before each write. The reserve is the file
+//! A failed write stops the node, so the free space is checked before each write. The reserve is the file
 //! `<data>/reserve`, which has no content and only occupies disk space. With a reserve of R bytes:
 //!
 //! | free | level | allowed writes |
@@ -10,8 +10,8 @@
 //! | less than R/8 | `Low`; the reserve is released | the same, with R more bytes of free space |
 //! | less than R/8 again | [`Level::None`] | votes and heartbeats |
 //!
-//! The reserve is restored as soon as there is enough space. To return to a higher level, R/8 more bytes must be free
-//! than to stay on it, so that the level does not oscillate. No restart is needed.
+//! The reserve is restored as soon as there is enough space. To prevent flapping, returning to a higher level requires
+//! an extra R/8 bytes of free space. No restart is needed.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -34,7 +34,7 @@ pub const RESERVE_FILE: &str = "reserve";
 pub enum Level {
     /// Votes and heartbeats only, because the reserve is used up.
     None,
-    /// Also revocations and writes that free space.
+    /// Votes and heartbeats, plus revocations and writes that free space.
     Low,
     /// Everything.
     Enough,
@@ -61,7 +61,7 @@ pub struct Look {
     pub reserve_held: bool,
 }
 
-/// The free space of one data folder.
+/// The free space monitor for one data folder.
 pub struct Room {
     folder: PathBuf,
     /// R in the module documentation. 0 disables the checks.
@@ -70,7 +70,7 @@ pub struct Room {
     held: Mutex<bool>,
     level: AtomicU8,
     free_bytes: AtomicU64,
-    /// The function that returns the free bytes of the file system. Tests replace it.
+    /// Returns the file system's free space in bytes. Replaced in tests.
     probe: Box<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>,
 }
 
@@ -118,13 +118,13 @@ impl Room {
         Ok(room)
     }
 
-    /// Returns the level of the last check.
+    /// Returns the level as of the last check.
     #[must_use]
     pub fn level(&self) -> Level {
         Level::of(self.level.load(Ordering::Acquire))
     }
 
-    /// Returns the free bytes of the last check.
+    /// Returns the free space in bytes as of the last check.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
@@ -142,7 +142,7 @@ impl Room {
         self.reserve_bytes == 0 || *self.held.lock()
     }
 
-    /// Checks the free space, releases or restores the reserve, and logs a change of the level.
+    /// Checks the free space, releases or restores the reserve, and logs any level change.
     ///
     /// # Errors
     /// [`Error::Engine`] if the file system fails.
@@ -161,7 +161,7 @@ impl Room {
             tracing::warn!(
                 free_bytes = free,
                 reserve_bytes = self.reserve_bytes,
-                "the file system of the data folder is full: releasing the disk reserve for revocations"
+                "the data folder's file system is full: releasing the disk reserve for revocations"
             );
         } else if !*held && free >= self.reserve_bytes + self.needed_bytes() + margin {
             match allocate(&self.path(), self.reserve_bytes) {
@@ -193,8 +193,7 @@ impl Room {
         if self.reserve_bytes == 0 {
             return Ok(());
         }
-        // A write never needs more than twice its size on disk, including the overhead of sealing, keys and frames of
-        // the log.
+        // A write never needs more than twice its size on disk, including the overhead of sealing, keys and log frames.
         let wanted = (bytes as u64).saturating_mul(2).max(self.reserve_bytes / 8);
         if self.free()? < wanted {
             self.look()?;
@@ -225,13 +224,13 @@ impl Room {
                 free_mib,
                 needed_mib,
                 folder = %self.folder.display(),
-                "the file system of the data folder is full: writes are refused until space is freed; reads and \
+                "the data folder's file system is full: writes are refused until space is freed; reads and \
                  revocations still work"
             ),
             Level::None => tracing::error!(
                 free_mib,
                 folder = %self.folder.display(),
-                "the file system of the data folder is full and the reserve is used up: revocations are refused too"
+                "the data folder's file system is full and the reserve is used up: revocations are refused too"
             ),
         }
     }
@@ -254,7 +253,7 @@ fn failed(path: &Path, error: &io::Error) -> Error {
     Error::Engine(format!("cannot update the reserve file {}: {error}", path.display()))
 }
 
-/// Returns the free bytes for users other than root.
+/// Returns the number of bytes available to non-root users.
 fn free_bytes(folder: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(folder)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
@@ -280,7 +279,7 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
         Ok(()) => {}
-        // File systems that do not support preallocation get a file of zeros.
+        // If the file system does not support preallocation, fill the file with zeros.
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => fill(&file, bytes)?,
         Err(error) => return Err(error.into()),
     }
@@ -324,7 +323,7 @@ mod tests {
             (0, Level::Enough, true),
             (75, Level::Enough, true),
             (77, Level::Low, true), // 7 MiB free, 8 needed
-            (75, Level::Low, true), // returning needs 2 MiB more
+            (75, Level::Low, true), // moving back up needs 2 MiB more
             (74, Level::Enough, true),
             (83, Level::Low, false), // 1 MiB free: the reserve is released
             (82, Level::Low, false),

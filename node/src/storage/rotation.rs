@@ -1,5 +1,5 @@
 //! The background thread for key rotations. It reseals records with the new key, one group at a time, in small steps
-//! with pauses.
+//! with a delay between them.
 //!
 //! The thread does not store its progress on disk. The keyring shows which rotations are incomplete (groups with two
 //! keys), and each record contains the version of its key. After a restart, the thread reads all records again and
@@ -17,11 +17,11 @@ use parking_lot::{Condvar, Mutex};
 use super::{Error, Named, Result, Rocks, Step, Store as _, Walk};
 use crate::names::GroupId;
 
-/// The pause after a step is this many times as long as the step. Most of the disk and CPU time is therefore available
-/// for other work.
+/// After each step, the thread sleeps for this multiple of the step's duration. This leaves most disk and CPU time for
+/// other work.
 const REST_FACTOR: u32 = 3;
 const REST_MIN: Duration = Duration::from_millis(1);
-/// Maximum pause after a step. Also the interval of the checks whether earlier readers have ended.
+/// Maximum delay after a step. Also the polling interval while waiting for earlier readers to finish.
 const REST_MAX: Duration = Duration::from_millis(500);
 
 /// The key that a rotation replaces.
@@ -29,22 +29,22 @@ const REST_MAX: Duration = Duration::from_millis(500);
 pub enum Subject {
     /// The data key of a group.
     Group(GroupId),
-    /// The key of the engine's files.
+    /// The key that encrypts the storage engine's files.
     Files,
 }
 
 /// The phase of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
-    /// Waits until another rotation is complete.
+    /// Waiting for another rotation to complete.
     Queued,
     /// Records are being resealed, or files rewritten.
     Resealing,
-    /// No record uses the older key any more. It is destroyed when this number of earlier readers has ended.
+    /// No record uses the older key any more. This many earlier readers must finish before the key is destroyed.
     Waiting(usize),
-    /// This number of files is rewritten at the next start of the node, which also destroys the older key.
+    /// This many files will be rewritten at the next node startup. The older key is destroyed then.
     NextStart(u64),
-    /// The older key is destroyed.
+    /// The older key has been destroyed.
     Done,
     /// Stopped with this error message, e.g. because a record failed authentication or the storage failed. The older
     /// key is kept.
@@ -56,13 +56,13 @@ pub enum Phase {
 pub struct Progress {
     /// The current phase.
     pub phase: Phase,
-    /// Number of records that used an older key when this process started or continued the rotation.
+    /// Number of records that used an older key when this process started or resumed the rotation.
     pub records: u64,
     /// Number of records that this process has resealed since then.
     pub resealed: u64,
 }
 
-/// A callback that reseals all data outside the tables that is sealed with the node's own data key.
+/// A callback that reseals the data that uses the node's own data key but is stored outside the tables.
 pub type Others = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// Rotates keys in the background. Dropping this value stops the background thread.
@@ -83,13 +83,13 @@ struct Shared {
 struct State {
     queue: VecDeque<Subject>,
     progress: BTreeMap<Subject, Progress>,
-    /// True while files are rewritten. That can take long, so it is cancelled when the process ends.
+    /// True while files are being rewritten. This can take a long time, so it is cancelled on shutdown.
     rewriting: bool,
     closing: bool,
 }
 
 impl Rotation {
-    /// Starts the thread. It first continues rotations that a stop or a crash interrupted.
+    /// Starts the thread, which first resumes any rotations interrupted by a shutdown or crash.
     ///
     /// # Errors
     /// [`Error::Engine`] if the thread cannot be started.
@@ -114,9 +114,9 @@ impl Rotation {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Creates a new key, which all later writes use, and starts to replace the older key. If an earlier rotation of
-    /// the same key is not complete, returns false and creates no key. If that rotation has stopped with an error, it
-    /// is retried.
+    /// Creates a new key, which all later writes use, and starts replacing the older key. If an earlier rotation of the
+    /// same key is not complete, returns false and creates no key. If that rotation has stopped with an error, it is
+    /// retried.
     ///
     /// # Errors
     /// [`Error::NoKey`]; [`Error::Folder`] if the keyring cannot be written.
@@ -165,7 +165,7 @@ impl Drop for Rotation {
             self.shared.store.stop_compactions();
         }
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread has been reported already, and nothing is left to do here.
+            // If the thread panicked, the panic has already been reported.
             let _ = thread.join();
         }
     }
@@ -179,7 +179,7 @@ impl State {
     }
 }
 
-/// The reason why a rotation ended early: the process ends, or there was an error.
+/// Why a rotation stopped early: shutdown or an error.
 enum Ended {
     Closing,
     Failed(Error),
@@ -215,7 +215,7 @@ impl Shared {
         }
     }
 
-    /// Waits for the next rotation. Returns `None` if the thread must end.
+    /// Waits for the next rotation. Returns `None` if the thread must exit.
     fn next(&self) -> Option<Subject> {
         let mut state = self.state.lock();
         while !state.closing {
@@ -301,7 +301,7 @@ impl Shared {
         }
     }
 
-    /// Pauses for `time`, but returns an error immediately if the thread must end.
+    /// Sleeps for `time`, but returns an error immediately if the thread must exit.
     fn rest(&self, time: Duration) -> std::result::Result<(), Ended> {
         let until = Instant::now() + time;
         let mut state = self.state.lock();

@@ -1,7 +1,7 @@
-//! The sentinel: small files that record the minimum length of the Raft log of each group, as of its last sync.
+//! The sentinel: small files that record the minimum length of each group's Raft log, as of its last sync.
 //!
-//! If a write-ahead log was truncated at the end of a record, deleted, or replaced by an older copy, it looks intact.
-//! The sentinel detects this. It is stored separately and contains the last log id and the vote of each group. A node
+//! If a write-ahead log was truncated at a record boundary, deleted, or replaced by an older copy, it looks intact. The
+//! sentinel detects this. It is stored separately and contains the last log ID and the vote of each group. A node
 //! refuses to start if a log is shorter or a vote is older than recorded.
 //!
 //! There are four slots. Each is a file `length (4, big endian) ‖ sealed Sentinel`. The valid slot with the highest
@@ -9,17 +9,17 @@
 //! that is being synced, and does not wait for the disk. A thread syncs the newest slot within
 //! [`limits::SENTINEL_SYNC_DELAY`]. This has three consequences:
 //! - After `kill -9` nothing is lost, because the writes are in the page cache.
-//! - After a power cut, the sentinel may lack the newest batches: those from this delay and from the time of one sync.
-//!   It is never ahead of the log, and at least the last durable slot is intact.
+//! - After a power cut, the sentinel may lack the most recent batches, going back at most this delay plus the duration
+//!   of one sync. It is never ahead of the log, and at least the last durable slot is intact.
 //! - Before a log is shortened on purpose (after a conflict, or because its group is removed), the caller must record
 //!   this with `record_durably` or `forget`. Otherwise the node refuses to start after a crash.
 //!
-//! The sentinel also contains the last checkpoint of the audit log and the revision of the keyring. At startup, the
-//! consensus module compares the checkpoint with the hash chain of the audit log. A keyring with a lower revision is
-//! refused, because it is an older copy.
+//! The sentinel also contains the last audit log checkpoint and the keyring revision. At startup, the consensus module
+//! compares the checkpoint with the audit log's hash chain. A keyring with a lower revision is refused, because it is
+//! an older copy.
 //!
 //! The sentinel cannot detect that the whole data folder, including the sentinel, was replaced by an older copy. The
-//! other nodes detect this with the folder age, which the sentinel stores (`consensus/peers/folder_age.rs`).
+//! other nodes detect this using the folder age, which the sentinel stores (`consensus/peers/folder_age.rs`).
 
 use std::{
     collections::BTreeMap,
@@ -67,7 +67,7 @@ struct Shared {
     slots: [File; SLOTS],
     keyring: Arc<Keyring>,
     state: Mutex<State>,
-    /// Notified when a slot was written, became durable or failed, and when the sentinel closes.
+    /// Notified when a slot is written, becomes durable or fails, and when the sentinel closes.
     changed: Condvar,
 }
 
@@ -81,15 +81,15 @@ struct State {
     audit_checkpoint: Option<AuditCheckpoint>,
     age: FolderAge,
     refused: String,
-    /// True if logs have grown since the last call of [`Sentinel::tick`].
+    /// True if logs have grown since the last call to [`Sentinel::tick`].
     grown: bool,
     /// The sequence number of the record in each slot, or 0 if the slot is empty.
     written: [u64; SLOTS],
     durable: usize,
     syncing: Option<usize>,
-    /// True if a caller waits until the newest slot is durable.
+    /// True if a caller is waiting for the newest slot to become durable.
     urgent: bool,
-    /// True if the sync thread has nothing to sync and waits for the next write.
+    /// True if the sync thread has nothing to sync and is waiting for the next write.
     idle: bool,
     /// The first failure. After it, nothing more is written.
     failure: Option<String>,
@@ -98,10 +98,10 @@ struct State {
 }
 
 impl Sentinel {
-    /// Opens the sentinel of a data folder. Also returns its newest record, or `None` if the node has not recorded
-    /// anything yet.
+    /// Opens a data folder's sentinel. Also returns its newest record, or `None` if the node has not recorded anything
+    /// yet.
     ///
-    /// The caller must compare the node id and the incarnation in the record with those in the store, and call
+    /// The caller must compare the node ID and the incarnation in the record with those in the store, and call
     /// [`Sentinel::check`] for each group on disk. It must refuse to start if the sentinel contains a group that is not
     /// on disk.
     ///
@@ -114,8 +114,8 @@ impl Sentinel {
             let lived = store.try_exists().map_err(|error| failed("access", &store, &error))?;
             if lived {
                 return Err(Error::Folder(format!(
-                    "{} has no sentinel, so its log cannot be verified as complete; restore `{SENTINEL_FOLDER}` from \
-                     a copy, or delete the whole data folder and rejoin the cluster",
+                    "cannot check the log in {} for truncation: the sentinel is missing; restore `{SENTINEL_FOLDER}` \
+                     from a copy, or delete the whole data folder and rejoin the cluster",
                     folder.display()
                 )));
             }
@@ -150,7 +150,7 @@ impl Sentinel {
             state: Mutex::new(State::new(&newest, written)),
             changed: Condvar::new(),
         });
-        // Writes of the previous process may only be in the page cache.
+        // Writes by the previous process may not have reached the disk yet.
         shared.sync_newest()?;
         crypto::sync_folder(&folder.join(SENTINEL_FOLDER))?;
         let syncer = thread::Builder::new()
@@ -165,8 +165,8 @@ impl Sentinel {
     }
 
     /// Sets the callback for the first failed write or sync of a slot. It is called once, on another thread, or
-    /// immediately if there was a failure already. The process must then end, because after a failed sync, even a
-    /// successful one does not prove that all data is on the disk.
+    /// immediately if a failure has already occurred. The process must then exit: once a sync has failed, a later
+    /// successful sync does not prove that all data is on disk.
     pub fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
         let mut state = self.shared.state.lock();
         match state.failure.clone() {
@@ -184,7 +184,7 @@ impl Sentinel {
         self.shared.state.lock().failure.is_some()
     }
 
-    /// Records the identity of the node. Durable when it returns.
+    /// Records the identity of the node. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -195,7 +195,7 @@ impl Sentinel {
         })
     }
 
-    /// Records the new age of the folder at the start of a session. Durable when it returns.
+    /// Records the new folder age at the start of a session. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -204,7 +204,7 @@ impl Sentinel {
     }
 
     /// Adds a tick to the current session if logs have grown since the last tick. Returns the new folder age, or `None`
-    /// if no tick was added. Durable when it returns.
+    /// if no tick was added. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -223,7 +223,7 @@ impl Sentinel {
         Ok(age)
     }
 
-    /// Records that this folder must not be used any more, and the reason. Durable when it returns.
+    /// Records that this folder must not be used any more, and the reason. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -231,7 +231,7 @@ impl Sentinel {
         self.shared.change_durably(|state| state.refused = why.to_owned())
     }
 
-    /// Records the last applied checkpoint of the audit log. Durable when it returns.
+    /// Records the last applied audit log checkpoint. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -239,7 +239,7 @@ impl Sentinel {
         self.shared.change_durably(|state| state.audit_checkpoint = Some(checkpoint.clone()))
     }
 
-    /// Records the last log ids and votes of the groups that a synced batch has changed. Does not wait for the disk.
+    /// Records the last log IDs and votes of the groups that a synced batch has changed. Does not wait for the disk.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -250,8 +250,8 @@ impl Sentinel {
         self.shared.write(&mut state).map(drop)
     }
 
-    /// Same as [`Sentinel::record`], but durable when it returns. Before a log is truncated, call this with its new
-    /// last log id.
+    /// Same as [`Sentinel::record`], but the change is durable on return. Before a log is truncated, call this with its
+    /// new last log ID.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -259,7 +259,7 @@ impl Sentinel {
         self.shared.change_durably(|state| state.update(groups))
     }
 
-    /// Removes a group from the sentinel. Durable when it returns. Call it before the group's data is deleted.
+    /// Removes a group from the sentinel. The change is durable on return. Call it before the group's data is deleted.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -269,8 +269,7 @@ impl Sentinel {
         })
     }
 
-    /// Checks at startup that the log of a group is not shorter, and its vote is not older, than the sentinel has
-    /// recorded.
+    /// Checks at startup that a group's log and vote are not behind what the sentinel recorded.
     ///
     /// # Errors
     /// [`Error::Folder`] if the log is shorter or the vote is older than what was synced.
@@ -290,7 +289,7 @@ impl Drop for Sentinel {
         self.shared.state.lock().closing = true;
         self.shared.changed.notify_all();
         if let Some(syncer) = self.syncer.take() {
-            // A panic of the thread has been reported already, and nothing is left to do here.
+            // If the thread panicked, the panic has already been reported.
             let _ = syncer.join();
         }
     }
@@ -358,7 +357,7 @@ impl State {
     }
 }
 
-/// Returns the slot with the highest sequence.
+/// Returns the slot with the highest sequence number.
 fn slot_of(written: &[u64; SLOTS]) -> usize {
     (0..SLOTS).max_by_key(|slot| written[*slot]).unwrap_or_default()
 }
@@ -537,18 +536,23 @@ fn seal_slot(record: &proto::Sentinel, slot: usize, keyring: &Keyring) -> Result
     let len = u32::try_from(sealed.len())
         .ok()
         .filter(|_| sealed.len() <= limits::SENTINEL_BYTES_MAX)
-        .ok_or_else(|| Error::Engine("the sentinel has too many groups".to_owned()))?;
+        .ok_or_else(|| {
+            Error::Engine(format!(
+                "too many groups: the sentinel exceeds {} bytes",
+                limits::SENTINEL_BYTES_MAX
+            ))
+        })?;
     Ok([len.to_be_bytes().as_slice(), &sealed].concat())
 }
 
-/// Returns the record of a slot, or `None` if the slot is empty, incomplete or not authentic. The caller then uses the
+/// Returns the record in a slot, or `None` if the slot is empty, incomplete or not authentic. The caller then uses the
 /// other slots.
 fn read_slot(file: &File, slot: usize, keyring: &Keyring) -> Result<Option<proto::Sentinel>> {
     let mut bytes = Vec::new();
     let bytes_max = limits::SENTINEL_BYTES_MAX as u64 + 4;
-    file.take(bytes_max).read_to_end(&mut bytes).map_err(|error| {
-        Error::Engine(format!("slot {slot} of the sentinel cannot be read: {error}"))
-    })?;
+    file.take(bytes_max)
+        .read_to_end(&mut bytes)
+        .map_err(|error| Error::Engine(format!("cannot read sentinel slot {slot}: {error}")))?;
     let Some((len, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let len = usize::try_from(u32::from_be_bytes(*len)).unwrap_or(usize::MAX);
     let Some(sealed) = rest.get(..len) else { return Ok(None) };
@@ -578,14 +582,14 @@ fn check(expected: &SentinelGroup, last_log_id: Option<&LogId>, vote: Option<&Vo
         return Ok(());
     }
     let is =
-        vote.map_or_else(|| "no vote".to_owned(), |vote| format!("a vote of term {}", vote.term));
-    refuse(group, &format!("has {is}, but a vote of term {} was synced", was.term))
+        vote.map_or_else(|| "no vote".to_owned(), |vote| format!("a vote in term {}", vote.term));
+    refuse(group, &format!("has {is}, but a vote in term {} was synced", was.term))
 }
 
 fn show(position: Option<(u64, u64)>) -> String {
     position.map_or_else(
         || "nothing".to_owned(),
-        |(term, index)| format!("index {index} of term {term}"),
+        |(term, index)| format!("index {index} in term {term}"),
     )
 }
 
@@ -629,12 +633,12 @@ mod tests {
             (Some((4, 2)), vote, None),
             (Some((3, 10)), Some((4, 2, false)), None),
             (Some((3, 10)), Some((3, 2, false)), None),
-            (Some((3, 9)), vote, Some("index 9 of term 3")),
-            (Some((2, 99)), vote, Some("index 99 of term 2")),
+            (Some((3, 9)), vote, Some("index 9 in term 3")),
+            (Some((2, 99)), vote, Some("index 99 in term 2")),
             (None, vote, Some("nothing")),
             (Some((3, 10)), None, Some("has no vote")),
-            (Some((3, 10)), Some((2, 1, true)), Some("of term 2")),
-            (Some((3, 10)), Some((3, 1, false)), Some("of term 3")),
+            (Some((3, 10)), Some((2, 1, true)), Some("in term 2")),
+            (Some((3, 10)), Some((3, 1, false)), Some("in term 3")),
         ] {
             let log = log.map(|(term, index)| LogId { term, node_id: 1, index });
             let found = group(7, 0, 0, vote).vote;
@@ -728,7 +732,7 @@ mod tests {
         let (_parent, folder, keyring) = data();
         fs::create_dir(folder.join(STORE_FOLDER)).unwrap();
         let Err(error) = Sentinel::open(&folder, &keyring) else { panic!("opened") };
-        assert!(error.to_string().contains("no sentinel"), "{error}");
+        assert!(error.to_string().contains("for truncation: the sentinel is missing"), "{error}");
     }
 
     #[test]

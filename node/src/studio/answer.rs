@@ -1,4 +1,4 @@
-//! Pages and refusals as HTTP responses.
+//! Builds HTTP responses for pages and errors.
 
 use askama::Template;
 use axum::{
@@ -30,12 +30,12 @@ pub fn page_with(status: StatusCode, template: &impl Template) -> Response {
     }
 }
 
-/// Redirects to the page that shows a change (303), so that a reload does not repeat the change (RFC 9110, 15.4.4).
+/// Redirects with a 303 after a change, so that reloading does not resubmit the form (RFC 9110, 15.4.4).
 pub fn see(path: &str) -> Response {
     Redirect::to(path).into_response()
 }
 
-/// Returns a page with only a short message and without the frame, for requests whose visitor is not known.
+/// Returns a standalone page with a short message, for requests from unidentified visitors.
 pub fn alone(status: StatusCode, title: &str, why: &str) -> Response {
     let (style, _, icon) = files();
     page_with(status, &Alone { style, icon, title, why })
@@ -50,24 +50,24 @@ struct Alone<'a> {
     why: &'a str,
 }
 
-/// Returns an error response with a short message but without a page. `guard` then creates the page.
+/// Returns a bare error response with a short message, which `guard` later renders as a page.
 pub fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
     let mut response = status.into_response();
     response.extensions_mut().insert(Why(why));
     response
 }
 
-/// The message of an error response that has no page yet.
+/// An error message that has not been rendered as a page yet.
 #[derive(Debug, Clone, Copy)]
 pub struct Why(pub &'static str);
 
-/// Returns an error page with a short message, within the frame.
+/// Returns an error page with a short message, inside the page frame.
 pub fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Response {
     let wrong = FormError::plain(frame, why, !status.is_server_error());
     page_with(status, &RefusedPage { frame, title, wrong })
 }
 
-/// A refused or failed call, as a page within the frame.
+/// The error page for a rejected or failed call.
 pub struct Refused {
     frame: Frame,
     code: Code,
@@ -75,24 +75,24 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// Converts the error of a call, for `map_err`.
+    /// Returns a `map_err` adapter that turns an RPC error into an error page.
     pub fn on(frame: &Frame) -> impl Fn(Status) -> Box<Self> + '_ {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, ""))
     }
 
-    /// Converts the error of a call that only reads, for `map_err`. If the request was for a change, the page says that
-    /// nothing was changed.
+    /// Returns a `map_err` adapter for read-only calls. If the visitor requested a change, the page says that nothing
+    /// was changed.
     pub fn before_change(frame: &Frame) -> impl Fn(Status) -> Box<Self> + '_ {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, "").unsent())
     }
 
-    /// Converts the error of a form's call, for `map_err`. The request ID lets the visitor submit the same form again
-    /// without a second change.
+    /// Returns a `map_err` adapter for form submissions. The request ID lets the visitor resubmit the form without
+    /// applying the change twice.
     pub fn of_form<'a>(frame: &'a Frame, request_id: &'a str) -> impl Fn(Status) -> Box<Self> + 'a {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, request_id))
     }
 
-    /// Creates an error page from the status of a call and the error to show.
+    /// Creates an error page from a gRPC status and the error to show.
     pub fn told(frame: &Frame, status: &Status, wrong: FormError) -> Box<Self> {
         Box::new(Self { frame: frame.clone(), code: status.code(), wrong })
     }
@@ -115,13 +115,13 @@ impl IntoResponse for Box<Refused> {
     }
 }
 
-/// Returns the reason of an error (google.rpc.ErrorInfo), such as `NO_LEADER`; empty if it is missing.
+/// Returns the error reason (google.rpc.ErrorInfo), such as `NO_LEADER`; empty if it is missing.
 pub fn reason(status: &Status) -> String {
     status.get_details_error_info().map(|info| info.reason).unwrap_or_default()
 }
 
-/// Returns the invalid field of a request and what is wrong with it. If the error is about no field, returns an empty
-/// name and the message.
+/// Returns the invalid request field and what is wrong with it. If the error is not specific to a field, returns an
+/// empty name and the error message.
 pub fn field(status: &Status) -> (String, String) {
     let violation =
         status.get_details_bad_request().and_then(|bad| bad.field_violations.into_iter().next());
@@ -131,7 +131,7 @@ pub fn field(status: &Status) -> (String, String) {
     }
 }
 
-/// Returns the HTTP status that corresponds best to a gRPC status, and a title for the page.
+/// Maps a gRPC status code to the closest HTTP status and a page title.
 pub fn as_http(code: Code) -> (StatusCode, &'static str) {
     match code {
         Code::Ok => (StatusCode::OK, "Done"),

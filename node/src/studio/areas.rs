@@ -1,29 +1,29 @@
-//! The areas of the Studio. To add an area, create a folder or file with its pages, and add a row here.
+//! The Studio's top-level sections, called areas. To add one, create a module for its pages and add a row here.
 
 use axum::{Router, routing::get};
 
 use super::{audit, certificates, cluster, contract::Contract, databases, documents, overview};
 
-/// The path of the first page.
+/// The home page path.
 pub const HOME: &str = "/studio";
 
-/// An area: an entry of the main menu and the pages behind it.
+/// A section of the Studio: a main menu entry and its pages.
 pub struct Area {
-    /// The title in the menu.
+    /// The menu label.
     pub title: &'static str,
-    /// The path of its first page.
+    /// The landing page path.
     pub page: &'static str,
-    /// The prefix of the paths of all its pages.
+    /// The path prefix shared by all its pages.
     pub begins: &'static str,
-    /// The operation that a visitor must be allowed to use; empty if none is required.
+    /// The operation that a visitor needs permission for; empty if no permission is required.
     pub operation: &'static str,
-    /// The label of its pages in the metrics.
+    /// The metrics label for its pages.
     pub label: &'static str,
     routes: fn() -> Router<Contract>,
 }
 
-/// All areas in the order of the menu. The overview must be first: its prefix matches every page, and [`of`] searches
-/// from the end.
+/// All areas in menu order. The overview must be first: its prefix matches every page, and [`of`] searches from the
+/// end.
 pub const AREAS: [Area; 6] = [
     Area {
         title: "Overview",
@@ -80,7 +80,7 @@ pub fn routes() -> Router<Contract> {
     AREAS.iter().fold(Router::new(), |router, area| router.merge((area.routes)()))
 }
 
-/// Returns the area of a path, or `None` for paths outside of the Studio.
+/// Returns the area that a path belongs to, or `None` for paths outside the Studio.
 #[must_use]
 pub fn of(path: &str) -> Option<&'static Area> {
     AREAS.iter().rev().find(|area| path.starts_with(area.begins))

@@ -1,4 +1,4 @@
-//! Stylesheet, script and icon. They are part of the binary, and their names contain a digest, so that browsers can
+//! Stylesheet, script and icon. They are embedded in the binary, and their names contain a digest, so that browsers can
 //! cache them forever.
 
 use std::sync::LazyLock;
@@ -19,7 +19,7 @@ struct Asset {
     name: String,
     kind: &'static str,
     content: &'static str,
-    /// The content compressed with gzip; empty if that is not shorter.
+    /// The gzipped content; empty if compression does not reduce the size.
     short: Bytes,
 }
 
@@ -59,7 +59,7 @@ pub fn icon() -> String {
     path(&ICON)
 }
 
-/// Returns the paths of all files that a page links.
+/// Returns the paths of all assets that pages link to.
 #[must_use]
 pub fn all() -> [String; 3] {
     [style(), script(), icon()]
@@ -69,7 +69,7 @@ fn path(asset: &Asset) -> String {
     format!("/studio/assets/{}", asset.name)
 }
 
-/// `GET /studio/assets/{name}`. Public, because the files contain nothing of the cluster.
+/// `GET /studio/assets/{name}`. Public, because the files contain no cluster data.
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(asset) = [&STYLE, &SCRIPT, &ICON].into_iter().find(|asset| asset.name == name) else {
         return answer::alone(

@@ -33,7 +33,7 @@ use super::{
     words,
 };
 
-/// Returns the routes of this area.
+/// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/audit", get(page))
@@ -42,13 +42,13 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/audit/export", post(export))
 }
 
-/// Hexadecimal digits of a thumbprint (SHA-256).
+/// Number of hex digits in a SHA-256 thumbprint.
 const THUMBPRINT_DIGITS: usize = 64;
 
 /// Records per page.
 const PAGE_SIZE: u32 = 100;
 
-/// The query parameters of the page.
+/// The query parameters for the page.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
 pub struct PageRequest {
@@ -64,8 +64,7 @@ pub struct PageRequest {
     after: String,
 }
 
-/// Returns the first and the last millisecond of a day in UTC. If the text is not a day, returns 0 for both, which sets
-/// no limit.
+/// Returns the first and last millisecond of a UTC day. For an invalid date, returns 0 (unbounded) for both.
 fn bounds_of(day: &str) -> (i64, i64) {
     let day = Some(day.trim()).filter(|day| day.len() == "2026-11-22".len());
     let day: Option<jiff::civil::Date> = day.and_then(|day| day.parse().ok());
@@ -117,7 +116,7 @@ impl PageRequest {
         format!("{path}{}", words::query(&pairs))
     }
 
-    /// Returns the path of the live updates: new records that match the filters and follow the record `after`.
+    /// Returns the path of the live update stream for matching records newer than `after`.
     fn live(&self, after: u64) -> String {
         let after = after.to_string();
         let pairs = [&self.filters()[..], &[("after", after.as_str())]].concat();
@@ -125,14 +124,14 @@ impl PageRequest {
     }
 }
 
-/// Operations that are recorded under the name of a broader permission: the recorded name, and the name that the page shows.
+/// Operations that are logged under the name of a broader permission, as (logged name, display name) pairs.
 const NAMES: [(&str, &str); 3] = [
     ("overwrite-secret-key", "rotate-key"),
     ("refresh-server-certificate", "reload-server-certificate"),
     ("note-wrong-code", "wrong-second-factor-code"),
 ];
 
-/// Converts the name of an operation on the page to the recorded one.
+/// Maps an operation's display name to its logged name.
 fn recorded(operation: &str) -> &str {
     if operation == "enable-certificate" {
         return "disable-certificate";
@@ -140,7 +139,7 @@ fn recorded(operation: &str) -> &str {
     NAMES.iter().find(|(_, name)| *name == operation).map_or(operation, |(it, _)| it)
 }
 
-/// A record as a row of the table.
+/// An audit record as a table row.
 pub struct Row {
     /// The record.
     pub it: AuditRecord,
@@ -153,13 +152,14 @@ impl Row {
         Self { it }
     }
 
-    /// Returns the name of the operation on the page.
+    /// Returns the operation's display name.
     #[must_use]
     pub fn operation(&self) -> &str {
         let recorded = self.it.operation.as_str();
         let is_enabled = !self.it.asked.iter().any(|it| it.name == "disabled");
         match (recorded, self.outcome()) {
-            // One permission covers both operations. A denied record does not show which one was requested.
+            // One permission covers both operations. The record of a denied request does not show which one was
+            // requested.
             ("disable-certificate" | "disable-admin-certificate", "applied" | "refused")
                 if is_enabled =>
             {
@@ -187,7 +187,7 @@ impl Row {
         }
     }
 
-    /// Returns the CSS class of the outcome's tag.
+    /// Returns the CSS class for the outcome badge.
     #[must_use]
     pub fn class(&self) -> &'static str {
         match self.outcome() {
@@ -207,7 +207,7 @@ impl Row {
         }
     }
 
-    /// Returns the actor's thumbprint; empty for a node that acts on its own.
+    /// Returns the actor's thumbprint; empty if the node itself initiated the action.
     #[must_use]
     pub fn thumbprint(&self) -> String {
         hex::encode(&self.it.actor)
@@ -247,7 +247,7 @@ impl Row {
         format!("{}{times}", self.it.reason)
     }
 
-    /// Returns the number of changed records that the audit record leaves out.
+    /// Formats the number of changed records omitted from the audit record.
     #[must_use]
     pub fn left_out(&self) -> String {
         words::several(self.it.changes_left_out, "changed record")
@@ -278,7 +278,7 @@ struct List {
     asked: PageRequest,
     rows: Vec<Row>,
     next: String,
-    /// The path of the live updates after the newest record; empty if this is not the first page.
+    /// The path of the live update stream, starting after the newest record; empty except on the first page.
     live: String,
     verified: Option<VerifyResponse>,
 }
@@ -354,8 +354,8 @@ fn last_seen(headers: &HeaderMap, asked: &PageRequest) -> Option<u64> {
 }
 
 /// `GET /studio/audit/live`: new rows as server-sent events. The ID of each event is the sequence number of its last
-/// record. The stream ends with the underlying call: when the certificate loses permissions or expires, and after an
-/// hour at the latest.
+/// record. The stream ends with the underlying call: when the certificate loses permissions or expires, or after at
+/// most an hour.
 pub async fn live(visit: Visit, headers: HeaderMap, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let after_sequence = match last_seen(&headers, &asked) {

@@ -1,8 +1,9 @@
-//! Small charts of the last hour as inline SVG. They need neither a script nor inline styles, which the page's policy forbids.
+//! Small charts of the last hour as inline SVG. They need neither a script nor inline styles, which the Content
+//! Security Policy forbids.
 //!
 //! The drawing stretches to the width of the page, while its lines keep their width (CSS `vector-effect`). The labels
-//! are text beside the drawing, so that they keep their size. One unit of the drawing is one sample wide, and its
-//! height is 100 units. Missing samples leave a gap in the line, and a single sample is drawn as a dot.
+//! are text beside the drawing, so that they keep their size. Each sample is one unit wide, and the drawing is 100
+//! units high. Missing samples leave a gap in the line, and a single sample is drawn as a dot.
 
 use std::fmt::Write as _;
 
@@ -10,13 +11,13 @@ use rookery_proto::monitoring::v1::{NodeMetrics, Sample};
 
 use super::words;
 
-/// Duration of a sample: ten seconds.
+/// Sampling interval: ten seconds.
 const SLOT_MS: i64 = 10_000;
-/// Samples of a chart: an hour.
+/// Samples per chart: one hour.
 const SLOTS: usize = 360;
-/// Samples for each point of a sparkline: a minute.
+/// Samples per sparkline point: one minute.
 const SPARK_SLOTS: usize = 6;
-/// How long the sample of a node may take to arrive before it counts as missing.
+/// How long a node's sample may take to arrive before it counts as missing.
 const GRACE_MS: i64 = 2_000;
 
 /// One value per sample; `None` if it is missing.
@@ -38,11 +39,11 @@ pub struct Chart {
     pub lines: Vec<Line>,
 }
 
-/// A line of a chart.
+/// A line in a chart.
 pub struct Line {
     /// The name in the legend.
     pub name: &'static str,
-    /// The CSS class with its colour and pattern.
+    /// The CSS class that sets its colour and pattern.
     pub class: &'static str,
     /// The last value with its unit; a dash if it is missing.
     pub last: String,
@@ -96,7 +97,7 @@ pub struct Hour {
 }
 
 impl Hour {
-    /// Returns the hour that ends with the last sample that every node had time to send.
+    /// Returns the one-hour window ending at the latest sample that all nodes have had time to report.
     #[must_use]
     pub fn until(now: i64) -> Self {
         let last = now.saturating_sub(GRACE_MS).div_euclid(SLOT_MS) - 1;
@@ -108,7 +109,7 @@ impl Hour {
         usize::try_from(slot).ok().filter(|slot| *slot < SLOTS)
     }
 
-    /// Returns one value per sample, combined from all nodes.
+    /// Returns one value per sample, aggregated across all nodes.
     fn values(
         self,
         nodes: &[NodeMetrics],
@@ -131,7 +132,7 @@ impl Hour {
         within.map(field).fold(0, u64::saturating_add)
     }
 
-    /// Returns the chart of calls per second on all nodes. A second line shows the denied and failed calls.
+    /// Returns the chart of calls per second across all nodes. A second line shows the denied and failed calls.
     #[must_use]
     pub fn rates(self, nodes: &[NodeMetrics]) -> Chart {
         let calls = self.values(nodes, |it| per_second(it, it.calls), |a, b| a + b);
@@ -152,7 +153,7 @@ impl Hour {
         Chart::new(about, [("calls", "line-a", calls), ("denied or failed", "line-b", wrong)])
     }
 
-    /// Returns the chart of the latency (median and p99) on the slowest node.
+    /// Returns the latency chart (median and p99) for the slowest node.
     #[must_use]
     pub fn latencies(self, nodes: &[NodeMetrics]) -> Chart {
         let ms = |us: u64| (us > 0).then(|| us as f64 / 1_000.0);
@@ -205,7 +206,7 @@ fn round_above(value: f64) -> f64 {
     steps.into_iter().find(|step| *step >= value).unwrap_or(10.0 * size)
 }
 
-/// Formats a number with at most two decimals, and fewer for larger numbers.
+/// Formats a number with at most two decimal places, and fewer for larger numbers.
 fn number(value: f64) -> String {
     let digits = match value {
         value if value >= 100.0 => 0,

@@ -1,4 +1,4 @@
-//! The cluster: its nodes and groups as every node reports them, and join tokens.
+//! The cluster page: nodes and groups as reported by each node, and join tokens.
 
 use super::{contract::Contract, membership};
 use askama::Template;
@@ -24,7 +24,7 @@ use super::{
     words,
 };
 
-/// Returns the routes of this area.
+/// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/cluster", get(page))
@@ -33,7 +33,7 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/cluster/node", get(membership::form).post(membership::submit))
 }
 
-/// Remaining days of a certificate below which the page warns.
+/// The page warns when a certificate expires in fewer than this many days.
 const DAYS_LEFT_WARN: i64 = 30;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -64,7 +64,7 @@ impl Page {
         )
     }
 
-    /// Compares the state hash of a node with those of the others. Returns the text and the CSS class of the tag.
+    /// Compares a node's state hash with those of its peers. Returns the badge text and CSS class.
     fn same(&self, node: &NodeStatus) -> (&'static str, &'static str) {
         match self.members.same(node, CLUSTER) {
             Same::Equal => ("equal", "good"),
@@ -99,8 +99,7 @@ impl Page {
     }
 }
 
-/// Returns all nodes as the visitor may see them: with their groups for Operators and above, otherwise only names and
-/// addresses.
+/// Returns all nodes. Operators and above also see their groups; other visitors see only names and addresses.
 pub(super) async fn members(calls: &Calls, frame: &Frame) -> Result<(String, Members), Status> {
     let mut cluster = calls.cluster();
     if frame.may("view-cluster-status") {

@@ -1,17 +1,18 @@
-//! Compression (gzip, RFC 1952): of assets once per process, of pages only if their length reveals no secrets.
+//! Gzip compression (RFC 1952). Assets are compressed once per process, and pages only if their length reveals no
+//! secrets.
 //!
-//! BREACH (Gluck, Harris, Prado, 2013) reads a secret from the length of compressed responses. A page of another site
-//! makes the victim's browser request a page again and again. This page contains the secret next to text that the
-//! attacker chooses. An attacker who sees the encrypted traffic notices that the response is shorter after each correct
-//! guess. Here everything on a page may be secret (documents, names, sometimes a key), and a page also contains the
-//! search text and the filters of its request. Therefore:
+//! BREACH (Gluck, Harris, Prado, 2013) infers a secret from the length of compressed responses. A malicious site makes
+//! the victim's browser request a page repeatedly. That page contains the secret alongside attacker-controlled text. An
+//! attacker who sees the encrypted traffic notices that the response is shorter after each correct guess. Here
+//! everything on a page may be secret (documents, names, sometimes a key), and a page also echoes the search text and
+//! filters from its request. Therefore:
 //!
 //! 1. Only responses to GET are compressed. Secrets that are shown once (keys, passwords, tokens) are always in
 //!    responses to POST.
-//! 2. `Sec-Fetch-Site` must be `same-origin`, which another site cannot cause, or `none`, which means that a person
-//!    entered the address. Requests that another site causes, by a link or an image, get uncompressed pages. So do
-//!    programs that do not send this header.
-//! 3. Only complete and successful pages are compressed: no refusals, no streams, no files.
+//! 2. `Sec-Fetch-Site` must be `same-origin`, which another site cannot trigger, or `none`, which means that the user
+//!    typed the URL. Cross-site requests, e.g. from a link or an image, get uncompressed pages. So do programs that do
+//!    not send this header.
+//! 3. Only complete and successful pages are compressed: not errors, streams or downloads.
 //!
 //! No page contains a session token, and there are no CSRF tokens that could be read (`guard`).
 
@@ -27,7 +28,7 @@ use flate2::{Compression, write::GzEncoder};
 /// Minimum size for compression. Smaller pages fit into one packet anyway.
 const BYTES_MIN: usize = 1024;
 
-/// Compresses the content with gzip. Returns `None` if the result is not shorter.
+/// Compresses the content with gzip. Returns `None` if the result is not smaller.
 #[must_use]
 pub fn gzip(content: &[u8], level: Compression) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(content.len() / 3), level);
@@ -49,7 +50,7 @@ pub fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Marks a response whose body is compressed with gzip.
+/// Sets the headers for a gzipped response.
 pub fn mark(headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(header::CONTENT_LENGTH);

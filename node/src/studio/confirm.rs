@@ -4,11 +4,11 @@ use askama::Template;
 
 use super::{outcome::FormError, visit::Frame};
 
-/// A question with its consequences, and the form that confirms it.
+/// A confirmation prompt, with the consequences of the change and the form to submit.
 #[derive(Template)]
 #[template(path = "confirm.html")]
 pub struct Confirm {
-    /// The frame around the page.
+    /// The page frame.
     pub frame: Frame,
     /// The parent pages for the breadcrumb: path and name.
     pub above: Vec<(String, String)>,
@@ -16,16 +16,16 @@ pub struct Confirm {
     pub title: String,
     /// The consequences, one sentence each.
     pub consequences: Vec<String>,
-    /// The error of the last attempt.
+    /// The error from the last attempt.
     pub wrong: Option<FormError>,
-    /// The path that the form is sent to.
+    /// The form's action URL.
     pub action: &'static str,
-    /// The fields of the form.
+    /// The form fields.
     pub fields: Vec<(&'static str, String)>,
-    /// The label of the button.
+    /// The button label.
     pub button: String,
     /// Why the button is disabled; empty if it is enabled.
     pub why_not: String,
-    /// The path of "Cancel".
+    /// The target of the "Cancel" link.
     pub back: String,
 }

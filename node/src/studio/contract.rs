@@ -1,4 +1,4 @@
-//! Clients for the gRPC services of this process, which call with the identity of the browser's connection.
+//! In-process gRPC clients that make calls with the identity of the browser's connection.
 
 use std::{
     convert::Infallible,
@@ -25,13 +25,14 @@ use tower::Service;
 use super::cookie;
 use crate::limits;
 
-/// The metadata key for the token of a second-factor session (proto/rookery/security/v1/second_factor.proto).
+/// The metadata key for the second-factor session token (proto/rookery/security/v1/second_factor.proto).
 const SESSION_HEADER: &str = "rookery-session";
 
-/// The metadata key for the timeout of a call (gRPC over HTTP/2).
+/// The metadata key for the call timeout (gRPC over HTTP/2).
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 
-/// The cookie with the same token in a browser. `__Host-` restricts it to TLS and to this host (RFC 6265bis, 4.1.3).
+/// The cookie that holds the session token in the browser. `__Host-` restricts it to TLS and to this host (RFC 6265bis,
+/// 4.1.3).
 pub const SESSION_COOKIE: &str = "__Host-rookery-session";
 
 /// The gRPC services of this process.
@@ -39,13 +40,13 @@ pub const SESSION_COOKIE: &str = "__Host-rookery-session";
 pub struct Contract(Router);
 
 impl Contract {
-    /// Creates the contract from the router of the services.
+    /// Wraps the gRPC service router.
     #[must_use]
     pub fn new(services: Router) -> Self {
         Self(services)
     }
 
-    /// Returns clients that call with the identity of the connection on which a request arrived.
+    /// Returns clients that use the identity of the request's connection.
     #[must_use]
     pub fn calls(&self, extensions: &Extensions, headers: &HeaderMap) -> Calls {
         Calls {
@@ -56,7 +57,8 @@ impl Contract {
     }
 }
 
-/// A channel for the generated clients. It passes calls to the services with the connection of the page's request.
+/// A channel for the generated clients. It forwards calls to the services as if they had arrived on the browser's
+/// connection.
 #[derive(Clone)]
 pub struct Calls {
     services: Router,
@@ -87,7 +89,7 @@ impl Service<http::Request<tonic::body::Body>> for Calls {
     }
 }
 
-/// Defines a method for each service that returns its client.
+/// Defines a client accessor for each service.
 macro_rules! clients {
     ($($(#[$doc:meta])* $name:ident: $client:ident;)*) => {
         impl Calls {
@@ -105,7 +107,7 @@ macro_rules! clients {
 clients! {
     /// Returns the client for certificates.
     security: SecurityServiceClient;
-    /// Returns the client for explanations of permissions, the security policy and notices.
+    /// Returns the client for permission explanations, the security policy and notifications.
     trust: TrustServiceClient;
     /// Returns the client for second factors and their sessions.
     second_factor: SecondFactorServiceClient;
@@ -123,14 +125,14 @@ clients! {
     audit: AuditServiceClient;
 }
 
-/// Returns the session token from the cookies of a request.
+/// Returns the session token from the request cookies.
 fn session(headers: &HeaderMap) -> Option<HeaderValue> {
     let mut token = HeaderValue::from_str(cookie::read(headers, SESSION_COOKIE)?).ok()?;
-    token.set_sensitive(true); // Keeps it out of logs and of the header table of HTTP/2.
+    token.set_sensitive(true); // Keeps it out of logs and the HTTP/2 header table.
     Some(token)
 }
 
-/// Returns the `Set-Cookie` value for the token of a session with this lifetime; 0 seconds remove the cookie.
+/// Returns the `Set-Cookie` value for a session token. A lifetime of 0 deletes the cookie.
 #[must_use]
 pub fn session_cookie(token: &str, seconds: i64) -> Option<HeaderValue> {
     cookie::write(SESSION_COOKIE, token, seconds)
@@ -177,7 +179,7 @@ mod tests {
         check(&["__Host-rookery-session=abc"], Some("abc"));
         check(&["a=b; __Host-rookery-session=abc;c=d"], Some("abc"));
         check(&["a=b", "__Host-rookery-session=abc"], Some("abc"));
-        // Other subdomains and pages without TLS can set cookies with these names, but none with the `__Host-` prefix.
+        // Other subdomains and plain HTTP pages can set cookies with these names, but not with the `__Host-` prefix.
         check(&["rookery-session=abc; x__Host-rookery-session=abc"], None);
         check(&["__host-rookery-session=abc"], None);
         check(&["__Host-rookery-session"], None);

@@ -11,7 +11,7 @@ pub fn read<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     pairs.find(|(it, _)| *it == name).map(|(_, value)| value)
 }
 
-/// Returns a `Set-Cookie` value with this lifetime; 0 seconds remove the cookie.
+/// Returns a `Set-Cookie` value. A lifetime of 0 deletes the cookie.
 ///
 /// The browser sends the cookie only over TLS, only to this host, and never with requests from other sites. The name
 /// must begin with `__Host-` (RFC 6265bis, 4.1.3).
@@ -20,6 +20,6 @@ pub fn write(name: &str, value: &str, seconds: i64) -> Option<HeaderValue> {
     let kept = seconds.max(0);
     let text = format!("{name}={value}; Path=/; Max-Age={kept}; Secure; HttpOnly; SameSite=Strict");
     let mut cookie = HeaderValue::from_str(&text).ok()?;
-    cookie.set_sensitive(true); // Keeps it out of logs and of the header table of HTTP/2.
+    cookie.set_sensitive(true); // Keeps it out of logs and the HTTP/2 header table.
     Some(cookie)
 }

@@ -1,5 +1,5 @@
-//! Forms with files (multipart/form-data, RFC 7578) and their limits. The whole body is read first
-//! ([`form_body::whole`]), so that a form over its limit gets a page as the response. Then it is parsed part by part.
+//! File upload forms (multipart/form-data, RFC 7578) and their limits. The whole body is read first
+//! ([`form_body::whole`]), so that an oversized form gets an error page. The body is then parsed part by part.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::{answer, contract::Contract, form_body};
 use crate::limits;
 
-/// Maximum number of fields of a form.
+/// Maximum number of form fields.
 const FIELDS_MAX: usize = 1000;
 
 /// A form with at most one file per field.
@@ -25,7 +25,7 @@ const FIELDS_MAX: usize = 1000;
 pub struct WithFiles {
     /// Text fields.
     pub fields: BTreeMap<String, String>,
-    /// The content of the selected files. It may contain keys.
+    /// The contents of the uploaded files, which may include private keys.
     pub files: BTreeMap<String, Zeroizing<Vec<u8>>>,
 }
 
@@ -81,7 +81,7 @@ impl WithFiles {
     }
 }
 
-/// The reason why a form cannot be read.
+/// An error reading a form.
 #[derive(Debug, Clone, Copy)]
 enum Broken {
     NoForm,
@@ -100,14 +100,17 @@ fn broken(error: &MultipartError) -> Response {
 
 impl IntoResponse for Broken {
     fn into_response(self) -> Response {
+        const { assert!(FIELDS_MAX == 1000, "update the message") };
         let (status, why) = match self {
             Self::NoForm => {
                 (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The request is not a multipart form.")
             }
             Self::Cut => (StatusCode::BAD_REQUEST, "The form data is incomplete or malformed."),
-            Self::Fields => (StatusCode::BAD_REQUEST, "This form has too many fields."),
+            Self::Fields => {
+                (StatusCode::BAD_REQUEST, "This form has too many fields (maximum 1,000).")
+            }
             Self::Large => (StatusCode::PAYLOAD_TOO_LARGE, "The file is too large."),
-            Self::Text => (StatusCode::BAD_REQUEST, "A field of this form is not valid UTF-8."),
+            Self::Text => (StatusCode::BAD_REQUEST, "A form field is not valid UTF-8."),
         };
         answer::plain_refusal(status, why)
     }
@@ -125,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends a form of this size, in pieces of 1 MiB. Returns the result, and how many pieces were read.
+    /// Sends a form of this size in 1 MiB chunks. Returns the result and the number of chunks read.
     async fn sent(mebibytes: usize) -> (Result<WithFiles, StatusCode>, usize) {
         const HEAD: &str =
             "--b\r\ncontent-disposition: form-data; name=\"a\"; filename=\"a\"\r\n\r\n";
@@ -154,7 +157,7 @@ mod tests {
             assert_eq!(answer.err(), Some(StatusCode::PAYLOAD_TOO_LARGE), "{mebibytes}");
             assert_eq!(read, mebibytes, "a browser is still sending the rest");
         }
-        // A form that is much larger is not read to its end.
+        // A form far over the limit is not fully drained.
         let (answer, read) = sent(limits::STUDIO_FORM_BYTES_DRAINED >> 19).await;
         assert_eq!(answer.err(), Some(StatusCode::PAYLOAD_TOO_LARGE));
         assert!(read <= (limits::STUDIO_FORM_BYTES_DRAINED >> 20) + 1, "{read}");

@@ -1,8 +1,7 @@
-//! Forms with a size limit, and a page for larger ones.
+//! Size-limited form bodies, and the error page for oversized ones.
 //!
 //! If a connection is closed while the browser is still sending, the browser shows a network error instead of the
-//! response. Therefore a form over the limit is read to its end and discarded, within a second limit, before the
-//! response is sent.
+//! response. An oversized form is therefore drained, up to a second limit, before the response is sent.
 
 use askama::Template;
 use axum::{
@@ -18,7 +17,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use super::{answer, contract::Contract, words};
 use crate::limits;
 
-/// Maximum number of fields of a form: twice the maximum number of grants of a certificate.
+/// Maximum number of form fields: twice the per-certificate grant limit.
 const FIELDS_MAX: usize = 2 * limits::GRANTS_MAX;
 
 /// A form (`application/x-www-form-urlencoded`) of at most `limits::STUDIO_FORM_BYTES_MAX` bytes.
@@ -39,9 +38,10 @@ impl<T: DeserializeOwned> FromRequest<Contract> for FormBody<T> {
     async fn from_request(request: Request, _contract: &Contract) -> Result<Self, Response> {
         let (parts, body) = request.into_parts();
         let content = match whole(body).await {
-            // The fields are counted before they are parsed, because each takes many times its size in memory.
+            // Count the fields before parsing, because a parsed field uses many times its encoded size in memory.
             Ok(content) if content.iter().filter(|it| **it == b'&').count() >= FIELDS_MAX => {
-                let why = "This form has too many fields.";
+                const { assert!(FIELDS_MAX == 2000, "update the message") };
+                let why = "This form has too many fields (maximum 2,000).";
                 return Err(answer::plain_refusal(StatusCode::BAD_REQUEST, why));
             }
             Ok(content) => content,
@@ -70,7 +70,7 @@ pub enum To {
     Disabled,
 }
 
-/// Returns the page for a form over its limit.
+/// Returns the error page for an oversized form.
 fn too_large() -> Response {
     let (style, _, icon) = answer::files();
     let bound = words::bytes(limits::STUDIO_FORM_BYTES_MAX as u64);
@@ -78,16 +78,16 @@ fn too_large() -> Response {
     answer::page_with(StatusCode::PAYLOAD_TOO_LARGE, &page)
 }
 
-/// The reason why a body could not be read.
+/// An error reading a request body.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unread {
-    /// The body is over its limit.
+    /// The body exceeds the size limit.
     TooLarge,
-    /// The body ended early or did not arrive in time.
+    /// The body was truncated or timed out.
     Broken,
 }
 
-/// Reads the body of a form, within the size and time limits for all forms.
+/// Reads a form body, enforcing the common size and time limits.
 ///
 /// # Errors
 /// The body is too large or did not arrive.

@@ -1,30 +1,30 @@
-//! The middleware for all requests of the Studio. It refuses requests from other sites, turns each error into a page,
-//! and sets the security headers.
+//! Middleware for all Studio requests. It rejects cross-site requests, turns each error into a page, and sets the
+//! security headers.
 //!
-//! A browser sends its client certificate with every request to this host, including requests that pages of other sites
-//! cause (CSRF). Two checks refuse such requests:
+//! A browser sends its client certificate with every request to this host, including requests triggered by other sites
+//! (CSRF). Two checks reject such requests:
 //!
 //! | request | accepted if |
 //! | --- | --- |
-//! | change | `Sec-Fetch-Site` is `same-origin`, which pages cannot forge (W3C Fetch Metadata), and `Origin` is this host (RFC 6454). One of the two is enough if the other is missing; a request without both does not come from a browser, and can use gRPC |
-//! | GET | `Sec-Fetch-Site` is neither `cross-site` nor `same-site`, or a person followed a link (`navigate` and `document`). Otherwise a page of another site could load pages as images: it cannot read them, but occupies streams and measures times |
+//! | change | `Sec-Fetch-Site` is `same-origin`, which pages cannot forge (W3C Fetch Metadata), and `Origin` is this host (RFC 6454). One of the two is enough if the other is missing; a request with neither does not come from a browser, and can use gRPC |
+//! | GET | `Sec-Fetch-Site` is neither `cross-site` nor `same-site`, or the user followed a link (`navigate` and `document`). Otherwise another site could load pages as images: it could not read them, but could tie up streams and measure response times |
 //!
-//! The requested host is not compared with the names of the node. The browser does this when it checks the certificate, and
-//! nodes are legitimately reached by other names, for example through a tunnel.
+//! The requested host is not compared with the node's host names. The browser does this when it checks the certificate,
+//! and nodes are legitimately reached by other names, for example through a tunnel.
 //!
-//! | header | against |
+//! | header | protects against |
 //! | --- | --- |
-//! | `Content-Security-Policy` | inline scripts and styles, external content, forms sent to other sites, another base URL |
+//! | `Content-Security-Policy` | inline scripts and styles, external content, forms sent to other sites, base URL injection |
 //! | `X-Frame-Options` (whole listener), `frame-ancestors` | clickjacking: a click in a frame that was meant for another page |
-//! | `Cross-Origin-Opener-Policy`, `Cross-Origin-Resource-Policy` | access of other sites to this window and its files |
-//! | `X-Content-Type-Options` | a file that is interpreted as a script |
-//! | `Referrer-Policy: same-origin` | thumbprints in addresses that other sites see. Not `no-referrer`: browsers would send `Origin: null` with forms |
-//! | `Cache-Control: no-store` | cached pages after a log-out; only assets are cached |
-//! | `Strict-Transport-Security` | later visits without TLS, which an attacker on the network could answer |
+//! | `Cross-Origin-Opener-Policy`, `Cross-Origin-Resource-Policy` | cross-site access to this window and its files |
+//! | `X-Content-Type-Options` | a file being interpreted as a script |
+//! | `Referrer-Policy: same-origin` | leaking thumbprints in URLs to other sites. Not `no-referrer`: browsers would send `Origin: null` with forms |
+//! | `Cache-Control: no-store` | cached pages after a logout; only assets are cached |
+//! | `Strict-Transport-Security` | later visits without TLS, which a network attacker could intercept |
 //! | `Permissions-Policy` | access to devices, which no page needs |
 //!
 //! `Strict-Transport-Security` is valid for one year, for this host name and not for its subdomains. Browsers ignore it
-//! for IP addresses, and if they warned about the certificate (RFC 6797, 8.1).
+//! for IP addresses, and after a certificate warning (RFC 6797, 8.1).
 
 use axum::{
     extract::{FromRequestParts as _, Request, State},
@@ -37,7 +37,7 @@ use super::{answer, compress, contract::Contract, notice, visit::Visit};
 
 const POLICY: &str = "default-src 'self'; object-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-/// Headers of every response. `Cache-Control` is not here, because a response may set its own.
+/// Headers set on every response. `Cache-Control` is omitted, because a response may set its own.
 const HEADERS: [(HeaderName, &str); 8] = [
     (header::CONTENT_SECURITY_POLICY, POLICY),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -52,7 +52,7 @@ const HEADERS: [(HeaderName, &str); 8] = [
     ),
 ];
 
-/// Checks a request, turns an error without a page into a page, and sets the headers of the response.
+/// Checks the request, renders bare errors as pages, and sets the response headers.
 pub async fn guard(State(contract): State<Contract>, request: Request, next: Next) -> Response {
     let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
     if changes && let Err(why) = same_origin(&request) {
@@ -74,7 +74,7 @@ pub async fn guard(State(contract): State<Contract>, request: Request, next: Nex
     with_headers(compress::where_harmless(&asked, response).await)
 }
 
-/// Returns whether a page of another site loads this page as an image, a script or a frame, or in the background.
+/// Returns whether another site is loading this page as an image, a script or a frame, or in the background.
 fn is_embedded_elsewhere(headers: &HeaderMap) -> bool {
     let is = |name: &str, value: &str| headers.get(name).is_some_and(|it| it == value);
     let from_elsewhere = is("sec-fetch-site", "cross-site") || is("sec-fetch-site", "same-site");
@@ -116,7 +116,7 @@ impl Bare {
     }
 }
 
-/// Returns a title and a sentence for an error without a message.
+/// Returns the default title and message for an error status.
 fn words(status: StatusCode) -> (&'static str, &'static str) {
     match status {
         StatusCode::NOT_FOUND => ("Page not found", "There is no page at this address."),
@@ -139,7 +139,7 @@ fn words(status: StatusCode) -> (&'static str, &'static str) {
     }
 }
 
-/// Checks that a change comes from a page of this origin.
+/// Checks that a state-changing request is same-origin.
 fn same_origin(request: &Request) -> Result<(), &'static str> {
     let headers = request.headers();
     let site = headers.get("sec-fetch-site").map(HeaderValue::as_bytes);

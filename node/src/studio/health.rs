@@ -1,4 +1,4 @@
-//! Current and upcoming problems of a cluster, for the overview. Pure: computed from what the nodes report.
+//! Detects current and upcoming cluster problems for the overview. These are pure functions of the node status reports.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,20 @@ use rookery_proto::cluster::v1::{GroupStatus, NodeStatus};
 
 use super::words;
 
-/// Remaining validity of a node certificate below which the overview warns.
+/// The overview warns when a node certificate expires within this time.
 const CERTIFICATE_MS: i64 = 30 * 86_400_000;
 
 /// The severity of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grade {
-    /// Calls fail, or will fail soon.
+    /// Calls are failing or will fail soon.
     Bad,
-    /// Nothing fails yet.
+    /// Nothing is failing yet.
     Warn,
 }
 
 impl Grade {
-    /// Returns the CSS class of a note with this severity.
+    /// Returns the CSS class for a note with this severity.
     #[must_use]
     pub fn class(self) -> &'static str {
         match self {
@@ -29,7 +29,7 @@ impl Grade {
     }
 }
 
-/// A problem of the cluster.
+/// A cluster problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trouble {
     /// The severity.
@@ -38,7 +38,7 @@ pub struct Trouble {
     pub words: String,
 }
 
-/// The voters of the cluster group.
+/// Voter counts for the cluster group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quorum {
     /// Voters that are reachable.
@@ -88,7 +88,7 @@ fn warn(words: String) -> Trouble {
     Trouble { grade: Grade::Warn, words }
 }
 
-/// Returns all problems, the worst first.
+/// Returns all problems, most severe first.
 #[must_use]
 pub fn troubles(nodes: &[NodeStatus], now: i64) -> Vec<Trouble> {
     let mut all: Vec<Trouble> = Quorum::of(nodes).trouble().into_iter().collect();

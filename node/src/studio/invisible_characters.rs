@@ -1,14 +1,14 @@
-//! Text of documents and names as a page shows it. Characters that are invisible, or change how their neighbours are
+//! Prepares document text and names for display. Characters that are invisible, or change how their neighbours are
 //! shown, are made visible and marked as not being part of the text.
 //!
-//! Escaping keeps text from becoming markup. It does not prevent `U+202E` from reversing the rest of a line.
-//! Therefore such a character never reaches a page as text. Its code point is shown in its place, in a [`Piece`] of its
-//! own that a template marks. The only exception is the field in which a document is edited, which must contain the
-//! original text. The page lists the hidden characters below it.
+//! Escaping keeps text from becoming markup. It does not prevent `U+202E` from reversing the rest of a line. Therefore
+//! such a character never reaches a page as text. Its code point is shown in its place, in a [`Piece`] of its own that
+//! a template marks. The only exception is the document editor, which must contain the original text. The page lists
+//! the hidden characters below it.
 
 use crate::certificates::is_misleading;
 
-/// A part of a text.
+/// A text segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     /// The text to show.
@@ -17,7 +17,7 @@ pub struct Piece {
     pub odd: bool,
 }
 
-/// Splits a text into pieces, and cuts it after `chars_max` characters.
+/// Splits text into pieces, truncating it to `chars_max` characters.
 #[must_use]
 pub fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
     let mut out = Vec::new();
@@ -57,13 +57,13 @@ pub fn plain(text: &str, chars_max: usize) -> String {
 pub struct Hidden {
     /// The line, starting at 1.
     pub line: usize,
-    /// The position in the line in characters, starting at 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
     /// The code point, such as `U+202E`.
     pub code: String,
 }
 
-/// Returns the first `most` invisible characters of a text, and whether there are more.
+/// Returns up to `most` invisible characters from the text, and whether there are more.
 #[must_use]
 pub fn hidden(text: &str, most: usize) -> (Vec<Hidden>, bool) {
     let mut found = Vec::new();
@@ -81,7 +81,7 @@ pub fn hidden(text: &str, most: usize) -> (Vec<Hidden>, bool) {
     (found, false)
 }
 
-/// Returns whether a character must be marked. Line ends and tabs in a document need no mark.
+/// Returns whether a character must be marked. Line endings and tabs in a document are exempt.
 fn is_odd(c: char) -> bool {
     !matches!(c, '\n' | '\t') && is_misleading(c.encode_utf8(&mut [0; 4]))
 }
@@ -115,7 +115,7 @@ mod tests {
                     .all(|it| !is_misleading(&it.text.replace(['\n', '\t'], "")))
             );
         }
-        // Text that looks like a mark is not marked.
+        // Text that only looks like a marker is left alone.
         assert_eq!(pieces("⟨U+202E⟩", 99).iter().filter(|piece| piece.odd).count(), 0);
         assert_eq!(pieces("a\u{202e}", 99).iter().filter(|piece| piece.odd).count(), 1);
     }

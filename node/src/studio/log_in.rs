@@ -1,11 +1,11 @@
-//! Sessions for certificates with a second factor: the log-in page, and the redirect back.
+//! Sessions for certificates with a second factor: the login page, and the redirect back.
 //!
-//! The contract opens and ends sessions. The browser keeps the token in a cookie that no script can read, and that it
+//! The API opens and closes sessions. The browser keeps the token in a cookie that no script can read, and that it
 //! never sends with requests from other sites ([`session_cookie`]).
 //!
-//! 1. A page that needs a session redirects here, with the requested address ([`ask`]).
-//! 2. The code goes to the contract, which counts wrong ones ([`submit`]).
-//! 3. The response sets the cookie and redirects back, but only to addresses below `/studio` ([`back`]).
+//! 1. A page that needs a session redirects here, with the requested URL ([`ask`]).
+//! 2. The code is sent to the API, which counts failed attempts ([`submit`]).
+//! 3. The response sets the cookie and redirects back, but only to paths under `/studio` ([`back`]).
 
 use askama::Template;
 use axum::{
@@ -30,23 +30,23 @@ use super::{
     words,
 };
 
-/// The path of the log-in page.
+/// The path of the login page.
 pub const PATH: &str = "/studio/log-in";
 
-/// Maximum length of an address that a log-in redirects to.
+/// Maximum length of the post-login redirect URL.
 const BACK_BYTES_MAX: usize = 2048;
 
-/// The session lengths that the form offers, in minutes. The contract defines the maximum.
+/// The session lengths that the form offers, in minutes. The API defines the maximum.
 const LENGTHS: [(&str, &str); 4] =
     [("30", "30 minutes"), ("120", "2 hours"), ("480", "8 hours"), ("1440", "1 day")];
 
-/// The query parameters of the log-in page.
+/// The query parameters for the login page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct LogInQuery {
-    /// The address to return to.
+    /// The URL to return to.
     to: String,
-    /// Why the page is shown: `change` if a change needs a session, `out` after a log-out, otherwise empty.
+    /// Why the page is shown: `change` if a change needs a session, `out` after a logout, otherwise empty.
     why: String,
 }
 
@@ -66,10 +66,10 @@ struct Page {
     length: String,
 }
 
-/// Redirects visitors without a session to the log-in page.
+/// Redirects visitors without a session to the login page.
 ///
-/// Browsers do not send the session cookie if the request comes from another site (SameSite=Strict). The visitor may be
-/// logged in nevertheless, so the response is a page that requests the same address again, this time with the cookie.
+/// Browsers do not send the session cookie if the request comes from another site (SameSite=Strict). The visitor may
+/// still be logged in, so the response is a page that requests the same URL again, this time with the cookie.
 pub fn ask(parts: &Parts) -> Response {
     let site = parts.headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
     let reads = matches!(parts.method, Method::GET | Method::HEAD);
@@ -105,12 +105,12 @@ pub fn area(path: &str) -> &'static str {
     areas::of(path).map_or(HOME, |area| area.page)
 }
 
-/// Returns the target after a log-in: the requested address if it belongs to the Studio, otherwise the first page.
+/// Returns the post-login redirect target: the requested URL if it is within the Studio, otherwise the home page.
 fn back(to: &str) -> &str {
     let path = to.split('?').next().unwrap_or_default();
     let below = path == HOME || path.starts_with("/studio/");
-    // Only unreserved and reserved characters of a path with a query (RFC 3986, 3.3 and 3.4). Browsers do not interpret
-    // any of them as a slash or remove them, and none of them can split a header.
+    // Allow only characters that are valid in a path or query (RFC 3986, 3.3 and 3.4). Browsers do not interpret any of
+    // them as a slash or remove them, and none of them can split a header.
     let plain = to
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._~/?%&=+:@!$'()*,;".contains(&byte));
@@ -172,7 +172,7 @@ fn failed(status: &Status) -> Response {
     answer::alone(code, title, status.message())
 }
 
-/// The fields of the form.
+/// The form fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Entered {
@@ -197,12 +197,12 @@ impl Entered {
     }
 }
 
-/// Returns a code without the spaces that authenticator apps show in it.
+/// Strips the spaces that authenticator apps display in a code.
 pub fn digits(code: &str) -> String {
     code.chars().filter(|letter| !letter.is_whitespace()).collect()
 }
 
-/// Returns the length of a session in seconds. Returns 0 if it is not a number; the contract then uses its default.
+/// Converts the session length to seconds. Returns 0 for non-numeric input, which selects the API default.
 pub fn seconds(minutes: &str) -> u64 {
     minutes.parse::<u64>().unwrap_or_default().saturating_mul(60)
 }
@@ -228,12 +228,12 @@ pub async fn submit(arrival: Arrival, FormBody(entered): FormBody<Entered>) -> R
     }
 }
 
-/// Returns the number of recovery codes that are left, as a sentence without the full stop.
+/// Returns the number of remaining recovery codes, as a sentence without the full stop.
 fn codes_left(left: u32) -> String {
     format!("You have {} left", words::several(left.into(), "recovery code"))
 }
 
-/// Returns the page after a log-in with a recovery code. It shows how many codes are left.
+/// Returns the page after a login with a recovery code. It shows how many codes are left.
 fn used_up(to: &str, left: u32) -> Response {
     let (style, _, icon) = answer::files();
     let (title, to) = ("You are logged in", to.to_owned());
@@ -256,7 +256,7 @@ impl UsedUp {
     }
 }
 
-/// Adds the cookie of a session that ends at this time.
+/// Sets the session cookie with the given expiry time.
 pub fn with_session(mut response: Response, token: &str, expires_unix_ms: i64) -> Response {
     let seconds = expires_unix_ms.saturating_sub(visit::now()) / 1000;
     if let Some(cookie) = session_cookie(token, seconds) {
@@ -265,7 +265,7 @@ pub fn with_session(mut response: Response, token: &str, expires_unix_ms: i64) -
     response
 }
 
-/// Removes the cookie of the session.
+/// Clears the session cookie.
 pub fn without_session(response: Response) -> Response {
     with_session(response, "", 0)
 }

@@ -1,4 +1,4 @@
-//! The combined state of all nodes, and the quorum after a membership change. Pure.
+//! The combined state of all nodes, and the quorum after a membership change. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use rookery_proto::cluster::v1::{GroupStatus, NodeStatus};
 
 use super::words;
 
-/// The name of the group of all nodes.
+/// The name of the cluster group, which contains all nodes.
 pub const CLUSTER: &str = "cluster";
 
 /// All nodes of a cluster.
@@ -17,7 +17,7 @@ pub struct Members {
     pub seen: bool,
 }
 
-/// The comparison of a node's state with the others.
+/// How a node's state compares with its peers'.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Same {
     /// Another node has the same state at the same index.
@@ -34,7 +34,7 @@ pub struct Group {
     pub name: String,
     /// The name of the leader; empty if none is known.
     pub leader: String,
-    /// The newest term that any node knows.
+    /// The highest term known to any node.
     pub term: u64,
     /// Number of voters.
     pub voters: usize,
@@ -42,12 +42,12 @@ pub struct Group {
     pub learners: usize,
     /// Entries that the slowest replica has not applied yet.
     pub lag: u64,
-    /// The comparison of its state hashes.
+    /// The result of comparing the replicas' state hashes.
     pub same: Same,
 }
 
 impl Group {
-    /// Returns the lag with grouped digits.
+    /// Returns the lag with thousands separators.
     #[must_use]
     pub fn lag_words(&self) -> String {
         words::count(self.lag)
@@ -72,7 +72,7 @@ impl Members {
         Self::group(node, name).map(|group| newest.saturating_sub(group.applied_index))
     }
 
-    /// Compares the state of a node with the others.
+    /// Compares a node's state with that of its peers.
     #[must_use]
     pub fn same(&self, node: &NodeStatus, name: &str) -> Same {
         let Some(own) = Self::group(node, name) else { return Same::Alone };
@@ -134,14 +134,14 @@ impl Members {
         self.nodes.iter().find(|status| id_of(status) == id)
     }
 
-    /// Returns whether a node leads the cluster group, according to the newest term.
+    /// Returns whether a node leads the cluster group, according to the highest term.
     #[must_use]
     pub fn leads(&self, node: &NodeStatus) -> bool {
         let newest = self.all(CLUSTER).max_by_key(|group| (group.term, group.leader_id != 0));
         newest.is_some_and(|group| group.leader_id != 0 && group.leader_id == id_of(node))
     }
 
-    /// Returns the number of voters of the cluster group, and how many are reachable.
+    /// Returns the number of voters in the cluster group, and how many are reachable.
     #[must_use]
     pub fn votes(&self) -> Votes {
         let voters = self.nodes.iter().filter(|node| is_voter(node));
@@ -151,7 +151,7 @@ impl Members {
         })
     }
 
-    /// Returns whether a node runs another version than most nodes.
+    /// Returns whether a node runs a different version from most nodes.
     #[must_use]
     pub fn odd_version(&self, node: &NodeStatus) -> bool {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -195,13 +195,13 @@ impl Votes {
         self.answering >= self.quorum()
     }
 
-    /// Returns how many voters may fail at once while all others are reachable.
+    /// Returns how many simultaneous voter failures a healthy group can tolerate.
     #[must_use]
     pub fn may_fail(&self) -> usize {
         self.all.saturating_sub(self.quorum())
     }
 
-    /// Returns a sentence with the remaining voters, and how many of them may fail.
+    /// Describes how many voters remain and how many failures they can tolerate.
     #[must_use]
     pub fn remaining(&self) -> String {
         match self.all {
@@ -212,8 +212,8 @@ impl Votes {
         }
     }
 
-    /// Returns a sentence with the number of voters, and how many of them may fail. `begin` is its beginning, such as
-    /// "The cluster will have".
+    /// Describes the voter count and fault tolerance in a sentence starting with `begin`, such as "The cluster will
+    /// have".
     #[must_use]
     pub fn words(&self, begin: &str) -> String {
         format!("{begin} {} {}", words::several(self.all as u64, "voter"), self.tolerance())

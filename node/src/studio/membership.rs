@@ -1,5 +1,5 @@
 //! Membership changes, each with its consequences: voters, quorum, and databases that lose a replica. The RPC decides
-//! whether a change is allowed; the page shows its refusals.
+//! whether a change is allowed; the page shows any error.
 
 use axum::{extract::Query, http::StatusCode};
 use rookery_proto::cluster::v1::{
@@ -26,9 +26,9 @@ const PATH: &str = "/studio/cluster";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Make a learner a voter.
+    /// Promote a learner to voter.
     Promote,
-    /// Make a voter a learner.
+    /// Demote a voter to learner.
     Demote,
     /// Make a node the leader of the cluster group.
     Transfer,
@@ -37,10 +37,10 @@ pub enum Action {
 }
 
 impl Action {
-    /// All changes in the order of a table row.
+    /// All actions, in display order.
     pub const ALL: [Self; 4] = [Self::Promote, Self::Demote, Self::Transfer, Self::Remove];
 
-    /// Returns the label of the button.
+    /// Returns the button label.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -76,7 +76,7 @@ impl Action {
         }
     }
 
-    /// Returns the name in addresses and forms.
+    /// Returns the name used in URLs and forms.
     #[must_use]
     pub fn field(self) -> &'static str {
         match self {
@@ -87,7 +87,7 @@ impl Action {
         }
     }
 
-    /// Returns the operation that the visitor needs.
+    /// Returns the operation that the visitor needs permission for.
     #[must_use]
     pub fn operation(self) -> &'static str {
         match self {
@@ -98,7 +98,7 @@ impl Action {
         }
     }
 
-    /// Returns whether the change is possible in the current state of the node: a voter cannot be promoted.
+    /// Returns whether the change applies to the node in its current state. For example, a voter cannot be promoted.
     #[must_use]
     pub fn fits(self, node: &NodeStatus, members: &Members) -> bool {
         match self {
@@ -109,7 +109,7 @@ impl Action {
         }
     }
 
-    /// Returns why the change is not possible in the current state of the node; empty if it is.
+    /// Returns why the change does not apply to the node in its current state; empty if it does apply.
     fn why_idle(self, node: &NodeStatus, members: &Members, name: &str) -> String {
         if self.fits(node, members) {
             return String::new();
@@ -121,16 +121,16 @@ impl Action {
             Self::Transfer => "is a learner, and only a voter can be the leader",
             Self::Remove => "has already been removed",
         };
-        format!("Not possible: {name} {is}.")
+        format!("This action is not available: {name} {is}.")
     }
 
-    /// Returns the path of the page with the consequences.
+    /// Returns the path of the confirmation page.
     #[must_use]
     pub fn path(self, node: &u64) -> String {
         format!("/studio/cluster/node?node={node}&action={}", self.field())
     }
 
-    /// Returns the votes after the change.
+    /// Returns the voter counts after the change.
     fn votes_then(self, node: &NodeStatus, votes: Votes) -> Votes {
         let (one, up) = (usize::from(is_voter(node)), usize::from(node.reachable));
         match self {
@@ -197,7 +197,7 @@ impl Action {
     }
 }
 
-/// Returns a sentence with the databases that lose a replica if the node is removed.
+/// Returns a sentence listing the databases that lose a replica if the node is removed.
 fn replicas(node: &NodeStatus, members: &Members) -> String {
     let id = node.node.as_ref().map_or(0, |node| node.id);
     let mut lost: Vec<&str> = members
@@ -222,12 +222,12 @@ fn replicas(node: &NodeStatus, members: &Members) -> String {
 
 const NO_NODE: &str = "This node does not exist or was removed.";
 
-/// The fields of the form.
+/// The form fields.
 #[derive(Debug, Deserialize)]
 pub struct Change {
     node: u64,
     action: Action,
-    /// The name of the node, for the notice.
+    /// The node name, for the notice.
     #[serde(default)]
     name: String,
     #[serde(default)]
@@ -287,11 +287,11 @@ pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer 
     let Err(status) = done(&calls, &change).await else {
         return Ok(notice::done(PATH, change.action.notice(), &change.name));
     };
-    // Only a removal is applied once per request ID. Other changes would be applied again, even if they were reversed
-    // in the meantime.
+    // Only removals are deduplicated by request ID. Resubmitting any other change would reapply it, even if it has
+    // since been reverted.
     let once = if change.action == Action::Remove { change.request_id.as_str() } else { "" };
     let wrong = FormError::of(&frame, &status, once);
-    // The error of the change is shown even if the page cannot be loaded.
+    // Show the original error even if the page cannot be loaded.
     let page = match members(&calls, &frame).await {
         Ok((_, members)) => shown(&frame, &members, &change, Some(wrong.clone())),
         Err(_) => None,

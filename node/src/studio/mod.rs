@@ -1,31 +1,31 @@
 //! The Studio: the web interface for managing a cluster, on the client port of every node.
 //!
-//! The Studio is a client of the gRPC contract. Its pages make the same calls as every other client: through
-//! [`contract::Calls`] into the router of the gRPC services of this process, with the connection of the browser's
-//! request. Therefore the same handlers, permission checks, limits and audit apply. This module has no permissions of
-//! its own: it imports neither `authz` nor `consensus`.
+//! The Studio is a client of the gRPC API. Its pages make the same calls as any other client. [`contract::Calls`]
+//! passes them to the in-process gRPC router with the identity of the browser's connection, so the same handlers,
+//! permission checks, limits and auditing apply. This module has no permissions of its own: it imports neither `authz`
+//! nor `consensus`.
 //!
 //! | file | content |
 //! | --- | --- |
-//! | [`contract`] | calls inside this process, with the identity of the connection |
+//! | [`contract`] | in-process calls with the connection's identity |
 //! | [`visit`] | the visitor, their permissions and the frame around every page, or the page for visitors without access |
-//! | [`guard`] | accepts changes only from pages of this origin, turns every error into a page, sets the headers |
+//! | [`guard`] | accepts only same-origin changes, turns every error into a page, sets the headers |
 //! | [`compress`] | gzip, if the length of a page reveals no secrets |
-//! | [`visible`] | the escaper of every `{{ … }}`: makes characters visible that are hidden or change the text direction |
+//! | [`visible`] | the escaper for every `{{ … }}`: reveals characters that are hidden or change the text direction |
 //! | [`log_in`], [`second_factor`] | sessions for certificates with a second factor; creating and removing one |
-//! | [`answer`], [`outcome`] | pages and refusals as HTTP responses; what a page says if a request failed |
+//! | [`answer`], [`outcome`] | pages and errors as HTTP responses; what a page says if a request failed |
 //! | [`confirm`], [`notice`] | the confirmation page before a change, and the notice after it |
-//! | [`cookie`] | cookies of this host: the session and the notice |
-//! | [`assets`] | stylesheet, script and icon, in the binary |
+//! | [`cookie`] | host-only cookies: the session and the notice |
+//! | [`assets`] | stylesheet, script and icon, embedded in the binary |
 //! | [`words`] | formatting of dates, names and numbers |
 //! | [`charts`], [`health`] | charts of the last hour, and problems, for the overview |
-//! | [`invisible_characters`] | text of documents, with invisible characters made visible |
+//! | [`invisible_characters`] | document text, with invisible characters made visible |
 //! | [`rights`] | the visitor's permissions in one database |
 //! | [`form_body`] | forms with a size limit |
 //! | [`areas`] | the areas: the main menu, their paths and routes |
 //! | the others | one area each: a handler reads its query or form, makes calls, and fills a template |
 //!
-//! **Invariant:** text from outside reaches a page only through the escaping of askama. No template marks text as safe.
+//! **Invariant:** untrusted text reaches a page only through askama's escaping. No template marks text as safe.
 //!
 //! **Invariant:** pages keep no state between requests. A generated private key exists only in the response that shows it.
 
@@ -71,7 +71,8 @@ use axum::{
 use self::contract::Contract;
 use crate::limits;
 
-/// Returns the routes of the pages. `contract` is the router of the gRPC services, with the layers that every call passes.
+/// Returns the Studio routes. `contract` is the gRPC service router, including the middleware that applies to every
+/// call.
 pub fn router(contract: Router) -> Router {
     let contract = Contract::new(contract);
     Router::new()
@@ -85,7 +86,7 @@ pub fn router(contract: Router) -> Router {
         .with_state(contract)
 }
 
-/// Handles paths without a page.
+/// Handles unknown paths.
 async fn unknown() -> StatusCode {
     StatusCode::NOT_FOUND
 }

@@ -9,7 +9,7 @@ use rookery_proto::security::v1::WhoAmIResponse;
 
 use super::{answer, words};
 
-/// The reason why a visitor has no access, and what to do.
+/// Why a visitor has no access, and what to do.
 #[derive(Template)]
 #[template(path = "not-let-in.html")]
 pub struct Refusal<'a> {
@@ -81,7 +81,7 @@ fn refused(who: &WhoAmIResponse) -> Option<(&'static str, String, &'static str)>
     }
 }
 
-/// Returns whether the certificate is registered, or declared as an administrator by the configuration of a node.
+/// Returns whether the certificate is registered, or declared as an administrator in a node's configuration.
 #[must_use]
 pub fn is_known(who: &WhoAmIResponse) -> bool {
     who.registered || who.well_known

@@ -1,8 +1,8 @@
-//! Confirmations: the page after a successful change says what was done.
+//! Flash messages: after a successful change, the next page says what was done.
 //!
-//! 1. The response to the form sets a cookie with the kind of the change and the name of the changed object ([`done`]).
-//! 2. The browser follows the redirect, and the frame of the next page shows the sentence ([`read`]).
-//! 3. That page removes the cookie ([`remove`]), so that a reload does not show the sentence again.
+//! 1. The response to the form sets a cookie with the kind of change and the name of the changed object ([`done`]).
+//! 2. The browser follows the redirect, and the next page shows the message ([`read`]).
+//! 3. That page removes the cookie ([`remove`]), so that a reload does not show the message again.
 //!
 //! A link cannot set a cookie, so no link can make a page confirm something that did not happen.
 
@@ -15,13 +15,13 @@ use super::{answer, cookie};
 
 const COOKIE: &str = "__Host-rookery-notice";
 
-/// Lifetime of the cookie, in case no page removes it.
+/// Cookie lifetime, in case no page clears it.
 const SECONDS: i64 = 60;
 
 /// Maximum length of a name in a notice.
 const NAME_CHARS_MAX: usize = 128;
 
-/// One line for each change: its name in the cookie, and the sentence with `{}` for the name of the object.
+/// Defines one notice per line: its name in the cookie, and its message with `{}` as the object name placeholder.
 macro_rules! notices {
     ($($name:ident $text:literal;)+) => {
         /// A change that succeeded.
@@ -79,7 +79,7 @@ notices! {
     TokenRevoked "Join token revoked.";
 }
 
-/// Redirects to the page that shows a change, which then also confirms it.
+/// Redirects to `path` and shows a success notice there.
 pub fn done(path: &str, notice: Notice, name: &str) -> Response {
     let mut response = answer::see(path);
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
@@ -90,7 +90,7 @@ pub fn done(path: &str, notice: Notice, name: &str) -> Response {
     response
 }
 
-/// Returns the text of the notice in the cookie of a request.
+/// Returns the notice text from the request cookie.
 pub fn read(headers: &HeaderMap) -> Option<String> {
     let (code, name) = cookie::read(headers, COOKIE)?.split_once('.')?;
     let name = String::from_utf8(hex::decode(name).ok()?).ok()?;

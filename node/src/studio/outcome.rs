@@ -1,24 +1,24 @@
-//! What a page says if a request failed.
+//! Error messages for failed requests.
 //!
 //! | request | result | the page says |
 //! | --- | --- | --- |
-//! | show something | it cannot be shown | why |
-//! | change | refused | why, and that nothing was changed |
-//! | change | unknown: there was no response in time, or a node stopped | that it may have been made, and how to find out |
+//! | read | failed | why |
+//! | change | rejected | why, and that nothing was changed |
+//! | change | unknown: there was no response in time, or a node stopped | that the change may have been applied, and how to find out |
 //!
 //! Some changes are not idempotent. Their forms contain a `request_id` ([`Frame::request_id`]), which is sent with the
 //! call. The cluster applies the change once, and returns the same result if the form is submitted again. If the result
-//! is unknown, visitors can therefore submit the same form again. After a refusal, the form gets a new ID, because the
-//! cluster stores refusals like other results.
+//! is unknown, visitors can therefore safely resubmit the form. After a rejection, the form gets a new ID, because the
+//! cluster stores rejections like other results.
 
 use tonic::{Code, Status};
 
 use super::{answer, visit::Frame};
 
-/// The reason of a refusal if the request ID was used before with other content.
+/// The error reason for a request ID that is reused with different content.
 const REUSED: &str = "REQUEST_ID_REUSED";
 
-/// Reasons of the code `Unavailable` that guarantee that nothing was written.
+/// `Unavailable` error reasons that guarantee nothing was written.
 const UNWRITTEN: [&str; 3] = ["NO_LEADER", "NOT_LEADER", "AUTHORIZATION_STALE"];
 
 /// What is known about a change that did not succeed.
@@ -55,36 +55,36 @@ impl Outcome {
     }
 }
 
-/// Returns whether the result of a change with this status is unknown.
+/// Returns whether this status leaves the outcome of a change unknown.
 #[must_use]
 pub fn is_unknown(status: &Status) -> bool {
     Outcome::of(status) == Outcome::Unknown
 }
 
-/// An error as a page shows it (`wrong.html`).
+/// An error formatted for display (`wrong.html`).
 #[derive(Debug, Clone)]
 pub struct FormError {
     /// The field that caused the error; empty if none.
     pub field: String,
     /// The message.
     pub why: String,
-    /// The stable name of the reason; may be empty.
+    /// The stable reason code; may be empty.
     pub reason: String,
     /// The page that shows the current state.
     pub look: &'static str,
-    /// Whether the same form may be sent again and is applied only once.
+    /// Whether the form can be resubmitted without applying the change twice.
     pub once: bool,
     /// `None` if no change was requested.
     outcome: Option<Outcome>,
 }
 
 impl FormError {
-    /// Creates the error from the status of a call. `request_id` is the request ID of the form; empty if it had none.
+    /// Creates the error from a gRPC status. `request_id` is the form's request ID; empty if it had none.
     #[must_use]
     pub fn of(frame: &Frame, status: &Status, request_id: &str) -> Self {
         let reason = answer::reason(status);
         let (field, why) = match (status.code(), reason.as_str()) {
-            // The contract's message is for programs, and names fields that a page does not show.
+            // The gRPC message is meant for API clients and mentions fields that the page does not show.
             (Code::DeadlineExceeded, _) => {
                 (String::new(), "The cluster did not respond in time.".to_owned())
             }
@@ -100,13 +100,13 @@ impl FormError {
         Self { field, why, reason, look: frame.area(), once: !request_id.is_empty(), outcome }
     }
 
-    /// Returns the same error for a call that failed before the change was sent.
+    /// Marks the error as having occurred before the change was sent.
     #[must_use]
     pub fn unsent(self) -> Self {
         Self { outcome: self.outcome.map(|_| Outcome::Refused), ..self }
     }
 
-    /// Returns the same error for a page without the form.
+    /// Adapts the error for a page that does not show the form.
     #[must_use]
     pub fn without_field(self) -> Self {
         Self { field: String::new(), ..self }
@@ -118,7 +118,7 @@ impl FormError {
         Self { why, once: false, ..self }
     }
 
-    /// Creates an error without a call. If `is_known` is true, nothing was changed for certain.
+    /// Creates an error that did not come from an RPC. `is_known` means that nothing can have changed.
     #[must_use]
     pub fn plain(frame: &Frame, why: &str, is_known: bool) -> Self {
         let outcome = if is_known { Outcome::Refused } else { Outcome::Unknown };
@@ -154,7 +154,7 @@ impl FormError {
     }
 }
 
-/// Returns whether a status says that the request ID was used before with other content.
+/// Returns whether the status reports a request ID reused with different content.
 #[must_use]
 pub fn is_reused(status: &Status) -> bool {
     answer::reason(status) == REUSED

@@ -1,4 +1,4 @@
-//! The first page: the health of the cluster, what needs attention, and the load.
+//! The home page: cluster health, items that need attention, and load.
 
 use askama::Template;
 use rookery_proto::{
@@ -22,11 +22,12 @@ use crate::limits;
 
 /// Maximum number of notices on the page. The most urgent ones are shown.
 const NOTICES_SHOWN: usize = 10;
-/// Maximum number of notices that are loaded. The RPC sorts them by thumbprint, so finding the most urgent ones requires all.
+/// Maximum number of notices that are loaded. The RPC sorts them by thumbprint, so all must be loaded to find the most
+/// urgent ones.
 const NOTICES_MAX: usize = 10_000;
 /// Maximum number of databases on the page.
 const DATABASES_SHOWN: usize = 12;
-/// Page size of the calls that list notices and databases.
+/// Page size for listing notices and databases.
 const PAGE_SIZE: u32 = limits::PAGE_SIZE_MAX as u32;
 
 #[derive(Template)]
@@ -62,7 +63,7 @@ impl Counted {
     }
 }
 
-/// The load of the last hour.
+/// The load over the last hour.
 struct Activity {
     rates: Chart,
     latencies: Chart,
@@ -70,14 +71,14 @@ struct Activity {
     missing: Vec<String>,
 }
 
-/// A row of the table of nodes.
+/// A row in the node table.
 struct Row {
     it: NodeStatus,
     name: String,
     role: String,
     address: String,
     leads: bool,
-    /// Calls of the last hour: the SVG path of a line, and its summary.
+    /// The call rate sparkline for the last hour: its SVG path and summary.
     spark: Option<(String, String)>,
     now: i64,
 }
@@ -114,7 +115,7 @@ impl Row {
     }
 }
 
-/// A row of the table of databases.
+/// A row in the database table.
 struct Shown {
     it: Database,
     path: String,
@@ -122,7 +123,7 @@ struct Shown {
 
 impl Shown {
     fn of(it: Database, frame: &Frame) -> Self {
-        // Visitors below Operator get a link to the documents of the database.
+        // Visitors below Operator get a link to the database's documents.
         let page = match frame.may("view-database-record") {
             true => "/studio/database",
             false => "/studio/documents",
@@ -149,7 +150,8 @@ impl Overview {
         self.frame.may("view-cluster-status")
     }
 
-    /// Returns the path of the list with all notices. Empty if the page shows all, or if the visitor may not see the list.
+    /// Returns the link to the full notice list. Empty if all notices are already shown or the visitor may not see the
+    /// list.
     fn all_notices(&self) -> &'static str {
         let is_all = self.notices.len() == self.noticed.number && !self.noticed.more;
         match is_all || !self.frame.may("list-certificates") {

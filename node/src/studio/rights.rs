@@ -6,7 +6,7 @@ use rookery_proto::security::v1::ExplainRequest;
 
 use super::{answer::Refused, contract::Calls, visit::Frame};
 
-/// The operations on one database, and whether the visitor may use them.
+/// The operations on one database, and whether the visitor may perform them.
 pub struct Rights(BTreeMap<String, Option<String>>);
 
 impl Rights {
@@ -22,13 +22,13 @@ impl Rights {
         })))
     }
 
-    /// Returns no permissions, for pages without a database.
+    /// Returns an empty permission set, for pages without a database.
     #[must_use]
     pub fn none() -> Self {
         Self(BTreeMap::new())
     }
 
-    /// Creates the permissions from operations, each with the reason if it is not allowed.
+    /// Builds the permission set from operations, each with a reason if it is denied.
     fn of(rights: impl Iterator<Item = (String, Option<String>)>) -> Self {
         Self(rights.collect())
     }

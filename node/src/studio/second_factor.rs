@@ -1,8 +1,8 @@
-//! Second factors: create one, confirm it with a first code, remove it. For the visitor's own certificate, or for
-//! another one that the visitor may edit.
+//! Creating, confirming and removing a second factor, for the visitor's own certificate or one that they may edit.
 //!
 //! The secret and the recovery codes exist only in the response that shows them, which is neither cached nor
-//! compressed. The second factor becomes active when its holder enters the first code, with the certificate itself.
+//! compressed. The second factor becomes active when its holder enters the first code while connected with that
+//! certificate.
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode, response::Response};
@@ -22,7 +22,7 @@ use super::{
     words,
 };
 
-/// The path of the page for the visitor's own second factor.
+/// The path of the visitor's own second-factor page.
 pub const PATH: &str = "/studio/second-factor";
 
 /// Width of the quiet zone around a QR code, in modules (ISO/IEC 18004, 5.3.8).
@@ -36,14 +36,14 @@ pub struct Which {
     t: String,
 }
 
-/// A second factor as the page shows it.
+/// The view model for a second factor.
 struct Whose {
     /// Empty for the visitor's own certificate.
     thumbprint: String,
     name: String,
     confirmed: bool,
     pending: bool,
-    /// The operation that the visitor needs to manage it; empty for their own.
+    /// The operation required to manage this second factor; empty for the visitor's own.
     operation: &'static str,
 }
 
@@ -119,7 +119,7 @@ pub struct Made {
 }
 
 impl Made {
-    /// Converts the response of the RPC.
+    /// Converts the RPC response.
     #[must_use]
     pub fn new(made: EnrolResponse) -> Self {
         let letters: Vec<char> = made.secret_base32.chars().collect();
@@ -135,9 +135,9 @@ impl Made {
 
 /// A QR code as an SVG path, with one unit per module.
 pub struct Qr {
-    /// The length of a side, with the quiet zone.
+    /// The side length, including the quiet zone.
     pub side: usize,
-    /// The path of the dark modules.
+    /// The SVG path for the dark modules.
     pub path: String,
 }
 
@@ -176,16 +176,16 @@ pub async fn enrol(Enrolling(visit): Enrolling, FormBody(which): FormBody<Which>
     Ok(answer::page(&Secret { frame, whose, made }))
 }
 
-/// Creates a second factor for a certificate. If `thumbprint` is empty, this is the visitor's own.
+/// Creates a second factor for a certificate. An empty `thumbprint` selects the visitor's own certificate.
 ///
 /// # Errors
-/// The contract refuses the call.
+/// Returns the gRPC status if the call fails.
 pub async fn ask(calls: &Calls, thumbprint: &str) -> Result<Made, tonic::Status> {
     let asked = EnrolRequest { thumbprint: thumbprint.to_owned(), request_id: String::new() };
     Ok(Made::new(calls.second_factor().enrol(asked).await?.into_inner()))
 }
 
-/// The form with the first code.
+/// The form for entering the first code.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct First {

@@ -1,11 +1,11 @@
-//! The escaper for text from outside. Characters that are invisible, or change the direction of the text around them,
-//! are shown as their code points.
+//! The escaper for untrusted text. Characters that are invisible, or change the direction of the text around them, are
+//! shown as their code points.
 //!
-//! A name may contain U+202E, after which browsers write from right to left, or U+200B, which is invisible: `alice` and
-//! `al\u{200b}ice` would look the same next to two thumbprints (Unicode TR 36, TR 39; CVE-2021-42574). Every `{{ … }}`
-//! of every template uses this escaper (`askama.toml`), so no page can forget it.
+//! A name may contain U+202E, after which browsers render text from right to left, or U+200B, which is invisible:
+//! `alice` and `al\u{200b}ice` would look the same next to two thumbprints (Unicode TR 36, TR 39; CVE-2021-42574).
+//! Every `{{ … }}` in every template uses this escaper (`askama.toml`), so no page can forget it.
 //!
-//! Forms must send text back unchanged. Therefore field values, and texts to edit or copy, use `|e("value")`, which
+//! Forms must send text back unchanged. Therefore field values, and text to edit or copy, use `|e("value")`, which
 //! escapes HTML and changes nothing else. A test checks this for all templates.
 
 use std::fmt;
@@ -35,8 +35,8 @@ impl Escaper for Visible {
 fn hides(letter: char, before: char) -> bool {
     match letter {
         '\t' | '\n' | '\r' => false,
-        // Joiners and variation selectors belong to many scripts and emoji. After an ASCII character, their only effect
-        // is that different names look the same.
+        // Many scripts and emoji need joiners and variation selectors. After an ASCII character, they only make
+        // different names look the same.
         '\u{200c}' | '\u{200d}' | '\u{fe00}'..='\u{fe0f}' => before.is_ascii(),
         '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' => true, // Control characters.
         '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' => true, // Text direction.

@@ -1,12 +1,12 @@
-//! The visitor of a page and their permissions: the frame around every page.
+//! The current visitor, their permissions, and the frame shared by all pages.
 //!
-//! | a handler takes | for visitors with |
+//! | extractor | requires |
 //! | --- | --- |
 //! | [`Visit`] | a registered and valid certificate, and a session if it has a second factor |
-//! | [`Enrolling`] | the same, or a certificate that must get a second factor before anything else |
+//! | [`Enrolling`] | the same, or a certificate that must first enrol a second factor |
 //! | [`Arrival`] | a registered and valid certificate; the second factor is not checked |
 //!
-//! Visitors without access get a page with the reason, or are redirected to the log-in page. Every call that a handler
+//! Visitors without access get a page with the reason, or are redirected to the login page. Every call that a handler
 //! makes checks the permissions again.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -32,15 +32,15 @@ use super::{
     notice, second_factor, words,
 };
 
-/// Remaining days of the visitor's certificate below which every page shows a warning. Below the second value, the
-/// warning is urgent.
+/// Every page shows a warning when the visitor's certificate expires in fewer than this many days. The next constant is
+/// the threshold for an urgent warning.
 const DAYS_LEFT_WARN: i64 = 30;
 const DAYS_LEFT_BAD: i64 = 3;
 const DAYS_OF_A_YEAR: i64 = 365;
 
 /// A registered visitor with a valid certificate.
 pub struct Arrival {
-    /// Clients that call with the visitor's identity.
+    /// gRPC clients that use the visitor's identity.
     pub calls: Calls,
     /// The visitor.
     pub who: WhoAmIResponse,
@@ -48,16 +48,16 @@ pub struct Arrival {
 
 /// A visitor with access.
 pub struct Visit {
-    /// Clients that call with the visitor's identity.
+    /// gRPC clients that use the visitor's identity.
     pub calls: Calls,
-    /// The frame around the page.
+    /// The page frame.
     pub frame: Frame,
 }
 
-/// A visitor with access, or one who must create a second factor first. In the second case the frame allows no operation.
+/// A visitor with access, or one who must create a second factor first. The latter has no permissions yet.
 pub struct Enrolling(pub Visit);
 
-/// The frame around the content of every page: menu, visitor and notice.
+/// The layout shared by all pages: menu, visitor and notice.
 #[derive(Clone)]
 pub struct Frame(Arc<Inner>);
 
@@ -65,17 +65,17 @@ struct Inner {
     who: WhoAmIResponse,
     rights: BTreeMap<String, Right>,
     second_factor: GetSecondFactorStatusResponse,
-    /// The time of this page, in milliseconds since 1970 (UTC).
+    /// The render time, in milliseconds since the Unix epoch (UTC).
     now: i64,
     files: (String, String, String),
     path: String,
-    /// Whether the request is for a change.
+    /// Whether this is a state-changing request.
     changes: bool,
-    /// The confirmation of the change that led to this page.
+    /// The success notice for the change that led to this page.
     notice: Option<String>,
 }
 
-/// Whether an operation is allowed, and why not.
+/// Whether an operation is allowed, and if not, why.
 struct Right {
     allowed: bool,
     why_not: String,
@@ -88,7 +88,7 @@ impl Frame {
         Self::around_nothing(false)
     }
 
-    /// Returns the same frame for the response to a form.
+    /// Returns a test frame for a form submission.
     #[cfg(test)]
     pub(super) fn of_a_change() -> Self {
         Self::around_nothing(true)
@@ -99,7 +99,7 @@ impl Frame {
         Self::of_one(changes, WhoAmIResponse::default(), &[])
     }
 
-    /// Returns a frame for this visitor, who may use these operations.
+    /// Returns a frame for this visitor, who may perform these operations.
     #[cfg(test)]
     fn of_one(changes: bool, who: WhoAmIResponse, may: &[&str]) -> Self {
         let right =
@@ -116,7 +116,7 @@ impl Frame {
         }))
     }
 
-    /// Returns a frame for this visitor, who may use these operations.
+    /// Returns a frame for this visitor, who may perform these operations.
     #[cfg(test)]
     pub(super) fn for_visitor(who: WhoAmIResponse, may: &[&str]) -> Self {
         Self::of_one(false, who, may)
@@ -128,20 +128,20 @@ impl Frame {
         &self.0.who
     }
 
-    /// Returns the beginning of the cluster's ID.
+    /// Returns the abbreviated cluster ID.
     #[must_use]
     pub fn cluster(&self) -> &str {
         let id = &self.0.who.cluster_id;
         id.get(..8).unwrap_or(id)
     }
 
-    /// Returns the visitor's clearance in words.
+    /// Returns the display name of the visitor's clearance.
     #[must_use]
     pub fn clearance(&self) -> &'static str {
         words::clearance(self.0.who.clearance)
     }
 
-    /// Returns whether the visitor may use an operation. Unknown operations are not allowed.
+    /// Returns whether the visitor may perform an operation. Unknown operations are not allowed.
     #[must_use]
     pub fn may(&self, operation: &str) -> bool {
         self.0.rights.get(operation).is_some_and(|right| right.allowed)
@@ -168,25 +168,25 @@ impl Frame {
         self.0.second_factor.session_expires_unix_ms != 0
     }
 
-    /// Returns the end of the session.
+    /// Returns the session expiry time.
     #[must_use]
     pub fn session_until(&self) -> String {
         words::date(self.0.second_factor.session_expires_unix_ms)
     }
 
-    /// Returns the time of this page.
+    /// Returns the render time.
     #[must_use]
     pub fn now(&self) -> i64 {
         self.0.now
     }
 
-    /// Returns whether the request is for a change.
+    /// Returns whether this is a state-changing request.
     #[must_use]
     pub fn changes(&self) -> bool {
         self.0.changes
     }
 
-    /// Returns the confirmation of the change that led to this page.
+    /// Returns the success notice for the change that led to this page.
     #[must_use]
     pub fn notice(&self) -> Option<&str> {
         self.0.notice.as_deref()
@@ -198,14 +198,13 @@ impl Frame {
         log_in::area(&self.0.path)
     }
 
-    /// Returns a new request ID for a form, a UUID as the contract requires. Submitting the form repeatedly applies its
-    /// change only once.
+    /// Returns a new request ID (a UUID) for a form. Submitting the form repeatedly applies its change only once.
     #[must_use]
     pub fn request_id(&self) -> String {
         uuid::Uuid::now_v7().to_string()
     }
 
-    /// Returns the remaining validity of the visitor's certificate in words.
+    /// Formats the time until the visitor's certificate expires.
     #[must_use]
     pub fn days(&self) -> String {
         match self.0.who.days_left {
@@ -216,7 +215,7 @@ impl Frame {
         }
     }
 
-    /// Returns the CSS class for the remaining validity of the visitor's certificate.
+    /// Returns the CSS class for the certificate expiry indicator.
     #[must_use]
     pub fn days_class(&self) -> &'static str {
         match self.0.who.days_left {
@@ -244,13 +243,14 @@ impl Frame {
         &self.0.files.2
     }
 
-    /// Returns the areas of the main menu.
+    /// Returns the main menu entries.
     #[must_use]
     pub fn areas(&self) -> &'static [Area] {
         &areas::AREAS
     }
 
-    /// Returns whether this page belongs to an area. Some pages belong to none, such as that of the visitor's second factor.
+    /// Returns whether this page belongs to the given area. Some pages, such as the second-factor page, are not in any
+    /// area.
     #[must_use]
     pub fn is_in(&self, area: &Area) -> bool {
         let found = areas::of(&self.0.path);
@@ -267,7 +267,8 @@ impl FromRequestParts<Contract> for Arrival {
         let who = calls.security().who_am_i(WhoAmIRequest {}).await;
         let who = who.map_err(|status| unreachable(parts, &status))?.into_inner();
         if !who.thumbprint.is_empty() && !is_known(&who) {
-            // On a node without a cluster, every certificate is unknown. This call fails there, and its error is shown instead.
+            // A node that has not joined a cluster treats every certificate as unknown. This call fails on such a node,
+            // so the visitor sees the real cause instead.
             second_factor_status(&calls).await.map_err(|status| unreachable(parts, &status))?;
         }
         match Refusal::of(&who) {
@@ -307,8 +308,7 @@ impl FromRequestParts<Contract> for Enrolling {
 const LOG_IN_FIRST: &str = "SECOND_FACTOR_REQUIRED";
 const NOT_ENROLLED: &str = "SECOND_FACTOR_NOT_ENROLLED";
 
-/// Redirects visitors who must first log in or create a second factor. Otherwise returns the page that says that this
-/// node is unavailable.
+/// Redirects visitors who must first log in or create a second factor. Otherwise returns the "node unavailable" page.
 fn turned_away(parts: &Parts, status: &Status) -> Response {
     match answer::reason(status).as_str() {
         LOG_IN_FIRST => log_in::ask(parts),
@@ -358,12 +358,12 @@ fn why_not(rule: &str, required: &str, have: &str) -> String {
     format!("Needs {required}; you have {have} (rule {rule}).")
 }
 
-/// Returns the wall clock, only for words such as "in 3 days". Decisions use the dates of the registry.
+/// Returns the wall-clock time, only for display text such as "in 3 days". Decisions use the registry's timestamps.
 pub fn now() -> i64 {
     jiff::Timestamp::now().as_millisecond()
 }
 
-/// Returns the page that says that this node serves no calls at the moment.
+/// Returns the "node unavailable" page.
 fn unreachable(parts: &Parts, status: &Status) -> Response {
     let (code, title) = answer::as_http(status.code());
     let (style, _, icon) = answer::files();

@@ -6,7 +6,7 @@ use rookery_proto::security::v1::{Access, Clearance};
 /// The text for a missing value.
 pub const NONE: &str = "–";
 
-/// The explanation of the access levels in forms.
+/// Help text that explains the access levels in forms.
 pub const ACCESS_LEVELS: &str = "Read: view documents. Read/Write: also create, change and delete them. Admin: the same as \
                                  Read/Write in this version.";
 
@@ -34,7 +34,7 @@ pub fn moment(unix_ms: i64) -> String {
         .map_or_else(|_| NONE.to_owned(), |at| at.strftime("%Y-%m-%d %H:%M:%S").to_string())
 }
 
-/// Formats the time until or since a moment: `in 89 days`, `3 hours ago`; a dash for 0.
+/// Formats a timestamp relative to now: `in 89 days`, `3 hours ago`; a dash for 0.
 #[must_use]
 pub fn relative(unix_ms: i64, now: i64) -> String {
     if unix_ms == 0 {
@@ -58,13 +58,13 @@ pub fn relative(unix_ms: i64, now: i64) -> String {
     }
 }
 
-/// Returns the beginning of a thumbprint, which is enough to distinguish certificates.
+/// Returns a thumbprint prefix that is long enough to distinguish certificates.
 #[must_use]
 pub fn short(thumbprint: &str) -> &str {
     thumbprint.get(..12).unwrap_or(thumbprint)
 }
 
-/// Returns a clearance in words.
+/// Returns the display name of a clearance.
 #[must_use]
 pub fn clearance(number: i32) -> &'static str {
     match Clearance::try_from(number) {
@@ -76,7 +76,7 @@ pub fn clearance(number: i32) -> &'static str {
     }
 }
 
-/// Returns an access level in words.
+/// Returns the display name of an access level.
 #[must_use]
 pub fn access(number: i32) -> &'static str {
     match Access::try_from(number) {
@@ -101,13 +101,13 @@ pub fn count(number: u64) -> String {
     out
 }
 
-/// Formats a number of things: `1 document`, `12 documents`.
+/// Formats a count with its noun: `1 document`, `12 documents`.
 #[must_use]
 pub fn several(number: u64, thing: &str) -> String {
     format!("{} {}", count(number), plural(number, thing))
 }
 
-/// Returns the singular or plural of a noun, if the number is shown elsewhere: `document`, `documents`.
+/// Returns the singular or plural of a noun, without the count: `document`, `documents`.
 #[must_use]
 pub fn plural(number: u64, thing: &str) -> String {
     format!("{thing}{}", if number == 1 { "" } else { "s" })
@@ -127,7 +127,8 @@ pub fn bytes(size: u64) -> String {
     if unit == 0 { format!("{size} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-/// Returns a query string (`application/x-www-form-urlencoded`) of the pairs with a value, including its question mark.
+/// Builds a query string (`application/x-www-form-urlencoded`), including the leading `?`. Pairs with empty values are
+/// omitted.
 #[must_use]
 pub fn query(pairs: &[(&str, &str)]) -> String {
     let mut out = String::new();

@@ -1,4 +1,4 @@
-//! Writes log lines on a separate thread, so that a slow reader of the log blocks nothing else.
+//! Writes log lines on a separate thread, so that a slow log consumer does not block other threads.
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::limits;
 
-/// A handle to the log thread, which runs until the process ends.
+/// A handle to the log thread, which runs until the process exits.
 #[derive(Clone, Default)]
 pub(super) struct Output {
     shared: Arc<Shared>,
@@ -64,7 +64,7 @@ impl Output {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 
-    /// Waits until all lines are written, for at most `limit`.
+    /// Waits up to `limit` for all lines to be written.
     pub(super) fn flush(&self, limit: Duration) {
         let mut buffer = self.shared.buffer.lock();
         let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.lines.is_empty();
@@ -128,7 +128,7 @@ impl<'a> MakeWriter<'a> for Output {
         Line { output: self, bytes_max: limits::LOG_BUFFER_BYTES_MAX }
     }
 
-    /// Errors have additional buffer space, because the last one explains why the node stopped.
+    /// Errors get extra buffer space, because the last error explains why the node stopped.
     fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line<'a> {
         let reserve = if *metadata.level() == Level::ERROR { limits::LOG_ERRORS_BYTES } else { 0 };
         Line { output: self, bytes_max: limits::LOG_BUFFER_BYTES_MAX + reserve }

@@ -18,7 +18,7 @@ pub(super) struct Repeats {
     places: Arc<Mutex<BTreeMap<Place, Window>>>,
 }
 
-/// The code location of an event: its module and its name, which contains file and line.
+/// The code location of an event: its module and its name, which contains the file and line.
 type Place = (&'static str, &'static str);
 
 struct Window {
@@ -35,7 +35,7 @@ impl Repeats {
         let mut places = self.places.lock();
         let new = || Window { since: now, lines: 0, left_out: 0, message: String::new() };
         let window = places.entry(place).or_insert_with(new);
-        // A window with suppressed lines is kept until they are reported.
+        // A window with suppressed lines is kept until they have been reported.
         if window.is_over(now) && window.left_out == 0 {
             *window = new();
         }

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 use super::IdentityError;
 use crate::os::command::secret_output;
 
-/// Timeout of the command.
+/// Timeout for the command.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the output.
 const OUTPUT_BYTES_MAX: usize = 64 * 1024;

@@ -31,7 +31,7 @@ pub enum IdentityError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The operating system error.
         #[source]
         source: io::Error,
     },
@@ -40,7 +40,7 @@ pub enum IdentityError {
     Exposed {
         /// The file.
         path: PathBuf,
-        /// What is wrong, as text that follows the path.
+        /// What is wrong, worded to follow the path in the message.
         why: String,
     },
     /// The file has the wrong content.
@@ -48,7 +48,7 @@ pub enum IdentityError {
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong, as text that follows the path.
+        /// What is wrong, worded to follow the path in the message.
         why: &'static str,
     },
     /// A file or command does not provide a usable certificate and key.
@@ -74,22 +74,28 @@ pub struct TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Creates an identity from a chain (own certificate first) and a private key in DER (PKCS#8, SEC1 or PKCS#1).
+    /// Creates an identity from a chain (leaf first) and a private key in DER (PKCS#8, SEC1 or PKCS#1).
     ///
     /// # Errors
     /// The chain is empty or too long, the certificate is malformed or too large, the key type is not supported, or the
-    /// key belongs to another certificate.
+    /// key belongs to a different certificate.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: Zeroizing<Vec<u8>>,
     ) -> Result<Self, IdentityError> {
         let unusable = IdentityError::Unusable;
         if chain.len() > limits::CERTIFICATE_CHAIN_MAX {
-            return Err(unusable(rustls::Error::General("the chain is too long".into())));
+            return Err(unusable(rustls::Error::General(format!(
+                "the chain is too long (maximum {} certificates)",
+                limits::CERTIFICATE_CHAIN_MAX
+            ))));
         }
         let leaf = chain.first().ok_or(unusable(rustls::Error::NoCertificatesPresented))?;
         if leaf.len() > limits::CERTIFICATE_BYTES_MAX {
-            return Err(unusable(rustls::Error::General("the certificate is too large".into())));
+            return Err(unusable(rustls::Error::General(format!(
+                "the certificate is too large (maximum {} bytes)",
+                limits::CERTIFICATE_BYTES_MAX
+            ))));
         }
         let thumbprint = Thumbprint::of(leaf);
         let (_, x509) = x509_parser::parse_x509_certificate(leaf)
@@ -105,8 +111,8 @@ impl TlsIdentity {
         Ok(Self { key: Arc::new(key), thumbprint, not_after, certified: Arc::new(certified) })
     }
 
-    /// Loads the certificate and the key from PEM files. The key file must belong to the user of this process and have
-    /// mode 0600 or stricter. A symbolic link must not lead out of its folder.
+    /// Loads the certificate and the key from PEM files. The key file must be owned by the user running this process
+    /// and have mode 0600 or stricter. A symbolic link must not point outside its folder.
     ///
     /// # Errors
     /// A file cannot be read, the key file violates a rule above, or the content is refused ([`TlsIdentity::new`]).
@@ -140,7 +146,7 @@ impl TlsIdentity {
         &self.certified.cert[0] // `new` refuses an empty chain.
     }
 
-    /// Returns the chain in DER, own certificate first.
+    /// Returns the chain in DER, leaf first.
     #[must_use]
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.certified.cert
@@ -168,7 +174,7 @@ impl fmt::Debug for TlsIdentity {
 ///
 /// During a replacement, a peer may not know the current certificate yet. When it connects, it requests the certificate
 /// that it knows, with [`expected_name`] as the server name. When this node connects to such a peer, each attempt
-/// presents another identity.
+/// presents a different identity.
 pub struct CurrentIdentity {
     current: ArcSwap<TlsIdentity>,
     others: ArcSwap<Vec<Arc<TlsIdentity>>>,
@@ -177,7 +183,8 @@ pub struct CurrentIdentity {
 /// Suffix of a server name that requests a certificate.
 const EXPECTED_SUFFIX: &str = ".certificate.invalid";
 
-/// Returns the server name by which a peer requests one of a node's certificates (RFC 6066). No host name ends with `.invalid`.
+/// Returns the server name that a peer uses to request one of a node's certificates (RFC 6066). No host name ends with
+/// `.invalid`.
 #[must_use]
 pub fn expected_name(thumbprint: &Thumbprint) -> String {
     format!("{}{EXPECTED_SUFFIX}", hex::encode(&thumbprint.as_bytes()[..16]))
@@ -190,7 +197,7 @@ impl CurrentIdentity {
         Arc::new(Self { current: ArcSwap::from_pointee(identity), others: ArcSwap::default() })
     }
 
-    /// Uses `identity` from the next handshake on.
+    /// Uses `identity` for all subsequent handshakes.
     pub fn replace(&self, identity: TlsIdentity) {
         self.current.store(Arc::new(identity));
     }
@@ -210,7 +217,7 @@ impl CurrentIdentity {
         }
     }
 
-    /// Returns the identity that a peer requests by name, or the current one if the name matches no other.
+    /// Returns the identity that a peer requests by name, or the current one if there is no match.
     fn asked_for(&self, name: Option<&str>) -> Arc<TlsIdentity> {
         let asked = name.filter(|name| name.ends_with(EXPECTED_SUFFIX));
         let others = self.others.load();
@@ -291,7 +298,7 @@ fn read_bounded(path: &Path, access: Access) -> Result<Zeroizing<Vec<u8>>, Ident
     }
     let mut file = fs::OpenOptions::new()
         .read(true)
-        // If the path is swapped for a link or a pipe after the check above, it is refused and cannot block.
+        // If the path is replaced with a symlink or FIFO after the check above, the file is rejected without blocking.
         .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_CLOEXEC)
         .open(&real)
         .map_err(read)?;

@@ -7,11 +7,11 @@
 //! | peer | 1.3 | required | h2 |
 //!
 //! A certificate proves only one thing here: the other side holds its key. Chains, names and dates are not checked.
-//! Other modules look up the owner by the thumbprint, on every request. Therefore:
+//! Other modules look up the owner by thumbprint on every request. Therefore:
 //!
-//! 1. The handshake signature is verified with the functions of rustls, for TLS 1.2 and 1.3 ([`verifier`]).
+//! 1. The handshake signature is verified by rustls, for both TLS 1.2 and 1.3 ([`verifier`]).
 //! 2. Sessions are never resumed, and early data is not accepted: a resumed session would skip step 1.
-//! 3. Only the first certificate of the chain is the identity ([`PeerCertificate::of`]).
+//! 3. Only the first certificate in the chain is the identity ([`PeerCertificate::of`]).
 //!
 //! Not supported: certificate authorities, host names, key logs, session tickets.
 
@@ -113,7 +113,8 @@ pub fn peer_port_config(
     server_config(identity, ClientCertificate::Required, Versions::Tls13, Alpn::H2)
 }
 
-/// Returns the server configuration for handshakes. A new certificate in `identity` is used from the next handshake on.
+/// Returns the server configuration for handshakes. A new certificate in `identity` is used for all subsequent
+/// handshakes.
 ///
 /// # Errors
 /// The provider has no cipher suite for these versions.
@@ -128,7 +129,8 @@ pub fn server_config(
         .with_client_cert_verifier(Arc::new(AnyCertificate::new(certificate)))
         .with_cert_resolver(identity.clone());
     config.alpn_protocols = alpn.protocols();
-    // A resumed session does not prove that the client holds the key. Sessions of revoked certificates would also stay usable.
+    // A resumed session does not prove that the client holds the key. Sessions established with revoked certificates
+    // would also stay usable.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
@@ -153,12 +155,12 @@ pub fn pinned_client_config(
     config.alpn_protocols = Alpn::H2.protocols();
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
-    config.enable_sni = true; // The name selects a certificate of the peer; it is not a host name.
+    config.enable_sni = true; // The name selects one of the peer's certificates; it is not a host name.
     config.key_log = Arc::new(NoKeyLog);
     Ok(Arc::new(config))
 }
 
-/// The certificate whose key the other side of a connection has proven to hold. It is an extension of every request.
+/// The certificate for which the other side has proven key possession. Attached to every request as an extension.
 #[derive(Clone)]
 pub struct PeerCertificate {
     /// SHA-256 of the certificate.
@@ -168,10 +170,11 @@ pub struct PeerCertificate {
 }
 
 impl PeerCertificate {
-    /// Returns the certificate of a finished handshake, or `None` if the other side sent none.
+    /// Returns the certificate from a completed handshake, or `None` if the other side sent none.
     #[must_use]
     pub fn of(connection: &CommonState) -> Option<Self> {
-        // Only the first certificate is proven. The other side can send anything as the rest of the chain.
+        // Key possession is proven only for the first certificate. The other side can send anything as the rest of the
+        // chain.
         let leaf = connection.peer_certificates()?.first()?;
         Some(Self { thumbprint: Thumbprint::of(leaf), der: leaf.as_ref().into() })
     }
@@ -183,7 +186,7 @@ impl fmt::Debug for PeerCertificate {
     }
 }
 
-/// Returns the thumbprint of the certificate that the other side has proven, or `None` if it sent none.
+/// Returns the thumbprint of the other side's leaf certificate, or `None` if it sent none.
 #[must_use]
 pub fn leaf_thumbprint(connection: &CommonState) -> Option<Thumbprint> {
     Some(Thumbprint::of(connection.peer_certificates()?.first()?))

@@ -10,7 +10,7 @@ use super::{TlsIdentity, provider};
 pub struct Signed {
     /// TLS SignatureScheme (RFC 8446, section 4.2.3).
     pub scheme: u32,
-    /// The signature in the encoding of TLS.
+    /// The signature in TLS encoding.
     pub signature: Vec<u8>,
 }
 
@@ -41,7 +41,7 @@ impl TlsIdentity {
     }
 }
 
-/// Returns whether the holder of the certificate's key signed the message. Ignores the dates and names of the certificate.
+/// Returns whether the holder of the certificate's key signed the message. Ignores the certificate's dates and names.
 #[must_use]
 pub fn is_signed(certificate: &[u8], message: &[u8], signed: &Signed) -> bool {
     let Ok(scheme) = u16::try_from(signed.scheme) else { return false };

@@ -1,4 +1,4 @@
-//! Handshakes in memory: which are accepted, which are refused, and which checks always run.
+//! In-memory handshake tests: which handshakes are accepted, which are refused, and which checks always run.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -154,7 +154,7 @@ fn sessions_are_never_resumed() {
         for shown in [true, false] {
             assert!(!resumes(client_port_config(&server, true).unwrap(), versions, shown));
         }
-        // With a server that has the defaults of rustls, the same client does resume. This shows that the check above can fail.
+        // Against a server with rustls defaults, the same client does resume. This shows that the check above can fail.
         let mut default = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
             .unwrap()

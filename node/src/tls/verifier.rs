@@ -1,4 +1,4 @@
-//! Checks of a handshake: each side must hold the key of its certificate. Servers accept any certificate, clients only
+//! Handshake checks: each side must hold the key of its certificate. Servers accept any certificate, clients only
 //! expected ones.
 
 use std::{error::Error as StdError, fmt, sync::Arc};
@@ -17,14 +17,14 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::{ClientCertificate, provider};
 use crate::{limits, names::Thumbprint};
 
-/// The reason why a certificate was refused.
+/// Why a certificate was refused.
 #[derive(thiserror::Error)]
 enum Refused {
     #[error("the certificate is {0} bytes; at most {max} are accepted", max = limits::CERTIFICATE_BYTES_MAX)]
     TooLarge(usize),
     #[error("the chain has {0} certificates; at most {max} are accepted", max = limits::CERTIFICATE_CHAIN_MAX)]
     ChainTooLong(usize),
-    #[error("the certificate is {have}, not the expected {expected}")]
+    #[error("the certificate thumbprint is {have}, not the expected {expected}")]
     NotPinned { have: String, expected: String },
 }
 
@@ -73,7 +73,7 @@ impl ClientCertVerifier for AnyCertificate {
         self.certificate == ClientCertificate::Required
     }
 
-    /// Returns an empty list. If it contained issuers, clients would not offer certificates of other issuers.
+    /// Returns an empty list. If it contained issuers, clients would not offer certificates from other issuers.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

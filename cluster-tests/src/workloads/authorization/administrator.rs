@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{authorization_history::Moment, identity::Identity};
 
-/// Timeout of one attempt. A revocation waits about a second for a node that does not respond.
+/// Timeout for one attempt. A revocation waits about a second for a node that does not respond.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(4);
-/// Pause after a failed attempt.
+/// Backoff after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum time to retry a change that nodes keep refusing.
 const REFUSED_LIMIT: Duration = Duration::from_secs(20);
@@ -105,7 +105,7 @@ fn may_be_made(status: &Status) -> bool {
     )
 }
 
-/// Sends a change to one node after another, always with the same request id, until one acknowledges it. Returns the
+/// Sends a change to one node after another, always with the same request ID, until one acknowledges it. Returns the
 /// time of the acknowledgement, or `None` if the run ended first.
 ///
 /// # Errors

@@ -1,5 +1,5 @@
-//! Certificates that expire while their holder sends requests. Here, the permission ends at a certain time and not
-//! through an administrator.
+//! Certificates that expire while their holder sends requests. Here, access is lost at a fixed time instead of being
+//! revoked by an administrator.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,10 +15,10 @@ use super::{
 };
 use crate::{authorization_history::Moment, identity::Identity};
 
-/// Validity of a certificate from its creation.
+/// Lifetime of each certificate.
 const LIFETIME: Duration = Duration::from_secs(4);
-/// Time before and after the expiry in which requests may be allowed or denied. Nodes and this process use the same
-/// clock, so it only has to cover the duration of a decision.
+/// Window around the expiry time in which requests may be allowed or denied. Nodes and this process use the same clock,
+/// so the window only has to cover the duration of a decision.
 const TOLERANCE: Duration = Duration::from_millis(500);
 /// How long requests continue after the certificate has expired.
 const AFTER: Duration = Duration::from_millis(1_500);

@@ -1,7 +1,7 @@
 //! Administrators who grant and revoke permissions while the holders keep sending requests (promise P3).
 //!
 //! Each certificate has one administrator, who makes one change after another. Each change is retried with the same
-//! request id until it is acknowledged. During a change, some of the holder's connections send requests. Every decision
+//! request ID until it is acknowledged. During a change, some of the holder's connections send requests. Every decision
 //! is recorded. At the end, [`Decisions::judge`] checks whether the changes explain all decisions. Requests are sent in
 //! several ways:
 //!
@@ -11,7 +11,7 @@
 //! | new | a new connection for each request |
 //! | HTTP/1.1 | a connection that stays open, without the gRPC library |
 //! | stream | messages on an open stream |
-//! | write | writes to ids that no unknown write has used, so that the final state shows which ones were applied |
+//! | write | switches to a new ID after an unknown outcome, so that the final state shows which writes were applied |
 //!
 //! Two of the nodes hold the database, so the others forward requests. Besides ordinary certificates, there is one
 //! whose database is repeatedly deleted and recreated (the old grant must not return), and a series of certificates
@@ -48,7 +48,7 @@ use administrator::Administrator;
 use requester::{DecidedRequest, UnknownWrite, Way};
 use rights::Rights;
 
-/// Id of the document that holders read.
+/// ID of the document that holders read.
 const PLANTED: &str = "planted";
 
 /// The client listener of a node, and the certificate that it must present.
@@ -71,14 +71,14 @@ impl Door {
     }
 }
 
-/// The parameters of the administrators.
+/// The parameters of the authorization workload.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Database of the grants. It is created on two nodes.
+    /// Database that the grants apply to. It is created on two nodes.
     pub database: String,
     /// Number of certificates, each with its own administrator.
     pub certificates: usize,
-    /// Changes per second, all administrators together. About half of them revoke a permission.
+    /// Changes per second across all administrators. About half of them revoke a permission.
     pub changes_per_second: Option<f64>,
     /// Whether to delete and recreate a database repeatedly.
     pub databases: bool,
@@ -119,7 +119,7 @@ impl SharedState {
     }
 }
 
-/// A change of a certificate's permissions, and its times.
+/// A change to a certificate's permissions, with its timestamps.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RightsChange {
     pub rights: Rights,
@@ -127,7 +127,7 @@ pub(crate) struct RightsChange {
     pub acknowledged: Option<Moment>,
 }
 
-/// All changes and requests of one certificate.
+/// All changes and requests for one certificate.
 #[derive(Debug, Default)]
 pub(crate) struct CertificateHistory {
     pub name: String,
@@ -145,9 +145,9 @@ pub struct Administrators {
 }
 
 impl Administrators {
-    /// Creates the databases, registers the certificates, and starts the administrators. `admins` are clients of the
-    /// nodes behind `doors`, in the same order, that authenticate as a Cluster Admin. Times are relative to `began`,
-    /// which must be the start of the recorder that also stores the modes (`Recorder::began`).
+    /// Creates the databases, registers the certificates, and starts the administrators. `admins` are Cluster Admin
+    /// clients for the nodes in `doors`, in the same order. Times are relative to `began`, which must be the start time
+    /// of the recorder that stores the modes (`Recorder::began`).
     ///
     /// # Errors
     /// The cluster refuses a request, or does not respond.

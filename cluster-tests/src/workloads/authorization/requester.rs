@@ -24,11 +24,11 @@ use crate::{
     probes::{Call, Target},
 };
 
-/// Timeout of one request. A request that times out has no decision.
+/// Timeout for one request. A request that times out has no decision.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// Pause between two requests on one connection.
+/// Delay between requests on one connection.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Longer pause for a slow change, which waits for a node that does not respond.
+/// Longer delay, used while a change is slow because it is waiting for an unresponsive node.
 const PAUSE_LONG: Duration = Duration::from_millis(120);
 /// Number of requests on a connection after which a change counts as slow.
 const SOON: usize = 25;
@@ -81,10 +81,10 @@ pub(crate) struct UnknownWrite {
     pub json: String,
 }
 
-/// Writes documents whose ids were not used by a write with unknown outcome.
+/// Writes documents, never reusing an ID after a write with an unknown outcome.
 struct Writer {
     caller: Caller,
-    /// Prefix of the ids.
+    /// Document ID prefix.
     prefix: String,
     lost: u64,
     written: u64,
@@ -116,7 +116,7 @@ pub(crate) struct Burst {
 }
 
 impl Requester {
-    /// Creates connections of `identity` to every node. They connect on their first request.
+    /// Creates connections to every node as `identity`. They connect on their first request.
     pub fn new(shared: &SharedState, identity: &Identity) -> Result<Self> {
         let mut lines = Vec::new();
         for (node, door) in shared.doors.iter().enumerate() {
@@ -210,8 +210,8 @@ fn decided(outcome: &Result<(), Status>) -> Option<bool> {
             outcome.as_ref().err().is_some_and(missing).then_some(true)
         }
         Decision::Allowed(_) => Some(true),
-        // A node closes a stream when any permission of its client is revoked. The stream can be opened again if the
-        // remaining permissions allow it.
+        // A node closes a stream when the client loses any permission. The stream can be opened again if the remaining
+        // permissions allow it.
         Decision::Denied(reason) | Decision::Unauthenticated(reason) if reason == CUT => None,
         Decision::Denied(_) | Decision::Unauthenticated(_) => Some(false),
         Decision::None(_) => None,
@@ -219,7 +219,7 @@ fn decided(outcome: &Result<(), Status>) -> Option<bool> {
 }
 
 impl Connection {
-    /// Returns the id and content of the next document to write.
+    /// Returns the ID and content of the next document to write.
     fn next(&mut self) -> (String, String) {
         match &mut self.sender {
             Sender::Writer(writer) => {
@@ -258,7 +258,7 @@ impl Connection {
         }
     }
 
-    /// Switches to a new document id, because the outcome of the last write is unknown.
+    /// Switches to a new document ID, because the outcome of the last write is unknown.
     fn retire(&mut self) {
         match &mut self.sender {
             Sender::Writer(writer) => writer.lost += 1,

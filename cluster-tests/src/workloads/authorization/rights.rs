@@ -52,7 +52,7 @@ impl Rights {
     }
 }
 
-/// A change request with its request id. Sending it again is a retry.
+/// A change request with its request ID. Sending it again is a retry.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
     Register(UploadCertificateRequest),
@@ -73,7 +73,7 @@ pub(crate) struct Subject<'a> {
 }
 
 impl Subject<'_> {
-    /// Returns a random change of the permissions `now`, and the resulting permissions.
+    /// Returns a random change to the permissions `now`, and the resulting permissions.
     pub fn change(&self, dice: &mut StdRng, now: Rights) -> (Change, Rights) {
         if self.makes_database {
             return self.change_of_database(dice, now);

@@ -1,4 +1,5 @@
-//! Tests with planted decisions: each violation is found, for every way and node, and nothing else is reported.
+//! Tests with planted decisions: each violation is found, for every request type and node, and nothing else is
+//! reported.
 
 use std::time::Duration;
 

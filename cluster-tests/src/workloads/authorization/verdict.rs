@@ -8,13 +8,13 @@ use crate::{
     history::{self, Mode},
 };
 
-/// Requests that start further away from an acknowledgement are not included in [`Report::denied`] and
+/// Requests that start further than this from an acknowledgement are not included in [`Report::denied`] and
 /// [`Report::allowed`].
 const FAR: Duration = Duration::from_secs(1);
 /// Maximum number of violations in the report.
 const VIOLATIONS_MAX: usize = 20;
 
-/// All permission changes by administrators, and all decisions on the requests of holders.
+/// All permission changes by administrators, and all decisions on the certificate holders' requests.
 #[derive(Debug)]
 pub struct Decisions {
     pub(super) told: Vec<CertificateHistory>,
@@ -23,7 +23,7 @@ pub struct Decisions {
     pub(super) nodes: usize,
 }
 
-/// The minimum coverage of a conclusive run.
+/// The minimum coverage required for a conclusive run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Gate {
     /// Minimum number of acknowledged changes that revoked a permission.
@@ -56,9 +56,9 @@ pub struct Report {
     pub visible_writes: u64,
     /// Requests that started within 100 ms of the acknowledgement of a revocation, by mode and node.
     pub near: BTreeMap<(String, usize), u64>,
-    /// Start of denied requests, relative to the acknowledgement of the revocation that denies them.
+    /// Start times of denied requests, relative to the acknowledgement of the revocation that denies them.
     pub denied: Option<Span>,
-    /// Start of allowed requests, relative to the acknowledgement of the next revocation. Always negative.
+    /// Start times of allowed requests, relative to the acknowledgement of the next revocation. Always negative.
     pub allowed: Option<Span>,
 }
 
@@ -77,9 +77,9 @@ pub enum Verdict {
     },
     /// The permission changes do not explain one or more decisions.
     Violated {
-        /// These decisions, at most [`VIOLATIONS_MAX`]. Allowed requests come first.
+        /// The unexplained decisions, at most [`VIOLATIONS_MAX`]. Allowed requests come first.
         violations: Vec<UnexplainedDecision>,
-        /// Reasons why the coverage is insufficient, if it is.
+        /// Reasons why the coverage is insufficient, if any.
         reasons: Vec<String>,
         /// Coverage and statistics.
         report: Report,
@@ -89,8 +89,8 @@ pub enum Verdict {
 /// A decision that the permission changes do not explain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnexplainedDecision {
-    /// Whether the request was allowed, which breaks a promise. Otherwise it was denied because a grant took effect
-    /// late.
+    /// True if the request was wrongly allowed, which breaks a promise. False if it was denied because a grant took
+    /// effect late.
     pub allowed: bool,
     /// Description.
     pub what: String,
@@ -151,7 +151,7 @@ impl Decisions {
         }
     }
 
-    /// Checks the decisions on requests that were sent in one way. Without `denials`, checks only allowed requests.
+    /// Checks the decisions for one request type. Without `denials`, checks only allowed requests.
     fn check(
         &self,
         told: &CertificateHistory,
@@ -235,8 +235,8 @@ fn versions(changes: &[RightsChange], way: Way) -> Vec<Version> {
     changes.iter().map(version).collect()
 }
 
-/// The revocation of a permission for requests that are sent in one way. `from` is the acknowledgement of the previous
-/// change, and `to` the invocation of the next one.
+/// The revocation of a permission for one request type. `from` is the acknowledgement of the previous change, and `to`
+/// the invocation of the next one.
 struct Revocation {
     from: Moment,
     invoked: Moment,

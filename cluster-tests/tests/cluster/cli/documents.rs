@@ -43,7 +43,7 @@ async fn operations(cluster: &mut Cluster, number: usize, block: &[String]) -> R
     anyhow::ensure!(made.code == 0, "{made:?}");
     let last = cluster.nodes.len() - 1;
     let folder = cluster.nodes[last].folder.clone();
-    // Delete the saved contexts of the previous reader.
+    // Delete the contexts saved by the previous reader.
     let contexts = folder.join("config");
     if contexts.exists() {
         fs::remove_dir_all(&contexts)?;
@@ -58,7 +58,7 @@ async fn operations(cluster: &mut Cluster, number: usize, block: &[String]) -> R
         problems.extend(reader.run(&folder, line).await?);
     }
     if !cluster.nodes[last].running() {
-        // The commands in the document have changed the master key of the node.
+        // The commands in the document have changed the node's master key.
         fs::rename(folder.join("new.key"), folder.join("master.key"))?;
         cluster.nodes[last].start()?;
         cluster.ready().await?;
@@ -87,7 +87,7 @@ const RECOVERY_KEY: &str = "export ROOKERY_RECOVERY_KEY_FILE=recovery.key";
 /// A user at a terminal, who remembers output that is shown only once and answers prompts.
 #[derive(Default)]
 struct Reader {
-    /// Secret of the second factor.
+    /// Second-factor secret.
     secret: String,
     codes: i64,
 }
@@ -123,7 +123,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns an unused code. The code of the next time step is already valid.
+    /// Returns an unused code. The code for the next time step is already valid.
     fn code(&mut self) -> Result<String> {
         self.codes += 1;
         authenticator::code(&self.secret, self.codes - 1)

@@ -1,4 +1,4 @@
-//! Tests of single cells and special cases, and the whole matrix as a golden file.
+//! Tests individual cells and special cases, and compares the whole matrix with a golden file.
 #![allow(clippy::unwrap_used, clippy::panic)]
 use std::collections::BTreeSet;
 
@@ -326,7 +326,7 @@ fn matrix_targets(action: Action) -> Vec<(String, Target)> {
     targets
 }
 
-/// Sets the clearance of the actor if the target is the actor's own certificate.
+/// Gives the target the actor's clearance if it is the actor's own certificate.
 fn of_actor(actor: Clearance, target: Target) -> Target {
     match target.is_self {
         true => Target {

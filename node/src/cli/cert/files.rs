@@ -1,4 +1,4 @@
-//! Files with keys and certificates for `rookery cert`: requests, PFX, passwords, and the export.
+//! Key and certificate files for `rookery cert`: signing requests, PFX files, passwords and exports.
 
 use std::{
     io::{BufRead as _, Read as _},
@@ -14,10 +14,10 @@ use crate::cli::{Failed, Result, Row, Session, contexts::Place, message};
 /// Maximum length of a password from standard input, in bytes.
 const PASSWORD_BYTES_MAX: u64 = 1_024;
 
-/// Options for the key of a generated certificate and for its PFX encryption.
+/// Key and PFX encryption options for a generated certificate.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct KeyArgs {
-    /// Issue the certificate for this signing request (PKCS#10 as PEM or DER; `-` for stdin)
+    /// Issue the certificate from this signing request (PKCS#10 as PEM or DER; `-` for stdin)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["pfx_compat", "password_file"])]
     csr: Option<PathBuf>,
     /// Encrypt the PFX with 3DES and SHA-1, for old Windows versions
@@ -26,7 +26,7 @@ pub(in crate::cli) struct KeyArgs {
 }
 
 impl KeyArgs {
-    /// Returns the certificate request; empty if a new key is wanted.
+    /// Returns the certificate signing request; empty if a new key should be generated.
     pub(in crate::cli) fn csr(&self) -> Result<Vec<u8>> {
         let csr = self.csr.as_deref().map(read_bounded).transpose()?;
         if csr.as_ref().is_some_and(|csr| csr.is_empty()) {
@@ -36,19 +36,19 @@ impl KeyArgs {
     }
 }
 
-/// The password of an uploaded PFX. It is never passed as an argument, which other local users could read.
+/// The password for an uploaded PFX. It is never passed as an argument, which other local users could read.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct PasswordArgs {
-    /// File containing the password of the PKCS#12 file
+    /// File containing the PKCS#12 password
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Read the password of the PKCS#12 file from the first line of standard input
+    /// Read the PKCS#12 password from the first line of standard input
     #[arg(long, conflicts_with = "password_file")]
     password_stdin: bool,
 }
 
 impl PasswordArgs {
-    /// Converts the error of a call that sent `file`. If the file needs a password, the message names the options for it.
+    /// Converts an error from uploading `file`. If the file needs a password, the message lists the password options.
     pub(in crate::cli) fn explain(&self, file: &Path, error: rookery_client::Error) -> Failed {
         let about_it = |failure: &rookery_client::Failure| {
             failure.violations.iter().any(|violation| violation.field == "password")
@@ -84,7 +84,7 @@ impl PasswordArgs {
     }
 }
 
-/// Reports the additional certificates of an upload, and which parts of the file were ignored.
+/// Reports the additional certificates in an upload, and which parts of the file were ignored.
 pub(in crate::cli) fn explain_upload(answer: &proto::UploadCertificateResponse) {
     explain_left_out(answer.private_key_dropped, answer.authorities_skipped);
     if let [_, others @ ..] = answer.thumbprints.as_slice()
@@ -108,13 +108,13 @@ pub(in crate::cli) fn explain_left_out(private_key_dropped: bool, authorities_sk
     }
 }
 
-/// Arguments of `rookery cert export-server`.
+/// Arguments for `rookery cert export-server`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ExportServer {
     /// Output file (must not exist): PEM if it ends in .pem or .crt, PKCS#12 otherwise
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// File containing a password for the PKCS#12 file (optional: it contains no secrets)
+    /// File containing a password for the PKCS#12 file (optional, as the export contains no secrets)
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 }

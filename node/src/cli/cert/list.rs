@@ -43,22 +43,22 @@ pub(in crate::cli) struct List {
     descending: bool,
 }
 
-/// State of a certificate
+/// Certificate state
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum StateArg {
-    /// Valid now
+    /// Currently valid
     Valid,
     /// Expires within 30 days
     Expiring,
     /// Expired
     Expired,
-    /// Not valid yet
+    /// Not yet valid
     NotYetValid,
     /// Disabled by an administrator
     Disabled,
 }
 
-/// Sort order of certificates
+/// Certificate sort order
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum SortArg {
     /// By name, case-insensitive

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::cli::{Result, Session};
 
-/// One file is one entry: the first certificate in it is the primary, the others are its secondaries.
+/// Each file becomes one entry: its first certificate is the primary, and the rest are secondaries.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Upload {
     /// PEM, DER or PKCS#12 file (.pfx, .p12) with one or more certificates; `-` for stdin

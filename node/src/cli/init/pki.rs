@@ -17,9 +17,9 @@ use crate::{
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// Certificates are backdated by a week, for machines whose clocks are behind.
 const BACKDATED_MS: i64 = 7 * DAY_MS;
-/// Validity of the CA and of the nodes' certificates.
+/// Validity period of the CA and node certificates.
 const NODE_LIFE_MS: i64 = 10 * 365 * DAY_MS;
-/// Validity of the first Cluster Admin's certificate.
+/// Validity period of the first Cluster Admin's certificate.
 const ADMIN_LIFE_MS: i64 = 5 * 365 * DAY_MS;
 
 /// A certificate and its private key.
@@ -81,8 +81,8 @@ pub(in crate::cli) fn client(name: &str, ca: &Made) -> Result<Made> {
     client.map(Made::from).map_err(failed)
 }
 
-/// Creates the certificate of a Cluster Admin if no CA is available: creates a CA, signs the certificate, and discards
-/// the CA's key.
+/// Creates a Cluster Admin certificate when no CA is available. It is signed by a temporary CA whose key is then
+/// discarded.
 pub(in crate::cli) fn administrator(name: &str) -> Result<Made> {
     client(name, &authority()?)
 }
@@ -106,23 +106,23 @@ pub(in crate::cli) fn certificate(path: &Path) -> Result<Vec<u8>> {
 pub(in crate::cli) struct Package {
     /// The zip file.
     pub(in crate::cli) zip: Zeroizing<Vec<u8>>,
-    /// The password of the PFX in it.
+    /// The password for the PFX file in the package.
     pub(in crate::cli) password: Secret,
 }
 
-/// Information about the cluster in a package.
+/// Cluster information to include in a package.
 pub(in crate::cli) struct About<'a> {
-    /// The CA that servers are verified with, in PEM.
+    /// The CA used to verify servers, in PEM format.
     pub(in crate::cli) ca_pem: &'a str,
     /// host:port of the client listeners.
     pub(in crate::cli) addresses: &'a [String],
-    /// Thumbprints of the nodes.
+    /// Node certificate thumbprints.
     pub(in crate::cli) nodes: &'a [Thumbprint],
-    /// The cluster's id.
+    /// The cluster ID.
     pub(in crate::cli) cluster_id: &'a str,
 }
 
-/// Creates a package with a client's certificate and key, and with a new password for the PFX.
+/// Creates a package with a client's certificate and key, generating a new PFX password.
 pub(in crate::cli) fn package(name: &str, made: &Made, about: &About<'_>) -> Result<Package> {
     let password = certificates::password().map_err(failed)?;
     let contents = PackageContents {

@@ -1,7 +1,7 @@
 //! Converts log messages to readable names and values: what a command requested, and what it changed.
 //!
 //! Field names come from the protobuf descriptors, so new commands and records need no code here. The type of a field
-//! decides how it is shown: numbers and text as they are, bytes only for thumbprints and ids, certificates as their
+//! decides how it is shown: numbers and text as they are, bytes only for thumbprints and IDs, certificates as their
 //! thumbprint, and everything else as its length.
 
 use std::{
@@ -48,14 +48,14 @@ const SHOWN_BYTES: &[&str] = &[
     "token_id",
 ];
 
-/// The content of a text field is not shown if its name contains one of these words.
+/// A text field is redacted if its name contains one of these words.
 const SECRET_WORDS: &[&str] = &["secret", "password", "passphrase", "recovery", "private"];
 
-/// The request of a command, as text.
+/// A text summary of what a command requests.
 pub(super) struct CommandSummary {
     /// Name of the command in the log format, such as `put_certificate`.
     pub kind: String,
-    /// The object of the command, such as `node 3`; empty if the command names none.
+    /// The command's target, such as `node 3`; empty if the command names none.
     pub target: String,
     /// The fields of the command.
     pub fields: Vec<AuditField>,
@@ -86,7 +86,7 @@ pub(super) fn asked(command: &ClusterCommand) -> CommandSummary {
     asked
 }
 
-/// Returns the object of a command, such as `node 3`. Uses the first of the fields below that is set.
+/// Returns a command's target, such as `node 3`. Uses the first of the fields below that is set.
 fn target(command: &DynamicMessage) -> String {
     const TELLING: &[(&str, &str)] = &[
         ("thumbprint", "certificate"),
@@ -123,7 +123,8 @@ fn target(command: &DynamicMessage) -> String {
     String::new()
 }
 
-/// Derives the object from the name of a message: `CreateDatabase` is about a database, `RevokeJoinToken` about a join token.
+/// Derives the target type from a message name: `CreateDatabase` is about a database, `RevokeJoinToken` about a join
+/// token.
 fn thing(message: &str) -> String {
     let mut words: Vec<String> = Vec::new();
     for c in message.chars() {
@@ -138,7 +139,7 @@ fn thing(message: &str) -> String {
     words.split_first().map_or_else(String::new, |(_, rest)| rest.join(" "))
 }
 
-/// Returns the changes of a command, and the number of changed records that are not listed.
+/// Returns the changes that a command made, and the number of changed records that are not listed.
 pub(super) fn of(
     changed: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     state: &Overlay<'_>,

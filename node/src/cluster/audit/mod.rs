@@ -1,11 +1,11 @@
-//! Writes the audit record of each command, in the same batch as the changes of the command.
+//! Writes the audit record for each command, in the same batch as the command's changes.
 //!
 //! 1. [`Witness::of`] records the author and the request, using the registry before the command.
 //! 2. The command runs on an overlay that tracks which records change.
 //! 3. [`Witness::applied`] compares the changed records field by field ([`changes`]); [`Witness::refused`] records the reason.
 //!
-//! Commands need no code of their own for this: all their changes to the state are in their audit record. Denials, and
-//! actions that are not commands, are written with separate commands ([`RecordDenials`], [`RecordAction`]).
+//! Commands need no audit code of their own: all their state changes are recorded automatically. Denials, and actions
+//! that are not commands, are written with separate commands ([`RecordDenials`], [`RecordAction`]).
 //!
 //! Old records are pruned up to a checkpoint, the anchor. The anchor stays, so the remaining chain starts after a
 //! record that a node has signed. Administrative records up to the anchor are kept longer, within separate limits, so
@@ -13,7 +13,7 @@
 //! administrative record before it, which links these records.
 //!
 //! **Invariant:** the text in audit records is part of the replicated state: the names of fields and records may change
-//! only with the version of `Command`.
+//! only with a new `Command` version.
 
 mod changes;
 mod read;
@@ -172,11 +172,11 @@ impl Witness {
     }
 }
 
-/// Returns the name of the operation for the audit record. This is the name of the permission, except for commands of
-/// nodes: they share one permission, so they get the name of the command.
+/// Returns the name of the operation for the audit record. This is the name of the permission, except for commands
+/// issued by nodes: these share one permission, so the command name is used instead.
 fn operation_name(command: &ClusterCommand, kind: &str) -> String {
     use cluster_command::Command as C;
-    // All other commands are named by their permission or their type.
+    // All other commands are named after their permission or their type.
     #[allow(clippy::wildcard_enum_match_arm)]
     match &command.command {
         Some(C::SetCertificateState(set)) if !set.disabled => {
@@ -190,8 +190,8 @@ fn operation_name(command: &ClusterCommand, kind: &str) -> String {
     if is_shared { kind.replace('_', "-") } else { named.name().to_owned() }
 }
 
-/// Sets the fields of an action that is not a command: its own name instead of `record-action`, and no fields of the
-/// log command.
+/// Fills in the record for an action that is not a command. Uses the action's name instead of `record-action`, and
+/// omits the log command's fields.
 fn of_action(record: &mut AuditRecord, action: &RecordAction) {
     record.operation = escaped(&action.operation);
     record.target = escaped(&action.target);
@@ -463,7 +463,8 @@ impl Applying<'_, '_> {
         }
     }
 
-    /// Returns the certificate of the member that signed the checkpoint, if it is also the author of this entry.
+    /// Returns the certificate of the member that signed the checkpoint, if that member is also the author of this
+    /// entry.
     fn signer(&self, signed: &AuditCheckpoint) -> Option<Vec<u8>> {
         let Author::Certificate(author) = self.entry.author else { return None };
         // Several nodes may share a certificate.

@@ -41,7 +41,7 @@ pub fn audit_hash(read: &dyn Read, space: Space, sequence: u64) -> Result<Option
     Ok(head.filter(|head| head.anchor_sequence == sequence).map(|head| head.anchor_hash))
 }
 
-/// Returns the checkpoint of a record.
+/// Returns the checkpoint for a record.
 ///
 /// # Errors
 /// [`Error::Storage`] and [`Error::Corrupt`].

@@ -1,4 +1,4 @@
-//! Tests the audit records of commands, and the verification of a store that was tampered with.
+//! Tests the audit records that commands produce, and that verification detects tampering.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stderr)]
 
 use std::{sync::Arc, time::Instant};
@@ -31,7 +31,7 @@ const ALL: Retention = Retention {
     older_bytes_max: u64::MAX,
 };
 
-/// A cluster of one node with in-memory records.
+/// A single-node cluster with in-memory records.
 struct Fixture {
     cluster: Cluster,
     memory: Memory,
@@ -581,8 +581,8 @@ fn an_old_administrative_record_cannot_be_changed_or_left_out() {
     check(&|it| edited(it, true), 3);
 }
 
-/// Writes as many mixed records as a day may produce, through `apply`. Then tampers with the store in every way that is
-/// possible without a key.
+/// Writes a day's worth of mixed records through `apply`. Then tampers with the store in every way that is possible
+/// without a key.
 #[test]
 fn a_day_of_records_verifies_and_a_tampered_store_does_not() {
     const RECORDS: u64 = 20_000;
@@ -725,7 +725,7 @@ fn replicas_write_the_same_chain() {
         node: one.node.clone(),
         root: one.root.clone(),
     };
-    // The chain depends on the request ids, so both replicas get the same ones.
+    // The chain depends on the request IDs, so both replicas get the same ones.
     other.memory = one.memory.clone();
     other.cluster = Cluster::load(&other.memory, space(0)).unwrap();
     other.index = one.index;

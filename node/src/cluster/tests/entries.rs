@@ -1,4 +1,4 @@
-//! Tests of entries with several certificates: part A24 of the specification, line by line.
+//! Tests for entries with several certificates: part A24 of the specification, line by line.
 
 use rookery_proto::log::v1::SetCertificateState;
 
@@ -285,7 +285,7 @@ fn an_administrator_whose_certificate_expires_within_a_day_does_not_count() {
         for command in [switch("root", true), clear("root", USER), delete("root")] {
             check("early", left, command, reason);
         }
-        // An administrator whose certificate is valid for longer may delete the one whose certificate expires soon.
+        // The administrator with the longer-lived certificate may delete the one whose certificate expires soon.
         check("root", left, delete("early"), None);
     }
 }

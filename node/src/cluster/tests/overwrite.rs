@@ -1,4 +1,4 @@
-//! Tests of uploads that overwrite existing entries: they follow the rules for edits of the target.
+//! Tests for uploads that overwrite existing entries: they follow the rules for editing the target.
 
 use super::{entries::*, *};
 
@@ -74,7 +74,7 @@ fn an_overwrite_replaces_the_entry_and_keeps_its_history() {
     // x is deleted, so its connections must be closed.
     assert!(registry.certificate(&thumb("x")).is_none());
     assert!(lost_rights(&before, &registry).contains(&thumb("x")));
-    // The primary of an entry stays the primary.
+    // The primary of an entry remains the primary.
     replica.no(Cert("op"), over(&["n4"], USER), "SECONDARY_CERTIFICATE", "thumbprint");
     replica.no(Cert("op"), over(&["n4", "carol"], USER), "SECONDARY_CERTIFICATE", "thumbprint");
 }

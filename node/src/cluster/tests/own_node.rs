@@ -1,4 +1,4 @@
-//! Tests of the commands that members propose about themselves.
+//! Tests for the commands that members propose about themselves.
 
 use rookery_proto::log::v1::RegisterSealingKey;
 

@@ -1,4 +1,4 @@
-//! Tests of what a purge deletes and what it keeps.
+//! Tests what a purge deletes and what it keeps.
 
 use rookery_proto::log::v1::{PurgeCertificates, PurgedCertificates};
 
@@ -107,7 +107,7 @@ fn a_purge_keeps_the_caller_members_and_the_last_administrators() {
     replica.ok(Cert("root"), upload(put_all(&["carol", "expired"], OPERATOR, &[])));
     assert_eq!(purged(&mut replica, Cert("carol"), 10), (vec![], false, 1));
     assert_eq!(purged(&mut replica, Cert("op"), 10), (vec!["expired"], false, 0));
-    // An expired certificate of a member.
+    // A member's expired certificate.
     let mut replica = Replica::empty();
     replica.ok(Node, form_command(form(&["n1", "expired"], &["root"])));
     assert_eq!(purged(&mut replica, Cert("root"), 10), (vec![], false, 1));

@@ -1,4 +1,4 @@
-//! Tests of the commands on second factors and the cluster secret.
+//! Tests for the second-factor and cluster secret commands.
 
 mod shared;
 
@@ -61,8 +61,8 @@ impl Replica {
         replica
     }
 
-    /// Like [`Self::with_pending`], but the second factor is confirmed at `NOW`, with a session of two hours that
-    /// requires a token.
+    /// Like [`Self::with_pending`], but the second factor is confirmed at `NOW`, with a two-hour session that requires
+    /// a token.
     fn with_session() -> Self {
         let mut replica = Self::with_pending();
         let confirm = OpenSession { confirms: true, ..replica.session("alice", step(NOW)) };
@@ -137,7 +137,7 @@ fn a_second_factor_becomes_active_with_its_first_code() {
     let expected = OpenedSession { expires_unix_ms: NOW + 2 * HOUR, recovery_codes_left: 10 };
     assert_eq!(opened, cluster_outcome::Outcome::OpenedSession(expected));
     replica.no(Cert("n1"), open(confirm), "ALREADY_EXISTS", "");
-    // The session is valid until its end, to the millisecond.
+    // The session is valid until it expires, to the millisecond.
     assert_eq!(replica.read_at(NOW + 2 * HOUR - 1), "");
     assert_eq!(replica.read_at(NOW + 2 * HOUR), "SECOND_FACTOR_REQUIRED");
     replica.no(Cert("alice"), enrol("alice", 1), "ALREADY_EXISTS", "");
@@ -205,7 +205,7 @@ fn five_wrong_codes_in_five_minutes_lock_it_for_five() {
         }
         other => panic!("{other:?}"),
     };
-    // Four wrong codes, and a fifth when the first one no longer counts.
+    // Four wrong codes, then a fifth after the first has aged out.
     for (minute, expected) in [(0, 4), (1, 3), (2, 2), (3, 1), (5, 1)] {
         assert_eq!(noted(&mut replica, NOW + minute * MINUTE), expected, "{minute}");
     }
@@ -395,7 +395,7 @@ fn only_members_vouch_for_codes_and_hold_the_secret() {
     }
 }
 
-/// Holders manage their own second factor. For others, the rules for edits apply.
+/// Holders manage their own second factor. For others, the edit rules apply.
 #[test]
 fn second_factors_of_others_follow_the_rules_about_edits() {
     for (by, whose, reason) in [

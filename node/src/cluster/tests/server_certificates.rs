@@ -1,4 +1,4 @@
-//! Tests of the commands that renew and replace the nodes' certificates.
+//! Tests for the commands that renew and replace the nodes' certificates.
 
 use rookery_proto::log::v1::{
     AbortCertificateReplacement, ActivateCertificateReplacement, RenewNodeCertificate,
@@ -82,7 +82,7 @@ fn a_replacement_advances_through_its_phases_as_nodes_report() {
     replica.ok(Cert("n1"), installed(1, 1));
     replica.no(Cert("n1"), installed(1, 2), "NOT_A_MEMBER", "node_id");
     replica.no(Cert("root"), installed(1, 2), "NOT_A_MEMBER", "");
-    replica.ok(Cert("n2"), installed(9, 2)); // A late report for another replacement.
+    replica.ok(Cert("n2"), installed(9, 2)); // A late report for a different replacement.
     assert_eq!(phase(&replica), Phase::Installing);
     replica.ok(Cert("n2"), report(1, 2, Report::Error("disk full".into())));
     assert_eq!(replica.registry().replacement().unwrap().nodes[1].error, "disk full");
@@ -90,8 +90,8 @@ fn a_replacement_advances_through_its_phases_as_nodes_report() {
     replica.ok(Cert("n3"), installed(1, 3));
     assert_eq!(phase(&replica), Phase::Swapping);
     replica.no(Cert("root"), abort(1), "REPLACEMENT_SWAPPING", "");
-    // A node may already propose commands with its new certificate. Both certificates are valid until the last node has
-    // swapped.
+    // A node may propose commands with its new certificate before the replacement finishes. Both certificates are valid
+    // until the last node has swapped.
     replica.ok(Cert("new1"), swapped(1, 1));
     replica.ok(Cert("new3"), swapped(1, 3));
     assert_eq!(known(&replica, 1), [thumb("new1"), thumb("n1")]);
@@ -216,7 +216,7 @@ fn invalid_replacements_are_refused_and_nodes_swap_when_due() {
 
 #[test]
 fn nodes_swap_only_once_the_new_certificates_are_valid() {
-    // The new certificate of node 2 becomes valid in 2080, the others are valid already.
+    // Node 2's new certificate becomes valid in 2080; the others are already valid.
     let begins = new_year(2080);
     for immediately in [false, true] {
         let mut replica = Replica::populated();
@@ -260,7 +260,7 @@ fn nodes_swap_without_all_confirmations_within_three_days_of_expiry() {
     assert_eq!(phase(&replica), Phase::Installing);
     replica.ok_at(Cert("n2"), last_days - 1, installed(1, 2));
     assert_eq!(phase(&replica), Phase::Installing, "node 3 has not confirmed");
-    // Only the time of the entry counts, not its author. A late activation of another replacement has no effect.
+    // Only the entry's timestamp matters, not its author. A late activation of a different replacement has no effect.
     replica.ok_at(Cert("n1"), last_days, activate(7));
     assert_eq!(phase(&replica), Phase::Installing);
     replica.ok_at(Cert("n2"), last_days, activate(1));
@@ -320,7 +320,7 @@ fn an_abort_removes_only_what_the_replacement_added() {
     let renew = RenewNodeCertificate { node_id: 1, certificate: der("new1") };
     replica.ok(Cert("n1"), cluster_command::Command::RenewNodeCertificate(renew));
     replica.ok(Cert("root"), begin(start(1, ["new1", "new1", "n3"])));
-    // Node 1 already presents its new certificate, before the nodes may swap.
+    // Node 1 presents its new certificate before the swap is allowed.
     replica.ok(Cert("new1"), installed(1, 1));
     replica.ok(Cert("root"), abort(1));
     assert_eq!(known(&replica, 1), [thumb("n1"), thumb("new1")]);

@@ -1,4 +1,4 @@
-//! Tests of the trust data: security policy, well-known admins, renewal, last uses, local administration.
+//! Tests for the trust data: security policy, well-known admins, renewal, last uses, local administration.
 
 use std::cell::RefCell;
 
@@ -71,7 +71,7 @@ fn note(notices: &[(&str, u32)]) -> Command {
     Command::NoteExpiry(NoteExpiry { notices: notices.iter().map(notice).collect() })
 }
 
-/// Certificates with one key and one issuer, which differ in their dates.
+/// Certificates with the same key and issuer but different validity periods.
 pub(super) struct Lineage {
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
     key: rcgen::KeyPair,
@@ -130,7 +130,7 @@ fn a_well_known_admin_is_valid_while_a_member_declares_it() {
     assert_eq!((declared[0].thumbprint, declared[0].in_force), (thumb("x"), true));
     assert_eq!(declared[0].nodes, [NodeId(1), NodeId(2)]);
 
-    // The admin keeps its rights as long as one node declares it.
+    // The admin keeps its permissions as long as one node declares it.
     let before = replica.registry();
     replica.ok(Cert("n1"), declare(1, &[]));
     replica.ok(Cert("x"), create("b", &[], 0));
@@ -215,7 +215,7 @@ fn any_registry_record_takes_precedence_over_a_declaration() {
 }
 
 /// Deleting the registration of a declared thumbprint would make its holder a Cluster Admin. Registering a declared
-/// thumbprint would revoke the rights of a Cluster Admin.
+/// thumbprint would revoke the permissions of a Cluster Admin.
 #[test]
 fn a_declared_thumbprint_is_neither_deleted_nor_taken_over() {
     let mut replica = Replica::populated();
@@ -299,7 +299,7 @@ fn renewal_is_off_until_the_policy_says_otherwise() {
     let new = line.until(2050);
     replica.no(Cert("n1"), renew(&new), "RENEWAL_REFUSED", "");
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
-    // Only the node whose handshake proved the key may propose a renewal.
+    // Only the node whose handshake verified possession of the key may propose a renewal.
     replica.no(Cert("root"), renew(&new), "NOT_A_MEMBER", "");
     replica.no(Node, renew(&new), "CLEARANCE_TOO_LOW", "");
     replica.ok(Cert("n1"), renew(&new));
@@ -332,10 +332,10 @@ fn renewal_requires_an_active_certificate_with_the_same_key_and_issuer() {
     replica.no(Cert("n1"), renew(&line.until(2025)), "RENEWAL_REFUSED", "");
     replica.no(Cert("n1"), renew(&line.between(2030, 2050)), "RENEWAL_REFUSED", "");
     replica.no(Cert("n1"), renew(b"nothing"), "INVALID_ARGUMENT", "der");
-    // Only the issuer's name is compared, not its key, because the holder's key is the proof.
+    // Only the issuer's name is compared, not its key, because possession of the private key authenticates the holder.
     replica.ok(Cert("n1"), renew(&line.until(2050)));
 
-    // An expired certificate has no rights to pass on.
+    // An expired certificate has no permissions to pass on.
     let old = Lineage::new("CA one");
     replica.ok(Cert("op"), put_der(&old.until(2024), USER, &[]));
     replica.no(Cert("n1"), renew(&old.until(2050)), "RENEWAL_REFUSED", "");
@@ -430,11 +430,11 @@ fn revoking_any_certificate_blocks_renewal_of_its_key() {
         replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
         let line = Lineage::new("CA");
         replica.ok(Cert("op"), entry(&[line.until(2040)], false));
-        replica.ok(Cert("op"), put_der(&line.until(2050), USER, &[])); // Another entry, the same key.
+        replica.ok(Cert("op"), put_der(&line.until(2050), USER, &[])); // Different entry, same key.
         replica.ok(Cert("op"), command);
         refused_for_good(&mut replica, &line, what);
     }
-    // An upload that includes it removes nothing.
+    // An upload that includes the secondary removes nothing.
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     let line = Lineage::new("CA");
@@ -512,7 +512,7 @@ fn the_five_latest_expiring_certificates_of_a_key_are_kept() {
     replica.no(Cert("n1"), renew(&line.until(2039)), "RENEWAL_REFUSED", "");
     let before = replica.registry();
     replica.ok(Cert("n1"), renew(&line.until(2046)));
-    // A certificate that an administrator registered stays, however early it expires.
+    // A certificate registered by an administrator is never evicted, even if it expires first.
     assert!(registered(&replica, 2040) && !registered(&replica, 2041));
     assert!((2042..=2046).all(|year| registered(&replica, year)));
     assert_eq!(lost_rights(&before, &replica.registry()), [Thumbprint::of(&line.until(2041))]);
@@ -556,15 +556,15 @@ fn recording_a_use_does_not_change_the_revision() {
     assert_eq!(registry.revision, before.revision, "etags stay");
     let alice = registry.last_use(&thumb("alice")).unwrap();
     assert_eq!((alice.at, alice.node), (Timestamp(NOW - 60_000), NodeId(2)));
-    // Times after that of the log entry are reduced to it. No use is stored for unregistered certificates.
+    // Later times are clamped to the log entry's timestamp. No use is stored for unregistered certificates.
     assert_eq!(registry.last_use(&thumb("root")).unwrap().at, Timestamp(NOW));
     assert_eq!(registry.last_use(&thumb("x")), None);
-    // An older use from another node is ignored, a later one is stored.
+    // An older use from another node is ignored; a newer one is stored.
     replica.ok(Cert("n1"), record(1, &[("alice", NOW - 120_000)]));
     assert_eq!(replica.registry().last_use(&thumb("alice")), Some(alice));
     replica.ok(Cert("n1"), record(1, &[("alice", NOW)]));
     assert_eq!(replica.registry().last_use(&thumb("alice")).unwrap().node, NodeId(1));
-    // A certificate that is registered again starts without a last use.
+    // A re-registered certificate starts with no recorded use.
     replica.ok(Cert("op"), delete("alice"));
     replica.ok(Cert("op"), put("alice", USER, &[]));
     assert_eq!(replica.registry().last_use(&thumb("alice")), None);

@@ -1,4 +1,4 @@
-//! Tests of command versions during an upgrade.
+//! Tests for command versions during an upgrade.
 
 use rookery_proto::log::v1::DeclareCommandVersion;
 

@@ -2,7 +2,8 @@
 //! if no administrator is left.
 //!
 //! The author is the node's own certificate, because the node received the command on its admin socket. The command can
-//! register and delete certificates with the rights of a Cluster Admin, but it cannot change certificates of members.
+//! register and delete certificates with the permissions of a Cluster Admin, but it cannot change members'
+//! certificates.
 
 use rookery_proto::log::v1::{OwnerCommand, OwnerDelete, Refusal, owner_command};
 
@@ -62,7 +63,7 @@ impl Command for OwnerCommand {
 }
 
 impl Applying<'_, '_> {
-    /// Deletes an entry. `force` lifts only the protection of the last Cluster Admin.
+    /// Deletes an entry. `force` only overrides the check that protects the last Cluster Admin.
     fn owner_delete(&mut self, author: &Registration, delete: &OwnerDelete) -> Outcome {
         let (named, target) = self.target(author, &delete.thumbprint)?;
         let guarded = target.is_last_cluster_admin && !delete.force;

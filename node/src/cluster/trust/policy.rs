@@ -1,4 +1,4 @@
-//! Commands: set the security policy, and declare the well-known admins of a node's configuration.
+//! Commands: set the security policy, and declare the well-known admins from a node's configuration.
 
 use rookery_proto::log::v1::{
     DeclareWellKnownAdmins, Refusal, SecurityPolicyRecord, SetSecurityPolicy, TrustRecord,
@@ -82,7 +82,7 @@ impl Command for DeclareWellKnownAdmins {
     }
 
     fn revokes(&self, _: &Registry) -> bool {
-        true // An admin that is missing from the new list loses its rights.
+        true // An admin missing from the new list loses its permissions.
     }
 
     /// Replaces the well-known admins that a member declares with those in its current configuration.

@@ -1,4 +1,4 @@
-//! Renewal of certificates with the same key and issuer, and the tombstones of revoked keys that prevent it.
+//! Renewal of certificates with the same key and issuer, and the tombstones for revoked keys that prevent it.
 //!
 //! ```text
 //! unknown certificate ─► policy? ─► dates? ─► tombstone? ─► sibling: same key, same issuer, valid ─► its clearance?
@@ -10,13 +10,13 @@
 //!
 //! The node that verified the key in a TLS handshake proposes the renewal, and the cluster's policy authorizes it. The
 //! new certificate becomes a secondary in the entry of the certificate that it renews (its sibling). It therefore
-//! shares the rights and the second factor of this entry, and is disabled and deleted with it. An entry keeps at most
-//! [`limits::RENEWALS_PER_KEY_MAX`] secondaries with the same key: those that expire last.
+//! shares the permissions and the second factor of this entry, and is disabled and deleted with it. An entry keeps at
+//! most [`limits::RENEWALS_PER_KEY_MAX`] secondaries with the same key: those that expire last.
 //!
-//! A renewal never changes other entries. Uploading a certificate with another holder's public key only has the effect
-//! that renewals with this key are refused.
+//! A renewal never changes other entries. Uploading a certificate with another holder's public key can do no more than
+//! block renewals with that key.
 //!
-//! **Invariant:** after a certificate was deleted or disabled, no certificate with its key is accepted again unless an
+//! **Invariant:** after a certificate is deleted or disabled, no certificate with its key is accepted again unless an
 //! administrator registers it. Exception: deleting an expired certificate that already has a successor does not block
 //! its key. This also applies to node certificates: a node cannot join with a revoked certificate, even if it has a
 //! join token.
@@ -46,7 +46,7 @@ use crate::{
 pub struct Renewable {
     /// The new certificate.
     pub parsed: Parsed,
-    /// The registered certificate whose rights it gets.
+    /// The registered certificate whose permissions the new one inherits.
     pub sibling: Arc<Certificate>,
     /// Digest of the public key, which both certificates share.
     pub key: KeyDigest,
@@ -58,8 +58,8 @@ fn refused(why: &str) -> Refusal {
     refusal("RENEWAL_REFUSED", why)
 }
 
-/// Checks whether an unregistered certificate may be registered as the renewal of a registered one, by the policy of
-/// this registry.
+/// Checks whether an unregistered certificate may be registered as the renewal of a registered one, under this
+/// registry's policy.
 ///
 /// # Errors
 /// `RENEWAL_REFUSED` with the first rule that forbids the renewal; `INVALID_ARGUMENT` or `LIMIT_EXCEEDED` for an
@@ -241,7 +241,7 @@ impl Applying<'_, '_> {
     }
 
     /// Treats secondaries that are missing from the new record as deleted: stores tombstones for their keys and deletes
-    /// their last uses.
+    /// their last-use records.
     pub(in crate::cluster) fn bury_left_out(
         &mut self,
         primary: &Thumbprint,

@@ -1,5 +1,5 @@
-//! Commands with which nodes report the last use of certificates, and the expiry notices that were sent. They do not
-//! change the registry's revision.
+//! Commands that nodes use to report certificate usage and sent expiry notices. They do not change the registry's
+//! revision.
 
 use rookery_proto::log::v1::{NoteExpiry, RecordUse, Refusal, UseRecord};
 
@@ -15,7 +15,7 @@ use crate::{
     names::{Thumbprint, Timestamp},
 };
 
-/// Remaining days at which an expiry notice is sent; 0 is for expired certificates.
+/// Expiry notice thresholds, in days before expiry; 0 is for expired certificates.
 pub const THRESHOLDS: [u32; 4] = [30, 14, 3, 0];
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -51,8 +51,8 @@ impl Command for RecordUse {
         Trace::None
     }
 
-    /// Stores the latest use of each certificate. A node's clock may be ahead, so times after that of the log entry are
-    /// reduced to it.
+    /// Stores the latest use of each certificate. A node's clock may be ahead, so later times are clamped to the log
+    /// entry's timestamp.
     fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
         let author = &*state.actor()?;
         let node = own_node(author, self.node_id)?;
@@ -122,7 +122,7 @@ impl Applying<'_, '_> {
         self.registry.trust.set_use(&record)
     }
 
-    /// Deletes the last use, so that a certificate that is registered again starts without a history.
+    /// Deletes the last-use record, so that a re-registered certificate starts without a history.
     pub(in crate::cluster) fn forget_use(&mut self, thumbprint: &Thumbprint) -> Result<(), Error> {
         if self.registry.trust.uses.remove(thumbprint).is_some() {
             records::delete::<UseRecord>(self.overlay, thumbprint.as_bytes())?;

@@ -1,5 +1,5 @@
-//! Writes denied calls to the audit log. Denials are first collected in memory, where equal ones are counted together.
-//! The number of records is limited.
+//! Writes denied calls to the audit log. Denials are first collected in memory, where duplicates are merged and
+//! counted. The number of records is limited.
 //!
 //! ```text
 //! denied call ── note ──► table of its actor: what, why ─► count, first, last ──(each second)──► RecordDenials in the log
@@ -8,14 +8,14 @@
 //! ```
 //!
 //! A denied call never waits for the log. While there is no leader, the tables store denials up to their limits, and
-//! only count the others.
+//! only count the rest.
 //!
 //! Each registered caller has its own table and budget, so no caller can hide the denials of others. All registered
-//! callers also share a second budget, which bounds the log. One record per actor and hour is always written, even if
-//! the budgets are used up. Callers without a registration share one table and one budget. The process log gets one
-//! line per record.
+//! callers also share a second budget, which bounds the log. One record per actor per hour is always written, even if
+//! the budgets are used up. Unregistered callers share one table and one budget. The process log gets one line per
+//! record.
 //!
-//! A crash loses the denials of the last second. A graceful shutdown writes them to the audit log first.
+//! A crash loses the last second of denials. A graceful shutdown writes them to the audit log first.
 
 use std::{
     collections::BTreeMap,
@@ -37,17 +37,17 @@ use crate::{
     names::{RequestId, Thumbprint, Timestamp},
 };
 
-/// Longest wait for a batch to be applied. After this timeout, the batch is retried with the same request id.
+/// Timeout for applying a batch. If it expires, the batch is retried with the same request ID.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A denied call. Equal denials are counted together.
+/// A denied call. Identical denials are merged and counted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Denial {
     /// Stable name of the operation.
     pub operation: String,
     /// Stable reason code.
     pub reason: String,
-    /// Id of the rule; empty if no rule applies.
+    /// ID of the rule; empty if no rule applies.
     pub rule: String,
     /// The presented certificate.
     pub actor: Option<Thumbprint>,
@@ -59,7 +59,7 @@ pub struct Denial {
     pub details: String,
 }
 
-/// The denials of this node that are not in the log yet.
+/// Denials on this node that have not been written to the log yet.
 #[derive(Default)]
 pub(in crate::consensus) struct Denials {
     table: Mutex<Table>,
@@ -67,7 +67,7 @@ pub(in crate::consensus) struct Denials {
 
 struct Table {
     registered: BTreeMap<Thumbprint, Actor>,
-    /// The budget for the records of all registered callers.
+    /// The audit record budget shared by all registered callers.
     shared: Budget,
     /// Denials of registered callers that did not fit into `registered`.
     overflow: Option<Counted>,
@@ -120,7 +120,7 @@ impl Actor {
     }
 }
 
-/// Different denials, each with its count.
+/// Distinct denials, each with its count.
 struct Noted {
     most: usize,
     denials: BTreeMap<Denial, Counted>,
@@ -165,7 +165,7 @@ impl Denials {
         }
     }
 
-    /// Removes and returns the denials that may be written now, at most as many as fit into one log entry.
+    /// Removes and returns the denials that may be written now, up to the limit for one log entry.
     fn take(&self, now: Duration) -> Vec<log::Denial> {
         let mut table = self.table.lock();
         let mut taken = table.take_registered(now, limits::DENIALS_PER_ENTRY_MAX / 2);
@@ -250,7 +250,7 @@ impl Noted {
         counted.map(|counted| counted.first).min()
     }
 
-    /// Removes and returns the oldest denial. This can also be the count of the denials that are not itemised.
+    /// Removes and returns the oldest denial, which may be the summary of those that were not itemised.
     fn take_oldest(&mut self, actor: Option<Thumbprint>) -> Option<log::Denial> {
         let oldest = self.denials.iter().min_by_key(|(_, counted)| counted.first);
         let oldest = oldest.map(|(denial, counted)| (denial.clone(), *counted));
@@ -270,7 +270,7 @@ fn count(counter: &mut Option<Counted>, at: Timestamp) {
     counter.get_or_insert(Counted { count: 0, ..Counted::once(at) }).add(at);
 }
 
-/// Returns the denial that represents those that were only counted.
+/// Returns the placeholder for denials that were counted but not itemised.
 fn not_itemised(actor: Option<Thumbprint>) -> Denial {
     Denial {
         operation: "various".to_owned(),
@@ -282,7 +282,7 @@ fn not_itemised(actor: Option<Thumbprint>) -> Denial {
 }
 
 fn message(denial: Denial, counted: Counted) -> log::Denial {
-    // Database names belong to the cluster: they go into the audit log, but not into the process log.
+    // Database names are cluster data, so they appear in the audit log but not in the process log.
     tracing::info!(
         operation = denial.operation,
         reason = denial.reason,
@@ -306,7 +306,7 @@ fn message(denial: Denial, counted: Counted) -> log::Denial {
     }
 }
 
-/// Truncates a text for the log. `apply` escapes the text and truncates it to its own limit.
+/// Truncates a string for the log. `apply` escapes the string and truncates it to its own limit.
 fn cut(mut text: String) -> String {
     let most = text.floor_char_boundary(4 * limits::AUDIT_TEXT_CHARS_MAX);
     text.truncate(most);
@@ -350,7 +350,7 @@ impl Consensus {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         match self.propose_as_member_under(batch.id, command, deadline).await {
             Ok(_) => None,
-            // The batch waits for disk space. In the meantime, new denials are collected.
+            // Keep the batch until disk space is available. New denials are still collected in the meantime.
             Err(Error::Refused(refusal)) if refusal.reason == DISK_FULL => Some(batch),
             Err(error) if is_of_removed_node(&error) => {
                 tracing::info!(
@@ -370,7 +370,8 @@ impl Consensus {
         }
     }
 
-    /// Writes the recorded denials at a graceful shutdown, if the log accepts them within [`limits::DENIALS_INTERVAL`].
+    /// Writes the recorded denials during graceful shutdown, if the log accepts them within
+    /// [`limits::DENIALS_INTERVAL`].
     pub(in crate::consensus) async fn write_last_denials(&self) {
         if *self.state.borrow() == State::Member {
             let written = self.write_noted(None);
@@ -393,7 +394,7 @@ struct UnderWay {
     denials: Vec<log::Denial>,
 }
 
-/// Truncates the texts that come from the caller, before the denial is stored in memory.
+/// Truncates caller-supplied strings before the denial is stored in memory.
 fn cut_early(denial: Denial) -> Denial {
     Denial { database: cut(denial.database), details: cut(denial.details), ..denial }
 }
@@ -463,8 +464,8 @@ mod tests {
         Denial { actor: Some(actor), database: number.to_string(), ..Denial::default() }
     }
 
-    /// Denies 50 different operations a second to each of `attackers`, and one to `victim` in the middle. Returns the
-    /// records.
+    /// Simulates 50 distinct denials per second for each of `attackers`, plus one for `victim` partway through. Returns
+    /// the resulting records.
     fn flood(attackers: &[Option<Thumbprint>], victim: Thumbprint) -> Vec<log::Denial> {
         let denials = Denials::default();
         let mut records = Vec::new();

@@ -1,21 +1,21 @@
-//! The cluster's time, which determines the expiry of certificates and tokens, and the timestamps of log entries. It is
-//! the wall clock of the cluster leader, clamped to the median of the members' clocks, and never earlier than the last
-//! checkpoint of the audit log.
+//! The cluster time, which determines the expiry of certificates and tokens, and the timestamps of log entries. It is
+//! the cluster leader's wall clock, clamped to the median of the members' clocks, and never earlier than the last audit
+//! log checkpoint.
 //!
-//! One clock may be wrong by years, and the leader's clock is no better than the others. Members send the time of their
-//! clock with every freshness request, so the leader knows all clocks. It limits its own clock to the range between the
-//! two middle clocks (with an odd number these are the same, the median). If a majority of the clocks is correct, the
+//! One clock may be wrong by years, and the leader's clock is no better than the others. Members send a clock reading
+//! with every freshness request, so the leader knows all clocks. It clamps its own clock to the range between the two
+//! middle clocks (with an odd number of clocks, both are the median). If a majority of the clocks is correct, the
 //! result always lies within the range of the correct ones (compare fault-tolerant midpoints: Lundelius Welch and Lynch
 //! 1988).
 //!
-//! After a restart of all nodes, the leader knows only its own clock, which may be wrong. It announces a time once it
-//! knows enough clocks to outvote a single wrong one, or once two clocks agree. It waits at most
-//! [`limits::CLOCKS_WAITED_FOR`], and then announces a time in any case. A time that is not confirmed by other clocks
-//! is never used for anything permanent: not for a checkpoint, and not as the minimum of later timestamps.
+//! After a full cluster restart, the leader knows only its own clock, which may be wrong. It announces a time once it
+//! has enough readings to outvote a single wrong one, or once two clocks agree. It waits at most
+//! [`limits::CLOCKS_WAITED_FOR`], and then announces a time regardless. A time that is not confirmed by other clocks is
+//! never used for anything permanent: not for a checkpoint, and not as a lower bound for later timestamps.
 //!
-//! If all clocks were set back, for example because their batteries were empty, expired certificates would be accepted
-//! again. Therefore the time is never earlier than the last checkpoint of the audit log, whose time every node has
-//! applied (`authorization.log_time_floor`).
+//! If all clocks were set back, for example because their batteries died, expired certificates would be accepted again.
+//! Therefore the time is never earlier than the last audit log checkpoint, whose time every node has applied
+//! (`authorization.log_time_floor`).
 
 use std::{
     collections::BTreeMap,
@@ -30,14 +30,14 @@ use crate::{
     names::{NodeId, Timestamp},
 };
 
-/// The clocks of other members, as the leader knows them.
+/// The leader's view of the other members' clocks.
 #[derive(Debug)]
 pub(in crate::consensus) struct ClusterTime {
     heard: Mutex<BTreeMap<NodeId, Heard>>,
-    /// The time of the last leader that this node followed.
+    /// The time announced by the last leader that this node followed.
     followed: Mutex<Option<Heard>>,
     floor: AtomicI64,
-    /// Whether this node leads and its time is agreed ([`Moment::agreed`]).
+    /// Whether this node is the leader and its time is agreed ([`Moment::agreed`]).
     in_force: AtomicBool,
     telling: Mutex<Telling>,
 }
@@ -54,11 +54,11 @@ pub(in crate::consensus) struct Moment {
 /// Whether this node, as leader, announces the time.
 #[derive(Debug, Clone, Copy)]
 enum Telling {
-    /// This node does not lead, or no node has requested the time yet.
+    /// This node is not the leader, or no node has requested the time yet.
     No,
     /// The leader has been waiting for more clocks since this moment on its boot clock.
     Waits(Duration),
-    /// The leader announces the time as long as it leads.
+    /// The leader announces the time as long as it is the leader.
     Yes,
 }
 
@@ -88,7 +88,7 @@ impl Heard {
         Self { ahead: wall.0.saturating_sub(millis(boot)), at: boot }
     }
 
-    /// Returns what the member's clock shows now.
+    /// Estimates the member's current clock reading.
     fn at(&self, boot: Duration) -> i64 {
         self.ahead.saturating_add(millis(boot))
     }
@@ -108,8 +108,8 @@ impl ClusterTime {
         self.heard.lock().insert(node, Heard::now(wall, boot));
     }
 
-    /// Records the time that a leader announced, while this node follows it. If this node becomes the next leader, it
-    /// does not know the other clocks at first. Therefore the time of the previous leader counts as two clocks for
+    /// Records the time announced by the leader while this node is a follower. If this node becomes the next leader, it
+    /// has no other clock readings at first. Therefore the previous leader's time counts as two clocks for
     /// [`limits::CLOCK_HEARD_FOR`].
     pub(in crate::consensus) fn follow(&self, time: Timestamp, boot: Duration) {
         *self.followed.lock() = Some(Heard::now(time, boot));
@@ -121,7 +121,7 @@ impl ClusterTime {
         self.floor.fetch_max(seen.0, Ordering::Relaxed);
     }
 
-    /// Records the source of the time that this node uses from now on: true if this node leads and its time is agreed.
+    /// Records whether the time that this node now uses is an agreed time that it computed as leader.
     pub(in crate::consensus) fn goes_by(&self, agreed_as_leader: bool) {
         self.in_force.store(agreed_as_leader, Ordering::Relaxed);
     }
@@ -146,7 +146,7 @@ impl ClusterTime {
         matches!(*telling, Telling::Yes)
     }
 
-    /// Returns the time of a cluster with `members` nodes. `own` is the wall clock of this node.
+    /// Computes the time for a cluster of `members` nodes. `own` is this node's wall clock.
     pub(in crate::consensus) fn now(
         &self,
         own: Timestamp,
@@ -197,7 +197,7 @@ mod tests {
         check(-YEAR, &[3, 5], 3);
         check(4, &[-YEAR, 5], 4);
         check(4, &[YEAR, 5], 5);
-        check(0, &[YEAR], 0); // With two clocks it is unknown which one is right.
+        check(0, &[YEAR], 0); // With two clocks, either one could be right.
         check(-YEAR, &[0], -YEAR);
         check(-YEAR, &[YEAR, 1, 2, 3], 2); // The median of five.
         check(7, &[-YEAR, 1, YEAR], 7); // Between the middle two of four: 1 and 7.
@@ -237,16 +237,17 @@ mod tests {
         );
         time.hear(NodeId(3), Timestamp(RIGHT), boot);
         assert_eq!(look(ms(400), 3), (true, true, true));
-        // A leader that has announced a time continues, even if it stops receiving other clock readings.
+        // Once a leader has announced a time, it keeps doing so even if clock readings stop arriving.
         let alone = limits::CLOCK_HEARD_FOR + ms(1);
         assert_eq!(look(alone, 3), (false, false, true));
-        // If the third clock never comes, the wait ends, but still nothing permanent is derived from the time.
+        // If the third reading never arrives, the wait times out, but the time is still not used for anything
+        // permanent.
         time.follow(Timestamp(RIGHT), Duration::ZERO);
         time.hear(NodeId(2), Timestamp(RIGHT), boot + alone);
         assert_eq!(look(alone, 3), (false, false, false));
         let tired = alone + limits::CLOCKS_WAITED_FOR;
         assert_eq!(look(tired, 3), (false, false, true));
-        // Two clocks are enough if they agree. A cluster of one node needs only its own.
+        // Two clocks are enough if they agree. A single-node cluster needs only its own.
         time.hear(NodeId(2), Timestamp(wrong.0 + 1), boot + tired);
         assert_eq!(look(tired, 3), (false, true, true));
         let alone = ClusterTime::default();

@@ -1,4 +1,4 @@
-//! Keeps the registry of this node fresh.
+//! Keeps this node's registry fresh.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl Consensus {
-    /// Keeps the registry fresh: sends a request to the leader three times per lease, and immediately when a call
-    /// waits.
+    /// Keeps the registry fresh: sends a request to the leader three times per lease, and immediately when a call is
+    /// waiting.
     pub(in crate::consensus) async fn keep_fresh(&self) {
         let pause = (self.lease() / 3).max(Duration::from_millis(10));
         loop {
@@ -48,7 +48,7 @@ impl Consensus {
                     .unwrap_or(u32::MAX),
             });
             let answer = self.ask_peer(leader, body, limits::PEER_ANSWER_TIMEOUT).await;
-            // A timeout or a broken connection does not count as an answer. An error from the leader does, for example
+            // A timeout or a broken connection does not count as a response. An error from the leader does, for example
             // while the leader waits for more clocks.
             if !matches!(answer, Err(Error::Timeout | Error::NoLeader)) {
                 self.freshness.answered(t0, self.lease());
@@ -62,8 +62,7 @@ impl Consensus {
             let lease = self.freshness.agreed_lease(self.lease(), promised);
             let time = crate::names::Timestamp(answer.leader_unix_ms);
             self.cluster_time.follow(time, self.clock.boot());
-            // Only the leader itself knows whether its time is agreed. On all other nodes, the time counts as not
-            // agreed.
+            // Only the leader itself knows whether its time is agreed. All other nodes treat it as unconfirmed.
             (answer.commit_index, Moment { time, agreed: false }, lease)
         };
         let heard = self.clock.boot();
@@ -80,8 +79,8 @@ impl Consensus {
     /// `freshness`).
     pub(in crate::consensus) fn note_leadership(&self, id: GroupId) {
         let Some(group) = self.groups.find(id) else { return };
-        // Role and term must come from the same metrics. Otherwise the term could be that of an election which is not
-        // won yet, and the wait of step 6 would start too early.
+        // Role and term must come from the same metrics snapshot. Otherwise the term could belong to an election that
+        // has not been won yet, and the wait in step 6 would start too early.
         let leads_in = {
             let metrics = group.raft.metrics();
             let metrics = metrics.borrow_watched();

@@ -1,6 +1,6 @@
 //! The applied state of a group and its position: the part of a state machine that other modules may read.
 //!
-//! A state is stored in one generation of its group's space in `Table::State`. One record in `Table::Node` under the
+//! A state is stored in one generation of its group's keyspace in `Table::State`. One record in `Table::Node` under the
 //! group contains the current generation, the last applied position, the membership and the state hash. It is written
 //! in the batch that changes the state, and is not part of the hashed state. The keys:
 //!
@@ -48,7 +48,7 @@ pub struct AppliedState {
     pub hash: StateHash,
 }
 
-/// The content of the record `applied`, without the generation.
+/// The contents of the `applied` record, without the generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::consensus) struct Applied {
     pub(in crate::consensus) log_id: Option<LogId>,
@@ -93,11 +93,11 @@ impl Applied {
     }
 }
 
-/// The state of one group, for its state machine and all other readers.
+/// One group's state, shared by its state machine and all other readers.
 pub struct GroupState {
     store: Arc<dyn Store>,
     group: GroupId,
-    /// The current generation. Only the installation of a snapshot locks it for writing.
+    /// The current generation. Write-locked only while a snapshot is being installed.
     generation: RwLock<u32>,
     applied: watch::Sender<AppliedState>,
     staging: Mutex<Slot>,
@@ -112,8 +112,8 @@ struct Slot {
 }
 
 impl GroupState {
-    /// Opens the state of a group, and deletes the remains of an interrupted snapshot. The group must already have its
-    /// data key.
+    /// Opens the state of a group, and deletes any data left by an interrupted snapshot. The group must already have
+    /// its data key.
     ///
     /// # Errors
     /// Storage errors, or a malformed record.
@@ -136,21 +136,22 @@ impl GroupState {
         Ok(Arc::new(state))
     }
 
-    /// Returns the id of the group.
+    /// Returns the group ID.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.group
     }
 
-    /// Returns the current storage space of the state. A snapshot can change it, so reads use [`GroupState::read`].
+    /// Returns the state's current keyspace. Installing a snapshot changes it, so reads use [`GroupState::read`].
     #[must_use]
     pub fn space(&self) -> Space {
         self.space_of(*self.generation.read())
     }
 
-    /// Reads the state while no snapshot can replace it. For short reads only, because a snapshot has to wait.
+    /// Reads the state under a lock that blocks snapshot installation. Use it only for short reads.
     ///
-    /// `read` must not use this `GroupState` again: a snapshot that starts to wait in between would cause a deadlock.
+    /// `read` must not use this `GroupState` again: a snapshot that starts waiting for the lock in between would cause
+    /// a deadlock.
     pub fn read<T>(&self, read: impl FnOnce(&dyn Read, Space) -> T) -> T {
         let generation = self.generation.read();
         read(&*self.store, self.space_of(*generation))
@@ -163,7 +164,7 @@ impl GroupState {
         (self.store.view(), self.space_of(*generation))
     }
 
-    /// Returns a view of the state with the storage space and the record that belong to it.
+    /// Returns a view of the state, along with its keyspace and `applied` record.
     pub(in crate::consensus) fn view_with_record(
         &self,
     ) -> Result<(Arc<dyn Read>, Space, Applied), MachineError> {
@@ -179,7 +180,7 @@ impl GroupState {
         (applied.index, applied.hash)
     }
 
-    /// Does the same as [`GroupState::applied`], and includes the log position.
+    /// Like [`GroupState::applied`], but also includes the log position.
     #[must_use]
     pub fn progress(&self) -> AppliedState {
         *self.applied.borrow()
@@ -199,7 +200,7 @@ impl GroupState {
         read_record(&*self.store, self.group).map(|(_, applied)| applied)
     }
 
-    /// Writes the changes of some entries together with the new position.
+    /// Writes the changes from a run of entries, together with the new position.
     ///
     /// The write does not need a sync: see `state_machine`.
     pub(in crate::consensus) fn advance(
@@ -222,7 +223,7 @@ impl GroupState {
 
     // ---- snapshots that are being received ----
 
-    /// Begins a new generation for a snapshot. If another snapshot is being received, discards it.
+    /// Starts a new generation for a snapshot, discarding any other snapshot that is being received.
     pub(in crate::consensus) fn stage(self: &Arc<Self>) -> Result<Staging, snapshot::Error> {
         let mut slot = self.staging.lock();
         let generation = slot
@@ -297,8 +298,8 @@ impl GroupState {
     }
 }
 
-/// Runs work that may wait for an fsync of the log, without blocking the other tasks on the runtime's thread. A stalled
-/// disk must not block authorization, readiness checks and other answers on the whole node.
+/// Runs work that may wait for a log fsync, without blocking the other tasks on the runtime's thread. A stalled disk
+/// must not block authorization, readiness checks and other requests across the node.
 fn where_it_may_block<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -1,22 +1,21 @@
-//! Writes the logs of all groups: one thread, one write and one fsync for all jobs that wait at that moment (group
-//! commit).
+//! Writes the logs of all groups: one thread, one write and one fsync for all currently queued jobs (group commit).
 //!
 //! ```text
 //! group 0  append, vote ─┐
-//! group 7  append ───────┼─> bounded queue ─> committer ─> one batch, synced ─> sentinel ─> answers, in order
+//! group 7  append ───────┼─> bounded queue ─> committer ─> one batch, synced ─> sentinel ─> responses, in order
 //! group 9  purge ────────┘
 //! ```
 //!
-//! 1. The committer takes the first job and all others that already wait, up to a limit. It never waits for a timer: a
+//! 1. The committer takes the first job and any others already queued, up to a limit. It never waits for a timer: a
 //!    single append is written immediately, and appends that arrive during an fsync share the next one.
 //! 2. Before a log is truncated, the sentinel records its new length durably.
 //! 3. All changes go into one batch, which is synced if any job requires it. A truncation begins a new batch.
 //! 4. The sentinel records the new end of each log.
-//! 5. The jobs are acknowledged in their order. If there are several appends to one log, the acknowledgement of the
-//!    last one covers all of them.
+//! 5. The jobs are acknowledged in order. If there are several appends to one log, the acknowledgement of the last one
+//!    covers all of them.
 //!
-//! The first error is final: nothing is written after it, every waiting or later job fails, and the node stops. A retry
-//! would not be safe, because an fsync that succeeds after a failed one does not prove that the data is on the disk.
+//! The first error is fatal: nothing is written after it, every waiting or later job fails, and the node stops. A retry
+//! would not be safe, because an fsync that succeeds after a failed one does not prove that the data is on disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -70,7 +69,7 @@ impl Watermarks for Arc<Sentinel> {
 /// The effect of a job on the length of its log.
 #[derive(Debug)]
 pub(in crate::consensus) enum Mark {
-    /// The job has no effect that the sentinel must record.
+    /// The sentinel does not need to record anything for this job.
     None,
     /// The end of the log does not change. Once the job is synced, the log has this vote.
     Voted(SentinelGroup),
@@ -89,13 +88,13 @@ pub(in crate::consensus) struct Job {
     pub(in crate::consensus) mark: Mark,
     /// Called from the committer's thread once the changes are as durable as requested, or have failed.
     pub(in crate::consensus) done: Done,
-    /// Skips `done` if a later append to the same log succeeds in the same write. openraft accepts the last position
-    /// for all earlier ones, and a second notification within a microsecond delays both by a millisecond.
+    /// Skips `done` if a later append to the same log succeeds in the same write. openraft treats the last position as
+    /// covering all earlier ones, and a second notification within a microsecond delays both by a millisecond.
     pub(in crate::consensus) implied_by_later: bool,
 }
 
 impl Job {
-    /// Returns the group to whose log the job appends.
+    /// Returns the group whose log the job appends to.
     fn appends_to(&self) -> Option<u64> {
         match &self.mark {
             Mark::Appended(end) => Some(end.group),
@@ -110,7 +109,7 @@ struct Queued {
     room: OwnedSemaphorePermit,
 }
 
-/// The only writer of logs on this node. Its thread ends when the last handle is dropped.
+/// The only log writer on this node. Its thread exits when the last handle is dropped.
 pub struct Committer {
     queue: Option<mpsc::Sender<Queued>>,
     /// Free space in the queue, in KiB.
@@ -169,7 +168,7 @@ impl Committer {
         *self.writing.lock()
     }
 
-    /// Returns the number of jobs that wait to be written, for metrics.
+    /// Returns the number of queued jobs, for metrics.
     #[must_use]
     pub fn queued(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.max_capacity() - queue.capacity())
@@ -209,11 +208,11 @@ impl Committer {
 impl Drop for Committer {
     fn drop(&mut self) {
         self.queue = None;
-        // The committer's own thread may drop the last handle, together with a log. It cannot wait for itself.
+        // The committer's own thread may drop the last handle, together with a log. A thread cannot join itself.
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
-            // The alarm has already reported a panic of the thread.
+            // If the thread panicked, the alarm has already reported it.
             let _ = thread.join();
         }
     }
@@ -274,7 +273,7 @@ impl Writer {
 
     fn commit(&mut self, mut jobs: Vec<Job>) {
         while !jobs.is_empty() {
-            // A truncation begins a new write: earlier appends must be on the disk before the sentinel records the
+            // A truncation begins a new write: earlier appends must be on disk before the sentinel records the
             // truncation.
             let cut = jobs.iter().skip(1).position(|job| matches!(job.mark, Mark::Cut(_)));
             let later = cut.map(|at| jobs.split_off(at + 1)).unwrap_or_default();
@@ -342,7 +341,7 @@ impl Writer {
     }
 }
 
-/// Returns for each job whether the acknowledgement of a later job also covers it.
+/// Returns, for each job, whether a later job's acknowledgement covers it.
 fn implied(jobs: &[Job]) -> Vec<bool> {
     let mut later = BTreeSet::new();
     let is_implied = |job: &Job| {
@@ -353,7 +352,7 @@ fn implied(jobs: &[Job]) -> Vec<bool> {
     implied
 }
 
-/// Adds the jobs that already wait, up to the limits of one write.
+/// Adds jobs that are already queued, up to the limits for one write.
 fn drain(jobs: &mut mpsc::Receiver<Queued>, run: &mut Vec<Queued>) {
     let mut bytes = run.iter().map(|queued| queued.bytes).sum::<usize>();
     while run.len() < limits::COMMIT_QUEUE_JOBS_MAX && bytes < limits::COMMIT_BYTES_MAX {

@@ -1,15 +1,15 @@
-//! Stops the heartbeats of idle databases, to which no client has tried to write for a while.
+//! Stops heartbeats for idle databases, meaning those with no recent write attempts.
 //!
-//! A heartbeat takes about 0.1 ms of processor time on each node, and each database needs seven heartbeats a second.
+//! A heartbeat takes about 0.1 ms of CPU time on each node, and each database needs seven heartbeats a second.
 //! Therefore the replicas of an idle database stop their Raft timers, and the nodes monitor each other instead:
 //! 1. In each heartbeat interval, a node that leads idle databases sends one presence message to each node with
 //!    replicas of them, instead of one heartbeat per database.
-//! 2. Followers that receive no presence message for the length of a lease start elections, as after missing heartbeats
-//!    ([`super::lost_leaders`]).
-//! 3. As long as followers receive presence messages, they refuse pre-votes, as after a heartbeat.
+//! 2. Followers that receive no presence message for the length of a lease start elections, just as if heartbeats had
+//!    stopped ([`super::lost_leaders`]).
+//! 3. As long as followers receive presence messages, they refuse pre-votes, just as they would after a heartbeat.
 //!
 //! Reads need no timers. The first write renews the leader's lease with one round of heartbeats and starts the timers.
-//! A regular check also starts the timers if it finds a new entry, another leader, a restarted node, or a reachable
+//! A periodic check also starts the timers if it finds a new entry, a new leader, a restarted node, or a reachable
 //! follower that lags behind.
 
 use std::{
@@ -34,7 +34,7 @@ use crate::{
     names::{GroupId, NodeId},
 };
 
-/// Interval between two checks of the databases.
+/// How often databases are checked for idleness.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the timers of a group are stopped on this node.
@@ -51,14 +51,14 @@ impl Rest {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the timers are stopped, or were stopped within this time.
+    /// Returns whether the timers are stopped, or were stopped no more than `within` ago.
     fn was_on(&self, within: Duration) -> bool {
         self.is_on() || self.ended.lock().is_some_and(|at| at.elapsed() < within)
     }
 }
 
 impl Group {
-    /// Records an attempt to write. This restarts the time after which the group counts as idle.
+    /// Records a write attempt, which resets the idle timeout.
     pub(in crate::consensus) fn note_use(&self) {
         self.rest.was_used.store(true, Ordering::Relaxed);
     }
@@ -77,7 +77,7 @@ impl Group {
     }
 }
 
-/// What this node knows about the other nodes: when they started, and when they last answered a presence message.
+/// What this node knows about the other nodes: when they started, and when they last acknowledged a presence message.
 #[derive(Debug, Default)]
 pub(in crate::consensus) struct Presence {
     nodes: Mutex<BTreeMap<NodeId, Process>>,
@@ -87,7 +87,7 @@ pub(in crate::consensus) struct Presence {
 
 #[derive(Debug, Default)]
 struct Process {
-    /// The session of the node's data folder. Each start begins a new one.
+    /// The session of the node's data folder. Each restart begins a new one.
     session: Vec<u8>,
     first_heard: Option<Instant>,
     last_answer: Option<Instant>,
@@ -109,7 +109,7 @@ impl Presence {
         self.nodes.lock().entry(node).or_default().last_answer = Some(Instant::now());
     }
 
-    /// Returns whether a node has been running for at least this time. Also true if its start time is unknown.
+    /// Returns whether a node has been running for at least `time`. Also true if its start time is unknown.
     fn runs_for(&self, node: NodeId, time: Duration) -> bool {
         let first_heard = self.nodes.lock().get(&node).and_then(|process| process.first_heard);
         first_heard.is_none_or(|at| at.elapsed() >= time)
@@ -166,8 +166,8 @@ impl Consensus {
         }
     }
 
-    /// Returns whether a database may stop its timers on this node. `unchanged` is how long its position has been the
-    /// same.
+    /// Returns whether a database may stop its timers on this node. `unchanged` is the time since its position last
+    /// changed.
     fn may_rest(&self, metrics: &Metrics, unchanged: Duration) -> bool {
         let idle = Duration::from_millis(self.config.raft.idle_ms);
         let lease = self.config.raft.leader_lease();
@@ -180,7 +180,7 @@ impl Consensus {
             return self.last_appends.is_heard(leader, lease)
                 && self.presence.runs_for(leader, idle);
         }
-        // The leader continues its heartbeats until the followers have stopped their timers. It does not wait for a
+        // The leader keeps sending heartbeats until the followers have stopped their timers. It does not wait for a
         // node that is offline: the timers start again when that node is back.
         let answers = |node| {
             types::answered_within(metrics, node, lease)
@@ -194,7 +194,7 @@ impl Consensus {
         let mut others = membership.nodes().map(|(node, _)| *node).filter(|node| *node != leader.0);
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let up = voters.iter().filter(|voter| **voter == leader.0 || answers(**voter)).count();
-        // If its registry is stale, this node must transfer the leadership of its databases (`late_leaders`).
+        // If its registry is stale, this node must transfer leadership of its databases (`late_leaders`).
         self.is_fresh()
             && unchanged >= idle + 2 * LOOK_INTERVAL
             && up > voters.len() / 2
@@ -247,7 +247,7 @@ impl Consensus {
         };
         match group.leader() {
             Some(leader) if leader == self.node_id() => {
-                group.wake(); // The candidate needs heartbeats to know its leader.
+                group.wake(); // The candidate needs heartbeats to discover the leader.
                 true
             }
             Some(leader) => leader != candidate && self.last_appends.is_heard(leader, lease),

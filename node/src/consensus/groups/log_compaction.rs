@@ -2,21 +2,21 @@
 //! catch up.
 //!
 //! By default, openraft purges up to the newest snapshot minus a fixed number of entries. If many writes arrive while a
-//! follower receives a snapshot, the entries after the snapshot are already purged when it is installed. The follower
-//! then needs the next snapshot, and so on. It could not serve fresh reads until the writes pause. Therefore the leader
-//! keeps entries for every follower that answers and lags behind, and this task tells openraft what to purge.
+//! follower is receiving a snapshot, the entries after the snapshot are already purged when it is installed. The
+//! follower then needs the next snapshot, and so on. It could not serve fresh reads until the writes pause. Therefore
+//! the leader keeps entries for every responsive follower that is lagging, and this task tells openraft what to purge.
 //!
 //! Every node, whatever its role, also keeps recent entries for a certain time (`hold`), because any node can become
 //! the next leader. If a follower purged immediately and then became the leader, it would have to send a whole snapshot
 //! to a node that restarted at the same time, even after a very short downtime.
 //!
-//! A follower that receives a snapshot counts as one that answers, no matter how long the transfer takes and how busy
-//! the follower is. This continues until [`limits::SNAPSHOT_GRACE`] after the transfer, because the follower then needs
-//! the entries that were written during the transfer.
+//! A follower that is receiving a snapshot counts as responsive, no matter how long the transfer takes or how busy the
+//! follower is. This continues until [`limits::SNAPSHOT_GRACE`] after the transfer, because the follower then needs the
+//! entries that were written during the transfer.
 //!
 //! **Invariant:** at most [`limits::LOG_ENTRIES_HELD_MAX`] entries that a snapshot covers are kept. More are kept only
-//! while a follower receives a snapshot, and only as long as the free disk space is at least
-//! [`limits::LOG_HELD_ROOM_MIN`] and twice what writes need. No entries are kept for a follower that has not answered
+//! while a follower is receiving a snapshot, and only as long as the free disk space is at least
+//! [`limits::LOG_HELD_ROOM_MIN`] and twice what writes need. No entries are kept for a follower that has not responded
 //! for longer than `hold`: it gets a snapshot when it returns.
 
 use std::{
@@ -37,18 +37,18 @@ use crate::{
     storage::Room,
 };
 
-/// Interval between two checks.
+/// Interval between checks.
 const LOOK: Duration = Duration::from_millis(200);
-/// Minimum number of entries that are purged at a time, so that not every write causes a deletion.
+/// Minimum number of entries to purge at a time, to avoid a deletion on every write.
 const BATCH: u64 = 256;
 
 /// The purge policy of a group.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::consensus) struct Policy {
-    /// Number of entries that are always kept although the snapshot covers them.
+    /// Number of entries that are always kept even though the snapshot covers them.
     pub(in crate::consensus) kept: u64,
-    /// How long an entry is kept after a snapshot covers it. Entries are kept for a follower only if it answered within
-    /// this time.
+    /// How long an entry is kept after a snapshot covers it. Entries are kept for a follower only if it responded
+    /// within this time.
     pub(in crate::consensus) hold: Duration,
 }
 
@@ -59,7 +59,7 @@ pub(in crate::consensus) struct SnapshotsSent {
     taken: Arc<Mutex<BTreeMap<u64, Option<Instant>>>>,
 }
 
-/// A snapshot that is being sent to a node. If this value is dropped without a call of [`Self::taken`], the transfer
+/// A snapshot that is being sent to a node. If this value is dropped without a call to [`Self::taken`], the transfer
 /// has failed, and no more entries are kept for the node.
 #[derive(Debug)]
 pub(in crate::consensus) struct Transfer<'a> {
@@ -69,7 +69,7 @@ pub(in crate::consensus) struct Transfer<'a> {
 }
 
 impl SnapshotsSent {
-    /// Records that a snapshot is being sent to `node`, which is connected. openraft sends a node one snapshot at a
+    /// Records that a snapshot is being sent to the connected node `node`. openraft sends a node one snapshot at a
     /// time.
     pub(in crate::consensus) fn begin(&self, node: u64) -> Transfer<'_> {
         self.taken.lock().insert(node, None);
@@ -101,7 +101,7 @@ impl Drop for Transfer<'_> {
     }
 }
 
-/// Recent snapshots. They show which entries a snapshot has covered for at least [`Policy::hold`].
+/// Recent snapshots, used to determine which entries a snapshot has covered for at least [`Policy::hold`].
 #[derive(Debug, Default)]
 struct SnapshotHistory {
     /// When each snapshot was first seen, and its last entry. The oldest comes first.
@@ -134,14 +134,14 @@ struct Log {
     aged: u64,
     /// The last purged entry.
     purged: u64,
-    /// For each follower that answers, the last entry that it is known to have.
+    /// The last entry that each responsive follower is known to have.
     matched: Vec<u64>,
-    /// Maximum number of entries that are kept although the snapshot covers them.
+    /// Maximum number of entries that are kept even though the snapshot covers them.
     held_max: u64,
 }
 
 impl Log {
-    /// Returns the last entry that may be purged now, or `None` if there are fewer than [`BATCH`].
+    /// Returns the last entry that may be purged now, or `None` if fewer than [`BATCH`] entries can be purged.
     fn upto(&self, kept: u64) -> Option<u64> {
         let free = self.snapshot.saturating_sub(kept);
         let needed = self.matched.iter().copied().min().unwrap_or(u64::MAX);
@@ -178,7 +178,7 @@ pub(in crate::consensus) async fn keep_purged(
                     || sent.needs_entries(*node, now)
             };
             let followers = || metrics.replication.iter().flatten();
-            // While a follower receives a snapshot, keep all entries after it, no matter how fast writes arrive.
+            // While a follower is receiving a snapshot, keep all entries after it, no matter how fast writes arrive.
             let whole = followers().any(|(node, _)| sent.needs_entries(*node, now))
                 && room.free_bytes() >= limits::LOG_HELD_ROOM_MIN.max(2 * room.needed_bytes());
             let matched = followers().filter(|(node, _)| answers(node));
@@ -211,12 +211,12 @@ mod tests {
             let log = Log { snapshot, aged: snapshot, purged, matched: matched.to_vec(), held_max };
             assert_eq!(log.upto(25), upto, "{log:?}");
         };
-        check(1000, 0, &[], Some(975)); // A follower, or a leader without answers.
+        check(1000, 0, &[], Some(975)); // A follower, or a leader with no responsive followers.
         check(1000, 0, &[1000, 1000], Some(975));
         check(1000, 0, &[1000, 600], Some(600));
         check(1000, 974, &[1000, 1000], None);
         check(1000, 800, &[1000, 1000], None); // Too few entries to be worth the work.
-        check(1000, 700, &[1000, 40], None); // A follower that receives a snapshot needs the remaining entries.
+        check(1000, 700, &[1000, 40], None); // A follower receiving a snapshot needs the remaining entries.
         check(10, 0, &[], None);
         let far = limits::LOG_ENTRIES_HELD_MAX * 2;
         check(far, 0, &[far, 0], Some(limits::LOG_ENTRIES_HELD_MAX));
@@ -253,7 +253,7 @@ mod tests {
             let log = Log { snapshot, aged: seen.aged, purged: 0, matched: Vec::new(), held_max };
             assert_eq!(log.upto(25), upto, "after {seconds} s: {log:?} {seen:?}");
         };
-        check(0, 1000, None); // After a start, no snapshot is old enough.
+        check(0, 1000, None); // After startup, no snapshot is old enough.
         check(10, 2000, None);
         check(29, 3000, None);
         check(30, 3000, Some(1000));

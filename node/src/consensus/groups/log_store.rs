@@ -1,6 +1,6 @@
 //! The log of one group: entries, vote and purge position, written by the node's [`Committer`].
 //!
-//! Keys in `Table::Raft` under the group, generation 0. Values are messages of `rookery.log.v1`:
+//! Keys in `Table::Raft` under the group, generation 0. Values are `rookery.log.v1` messages:
 //!
 //! | key | value | synced |
 //! | --- | --- | --- |
@@ -8,9 +8,9 @@
 //! | 3 | `LogId`, the last purged entry | no |
 //! | 16 ‖ index (8, big endian) | `Entry` | yes, before the append is acknowledged |
 //!
-//! Entries have the highest keys, so the last record of the space is the last entry. An entry is readable when `append`
-//! returns. The newest entries, and all that are not written yet, are kept in memory ([`Tail`]). Replication reads them
-//! from memory, and does not need to decrypt entries from the disk.
+//! Entries have the highest keys, so the last record in the keyspace is the last entry. An entry is readable as soon as
+//! `append` returns. The newest entries, and all that are not written yet, are kept in memory ([`Tail`]). Replication
+//! reads them from memory, and does not need to decrypt entries from the disk.
 
 use std::{
     collections::VecDeque,
@@ -45,7 +45,7 @@ const VOTE: &[u8] = &[1];
 const PURGED: &[u8] = &[3];
 const ENTRY: u8 = 16;
 
-/// Maximum number of attempts to read entries if the log is truncated at the same time.
+/// Maximum number of attempts for a read that races with a log truncation.
 const READ_ATTEMPTS_MAX: usize = 16;
 
 impl From<storage::Error> for io::Error {
@@ -60,13 +60,13 @@ impl From<storage::Error> for io::Error {
     }
 }
 
-/// openraft's write access to the log of one group.
+/// openraft's write handle for one group's log.
 #[derive(Clone)]
 pub struct LogStore {
     log: Arc<Log>,
 }
 
-/// openraft's read access to the log of one group.
+/// openraft's read handle for one group's log.
 #[derive(Clone)]
 pub struct LogReader {
     log: Arc<Log>,
@@ -88,12 +88,12 @@ struct Tail {
     first: u64,
     /// The last entry, or the last purged one if there are no entries.
     last: Option<LogId>,
-    /// The newest entries up to the last one, without a gap.
+    /// The newest entries, contiguous up to the end of the log.
     recent: VecDeque<Recent>,
     recent_bytes: usize,
     /// All entries below this index can be read from the store.
     written: u64,
-    /// How often the log was truncated.
+    /// Number of times the log has been truncated.
     cuts: u64,
 }
 
@@ -117,7 +117,7 @@ impl LogStore {
         Ok(Self { log: Arc::new(log) })
     }
 
-    /// Returns the end and the vote of the log, for [`storage::Sentinel::check`].
+    /// Returns the log's last position and vote, for [`storage::Sentinel::check`].
     #[must_use]
     pub fn position(&self) -> log::SentinelGroup {
         self.log.tail.lock().position(self.log.group)
@@ -132,7 +132,7 @@ fn entry_key(index: u64) -> Vec<u8> {
     [[ENTRY].as_slice(), &index.to_be_bytes()].concat()
 }
 
-/// Returns the index in the key of an entry, or `None` for other keys.
+/// Returns the index encoded in an entry key, or `None` for other keys.
 fn index_of(key: &[u8]) -> Option<u64> {
     key.strip_prefix(&[ENTRY])?.try_into().ok().map(u64::from_be_bytes)
 }
@@ -157,7 +157,7 @@ fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     let purged = purged.as_ref().map(log_id_from);
     let last = match read.last(space(group))? {
         Some((key, value)) if key.first() == Some(&ENTRY) => {
-            let index = index_of(&key).ok_or_else(|| malformed("key of an entry"))?;
+            let index = index_of(&key).ok_or_else(|| malformed("entry key"))?;
             Some(decode_entry(index, value)?.log_id)
         }
         Some(_) | None => None,
@@ -183,7 +183,7 @@ fn first_index(read: &dyn Read, group: GroupId) -> io::Result<Option<u64>> {
         first = Some(key.to_vec());
         ControlFlow::Break(())
     })?;
-    first.map(|key| index_of(&key).ok_or_else(|| malformed("key of an entry"))).transpose()
+    first.map(|key| index_of(&key).ok_or_else(|| malformed("entry key"))).transpose()
 }
 
 fn decode_entry(index: u64, value: Vec<u8>) -> io::Result<Entry> {
@@ -247,8 +247,7 @@ struct Part {
 }
 
 impl Log {
-    /// Returns entries of `range` in order and without a gap, until `bytes_max` is reached. Returns at least one if
-    /// there is one.
+    /// Returns consecutive entries from `range` until `bytes_max` is reached. Returns at least one entry if any exist.
     fn entries(&self, range: &std::ops::Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         for _ in 0..READ_ATTEMPTS_MAX {
             let part = self.part(range, bytes_max);
@@ -442,7 +441,7 @@ impl RaftLogReader<Types> for LogReader {
         self.log.entries(&(start..end), limits::APPEND_BYTES_MAX)
     }
 
-    /// Streams committed entries to the state machine, with a limited part of them in memory.
+    /// Streams committed entries to the state machine, keeping only a bounded number in memory.
     async fn entries_stream<R>(
         &mut self,
         range: R,
@@ -496,7 +495,7 @@ impl RaftLogStorage<Types> for LogStore {
         fault_point!("log-append-before")?;
         let (changes, position, next) = self.log.take(entries)?;
         let log = Arc::downgrade(&self.log);
-        // Callbacks of all other kinds must be called, because each has its own receiver.
+        // Every other kind of callback must be invoked, because each has its own receiver.
         let implied_by_later = matches!(callback, IOFlushed::Notify(_));
         let done = Box::new(move |result: io::Result<()>| {
             if result.is_ok()

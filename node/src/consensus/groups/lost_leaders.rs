@@ -1,4 +1,4 @@
-//! Faster failover: followers start an election as soon as the lease of a silent leader expires.
+//! Faster failover: followers start an election as soon as an unresponsive leader's lease expires.
 //!
 //! Normally a follower waits for the lease, which is as long as the longest election timeout, and then for its own
 //! election timeout. The second wait avoids split votes. Here the followers take turns instead.
@@ -20,7 +20,7 @@ use crate::{
     names::{GroupId, NodeId},
 };
 
-/// Interval between two checks for silent leaders.
+/// Interval between checks for silent leaders.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The time of the last append from each leader, in any group.
@@ -33,7 +33,7 @@ impl LastAppends {
         self.0.lock().insert(leader, Instant::now());
     }
 
-    /// Returns whether a node sent an append within this time.
+    /// Returns whether a node sent an append no more than `within` ago.
     pub(in crate::consensus) fn is_heard(&self, leader: NodeId, within: Duration) -> bool {
         self.0.lock().get(&leader).is_some_and(|at| at.elapsed() < within)
     }
@@ -82,7 +82,7 @@ impl Consensus {
     }
 }
 
-/// The position of a follower in the order in which the followers start elections.
+/// A follower's position in the order for starting elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Turn {
     place: u32,
@@ -90,8 +90,8 @@ struct Turn {
 }
 
 impl Turn {
-    /// Returns `None` for a node that has no vote. The order depends on the group, so that one node does not become the
-    /// leader of all groups.
+    /// Returns `None` for a non-voter. The order depends on the group, so that one node does not become the leader of
+    /// all groups.
     fn new(voters: &BTreeSet<u64>, leader: NodeId, node: NodeId, group: GroupId) -> Option<Self> {
         let followers: Vec<_> = voters.iter().filter(|voter| **voter != leader.0).collect();
         let place = followers.iter().position(|voter| **voter == node.0)?;
@@ -100,8 +100,8 @@ impl Turn {
         Some(Self { place: u32::try_from(place).ok()?, followers: u32::try_from(count).ok()? })
     }
 
-    /// Returns how many elections the follower must have started after the leader has been silent for this time. After
-    /// two election timeouts, the follower starts no more elections here, and only openraft continues to start them.
+    /// Returns how many elections the follower should have started once the leader has been silent for `silence`. After
+    /// two election timeouts, further elections are left to openraft.
     fn attempts(self, silence: Duration, times: &config::Raft) -> u32 {
         let heartbeat = Duration::from_millis(times.heartbeat_ms);
         // The other followers may have received the leader's last append a little later.

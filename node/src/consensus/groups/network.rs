@@ -1,19 +1,19 @@
 //! openraft's network for one group: pipelines appends over the shared channel, and sends snapshots separately.
 //!
-//! A slow follower must not get even more work. The channel is reliable: an append without an answer is still being
-//! processed, or the channel ends and reports an error. Sending the append again would only slow the follower down
-//! further. Therefore:
+//! A slow follower must not be given even more work. The channel is reliable: either an unacknowledged append is still
+//! being processed, or the channel closes and reports an error. Sending the append again would only slow the follower
+//! down further. Therefore:
 //!
-//! 1. The timeout [`limits::PEER_APPEND_TIMEOUT`] restarts with each answer, no matter how long ago the append was
+//! 1. The timeout [`limits::PEER_APPEND_TIMEOUT`] restarts with each response, no matter how long ago the append was
 //!    sent.
-//! 2. A pipeline starts with a single append, and sends more only after the first answer. So if the previous pipeline
-//!    ended with an error, the follower gets at most one duplicate of an append per timeout, and answers it as soon as
-//!    the original is stored.
+//! 2. A pipeline starts with a single append, and sends more only after the first response. So if the previous pipeline
+//!    ended with an error, the follower gets at most one duplicate of an append per timeout, and acknowledges it as
+//!    soon as the original is stored.
 //! 3. The bytes in flight are limited, so that heartbeats do not wait behind a long queue.
 //!
 //! openraft notifies followers of each commit with an append, which is empty if there are no new entries. In database
 //! groups, such a commit notice is delayed by up to [`limits::COMMIT_NOTICE_DELAY`]. If new entries follow in this
-//! time, their append replaces the notice, because it contains the commit position too ([`Requests`]).
+//! time, their append replaces the notice, because it also carries the commit position ([`Requests`]).
 
 use std::{collections::VecDeque, future::Future, sync::Arc, time::Duration};
 
@@ -70,7 +70,7 @@ pub struct GroupNetwork {
     notices: CommitNotices,
 }
 
-/// A handle that can send delayed commit notices immediately.
+/// A handle for flushing delayed commit notices.
 #[derive(Clone, Default)]
 pub struct CommitNotices(Arc<Notify>);
 
@@ -82,8 +82,8 @@ impl CommitNotices {
 }
 
 impl GroupNetwork {
-    /// Creates the network factory of `group`, which uses the node's channels. The nodes to which snapshots are sent
-    /// are recorded in `snapshots`.
+    /// Creates the network factory for `group` on top of the node's channels. Snapshot recipients are recorded in
+    /// `snapshots`.
     #[must_use]
     pub(in crate::consensus) fn new(
         channels: Arc<Channels>,
@@ -94,13 +94,13 @@ impl GroupNetwork {
         Self { channels, group, snapshots, append_timeout, notices: CommitNotices::default() }
     }
 
-    /// Returns the handle that sends delayed commit notices of this group.
+    /// Returns the handle for flushing this group's delayed commit notices.
     #[must_use]
     pub(in crate::consensus) fn notices(&self) -> CommitNotices {
         self.notices.clone()
     }
 
-    /// Returns the same factory with another timeout for appends.
+    /// Returns the factory with a different append timeout.
     #[cfg(test)]
     pub(in crate::consensus) fn with_append_timeout(self, append_timeout: Duration) -> Self {
         Self { append_timeout, ..self }
@@ -124,7 +124,7 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
     }
 }
 
-/// The network from one group to one member.
+/// One group's network client for one member.
 pub struct Network {
     channels: Arc<Channels>,
     group: GroupId,
@@ -140,7 +140,7 @@ impl Network {
     fn channel(&self) -> Result<Arc<Channel>, CallError> {
         self.channels
             .peer(self.target)
-            .ok_or_else(|| CallError::Unreachable("not a member of the cluster".into()))
+            .ok_or_else(|| CallError::Unreachable("the peer is not a member of the cluster".into()))
     }
 
     async fn call(
@@ -162,7 +162,7 @@ impl Network {
                 timeout: limit,
             }),
             CallError::Closed => RPCError::Network(NetworkError::new(&error)),
-            // The peer would also refuse an immediate retry, so openraft must pause as for an unreachable peer.
+            // The peer would refuse an immediate retry too, so openraft must back off as if the peer were unreachable.
             CallError::Unreachable(_) | CallError::Refused(_) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
@@ -182,7 +182,7 @@ impl Network {
             return Err(malformed("unexpected response to a vote request"));
         };
         let vote = answer.vote.as_ref().map(vote_from);
-        let vote = vote.ok_or_else(|| malformed("response has no vote"))?;
+        let vote = vote.ok_or_else(|| malformed("the response has no vote"))?;
         let last_log_id = answer.last_log_id.as_ref().map(log_id_from);
         Ok(VoteResponse::new(vote, last_log_id, answer.granted))
     }
@@ -269,8 +269,8 @@ impl RaftNetworkV2<Types> for Network {
         }
     }
 
-    /// Sends the snapshot over a separate connection. The timeouts are those of `limits`, because openraft's timeout
-    /// for one call does not fit a transfer of this size.
+    /// Sends the snapshot over a separate connection. The timeouts come from `limits`, because openraft's per-call
+    /// timeout is unsuitable for a transfer of this size.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -289,13 +289,14 @@ impl RaftNetworkV2<Types> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // The channel reconnects by itself. These pauses only prevent a group from retrying too often in the meantime.
+        // The channel reconnects by itself. These backoff delays only prevent a group from retrying too often in the
+        // meantime.
         let pauses = [50, 100, 200].map(Duration::from_millis).into_iter();
         Some(Backoff::new(pauses.chain(std::iter::repeat(Duration::from_millis(300)))))
     }
 }
 
-/// An append that was sent and is not answered yet.
+/// An in-flight append.
 struct Sent {
     previous: Option<LogId>,
     last: Option<LogId>,
@@ -304,8 +305,8 @@ struct Sent {
     answer: Pending,
 }
 
-/// The appends that openraft wants to send, without the commit notices that later entries make unnecessary. openraft
-/// does not need answers to these notices, because an answer confirms all appends up to its position.
+/// The appends that openraft wants to send, minus any commit notices superseded by later entries. openraft does not
+/// need responses to these notices, because a response confirms all appends up to its position.
 struct Requests<S> {
     /// `None` after the end of the stream.
     stream: Option<S>,
@@ -322,8 +323,8 @@ where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 {
     fn new(stream: S, network: &Network) -> Self {
-        // Commit notices of the cluster group are not delayed, because changes such as revocations take effect on a
-        // node only when the node applies them.
+        // The cluster group's commit notices are not delayed, because changes such as revocations take effect on a node
+        // only when the node applies them.
         let is_database = network.group != GroupId::CLUSTER;
         let delay = if is_database { limits::COMMIT_NOTICE_DELAY } else { Duration::ZERO };
         let notices = network.notices.clone();
@@ -368,8 +369,8 @@ where
     }
 }
 
-/// The appends of one group that are in flight. They are sent as soon as openraft provides them, and answered in the
-/// same order.
+/// One group's in-flight appends. They are sent as soon as openraft provides them, and their responses are returned in
+/// the same order.
 struct Pipeline<'s, S> {
     network: &'s Network,
     input: Requests<S>,
@@ -386,14 +387,14 @@ where
         let stream = stream::unfold(Some(self), |pipeline| async move {
             let mut pipeline = pipeline?;
             let result = pipeline.next().await?;
-            // After a conflict, a higher vote or an error, no further answer is useful.
+            // After a conflict, a higher vote or an error, the remaining responses are irrelevant.
             let goes_on = matches!(result, Ok(Ok(_)));
             Some((result, goes_on.then_some(pipeline)))
         });
         Box::pin(stream)
     }
 
-    /// Returns the next answer, or `None` once everything is answered and no more appends will come.
+    /// Returns the next response, or `None` once the input has ended and no appends are in flight.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
         loop {
             let has_room = self.has_room();
@@ -425,7 +426,7 @@ where
         }
     }
 
-    /// Returns whether another append may be sent before the next answer.
+    /// Returns whether another append may be sent before the next response.
     fn has_room(&self) -> bool {
         let appends_max = match self.last_answer {
             Some(_) => limits::PEER_APPENDS_PER_GROUP_MAX,
@@ -454,7 +455,7 @@ where
         answer: Result<channel_response::Body, CallError>,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
         let Some(Sent { previous, last, bytes, .. }) = self.sent.pop_front() else {
-            return Err(malformed("response without a matching request"));
+            return Err(malformed("the response does not match any request"));
         };
         self.sent_bytes -= bytes;
         let answer = answer.map_err(|error| self.error(error))?;
@@ -463,13 +464,16 @@ where
             AppendEntriesResponse::Success => Ok(last),
             AppendEntriesResponse::PartialSuccess(matching) => {
                 if matching > last || matching < previous {
-                    return Err(malformed("partial success outside the range of entries sent"));
+                    return Err(malformed(
+                        "the peer acknowledged an entry outside the range that was sent",
+                    ));
                 }
                 Ok(matching)
             }
             AppendEntriesResponse::Conflict => {
-                let conflict = previous
-                    .ok_or_else(|| malformed("conflict reported before the first entry"))?;
+                let conflict = previous.ok_or_else(|| {
+                    malformed("the peer reported a conflict before the first log entry")
+                })?;
                 Err(StreamAppendError::Conflict(conflict))
             }
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
@@ -498,9 +502,9 @@ fn append_response_from(
         Kind::HigherVote => {
             let vote = answer.higher_vote.as_ref().map(vote_from);
             vote.map(AppendEntriesResponse::HigherVote)
-                .ok_or_else(|| malformed("higher-vote response has no vote"))
+                .ok_or_else(|| malformed("the peer reported a higher vote but did not include it"))
         }
-        Kind::Unspecified => Err(malformed("response has no result")),
+        Kind::Unspecified => Err(malformed("the response has no result")),
     }
 }
 
@@ -531,8 +535,8 @@ impl Network {
             answer = answer => answer,
             () = channel.closed() => return Err(rpc_error(CallError::Closed).into()),
         };
-        // If the source failed, the peer only reports an early end. The source's error is the cause, so it is checked
-        // first.
+        // If the source failed, the peer only reports a truncated stream. Check the source's error first, because it is
+        // the root cause.
         match reading.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(error),
@@ -546,11 +550,11 @@ impl Network {
         })?;
         transfer.taken();
         let vote = answer.into_inner().vote.as_ref().map(vote_from);
-        vote.map(SnapshotResponse::new).ok_or_else(|| malformed("response has no vote").into())
+        vote.map(SnapshotResponse::new).ok_or_else(|| malformed("the response has no vote").into())
     }
 }
 
-/// Maximum number of snapshot messages that are read before the network has sent them.
+/// Maximum number of snapshot messages to read ahead of the network.
 const SNAPSHOT_PARTS_AHEAD: usize = 4;
 
 /// Sends a whole snapshot to `parts`. After an error the trailer is missing, so the peer installs nothing.
@@ -570,7 +574,7 @@ fn read_snapshot(
         };
         listening = send(Part::Chunk(peer::SnapshotChunk { data }));
     }
-    Ok(()) // The peer closed the stream; its answer says why.
+    Ok(()) // The peer closed the stream; its response says why.
 }
 
 fn failed_to_send(error: std::io::Error) -> StreamingError<Types> {

@@ -1,14 +1,13 @@
-//! The server side of the peer protocol: which peers are admitted, and how their frames are validated and answered.
+//! The server side of the peer protocol: which peers are admitted, and how their frames are validated and handled.
 //!
-//! 1. The certificate of the connection and Hello, the first frame, must match a current member.
-//! 2. Each frame checks the membership again. The stream of a removed member ends.
-//! 3. A frame is validated completely before openraft gets any of it: votes must belong to the sender, entries must
-//!    follow each other without a gap, and snapshots must be complete and have the announced digest.
-//! 4. Appends of one group are processed in the order of their arrival. All other calls are served concurrently, up to
-//!    a limit.
+//! 1. The connection's certificate and the first frame (Hello) must match a current member.
+//! 2. Membership is rechecked for every frame. A removed member's stream is closed.
+//! 3. A frame is validated completely before openraft gets any of it: votes must belong to the sender, entries must be
+//!    contiguous, and snapshots must be complete and have the announced digest.
+//! 4. Each group's appends are processed in arrival order. All other calls are served concurrently, up to a limit.
 //!
-//! A frame that violates rule 3 is answered with `KIND_MALFORMED`. A frame in the wrong order, such as a second Hello,
-//! ends the stream.
+//! A frame that violates rule 3 is rejected with `KIND_MALFORMED`. An out-of-order frame, such as a second Hello,
+//! closes the stream.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -62,35 +61,35 @@ use crate::{
     tls::PeerCertificate,
 };
 
-/// Why a peer is refused. Only this node logs the reason. The peer learns it only if its data folder is an older copy.
+/// Why a peer was refused. The reason is logged locally, and sent to the peer only if its data folder was rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefused {
     /// No member has this certificate.
     #[error("its certificate does not belong to a cluster member")]
     NotAMember,
-    /// Hello names another cluster.
+    /// The Hello names a different cluster.
     #[error("it claims to belong to another cluster")]
     OtherCluster,
-    /// Hello names another node than the owner of the certificate.
+    /// The node named in the Hello does not own the certificate.
     #[error("its node ID does not match its certificate")]
     OtherNode,
     /// The node's data folder is not the one that the cluster knows.
     #[error("its data folder is not the one registered for that node")]
     OtherIncarnation,
-    /// This node belongs to no cluster.
+    /// This node does not belong to a cluster.
     #[error("this node does not belong to a cluster")]
     NotFormed,
-    /// The node's data folder is an older copy of itself.
+    /// The node's data folder was rolled back to an older copy.
     #[error("its data folder was rolled back to an older copy: it was previously seen at {0}")]
     RolledBack(KnownFolder),
 }
 
-/// The functions of the node that the peer service calls.
+/// The callbacks from the peer service into the node.
 #[async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
     /// Returns the Raft handle of a group, or `None` if this node does not hold it.
     fn raft(&self, group: GroupId) -> Option<Raft>;
-    /// Returns whether any current member has this certificate. Called before anything that the peer sends is read.
+    /// Returns whether any current member has this certificate. Called before reading anything from the peer.
     fn is_member(&self, thumbprint: &Thumbprint) -> bool;
     /// Returns the node if this certificate belongs to a current member and Hello matches it (cluster, node,
     /// incarnation).
@@ -104,15 +103,15 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefused);
     /// Returns this node's own Hello.
     fn hello(&self) -> Hello;
-    /// Returns an index that a linearizable read must have applied. Called on the group's leader.
+    /// Returns the index that must be applied before a linearizable read. Called on the group's leader.
     async fn read_index(&self, group: GroupId) -> Result<u64, peer::PeerError>;
-    /// Answers a freshness request (see `freshness`). Called on the cluster group's leader.
+    /// Handles a freshness request (see `freshness`). Called on the cluster group's leader.
     async fn freshness(
         &self,
         from: NodeId,
         request: peer::FreshnessRequest,
     ) -> Result<peer::FreshnessResponse, peer::PeerError>;
-    /// Answers once this node's cluster group has applied an index.
+    /// Responds once this node's cluster group has applied an index.
     async fn confirm(
         &self,
         request: peer::ConfirmRequest,
@@ -124,21 +123,21 @@ pub trait PeerHandler: Send + Sync + 'static {
     ) -> Result<peer::AuditHashResponse, peer::PeerError>;
     /// Serves a client's call that another node forwarded.
     async fn forward(&self, from: NodeId, request: peer::ForwardRequest) -> peer::ForwardResponse;
-    /// Returns the status of this node.
+    /// Returns this node's status.
     async fn status(&self) -> peer::StatusResponse;
     /// Records the current age of a peer's data folder.
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest);
-    /// Records that a leader sent a heartbeat, an append or its presence.
+    /// Records that a leader sent a heartbeat, an append or a presence message.
     fn heard_leader(&self, node: NodeId);
     /// Returns whether this candidate's pre-vote is refused because the group is idle and its leader is alive.
     fn refuses_pre_vote(&self, group: GroupId, candidate: NodeId) -> bool;
-    /// Returns whether entries of a group are accepted. False while this node's disk has no space for them. `commands`
-    /// is true if any of the entries is a command.
+    /// Returns whether this node accepts entries for a group. False while this node's disk has no space for them.
+    /// `commands` is true if any of the entries is a command.
     fn takes_entries(&self, group: GroupId, commands: bool) -> bool;
     /// Returns the sink for a snapshot of a group, or `None` if this node does not hold the group or cannot store a
     /// snapshot.
     fn snapshot_sink(&self, group: GroupId) -> Option<SnapshotSink>;
-    /// Answers a node with an empty data folder that asks whether the cluster is formed.
+    /// Handles a probe, in which a node with an empty data folder asks whether the cluster has been formed.
     ///
     /// # Errors
     /// The gRPC status that is returned to the node.
@@ -157,8 +156,7 @@ pub fn peer_error(kind: ErrorKind, message: impl Into<String>) -> peer::PeerErro
 
 /// Returns the peer service for the listener. Requests must carry the connection's [`PeerCertificate`] as an extension.
 ///
-/// Anybody with a certificate may send a probe, so the size limit of its messages is lower than that of members'
-/// messages.
+/// Anybody with a certificate may send a probe, so probes have a lower size limit than messages from members.
 pub fn service<H: PeerHandler>(handler: Arc<H>) -> Peers<H> {
     let service = Arc::new(PeerService {
         handler,
@@ -176,7 +174,7 @@ pub fn service<H: PeerHandler>(handler: Arc<H>) -> Peers<H> {
     }
 }
 
-/// The peer service with a message limit for each of its methods.
+/// The peer service, with per-method message size limits.
 pub struct Peers<H> {
     members: PeerServiceServer<PeerService<H>>,
     anybody: PeerServiceServer<PeerService<H>>,
@@ -207,7 +205,7 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        // Methods for members check the certificate before they read a message, so they have the higher limit. All
+        // Member-only methods check the certificate before they read a message, so they have the higher limit. All
         // other paths have the lower limit.
         let path = request.uri().path();
         if path.ends_with("/Channel") || path.ends_with("/InstallSnapshot") {
@@ -220,7 +218,7 @@ where
 /// The peer service.
 pub struct PeerService<H> {
     handler: Arc<H>,
-    /// The stream of each member. A newer one ends the older one.
+    /// Each member's stream. Opening a new stream closes the previous one.
     streams: Mutex<BTreeMap<NodeId, CancellationToken>>,
     installs: Arc<Semaphore>,
 }
@@ -232,7 +230,7 @@ impl<H: PeerHandler> PeerService<H> {
             return Ok(certificate);
         }
         self.handler.refused(&certificate.thumbprint, &PeerRefused::NotAMember);
-        Err(Status::permission_denied("not a member"))
+        Err(Status::permission_denied("the caller is not a member of this cluster"))
     }
 
     fn admit(&self, certificate: &PeerCertificate, hello: &Hello) -> Result<NodeId, Status> {
@@ -242,7 +240,8 @@ impl<H: PeerHandler> PeerService<H> {
         let thumbprint = &certificate.thumbprint;
         self.handler.admit(thumbprint, hello).map_err(|why| {
             self.handler.refused(thumbprint, &why);
-            let mut status = Status::permission_denied("not a member");
+            let mut status =
+                Status::permission_denied("the caller is not a member of this cluster");
             // The reason is shown only to a peer that has a member's certificate.
             if let PeerRefused::RolledBack(seen) = &why {
                 let proof = MetadataValue::from_bytes(&Ages::proof(seen));
@@ -252,8 +251,8 @@ impl<H: PeerHandler> PeerService<H> {
         })
     }
 
-    /// Ends the older stream of a node: immediately, or after a drain timeout if the certificate changed, to let calls
-    /// finish.
+    /// Closes a node's previous stream. If the certificate changed, pending calls get a drain timeout to finish.
+    /// Otherwise the stream closes immediately.
     fn supersede(&self, node: NodeId, renews: bool) -> CancellationToken {
         let ends = CancellationToken::new();
         let older = self.streams.lock().insert(node, ends.clone());
@@ -296,7 +295,7 @@ impl<H: PeerHandler> Service for PeerService<H> {
         let first = next_message(&mut frames, limits::HANDSHAKE_TIMEOUT).await?;
         let ChannelRequest { call: 0, body: Some(channel_request::Body::Hello(hello)) } = first
         else {
-            return Err(Status::invalid_argument("Hello must come first"));
+            return Err(Status::invalid_argument("the first message on a channel must be Hello"));
         };
         let node = self.admit(&certificate, &hello)?;
         let renews = hello.renews;
@@ -326,10 +325,12 @@ impl<H: PeerHandler> Service for PeerService<H> {
         let mut messages = request.into_inner();
         let first = next_message(&mut messages, limits::HANDSHAKE_TIMEOUT).await?;
         let Some(Part::Header(header)) = first.part else {
-            return Err(Status::invalid_argument("the header must come first"));
+            return Err(Status::invalid_argument("the first message must be the snapshot header"));
         };
         let hello = header.hello.as_ref();
-        let hello = hello.ok_or_else(|| Status::invalid_argument("header without Hello"))?;
+        let hello = hello.ok_or_else(|| {
+            Status::invalid_argument("the snapshot header is missing its Hello message")
+        })?;
         let node = self.admit(&certificate, hello)?;
         let header = SnapshotHeader::parse(&header, node)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -361,14 +362,14 @@ impl<H: PeerHandler> Service for PeerService<H> {
 
 type Answers = mpsc::Sender<Result<ChannelResponse, Status>>;
 
-/// One stream of one member.
+/// A single stream from a member.
 struct Session<H> {
     handler: Arc<H>,
     node: NodeId,
     thumbprint: Thumbprint,
     answers: Answers,
     groups: BTreeMap<GroupId, mpsc::Sender<Append>>,
-    /// The tasks that serve this stream. They end with it.
+    /// The tasks that serve this stream. They are aborted when it closes.
     tasks: JoinSet<()>,
     control: Arc<Semaphore>,
     forwards: Arc<Semaphore>,
@@ -408,17 +409,21 @@ impl<H: PeerHandler> Session<H> {
         if self.handler.still_member(self.node, &self.thumbprint) {
             return Ok(());
         }
-        Err(Status::permission_denied("not a member"))
+        Err(Status::permission_denied("the caller is not a member of this cluster"))
     }
 
     async fn take(&mut self, frame: ChannelRequest) -> Result<(), Status> {
         use channel_request::Body;
         let ChannelRequest { call, body } = frame;
         if call == 0 {
-            return Err(Status::invalid_argument("missing call number"));
+            return Err(Status::invalid_argument("the request has no call number"));
         }
         match body {
-            None | Some(Body::Hello(_)) => return Err(Status::invalid_argument("not a call")),
+            None | Some(Body::Hello(_)) => {
+                return Err(Status::invalid_argument(
+                    "expected a request, but got an empty message or a second Hello",
+                ));
+            }
             Some(Body::Append(append)) => self.append(call, append).await,
             Some(Body::Forward(forward)) => {
                 let (handler, node) = (self.handler.clone(), self.node);
@@ -447,7 +452,7 @@ impl<H: PeerHandler> Session<H> {
         let is_command = |entry: &Entry| matches!(entry.payload, EntryPayload::Normal(_));
         let commands = request.entries.iter().any(is_command);
         if !self.handler.takes_entries(group, commands) {
-            let error = peer_error(ErrorKind::Unspecified, "the disk of this node is full");
+            let error = peer_error(ErrorKind::Unspecified, "this node's disk is full");
             return answer(&self.answers, call, Err(error)).await;
         }
         let append = Append { call, request };
@@ -519,11 +524,11 @@ struct Append {
     request: AppendEntriesRequest<Types>,
 }
 
-/// Passes the appends of one group to openraft in the order of their arrival, and answers them in the same order. Does
-/// not wait until one append is durable before it passes the next one. Runs until the stream ends or the group stops.
+/// Passes a group's appends to openraft in arrival order, and responds in the same order. Does not wait for one append
+/// to be durable before passing on the next. Runs until the stream closes or the group stops.
 async fn feed_appends(raft: Raft, mut queue: mpsc::Receiver<Append>, answers: Answers) {
     while feed_until_rejected(&raft, &mut queue, &answers).await == Feeding::GoesOn {}
-    // Answer the remaining appends. Otherwise the leader would wait for these answers until its timeout.
+    // Respond to the remaining appends, or the leader would wait for them until it times out.
     queue.close();
     while let Some(Append { call, .. }) = queue.recv().await {
         answer(&answers, call, Err(stopped(&"it no longer accepts appends"))).await;
@@ -536,8 +541,8 @@ enum Feeding {
     Ended,
 }
 
-/// Runs openraft's append stream once. It ends at the first append that is rejected. Later appends that it already
-/// received get no result of their own, because the leader starts again from the rejection.
+/// Runs one openraft append stream, which ends at the first rejected append. Later appends already in the stream get no
+/// result of their own, because the leader resends from the rejected one.
 async fn feed_until_rejected(
     raft: &Raft,
     queue: &mut mpsc::Receiver<Append>,
@@ -692,7 +697,7 @@ fn check_vote(
     sender: NodeId,
     committed: Committed,
 ) -> Result<Vote, Malformed> {
-    let vote = vote.ok_or(Malformed("no vote"))?;
+    let vote = vote.ok_or(Malformed("the vote is missing"))?;
     if vote.node_id != sender.0 {
         return Err(Malformed("the vote does not belong to the sender"));
     }
@@ -712,15 +717,15 @@ pub(crate) fn check_append(
     for entry in &append.entries {
         let index = previous.map_or(Some(0), |previous| previous.index.checked_add(1));
         if index != Some(entry.log_id.index) {
-            return Err(Malformed("entries with a gap"));
+            return Err(Malformed("the log entries are not consecutive"));
         }
         if previous.is_some_and(|previous| previous.leader_id > entry.log_id.leader_id) {
-            return Err(Malformed("entries with decreasing terms"));
+            return Err(Malformed("the log entries have decreasing terms"));
         }
         previous = Some(entry.log_id);
     }
     if previous.is_some_and(|last| last.leader_id > append.vote.leader_id) {
-        return Err(Malformed("entries from a later leader than the sender"));
+        return Err(Malformed("a log entry comes from a newer leader than the sender"));
     }
     Ok(append)
 }
@@ -734,10 +739,10 @@ struct SnapshotHeader {
 impl SnapshotHeader {
     fn parse(header: &peer::SnapshotHeader, sender: NodeId) -> Result<Self, Malformed> {
         let vote = check_vote(header.vote.as_ref(), sender, Committed::Yes)?;
-        let meta = header.meta.as_ref().ok_or(Malformed("snapshot without metadata"))?;
+        let meta = header.meta.as_ref().ok_or(Malformed("the snapshot has no metadata"))?;
         let meta = snapshot_meta_from(meta)?;
         snapshot::check_meta(&meta, &vote, None)
-            .map_err(|_| Malformed("snapshot position or membership"))?;
+            .map_err(|_| Malformed("the snapshot has an invalid log position or membership"))?;
         Ok(Self { group: GroupId(header.group), vote, meta })
     }
 }
@@ -788,7 +793,9 @@ impl<H: PeerHandler> Install<H> {
     ) -> Result<SnapshotData, Status> {
         loop {
             match self.next_part(&mut messages).await? {
-                Part::Header(_) => return Err(Status::invalid_argument("duplicate header")),
+                Part::Header(_) => {
+                    return Err(Status::invalid_argument("the snapshot header was sent twice"));
+                }
                 Part::Chunk(chunk) => {
                     sink = blocking(move || sink.write(&chunk.data).map(|()| sink)).await?;
                 }
@@ -806,9 +813,11 @@ impl<H: PeerHandler> Install<H> {
     ) -> Result<Part, Status> {
         let message = next_message(messages, limits::SNAPSHOT_IDLE_TIMEOUT).await?;
         if !self.handler.still_member(self.node, &self.thumbprint) {
-            return Err(Status::permission_denied("not a member"));
+            return Err(Status::permission_denied("the caller is not a member of this cluster"));
         }
-        message.part.ok_or_else(|| Status::invalid_argument("empty message"))
+        message.part.ok_or_else(|| {
+            Status::invalid_argument("the snapshot stream contains an empty message")
+        })
     }
 }
 

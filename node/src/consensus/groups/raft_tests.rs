@@ -1,4 +1,4 @@
-//! Tests of openraft on the real log, state machine and snapshots. Messages between nodes are passed in memory.
+//! Tests for openraft on the real log, state machine and snapshots. Messages between nodes are passed in memory.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 use std::{
@@ -146,7 +146,7 @@ async fn write(raft: &Raft, count: u64) {
     for document in 0..count {
         let json = vec![b'1'; 50_000];
         let bytes = command(1, &format!("document {document}"), &json);
-        // A new leader returns errors until its quorum has answered.
+        // A new leader returns errors until a quorum has responded.
         let deadline = Instant::now() + Duration::from_secs(10);
         let answer = loop {
             match raft.client_write(CommandBytes(bytes.clone().into())).await {

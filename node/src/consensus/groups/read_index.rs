@@ -1,7 +1,7 @@
-//! Linearizable reads: all reads that wait at the same moment share one read index.
+//! Linearizable reads: concurrent reads share one read index.
 //!
 //! The read index (Raft thesis, section 6.4) is requested once per round. All reads that arrived before the round began
-//! share its answer. A read that arrives during a round waits for the next one, because the index must be taken after
+//! share its response. A read that arrives during a round waits for the next one, because the index must be taken after
 //! the read began.
 
 use std::time::Instant;
@@ -12,7 +12,7 @@ use crate::{consensus::Error, limits};
 
 type Waiter = oneshot::Sender<Result<u64, Shared>>;
 
-/// The error of a round, which is cloned for each of its readers.
+/// The error from a round, cloned for each of its readers.
 #[derive(Debug, Clone)]
 enum Shared {
     NoLeader,
@@ -52,14 +52,14 @@ impl From<Shared> for Error {
     }
 }
 
-/// Combines the reads of one group into rounds.
+/// Batches a group's reads into rounds.
 #[derive(Debug, Clone)]
 pub struct ReadRounds {
     waiting: mpsc::Sender<Waiter>,
 }
 
 impl ReadRounds {
-    /// Starts the task that requests the index with `ask`, one round after the other.
+    /// Starts the task that requests the index with `ask`, one round at a time.
     pub fn start<F, Fut>(ask: F) -> Self
     where
         F: Fn() -> Fut + Send + 'static,
@@ -79,10 +79,10 @@ impl ReadRounds {
         Self { waiting }
     }
 
-    /// Returns an index that must be applied before a read that begins now is answered.
+    /// Returns the index that must be applied before serving a read that starts now.
     ///
     /// # Errors
-    /// The error of the round; [`Error::Timeout`] at the deadline.
+    /// Any error from the round; [`Error::Timeout`] at the deadline.
     pub async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         let asked = async {

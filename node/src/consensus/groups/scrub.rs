@@ -1,13 +1,13 @@
 //! Detects a state that differs from what its log produced. If an attacker replaces a value with an older value of the
-//! same key, the older value still decrypts. The authentication of single records cannot detect this change, but a hash
-//! over all records detects it.
+//! same key, the older value still decrypts. Per-record authentication cannot detect this change, but a hash over all
+//! records can.
 //!
-//! After the start, and then once per interval, each group's state is read from one view of the store and hashed again.
+//! After startup, and then once per interval, each group's state is read from one view of the store and hashed again.
 //! The same view contains the hash that was stored with the last write. If the two differ, the node stops: it may
-//! already have returned wrong answers, and must get its state from the other nodes.
+//! already have returned incorrect results, and must get its state from the other nodes.
 //!
-//! The node also stops if a record cannot be decrypted. Then something other than this node has changed the store, and
-//! may also have replaced other records with older versions.
+//! The node also stops if a record cannot be decrypted. That means something other than this node has changed the
+//! store, and may also have replaced other records with older versions.
 
 use std::{
     ops::{Bound, ControlFlow},
@@ -28,7 +28,7 @@ pub(in crate::consensus) enum Finding {
 }
 
 impl Consensus {
-    /// Checks the states of all groups regularly. Runs until the node stops.
+    /// Checks the states of all groups periodically. Runs until the node stops.
     pub(in crate::consensus) async fn scrub(&self) {
         loop {
             tokio::time::sleep(limits::SCRUB_PAUSE).await;
@@ -75,8 +75,8 @@ fn fatal(found: &Result<Finding, MachineError>) -> Option<String> {
     }
 }
 
-/// Reads the whole state of a group from one view and compares the hashes. Blocks. Pauses regularly, so that other
-/// tasks can use the disk.
+/// Hashes a group's entire state from a single view and compares the result with the stored hash. Blocks the thread,
+/// and sleeps periodically so that other tasks can use the disk.
 pub(in crate::consensus) fn look(state: &GroupState) -> Result<Finding, MachineError> {
     let (view, space, kept) = state.view_with_record()?;
     let mut hash = StateHash::default();
@@ -146,7 +146,7 @@ mod tests {
             batch.put(state.space(), key, value);
             store.write(batch, Durability::Buffered).unwrap();
         };
-        // What an attacker can do to a stopped store: all these records decrypt.
+        // Changes that an attacker could make to an offline store. All of these records still decrypt.
         let edits: [(&[u8], &[u8], &[u8]); 2] =
             [(b"right", b"admin", b"nobdy"), (b"other", b"", b"value")];
         for (key, edited, good) in edits {

@@ -2,12 +2,12 @@
 //! receiver.
 //!
 //! The sender reads a view record by record ([`SnapshotSource`]). The receiver writes the records into a new generation
-//! of the group's space ([`SnapshotSink`]), verifies the whole snapshot, and only then passes it to openraft. openraft
-//! installs it with one batch, which makes that generation the current one ([`super::state_machine`]). A crash before
-//! that batch leaves the old state. The unfinished generation is deleted at the next start, or when the next snapshot
-//! begins.
+//! of the group's keyspace ([`SnapshotSink`]), verifies the whole snapshot, and only then passes it to openraft.
+//! openraft installs it with one batch, which makes that generation the current one ([`super::state_machine`]). A crash
+//! before that batch leaves the old state intact. The unfinished generation is deleted at the next startup, or when the
+//! next snapshot begins.
 //!
-//! The stream is split into chunks between records. The first chunk begins with a header:
+//! The stream is split into chunks at record boundaries. The first chunk begins with a header:
 //!
 //! | | bytes |
 //! | --- | --- |
@@ -57,7 +57,7 @@ impl From<Error> for std::io::Error {
     }
 }
 
-/// The content of a snapshot for openraft.
+/// Snapshot data, as passed to openraft.
 #[derive(Debug)]
 pub enum SnapshotData {
     /// A view of this node's state, to be sent.
@@ -69,10 +69,10 @@ pub enum SnapshotData {
 /// A snapshot with its metadata.
 pub type Snapshot = openraft::alias::SnapshotOf<crate::consensus::types::Types, SnapshotData>;
 
-/// Checks the conditions that openraft asserts for the metadata of a snapshot. Without this check, wrong metadata would
-/// crash the node.
+/// Checks the snapshot metadata invariants that openraft asserts. Without this check, invalid metadata would crash the
+/// node.
 ///
-/// `vote` is the vote of the sender. `committed` is the highest committed position of the group that this node knows.
+/// `vote` is the sender's vote. `committed` is the group's highest committed position known to this node.
 ///
 /// # Errors
 /// [`Error::Refused`].
@@ -81,7 +81,7 @@ pub fn check_meta(
     vote: &Vote,
     committed: Option<&LogId>,
 ) -> Result<(), Error> {
-    let last = meta.last_log_id.as_ref().ok_or(Error::Refused("has no position"))?;
+    let last = meta.last_log_id.as_ref().ok_or(Error::Refused("has no log position"))?;
     if meta.last_membership.log_id().as_ref() > Some(last) {
         return Err(Error::Refused("has a membership that is newer than its log position"));
     }
@@ -115,7 +115,7 @@ pub struct SnapshotSource {
 #[derive(Debug)]
 enum Next {
     Header,
-    /// The records from this key on.
+    /// The records starting at this key.
     From(Vec<u8>),
     End,
 }
@@ -136,7 +136,7 @@ impl SnapshotSource {
     /// A chunk has at most [`limits::SNAPSHOT_CHUNK_BYTES_MAX`] bytes plus one record.
     ///
     /// # Errors
-    /// [`Error::Storage`]; [`Error::Refused`] for a record above the limits, which no receiver would accept.
+    /// [`Error::Storage`]; [`Error::Refused`] for an oversized record, which no receiver would accept.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let (mut chunk, from) = match std::mem::replace(&mut self.next, Next::End) {
             Next::Header => (self.header()?, Vec::new()),
@@ -180,7 +180,7 @@ impl std::fmt::Debug for SnapshotSource {
     }
 }
 
-/// Fills a chunk. Returns the key at which to resume, or `None` at the end of the space.
+/// Fills a chunk. Returns the key at which to resume, or `None` at the end of the keyspace.
 fn read_records(
     view: &dyn Read,
     space: Space,
@@ -215,22 +215,26 @@ fn push_record(chunk: &mut Vec<u8>, key: &[u8], value: &[u8]) -> Result<(), Erro
 }
 
 fn length(bytes: &[u8]) -> Result<[u8; 4], Error> {
-    u32::try_from(bytes.len()).map(u32::to_be_bytes).map_err(|_| Error::Refused("is too large"))
+    u32::try_from(bytes.len())
+        .map(u32::to_be_bytes)
+        .map_err(|_| Error::Refused("has a field of 4 GiB or more"))
 }
 
 fn check_record(key_bytes: usize, value_bytes: usize) -> Result<(), Error> {
     if key_bytes > limits::STATE_KEY_BYTES_MAX {
-        return Err(Error::Refused("has a key that is too long"));
+        const { assert!(limits::STATE_KEY_BYTES_MAX == 4 * 1024, "update the message") };
+        return Err(Error::Refused("has a key longer than 4 KiB"));
     }
     if value_bytes > limits::STATE_VALUE_BYTES_MAX {
-        return Err(Error::Refused("has a record that is too large"));
+        const { assert!(limits::STATE_VALUE_BYTES_MAX == 16 * 1024 * 1024, "update the message") };
+        return Err(Error::Refused("has a record larger than 16 MiB"));
     }
     Ok(())
 }
 
 // ---- receiving ----
 
-/// A generation that is being received or waits to be installed. Dropping it before the installation deletes its data.
+/// A generation that is being received or awaiting installation. Dropping it before installation deletes its data.
 pub(in crate::consensus) struct Staging {
     state: Arc<GroupState>,
     generation: u32,
@@ -244,8 +248,8 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // This has no effect after the installation. If the store fails here, it also fails for the committer, which
-        // stops the node. The next start then deletes the generation.
+        // This has no effect after installation. If the store fails here, it also fails for the committer, which stops
+        // the node. The generation is then deleted at the next startup.
         if let Err(error) = self.state.discard(self.generation) {
             tracing::warn!(group = %self.state.group(), %error, "an unfinished snapshot could not be deleted");
         }
@@ -300,7 +304,7 @@ pub struct SnapshotSink {
 }
 
 impl SnapshotSink {
-    /// Begins to receive a snapshot of a group. If another snapshot of the group is being received, discards it.
+    /// Starts receiving a snapshot for a group, discarding any other snapshot that the group is receiving.
     ///
     /// # Errors
     /// [`Error::Storage`].
@@ -365,7 +369,7 @@ impl SnapshotSink {
             return Err(Error::Refused("was modified in transit"));
         }
         if *meta != applied.meta() {
-            return Err(Error::Refused("is not the one that was announced"));
+            return Err(Error::Refused("does not match the metadata in the transfer header"));
         }
         if self.hash != applied.hash {
             return Err(Error::Refused("does not match the sender's state hash"));
@@ -374,7 +378,7 @@ impl SnapshotSink {
     }
 }
 
-/// Copies a view into a new generation of a group, like a transfer.
+/// Copies a view into a new generation of a group, as a snapshot transfer would.
 pub(in crate::consensus) fn copy(
     mut source: SnapshotSource,
     state: &Arc<GroupState>,

@@ -1,17 +1,17 @@
 //! Applies committed entries of one group to its state.
 //!
 //! Entries are applied in runs of limited size. The machine applies a run to an overlay in memory, then:
-//! 1. the proposers of a database get their answers;
+//! 1. in a database group, the proposers get their responses;
 //! 2. one batch writes the changes, the new position, the membership and the state hash;
 //! 3. the machine publishes its changes, and tasks that wait for an index are notified;
-//! 4. the proposers of the cluster group get their answers: their changes are now in force.
+//! 4. in the cluster group, the proposers get their responses, now that their changes are in effect.
 //!
-//! It is safe to answer before the write: the entry is synced on a majority, so it cannot be lost, and a read that
-//! begins after the answer waits for step 3.
+//! It is safe to respond before the write: the entry is synced on a majority, so it cannot be lost, and a read that
+//! begins after the response waits for step 3.
 //!
-//! The batch does not need a sync. After a power failure, the store contains a prefix of all writes in their order. If
-//! the last batches are lost, their entries are applied again: these were synced before, and are only purged after the
-//! batch with their effects.
+//! The batch does not need a sync. After a power failure, the store contains a prefix of the write sequence. If the
+//! last batches are lost, their entries are applied again: these were synced before, and are only purged after the
+//! batch that applies them.
 
 use std::{
     io,
@@ -42,26 +42,26 @@ use crate::{
     storage::{self, Batch, Overlay, Read, Space},
 };
 
-/// Why a state machine cannot continue. The refusal of a command is a reply and never an error.
+/// Why a state machine cannot continue. A refused command produces a reply, never an error.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
     /// The storage failed, or contains data that cannot be authenticated.
     #[error(transparent)]
     Storage(#[from] storage::Error),
     /// The entry cannot be decoded: a newer version wrote it, or it is damaged.
-    #[error("entry {index} of the log cannot be applied: {why}")]
+    #[error("log entry {index} cannot be applied: {why}")]
     Entry {
         /// Log index.
         index: u64,
         /// What is wrong with the entry.
         why: String,
     },
-    /// The record of the applied state cannot be decoded.
+    /// The applied state record cannot be decoded.
     #[error("the applied-state record of group {group} {why}")]
     Record {
         /// The group.
         group: GroupId,
-        /// What is wrong with the record. This text completes the sentence of the error message.
+        /// What is wrong with the record, phrased to complete the error message.
         why: &'static str,
     },
 }
@@ -93,14 +93,14 @@ pub trait Machine: Send + Sync + 'static {
     /// Makes the effects of applied entries visible. Called after their batch is written.
     fn publish(&self);
 
-    /// Loads the state after a snapshot replaced it, and at the start of the group.
+    /// Loads the state at group startup and after a snapshot is installed.
     ///
     /// # Errors
     /// Only errors that must stop the group on this node.
     fn reload(&self, read: &dyn Read, space: Space) -> Result<(), MachineError>;
 }
 
-/// The state machine of one group for openraft.
+/// A group's openraft state machine.
 pub struct StateMachine {
     machine: Arc<dyn Machine>,
     state: Arc<GroupState>,
@@ -191,12 +191,12 @@ impl StateMachine {
             return Ok(Outcome(Some(Box::new(applied?))));
         }
         overlay.undo();
-        Ok(self.poison(index, "applying it panicked"))
+        Ok(self.poison(index, "the state machine panicked"))
     }
 
     /// Returns the refusal for an entry that cannot be applied. All nodes refuse such an entry and change nothing,
-    /// because they have the same entry and the same program. If the nodes stopped instead, they would stop again at
-    /// every start.
+    /// because they have the same entry and run the same code. If the nodes stopped instead, they would stop again
+    /// after every restart.
     fn poison(&self, index: u64, why: &str) -> Outcome {
         let group = self.state.group();
         tracing::error!(%group, index, why, "cannot apply a log entry; every node rejects it");
@@ -211,10 +211,9 @@ impl StateMachine {
 
     /// Returns a snapshot of the current state.
     ///
-    /// The state itself is the snapshot, so it is always the newest one. It is still correct to purge the log by the
-    /// position of the last snapshot that was *built*. The state covers at least that position, and was written before
-    /// the purge into the same write-ahead log. A follower that needs purged entries gets the state of a later
-    /// position.
+    /// The state itself is the snapshot, so it is always the newest one. It is still correct to purge the log up to the
+    /// position of the last snapshot that was *built*. The state covers at least that position, and was written to the
+    /// same write-ahead log before the purge. A follower that needs purged entries gets the state at a later position.
     fn snapshot(&self) -> Snapshot {
         let (view, space) = self.state.view();
         let source = SnapshotSource::new(view, space, self.applied.clone());
@@ -304,7 +303,7 @@ impl RaftStateMachine<Types> for StateMachine {
         if carried != *meta {
             return Err(snapshot::Error::Refused("does not match its metadata").into());
         }
-        // The synced write of the installation blocks other tasks. This is acceptable because it is rare.
+        // Installation does a synced write, which blocks other tasks. This is acceptable because it is rare.
         self.install(snapshot)?;
         self.state.read(|read, space| self.machine.reload(read, space))?;
         self.machine.publish();
@@ -317,7 +316,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// A snapshot builder with the view of the state from the moment when it was created.
+/// A snapshot builder that holds a view of the state as of the builder's creation.
 pub struct SnapshotBuilder {
     snapshot: Option<Snapshot>,
 }
@@ -329,6 +328,6 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         fault_point!("snapshot-build-before")?;
         let built = self.snapshot.take();
         fault_point!("snapshot-build-after")?;
-        built.ok_or_else(|| io::Error::other("a snapshot is built once"))
+        built.ok_or_else(|| io::Error::other("this snapshot has already been built"))
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of logs, states and snapshots on the real encrypted store.
+//! Tests for logs, states and snapshots on the real encrypted store.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 use std::{
@@ -104,7 +104,7 @@ fn open_log(store: &Arc<dyn Store>) -> LogStore {
     LogStore::open(Arc::clone(store), GROUP, committer(store)).unwrap()
 }
 
-/// A store that counts its writes. It can delay them, or fail from some point on, as after a crash.
+/// A store that counts its writes. It can delay them, or simulate a crash by failing all writes after a given point.
 struct Watched {
     inner: Arc<dyn Store>,
     writes: Mutex<Vec<(Batch, Durability)>>,
@@ -201,7 +201,7 @@ impl Store for Watched {
     }
 }
 
-/// A state machine that stores documents unchanged: id -> JSON.
+/// A state machine that stores documents unchanged: ID -> JSON.
 #[derive(Default)]
 struct Documents {
     published: AtomicUsize,
@@ -209,7 +209,7 @@ struct Documents {
     reloaded: Mutex<Vec<usize>>,
 }
 
-/// A document with this id makes the state machine panic.
+/// A document with this ID makes the state machine panic.
 const PANICS_AFTER_A_WRITE: &str = "poison";
 
 impl Machine for Documents {
@@ -452,7 +452,7 @@ async fn the_first_failed_write_is_final() {
     assert_eq!(committer.failure(), Some("storage failed: injected"));
 }
 
-/// Records each call, with the number of writes to the store before it.
+/// Records each call, with the number of store writes that preceded it.
 struct Notes(Arc<Watched>, Arc<Mutex<Vec<String>>>);
 
 impl Notes {
@@ -633,7 +633,7 @@ async fn reads_are_bounded_in_bytes_and_come_from_memory_and_disk() {
         let start = usize::try_from(range.start).unwrap();
         assert!(streamed == all[start..start + most], "{range:?}");
     }
-    // An entry larger than the bound is read alone.
+    // An entry that exceeds the size limit is returned on its own.
     let large = bytes_entry(30, vec![1; 3 * limits::APPEND_BYTES_MAX]);
     append(&mut log, vec![large, blank(1, 31)]).await.unwrap();
     assert_eq!(reader.limited_get_log_entries(30, 32).await.unwrap().len(), 1);
@@ -664,7 +664,7 @@ async fn a_damaged_log_is_an_error_and_never_a_panic_or_a_shorter_log() {
     let empty = log::Entry { log_id: None, payload: None }.encode_to_vec();
     let unknown = log::Entry { payload: None, ..entry_to(&blank(1, 1)) }.encode_to_vec();
     let purged = log::LogId { term: 1, node_id: 1, index: 1 }.encode_to_vec();
-    // What is changed, and whether the damage is already detected when the log is opened.
+    // The change to make, and whether opening the log is enough to detect the corruption.
     type Case = (&'static str, Vec<u8>, Option<Vec<u8>>, bool);
     let cases: [Case; 10] = [
         ("garbled", key(1), Some(vec![0xff; 20]), false),
@@ -804,7 +804,7 @@ async fn an_entry_that_cannot_be_understood_stops_the_group_and_changes_nothing(
     apply(&mut machine, vec![put(1, "a", b"1")]).await.unwrap();
     let before = state.progress();
     for (bytes, text) in [
-        (command(2, "b", b"1"), "entry 3 of the log cannot be applied: it has version 2"),
+        (command(2, "b", b"1"), "log entry 3 cannot be applied: it has version 2"),
         (command(0, "b", b"1"), "it has version 0"),
     ] {
         let run = vec![put(2, "c", b"1"), bytes_entry(3, bytes)];
@@ -819,8 +819,8 @@ async fn an_entry_that_cannot_be_understood_stops_the_group_and_changes_nothing(
     assert_eq!(state.progress(), before);
 }
 
-/// All nodes have the same entry and the same program. If a node stopped for such an entry, all nodes would stop at
-/// every start.
+/// All nodes have the same entry and run the same code. If such an entry stopped one node, it would stop all of them
+/// after every restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poisoned_entry_is_refused_and_changes_nothing() {
     let clean = Data::new();
@@ -832,7 +832,7 @@ async fn a_poisoned_entry_is_refused_and_changes_nothing() {
     let poisoned = Data::new();
     let store: Arc<dyn Store> = poisoned.open();
     let (state, mut machine) = open_state(&store);
-    // The second entry overwrites a document of the first one, and then causes a panic.
+    // The second entry overwrites a document written by the first, and then causes a panic.
     let half = log::DatabaseCommand {
         writes: [("a", &b"0"[..]), ("new", b"0"), (PANICS_AFTER_A_WRITE, b"0")]
             .map(|(id, json)| write(id, json))
@@ -931,7 +931,7 @@ async fn installed_snapshot_reproduces_the_source_state() {
     assert_eq!(records(&*target, old_space), []);
     assert_eq!(records(&*old_view.0, old_view.1).len(), 1, "an open view stays valid");
 
-    // The next entries are applied on top, and a restart finds everything.
+    // The next entries are applied on top, and everything survives a restart.
     apply(&mut follower, vec![put(21, "later", b"1")]).await.unwrap();
     assert_eq!(receiver.progress(), sender.progress());
     let built = follower.get_snapshot_builder().await.build_snapshot().await.unwrap();
@@ -941,7 +941,7 @@ async fn installed_snapshot_reproduces_the_source_state() {
     let (receiver, mut follower) = open_state(&target);
     assert_eq!(receiver.progress(), sender.progress());
     assert_eq!(receiver.read(records), sender.read(records));
-    // A second snapshot, on top of a generation that is not the first.
+    // Install a second snapshot, this time over a later generation.
     let mut again = source(&mut leader).await;
     let data = receive(&receiver, &mut again);
     follower.install_snapshot(&again.meta(), data).await.unwrap();
@@ -955,7 +955,7 @@ async fn an_interrupted_snapshot_leaves_the_old_state_and_nothing_else() {
     let (_, mut leader) = open_state(&store);
     large_state(&mut leader).await;
     let whole = chunks(&mut source(&mut leader).await).len();
-    // A crash before each write: the beginning, each chunk, and the installation.
+    // Crash before each write in turn: the initial write, each chunk, and the installation.
     for writes in 0..whole + 2 {
         let to = Data::new();
         let (before, staged) = {
@@ -1039,7 +1039,7 @@ async fn incomplete_or_corrupt_snapshot_is_refused() {
         ("an added record", vec![good.clone(), vec![0, 0, 0, 1, 0, 0, 0, 1, b'c', b'c']]),
     ];
     for (what, chunks) in cases {
-        // The digest is correct even for a wrong snapshot, because the same sender computes both.
+        // The digest is correct even for an invalid snapshot, because the same sender produces both.
         use sha2::Digest;
         let digest = sha2::Sha256::digest(chunks.concat());
         let mut sink = SnapshotSink::begin(&receiver).unwrap();
@@ -1081,7 +1081,7 @@ async fn newest_incoming_snapshot_supersedes_the_others() {
     let staged = receive(&receiver, &mut source(&mut leader).await);
     assert!(matches!(superseded.write(&all[1]), Err(snapshot::Error::Superseded)));
     drop(superseded);
-    // A complete snapshot can be superseded too, as long as it is not installed.
+    // Even a complete snapshot can be superseded until it is installed.
     let newest = receive(&receiver, &mut source(&mut leader).await);
     follower.install_snapshot(&first.meta(), staged).await.unwrap_err();
     assert_eq!(receiver.applied().0, 0);

@@ -1,9 +1,9 @@
 //! Makes a leader step down if its connections to most voters keep breaking.
 //!
-//! Each new connection delivers a heartbeat before it breaks, so the followers start no election, although entries and
-//! forwarded calls are lost. A leadership transfer does not work either, because its target needs the complete log. The
-//! leader therefore stops sending on these channels until its lease has expired and the followers have elected another
-//! node. For Raft, this is the same as a short partition.
+//! Each new connection delivers a heartbeat before it breaks, so the followers never start an election, even though
+//! entries and forwarded calls are lost. A leadership transfer does not work either, because its target needs the
+//! complete log. The leader therefore stops sending on these channels until its lease has expired and the followers
+//! have elected another node. For Raft, this is the same as a short partition.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,12 +28,13 @@ impl Consensus {
             self.set_suspended(&flapping, true);
             tokio::time::sleep(2 * self.config.raft.leader_lease()).await;
             self.set_suspended(&flapping, false);
-            // If all links flap, no other leader is better. The pause leaves time for writes between elections.
+            // If all links are flapping, no other leader would do better. The delay leaves time for writes between
+            // elections.
             tokio::time::sleep(limits::HANDOVER_PAUSE).await;
         }
     }
 
-    /// Returns the ids of the members whose channels are flapping.
+    /// Returns the IDs of the members whose channels are flapping.
     pub(super) fn flapping_peers(&self) -> BTreeSet<u64> {
         let Ok(channels) = self.channels() else { return BTreeSet::new() };
         let all = channels.members().into_iter().filter_map(|node| channels.peer(node));

@@ -1,15 +1,15 @@
 //! Transfers leadership away from nodes that look healthy to Raft but cannot serve requests. There are two cases.
 //!
-//! **The leader of a database cannot reach the leader of the cluster group.** This happens if only the link between
+//! **The leader of a database cannot reach the leader of the cluster group.** This happens if the link between just
 //! these two nodes is broken, in one direction or both. The database leader still reaches a majority of its group, so
 //! there is no election. But its registry becomes stale ([`crate::consensus::freshness`]), so it refuses every request,
 //! including those that its followers forward. Without a transfer, the database would be unavailable until the link
 //! works again.
 //!
-//! **The leader of the cluster group answers too late.** If the links of this leader are slow, its heartbeats still
-//! arrive, so there is no election. But a freshness answer takes two round trips, and may arrive after the lease that
-//! it confirms has expired. Then no other node can authorize calls. With each freshness request, followers report for
-//! how long the answers have been late.
+//! **The leader of the cluster group responds too late.** If this leader's links are slow, its heartbeats still arrive,
+//! so there is no election. But a freshness response takes two round trips, and may arrive after the lease that it
+//! confirms has expired. Then no other node can authorize calls. With each freshness request, followers report how long
+//! the responses have been late.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,13 +26,13 @@ use crate::{
     storage::Level,
 };
 
-/// The followers that get freshness answers too late while this node leads the cluster group.
+/// The followers that get freshness responses too late while this node leads the cluster group.
 #[derive(Debug, Default)]
 pub(in crate::consensus) struct LateAnswers {
     followers: Mutex<BTreeMap<NodeId, Late>>,
 }
 
-/// When a follower's answers began to be late, and when the follower last reported this. Both on this node's boot
+/// When responses to a follower started arriving late, and when it last reported that. Both are on this node's boot
 /// clock.
 #[derive(Debug)]
 struct Late {
@@ -41,7 +41,7 @@ struct Late {
 }
 
 impl LateAnswers {
-    /// Records for how long the answers to a follower have been late. Zero means that they arrive in time.
+    /// Records how long the responses to a follower have been late. Zero means that they arrive in time.
     pub(in crate::consensus) fn report(&self, node: NodeId, unanswered: Duration, now: Duration) {
         let mut followers = self.followers.lock();
         if unanswered.is_zero() {
@@ -51,8 +51,8 @@ impl LateAnswers {
         }
     }
 
-    /// Returns whether so many voters have been getting late answers for [`limits::ANSWERS_LATE`] that the others are
-    /// not a majority. Time before this node became the leader does not count.
+    /// Returns whether the voters that get timely responses no longer form a majority. A voter counts as late after
+    /// [`limits::ANSWERS_LATE`], excluding any time before this node became leader.
     fn are_too_many(&self, voters: &BTreeSet<u64>, led_since: Duration, now: Duration) -> bool {
         let followers = self.followers.lock();
         let late = followers.iter().filter(|(node, late)| {
@@ -67,7 +67,7 @@ impl LateAnswers {
 }
 
 impl Consensus {
-    /// Transfers the leadership of the cluster group if this node leads it and answers too late. Runs until the node
+    /// Transfers leadership of the cluster group if this node leads it and responds too late. Runs until the node
     /// stops.
     pub(in crate::consensus) async fn watch_answers(&self) {
         let mut look = tokio::time::interval(limits::ANSWERS_LATE / 4);
@@ -92,12 +92,12 @@ impl Consensus {
                 Some(to) => drop(tried.insert(to)),
                 None => tried.clear(), // All were tried: start again.
             }
-            // This pause prevents constant leader changes if all links are slow.
+            // This delay prevents constant leader changes if all links are slow.
             tokio::time::sleep(limits::HANDOVER_PAUSE).await;
         }
     }
 
-    /// Transfers the leadership of databases if this node's registry is stale. Runs until the node stops.
+    /// Transfers leadership of databases if this node's registry is stale. Runs until the node stops.
     pub(in crate::consensus) async fn watch_freshness(&self) {
         let mut look = tokio::time::interval(limits::STALE_LEADER_TIMEOUT / 4);
         let mut handed_over: Option<Instant> = None;
@@ -140,8 +140,8 @@ impl Consensus {
     }
 }
 
-/// Returns whether this node leads the group and a majority of its voters answers. Without a majority, no other node
-/// can take over.
+/// Returns whether this node leads the group and a majority of its voters are responding. Without a majority, no other
+/// node can take over.
 fn has_majority(group: &Group) -> bool {
     let metrics = group.raft.metrics();
     let acknowledged = metrics.borrow_watched().last_quorum_acked;
@@ -149,8 +149,8 @@ fn has_majority(group: &Group) -> bool {
     group.is_leader() && (answers || group.rest.is_on()) // An idle group has a majority (see `idle`).
 }
 
-/// Returns whether to transfer leadership now. There is a pause between two transfers, so that leadership does not
-/// change constantly if no node can reach a leader of the cluster group.
+/// Returns whether to transfer leadership now. Transfers are rate-limited, so that leadership does not change
+/// constantly if no node can reach a cluster leader.
 fn is_due(stale: Duration, since_the_last: Option<Duration>) -> bool {
     stale >= limits::STALE_LEADER_TIMEOUT
         && since_the_last.is_none_or(|since| since >= limits::HANDOVER_PAUSE)

@@ -1,7 +1,7 @@
 //! Transfers leadership away from a node whose disk has stalled.
 //!
 //! A leader with a stalled disk is worse than a crashed one. It still sends heartbeats, so there is no election. Its
-//! followers store its entries, but the leader itself can neither apply them nor answer. Other nodes can still serve
+//! followers store its entries, but the leader itself can neither apply them nor respond. Other nodes can still serve
 //! reads and authorize calls. On the stalled leader, both fail at their deadlines, and its readiness check fails too.
 
 use std::time::{Duration, Instant};
@@ -11,8 +11,8 @@ use futures::future::join_all;
 use crate::{consensus::Consensus, limits};
 
 impl Consensus {
-    /// Transfers the leadership of all groups from this node if the current write to the disk takes too long. Runs
-    /// until the node stops.
+    /// Transfers leadership of all groups away from this node if a disk write takes too long. Runs until the node
+    /// stops.
     pub(in crate::consensus) async fn watch_disk(&self) {
         let mut look = tokio::time::interval(limits::DISK_STALL / 4);
         let mut handed_over: Option<Instant> = None;
@@ -25,7 +25,7 @@ impl Consensus {
             handed_over = Some(Instant::now());
             tracing::warn!(
                 waited_ms = waited.unwrap_or_default().as_millis(),
-                "the disk of this node is stalled; transferring leadership of its groups"
+                "this node's disk is stalled; transferring leadership of its groups"
             );
             let groups = self.groups.all();
             join_all(groups.iter().map(|group| self.hand_over(group))).await;
@@ -33,8 +33,8 @@ impl Consensus {
     }
 }
 
-/// Returns whether to transfer leadership now. There is a pause between two transfers, so that leadership does not
-/// change constantly if all disks are slow.
+/// Returns whether to transfer leadership now. Transfers are rate-limited, so that leadership does not change
+/// constantly if all disks are slow.
 fn is_due(waited: Option<Duration>, since_the_last: Option<Duration>) -> bool {
     waited.is_some_and(|waited| waited >= limits::DISK_STALL)
         && since_the_last.is_none_or(|since| since >= limits::DISK_STALL_PAUSE)

@@ -1,4 +1,4 @@
-//! Transfers the leadership of groups to other nodes.
+//! Transfers leadership of groups to other nodes.
 
 use std::{
     collections::BTreeSet,
@@ -16,18 +16,18 @@ use crate::{
     names::NodeId,
 };
 
-/// Longest wait for another node to take over a group.
+/// How long to wait for another node to take over a group.
 const HAND_OVER: Duration = Duration::from_secs(3);
 
 impl Consensus {
-    /// Transfers the leadership of a group from this node to another voter. Prefers voters that answer, then voters
-    /// with a stable link, then voters with free disk space, then the voter with the longest log.
+    /// Transfers leadership of a group from this node to another voter. Prefers responsive voters, then voters with a
+    /// stable link, then voters with free disk space, then the voter with the longest log.
     pub(in crate::consensus) async fn hand_over(&self, group: &Group) {
         self.hand_over_but(group, &BTreeSet::new()).await;
     }
 
-    /// Does the same as [`Consensus::hand_over`], but ignores the nodes in `not`. Returns the selected node, even if
-    /// the transfer to it failed.
+    /// Like [`Consensus::hand_over`], but excludes the nodes in `not`. Returns the selected node, even if the transfer
+    /// to it failed.
     pub(in crate::consensus) async fn hand_over_but(
         &self,
         group: &Group,

@@ -1,4 +1,4 @@
-//! Membership changes of groups: promotes learners, demotes voters, removes nodes, and transfers leadership.
+//! Group membership changes: promotes learners, demotes voters, removes nodes, and transfers leadership.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -15,7 +15,7 @@ use crate::{
     names::{GroupId, NodeId},
 };
 
-/// Maximum number of entries that a learner may lag behind when it becomes a voter.
+/// Maximum lag, in entries, at which a learner can be promoted to voter.
 const LEARNER_LAG_MAX: u64 = 100;
 
 impl Consensus {
@@ -53,19 +53,19 @@ impl Consensus {
         Ok(())
     }
 
-    /// Makes a learner of the cluster group a voter.
+    /// Promotes a cluster group learner to voter.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if another node leads; a refusal if the change is not possible now.
+    /// [`Error::NotLeader`] if another node is the leader; a refusal if the change is not possible now.
     pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
         self.change(GroupId::CLUSTER, ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true)
             .await
     }
 
-    /// Makes a voter of the cluster group a learner.
+    /// Demotes a cluster group voter to learner.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if another node leads; a refusal if the change is not possible now.
+    /// [`Error::NotLeader`] if another node is the leader; a refusal if the change is not possible now.
     pub async fn demote(&self, id: NodeId) -> Result<(), Error> {
         self.change(GroupId::CLUSTER, ChangeMembers::RemoveVoters(BTreeSet::from([id.0])), true)
             .await
@@ -90,11 +90,11 @@ impl Consensus {
         }
     }
 
-    /// Transfers the leadership of a group to a node.
+    /// Transfers leadership of a group to a node.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if another node leads; a refusal if the node is not a voter; [`Error::Timeout`] if it does
-    /// not take over in time.
+    /// [`Error::NotLeader`] if another node is the leader; a refusal if the node is not a voter; [`Error::Timeout`] if
+    /// it does not take over in time.
     pub async fn transfer_leader(
         &self,
         group: GroupId,
@@ -169,7 +169,7 @@ impl Consensus {
     }
 }
 
-/// Converts an error of openraft about a membership change into a refusal that says what to do.
+/// Converts an openraft membership change error into a refusal that says what to do.
 fn not_changed(
     error: &openraft::errors::ChangeMembershipError<
         openraft::alias::CommittedLeaderIdOf<types::Types>,
@@ -178,7 +178,7 @@ fn not_changed(
 ) -> Error {
     use openraft::errors::ChangeMembershipError as Why;
     match error {
-        // `UncommittedLeaderLog` means that the leader was elected just now.
+        // `UncommittedLeaderLog` means that the leader has only just been elected.
         Why::InProgress(_) | Why::UncommittedLeaderLog(_) => Error::refused(
             "CHANGE_UNDER_WAY",
             "a membership change is already in progress, or the leader was just elected; try again in a moment",

@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Consensus {
-    /// Proposes a command of this node to the cluster group and waits until it is applied here.
+    /// Proposes a command to the cluster group on this node's own behalf, and waits until it is applied here.
     ///
     /// # Errors
     /// [`Error::Denied`] if this node is not a member; otherwise the same as for [`Consensus::propose_cluster`].
@@ -29,8 +29,8 @@ impl Consensus {
         self.propose_as_member_under(RequestId::random(), command, deadline).await
     }
 
-    /// Does the same as [`Consensus::propose_as_member`] with a given request id. A retry with the same id is applied
-    /// only once.
+    /// Like [`Consensus::propose_as_member`], but with a given request ID. A retry with the same ID is applied only
+    /// once.
     ///
     /// # Errors
     /// Same as for [`Consensus::propose_as_member`].

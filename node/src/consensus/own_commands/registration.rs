@@ -1,5 +1,5 @@
-//! Helpers for the registration of this node's sealing key and certificates. They check whether the other members have
-//! already applied the registration.
+//! Helpers for registering this node's sealing key and certificates. They check whether the other members have already
+//! applied the registration.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,8 @@ impl Consensus {
         self.groups.find(GroupId::CLUSTER).is_some_and(|group| group.is_leader())
     }
 
-    /// Returns whether all other members have applied the cluster's log up to `index`. Members that do not answer count
-    /// as behind.
+    /// Returns whether all other members have applied the cluster's log up to `index`. Members that do not respond
+    /// count as behind.
     pub async fn known_to_all(&self, index: u64) -> bool {
         let (me, registry) = (self.node_id(), self.registry());
         let others = registry.nodes().map(|record| NodeId(record.id)).filter(|id| *id != me);
@@ -33,7 +33,7 @@ impl Consensus {
         })
     }
 
-    /// Waits until every channel to another node uses the current certificate of this node, or until the deadline.
+    /// Waits until every channel to another node uses this node's current certificate, or until the deadline.
     pub async fn channels_renewed(&self, deadline: Instant) {
         let Ok(channels) = self.channels() else { return };
         while Instant::now() < deadline && !channels.are_current() {

@@ -1,15 +1,15 @@
 //! The client side of the peer protocol: one long-lived stream to each member, which carries the calls of all groups.
 //!
-//! 1. Connect to the member's address (or its override), resolve the name again each time, and accept only this
-//!    member's certificates.
-//! 2. Send Hello, and check the Hello in the answer against the member's record.
-//! 3. Send calls with increasing numbers. Answers arrive in any order, and are matched to their callers by number.
-//! 4. When one of the two sides changes its certificate, a second stream replaces the first, which ends when its calls
-//!    are answered.
-//! 5. When the stream ends, every waiting caller gets an error immediately, and step 1 begins again after a pause.
+//! 1. Connect to the member's address (or its override), resolving the name each time and accepting only this member's
+//!    certificates.
+//! 2. Send Hello, and check the Hello in the response against the member's record.
+//! 3. Send calls with increasing numbers. Responses arrive in any order, and are matched to their callers by number.
+//! 4. When either side changes its certificate, a second stream replaces the first, which closes once its calls
+//!    complete.
+//! 5. When the stream closes, every waiting caller gets an error immediately, and step 1 begins again after a backoff.
 //!
 //! A call that failed with [`CallError::Unreachable`] was never sent. After [`CallError::Closed`] and
-//! [`CallError::Timeout`] it is unknown whether the peer carried it out.
+//! [`CallError::Timeout`] it is unknown whether the peer executed it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,16 +53,16 @@ use crate::{
     tls::{self, CurrentIdentity, TlsIdentity},
 };
 
-/// Metadata key in the refusal of a node whose data folder was rolled back. The value is the newest session of that
-/// folder that the refusing peer has seen.
+/// Metadata key used when refusing a node whose data folder was rolled back. The value is the folder's newest session
+/// known to the refusing peer.
 pub const SEEN_FOLDER: &str = "rookery-seen-folder-bin";
 
 /// The identity that this node presents to its peers.
 #[derive(Debug)]
 pub struct PeerIdentity {
-    /// The id of its cluster.
+    /// The ID of its cluster.
     pub cluster_id: String,
-    /// Its node id.
+    /// Its node ID.
     pub node_id: NodeId,
     /// The incarnation of its data folder.
     pub incarnation: Incarnation,
@@ -93,13 +93,13 @@ pub enum CallError {
     /// There is no channel to the peer; the call was not sent.
     #[error("the peer is unreachable: {0}")]
     Unreachable(Arc<str>),
-    /// The deadline expired. The call may have been carried out.
+    /// The deadline expired. The call may have been executed.
     #[error("the peer did not respond in time")]
     Timeout,
-    /// The peer answered that it could not serve the call.
+    /// The peer reported that it could not serve the call.
     #[error("the peer refused the call: {}", .0.message)]
     Refused(peer::PeerError),
-    /// The channel ended before the answer arrived. The call may have been carried out.
+    /// The channel closed before the response arrived. The call may have been executed.
     #[error("the channel closed before the peer responded")]
     Closed,
 }
@@ -112,7 +112,7 @@ fn unreachable(why: impl Into<Arc<str>>) -> CallError {
 /// (SNI). The host name is not checked.
 ///
 /// # Errors
-/// The address cannot be reached, or another node answers there.
+/// The address cannot be reached, or a different node is listening there.
 pub async fn connect(
     address: &str,
     identity: Arc<TlsIdentity>,
@@ -121,7 +121,7 @@ pub async fn connect(
     Ok(connect_seen(address, identity, expected).await?.0)
 }
 
-/// Does the same as [`connect`], and also returns the certificate that was presented.
+/// Like [`connect`], but also returns the certificate that was presented.
 async fn connect_seen(
     address: &str,
     identity: Arc<TlsIdentity>,
@@ -160,7 +160,7 @@ async fn dial(
     TlsConnector::from(config).connect(name, tcp).await
 }
 
-/// Returns the client of the peer service on a connection, with the message limits of the protocol.
+/// Returns a peer service client for a connection, with the protocol's message size limits.
 pub fn client(connection: transport::Channel) -> PeerServiceClient<transport::Channel> {
     PeerServiceClient::new(connection)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
@@ -175,7 +175,7 @@ pub fn calls_sent() -> u64 {
     CALLS_SENT.load(Ordering::Relaxed)
 }
 
-/// The channels of this node to all other members.
+/// This node's channels to all other members.
 pub struct Channels {
     identity: Arc<PeerIdentity>,
     dial: BTreeMap<String, String>,
@@ -183,13 +183,13 @@ pub struct Channels {
 }
 
 impl Channels {
-    /// Creates an empty set of channels. `dial` overrides addresses: it maps a node id or name to host:port.
+    /// Creates an empty set of channels. `dial` overrides addresses: it maps a node ID or name to host:port.
     #[must_use]
     pub fn new(identity: Arc<PeerIdentity>, dial: BTreeMap<String, String>) -> Arc<Self> {
         Arc::new(Self { identity, dial, peers: RwLock::default() })
     }
 
-    /// Returns the identity of this node.
+    /// Returns this node's identity.
     #[must_use]
     pub fn identity(&self) -> &Arc<PeerIdentity> {
         &self.identity
@@ -197,7 +197,7 @@ impl Channels {
 
     /// Opens a channel to a member and keeps it open. Must be called inside the async runtime. If the address, the
     /// incarnation or all certificates of a member have changed, a new channel replaces the old one. Otherwise the
-    /// channel stays, and replaces its stream automatically if the stream uses an outdated certificate.
+    /// channel is kept, and replaces its stream automatically if the stream uses an outdated certificate.
     ///
     /// # Errors
     /// The member's thumbprint or incarnation is malformed.
@@ -208,7 +208,7 @@ impl Channels {
         let target = self.target(node, member)?;
         let mut peers = self.peers.write();
         let certificates = certificates(member)?;
-        // If none of the certificates is the same as before, this is a different node.
+        // If none of the certificates match the previous ones, this is a different node.
         let same = |channel: &&Arc<Channel>| {
             let known = channel.certificates.load();
             channel.target == target && certificates.iter().any(|it| known.contains(it))
@@ -234,7 +234,7 @@ impl Channels {
         self.peers.read().get(&node).cloned()
     }
 
-    /// Returns whether every open stream uses the current certificate of this node.
+    /// Returns whether every open stream uses this node's current certificate.
     #[must_use]
     pub fn are_current(&self) -> bool {
         let current = self.identity.tls.load().thumbprint();
@@ -256,7 +256,8 @@ impl Channels {
         let incarnation = match member.incarnation.as_slice() {
             [] => None,
             bytes => Some(
-                Incarnation::from_bytes(bytes).map_err(|_| Malformed("member's incarnation"))?,
+                Incarnation::from_bytes(bytes)
+                    .map_err(|_| Malformed("invalid member incarnation"))?,
             ),
         };
         Ok(Target { node, address: address.clone(), incarnation })
@@ -267,7 +268,9 @@ impl Channels {
 fn certificates(member: &Member) -> Result<Vec<Thumbprint>, Malformed> {
     std::iter::once(&member.thumbprint)
         .chain(&member.other_thumbprints)
-        .map(|bytes| Thumbprint::from_bytes(bytes).map_err(|_| Malformed("member's thumbprint")))
+        .map(|bytes| {
+            Thumbprint::from_bytes(bytes).map_err(|_| Malformed("invalid member thumbprint"))
+        })
         .collect()
 }
 
@@ -276,7 +279,7 @@ fn certificates(member: &Member) -> Result<Vec<Thumbprint>, Malformed> {
 struct Target {
     node: NodeId,
     address: String,
-    /// `None` if the cluster does not know the incarnation yet, for example before the formation.
+    /// `None` if the cluster does not know the incarnation yet, for example before formation.
     incarnation: Option<Incarnation>,
 }
 
@@ -356,7 +359,7 @@ impl Channel {
         self.suspended.store(suspended, Ordering::Relaxed);
     }
 
-    /// Sends a call and waits for its answer until `deadline`.
+    /// Sends a call and waits for its response until `deadline`.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -369,7 +372,7 @@ impl Channel {
         timeout_at(deadline, answered).await.unwrap_or(Err(CallError::Timeout))
     }
 
-    /// Sends a call without waiting for its answer. Calls from one task arrive in the order in which they were sent,
+    /// Sends a call without waiting for its response. Calls from one task arrive in the order in which they were sent,
     /// unless the channel reconnects between them.
     ///
     /// # Errors
@@ -441,8 +444,8 @@ struct Dialler {
 }
 
 impl Dialler {
-    /// Opens a stream. A peer that was offline may only know an older certificate of this node, so each attempt uses
-    /// another certificate.
+    /// Opens a stream. A peer that was offline may only know an older certificate of this node, so each attempt tries a
+    /// different certificate.
     async fn open(&self, attempt: usize, renews: bool) -> Result<Opened, Arc<str>> {
         let shown = self.identity.tls.for_attempt(attempt);
         match timeout(limits::PEER_CONNECT_TIMEOUT, Link::open(self, shown, renews)).await {
@@ -458,7 +461,7 @@ impl Dialler {
             && link.seen.is_none_or(|seen| self.certificates.load().contains(&seen))
     }
 
-    /// Reads answers until the stream ends. Replaces the stream after a change of certificates. Returns why the last
+    /// Reads responses until the stream ends. Replaces the stream after a certificate change. Returns why the last
     /// stream ended.
     async fn serve(
         &self,
@@ -476,8 +479,9 @@ impl Dialler {
                 }
                 successor = self.successor(&link) => successor,
             };
-            // New calls wait until the appends on the old stream are answered, so that no append overtakes another one.
-            // If a follower answered appends out of order, the leader would assume that the follower has lost its log.
+            // New calls wait until the appends on the old stream have completed, so that no append overtakes another
+            // one. If a follower acknowledged appends out of order, the leader would assume that the follower has lost
+            // its log.
             state.send_replace(State::Connecting);
             match link.settle(&mut answers).await {
                 Settled::Yes => {}
@@ -510,14 +514,14 @@ impl Dialler {
     }
 }
 
-/// Whether the appends of a stream that is being replaced are answered.
+/// Whether all appends have completed on a stream that is being replaced.
 enum Settled {
     Yes,
     NotYet,
     Ended(&'static str),
 }
 
-/// Interval between two checks whether a stream uses the current certificates.
+/// How often to check whether a stream uses the current certificates.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 
 type Opened = (Arc<Link>, tonic::Streaming<ChannelResponse>);
@@ -567,7 +571,7 @@ async fn keep_open(dialler: Dialler, state: watch::Sender<State>, closed: Cancel
     }
 }
 
-/// Returns a random time between half of `pause` and all of it, so that nodes which lost their connections at the same
+/// Returns a random delay between `pause / 2` and `pause`, so that nodes which lost their connections at the same
 /// moment do not all reconnect at the same time.
 fn jittered(pause: Duration) -> Duration {
     pause.mul_f64(rand::random_range(0.5..=1.0))
@@ -585,7 +589,7 @@ type Answer = Result<channel_response::Body, peer::PeerError>;
 struct Waiting {
     last_call: u64,
     calls: BTreeMap<u64, oneshot::Sender<Answer>>,
-    /// Appends without an answer, whether or not their callers still wait.
+    /// In-flight appends, including those whose callers have stopped waiting.
     appends: BTreeSet<u64>,
     closed: bool,
 }
@@ -639,7 +643,10 @@ impl Link {
         let mut request = ChannelRequest { call: 0, body: Some(body) };
         let length = request.encoded_len();
         if length > limits::PEER_MESSAGE_BYTES_MAX {
-            return Err(unreachable("the message exceeds the size limit for peer messages"));
+            return Err(unreachable(format!(
+                "the message exceeds the limit of {} bytes",
+                limits::PEER_MESSAGE_BYTES_MAX
+            )));
         }
         let room = async {
             let length = u32::try_from(length).unwrap_or(u32::MAX);
@@ -678,12 +685,12 @@ impl Link {
         Ok((call, answer))
     }
 
-    /// Passes answers to their callers until the stream ends. Returns why it ended.
+    /// Passes responses to their callers until the stream ends. Returns why it ended.
     async fn read(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> &'static str {
         loop {
             let ChannelResponse { call, body } = match answers.message().await {
                 Ok(Some(response)) => response,
-                Ok(None) => return "the peer closed it",
+                Ok(None) => return "the peer closed the channel",
                 Err(status) => return status_text(&status),
             };
             let answer = match body {
@@ -696,14 +703,14 @@ impl Link {
                 return "response to an unknown call";
             }
             waiting.appends.remove(&call);
-            // A caller that gave up has removed its number. Its answer is dropped.
+            // If the caller gave up, it has removed its call number and the response is dropped.
             if let Some(caller) = waiting.calls.remove(&call) {
                 let _ = caller.send(answer);
             }
         }
     }
 
-    /// Accepts no more calls, and waits until all appends are answered.
+    /// Stops accepting calls, and waits for all appends to complete.
     async fn settle(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> Settled {
         self.waiting.lock().closed = true;
         let until = Instant::now() + limits::PEER_SETTLE_TIMEOUT;
@@ -719,7 +726,7 @@ impl Link {
         Settled::Yes
     }
 
-    /// Accepts no more calls, and closes the stream when the pending ones are answered.
+    /// Stops accepting calls, and closes the stream once the pending ones complete.
     async fn drain(self: Arc<Self>, mut answers: tonic::Streaming<ChannelResponse>) {
         self.waiting.lock().closed = true;
         let answered = async {
@@ -765,7 +772,7 @@ fn check_hello(
 ) -> Result<(), &'static str> {
     let Some(ChannelResponse { call: 0, body: Some(channel_response::Body::Hello(hello)) }) = first
     else {
-        return Err("the peer did not send Hello first");
+        return Err("the peer's first message was not Hello");
     };
     if hello.version != PROTOCOL_VERSION {
         return Err("the peer uses a different protocol version");
@@ -786,7 +793,7 @@ fn check_hello(
         .map_err(|_| "the peer's data folder was rolled back to an older copy")
 }
 
-/// A call that was sent. Dropping it discards the answer, but does not cancel the call.
+/// A call that was sent. Dropping it discards the response, but does not cancel the call.
 pub struct Pending {
     call: u64,
     answer: oneshot::Receiver<Answer>,

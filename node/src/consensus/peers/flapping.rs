@@ -1,4 +1,4 @@
-//! Detects a flapping channel: one whose connections break again and again.
+//! Detects a flapping channel: one whose connections break repeatedly.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ impl Disconnects {
         *times = [times[1], Some(now)];
     }
 
-    /// Returns whether two streams broke within [`limits::PEER_FLAPPING_WINDOW`]. A restart of the peer breaks only one.
+    /// Returns whether two streams broke within [`limits::PEER_FLAPPING_WINDOW`]. A peer restart breaks only one.
     pub(super) fn is_flapping(&self, now: Instant) -> bool {
         let [older, _] = *self.0.lock();
         older.is_some_and(|at| now.saturating_duration_since(at) < limits::PEER_FLAPPING_WINDOW)

@@ -1,17 +1,17 @@
 //! Detects a data folder that was rolled back: replaced by an older copy of itself, store and sentinel together.
 //!
-//! The node itself cannot detect this, because the copy is consistent. Only other nodes can know that the node
-//! continued after the copy was made, so they remember the age of the folder ([ADR
+//! The node itself cannot detect this, because the copy is consistent. Only other nodes can know that the node kept
+//! running after the copy was made, so they remember the age of the folder ([ADR
 //! 18](../../../docs/adr/0018-folders-that-were-rolled-back.md)):
 //!
-//! 1. Every start of a node begins a session, which has a random id and a number. While logs grow, the session counts
-//!    ticks. Both are saved durably in the sentinel before they are sent to another node.
+//! 1. Each time a node starts, it begins a session, which has a random ID and a number. While logs grow, the session
+//!    counts ticks. Both are saved durably in the sentinel before they are sent to another node.
 //! 2. A node sends its newest sessions in every Hello, and after each tick.
 //! 3. Peers save the newest session and tick of each folder durably.
 //! 4. A folder that does not contain the remembered session, or has fewer ticks in it, is an older copy. The peer
 //!    accepts nothing from such a node: no vote, no acknowledgement, no entry. The refusal contains the remembered
 //!    session.
-//! 5. If the refusal contains a session that is missing in the node's own folder, the node stops. Its sentinel saves
+//! 5. If the refusal contains a session that is missing from the node's own folder, the node stops. Its sentinel saves
 //!    the reason, so that the node also refuses to start again, because restarts never make such a folder valid.
 
 use std::{
@@ -33,11 +33,11 @@ use crate::{
 
 const SEEN: &[u8] = b"seen/";
 
-/// The newest session of another folder that this node knows.
+/// The newest known session of another node's data folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownFolder {
     incarnation: Vec<u8>,
-    /// The number of the session.
+    /// The session number.
     number: u64,
     session: FolderSession,
 }
@@ -53,7 +53,7 @@ impl KnownFolder {
     /// Step 4: returns whether a folder of this age contains the session, with at least as many ticks.
     fn is_known_to(&self, age: &FolderAge) -> bool {
         let Some(at) = self.number.checked_sub(age.first_number) else {
-            return true; // Older than the sessions that a folder reports: no conclusion is possible.
+            return true; // The session predates all reported ones, so the check is inconclusive.
         };
         let at = usize::try_from(at).unwrap_or(usize::MAX);
         age.sessions
@@ -192,8 +192,8 @@ impl Ages {
         Ok(())
     }
 
-    /// Step 5: handles a refusal with the session `seen` that the peer `by` remembers. Ignores the refusal if this
-    /// folder contains the session.
+    /// Step 5: handles a refusal from peer `by`, which remembers session `seen`. Ignores the refusal if this folder
+    /// contains that session.
     pub fn accused(&self, by: NodeId, seen: &[u8], own: Incarnation) {
         let Some(seen) = KnownFolder::decode(seen) else { return };
         if seen.incarnation != own.as_bytes() || seen.is_known_to(&self.own.lock()) {
@@ -206,7 +206,7 @@ impl Ages {
         ));
     }
 
-    /// Encodes the remembered session for the refusal of a peer.
+    /// Encodes the remembered session, to be sent when refusing a peer.
     #[must_use]
     pub fn proof(seen: &KnownFolder) -> Vec<u8> {
         seen.encode()
@@ -259,7 +259,7 @@ mod tests {
         age
     }
 
-    /// Reports one age after the other to a peer, and checks which one it refuses.
+    /// Reports a sequence of ages to a peer, and checks which one it refuses.
     fn check(ages: &[&FolderAge], refused_at: Option<usize>) {
         let peer = Ages::fresh();
         let refused = ages.iter().position(|age| peer.hear(NodeId(2), &FOLDER, Some(age)).is_err());
@@ -272,14 +272,14 @@ mod tests {
         let grown = ticked(first.clone(), 5);
         let second = session(grown.clone(), 2);
         check(&[&first, &grown, &grown, &second, &ticked(second.clone(), 1)], None);
-        // A copy from the first session is started after the second session was seen. It has a different second
-        // session.
+        // A copy taken during the first session is started after the peer has seen the second. The copy's own second
+        // session differs from the original's.
         let copy = session(grown.clone(), 9);
         check(&[&first, &second, &copy], Some(2));
-        // More restarts of the copy make no difference.
+        // Restarting the copy more times makes no difference.
         let often = (10..20).fold(copy, session);
         check(&[&first, &second, &often], Some(2));
-        // A copy from the middle of the last seen session, started again.
+        // Restart from a copy taken partway through the last session that the peer saw.
         let earlier = session(ticked(first.clone(), 3), 9);
         check(&[&first, &grown, &earlier], Some(2));
         // A folder is still valid if peers have missed many of its sessions.

@@ -1,6 +1,6 @@
-//! Forwards calls of clients to other nodes.
+//! Forwards client calls to other nodes.
 //!
-//! The other node authorizes the client again, by the client's thumbprint and with its own fresh registry.
+//! The other node authorizes the client again, using the client's thumbprint and its own fresh registry.
 
 use std::{pin::pin, time::Instant};
 
@@ -25,9 +25,9 @@ use crate::{
 pub(in crate::consensus) enum Unserved {
     /// The other node refused the call.
     Refused(Box<Refusal>),
-    /// The other node could not serve the call, or its answer did not arrive.
+    /// The other node could not serve the call, or its response did not arrive.
     Call(CallError),
-    /// The answer does not match the type of the call.
+    /// The response does not match the type of the call.
     Unexpected,
 }
 
@@ -57,7 +57,7 @@ impl From<CallError> for Error {
     }
 }
 
-/// Returns the certificate on whose behalf a call of `author` is forwarded.
+/// Returns the certificate that identifies `author` in a forwarded call.
 ///
 /// # Errors
 /// [`Error::NotLeader`] if the author has no certificate. Only this node can then serve the call.
@@ -66,7 +66,7 @@ pub(in crate::consensus) fn client(author: Author) -> Result<Thumbprint, Error> 
 }
 
 impl Consensus {
-    /// Forwards a client's call to another node. Returns the answer; the caller checks whether it matches the call.
+    /// Forwards a client's call to another node. Returns the response; the caller checks whether it matches the call.
     pub(in crate::consensus) async fn forward(
         &self,
         to: NodeId,
@@ -81,7 +81,8 @@ impl Consensus {
             call: Some(call),
         });
         let channel = self.channels().ok().and_then(|channels| channels.peer(to));
-        let channel = channel.ok_or_else(|| CallError::Unreachable("no such member".into()))?;
+        let channel = channel
+            .ok_or_else(|| CallError::Unreachable("the node is not a cluster member".into()))?;
         let answer = channel.call(body, deadline.into()).await?;
         let channel_response::Body::Forward(response) = answer else {
             return Err(Unserved::Unexpected);
@@ -95,8 +96,8 @@ impl Consensus {
         }
     }
 
-    /// Forwards a call that may be retried to the leader of a group. Stops waiting for the answer once another node
-    /// leads: a paused leader does not answer, and its connection only times out after some seconds.
+    /// Forwards a retryable call to the leader of a group. Stops waiting for the response once another node is the
+    /// leader: a paused leader does not respond, and its connection only times out after several seconds.
     pub(in crate::consensus) async fn forward_to_leader(
         &self,
         group: GroupId,
@@ -113,14 +114,14 @@ impl Consensus {
     }
 }
 
-/// Waits for the answer of `leader`; returns `None` if another node leads before it comes.
+/// Waits for a response from `leader`. Returns `None` if the leader changes first.
 async fn unless_replaced<T>(
     leader: NodeId,
     leader_now: impl Fn() -> Option<NodeId>,
     answer: impl Future<Output = T>,
 ) -> Option<T> {
     let replaced = async {
-        // Most calls are answered before the first check.
+        // Most calls complete before the first check.
         while leader_now().is_none_or(|now| now == leader) {
             tokio::time::sleep(limits::LEADER_LOOK_INTERVAL).await;
         }

@@ -6,11 +6,11 @@
 //! accepted until the registry contains them.
 //!
 //! An introduced member may send Raft messages: entries, votes and snapshots. Forwarded client calls are accepted only
-//! from members in the registry. An introduction ends when the vouching member is removed, or when a newer registry
+//! from members in the registry. An introduction expires when the vouching member is removed, or when a newer registry
 //! does not contain the introduced member.
 //!
-//! This is no security risk, because the vouching member gains no new abilities: any member that a node with an old
-//! registry accepts can send it log entries anyway.
+//! This is not a security risk, because the vouching member gains no new abilities: this node already accepts log
+//! entries from it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -32,11 +32,11 @@ use crate::{
     names::{NodeId, Thumbprint},
 };
 
-/// Members that this node does not know itself, but for which known members vouch.
+/// Members that this node knows only because a known member vouches for them.
 #[derive(Debug, Default)]
 pub struct Introductions {
     members: Mutex<BTreeMap<NodeId, Entry>>,
-    /// Notified when an unknown peer was refused. The known members are then asked about it.
+    /// Notified when an unknown peer is refused. The known members are then asked about it.
     pub wanted: Notify,
 }
 
@@ -66,7 +66,7 @@ impl Introductions {
         members.iter().map(|(id, entry)| (*id, entry.member.clone())).collect()
     }
 
-    /// Deletes the introductions of members that this node now knows itself, of members that were removed, and of
+    /// Deletes the introductions of members that this node now knows directly, of members that were removed, and of
     /// members whose voucher is no longer a member.
     pub(in crate::consensus) fn settle(&self, registry: &Registry, known: &Members<'_>) {
         self.members.lock().retain(|id, entry| {
@@ -75,8 +75,8 @@ impl Introductions {
         });
     }
 
-    /// Deletes the introductions from before `asked` on the boot clock. The registry is newer than these, so a member
-    /// that it does not contain does not belong to the cluster.
+    /// Deletes introductions received before `asked` on the boot clock. The registry is newer than they are, so any
+    /// node missing from it is not a member.
     pub fn expire(&self, asked: Duration) {
         self.members.lock().retain(|_, entry| entry.learned > asked);
     }
@@ -109,7 +109,7 @@ impl Consensus {
         members.iter().map(|(id, member)| member_to(id.0, member)).collect()
     }
 
-    /// Asks the known members for a list of the current members whenever an unknown peer was refused, at most once a
+    /// Asks the known members for a list of the current members whenever an unknown peer is refused, at most once a
     /// second.
     pub(in crate::consensus) async fn learn_members(&self) {
         loop {

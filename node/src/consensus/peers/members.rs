@@ -1,8 +1,8 @@
-//! The current members that this node knows itself, from its registry or from the answer to its join request.
+//! The current members that this node knows directly, from its registry or from its join response.
 //!
 //! A node that has just joined replays the cluster's log from the beginning. Until it has applied its own registration,
 //! its registry is outdated: it contains certificates that were replaced and members that were removed. Until then, the
-//! node uses only the members in the answer to its join request.
+//! node uses only the members in its join response.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use crate::{
     names::{NodeId, Thumbprint},
 };
 
-/// The current members, without those that were only introduced by other members (`introductions`).
+/// The current members, excluding those that were only introduced by other members (`introductions`).
 pub(in crate::consensus) enum Members<'a> {
     /// The registry, if it is at least as new as this node's own registration.
     Registry(&'a Registry),
-    /// The founders of a cluster that is not formed yet, or the members in the answer to the join request.
+    /// The founders of a cluster that is not formed yet, or the members in the join response.
     Told(&'a BTreeMap<NodeId, Member>),
 }
 

@@ -1,4 +1,4 @@
-//! The other members: their identities, and the calls to them.
+//! The other members: their identities, and how this node calls them.
 
 pub mod channel;
 mod dialling;

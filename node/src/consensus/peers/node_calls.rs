@@ -2,11 +2,12 @@
 //!
 //! 1. The node that received the call authorizes the caller, and forwards the call to the other nodes with the caller's
 //!    thumbprint.
-//! 2. Each of these nodes authorizes the caller again with its own fresh registry. No node relies on the authorization
-//!    by another one.
+//! 2. Each of these nodes authorizes the caller again with its own fresh registry. No node relies on another node's
+//!    authorization.
 //! 3. Each node then passes the call with its own permit to [`Local`], which has access to the connections and metrics.
 //!
-//! A node that does not answer in time is reported as [`Silence`]. The timeout is the same as for other calls to peers.
+//! A node that does not respond in time is reported as [`Silence`]. The timeout is the same as for other calls to
+//! peers.
 
 use std::{sync::Arc, time::Instant};
 
@@ -34,14 +35,14 @@ use crate::{
     names::{NodeId, Thumbprint},
 };
 
-/// Access to the connections and metrics of this node.
+/// Access to this node's connections and metrics.
 pub trait Local: Send + Sync + 'static {
     /// Returns the open connections.
     fn connections(&self, permit: &Permit, asked: &LocalConnections) -> LocalConnectionsAnswer;
-    /// Closes the open connections of the certificates `whose`, or only the connection with the id `only`. Returns the
-    /// number of closed connections.
+    /// Closes all open connections for the certificates in `whose`, or just the one whose ID is `only`. Returns the
+    /// number closed.
     fn cut(&self, permit: &Permit, whose: &[Thumbprint], only: Option<u64>) -> u64;
-    /// Returns the calls and latencies of the last hour.
+    /// Returns call counts and latencies for the last hour.
     fn samples(&self, permit: &Permit) -> Vec<Sample>;
 }
 
@@ -51,13 +52,13 @@ pub enum Silence {
     /// There is no channel to the node.
     #[error("it cannot be reached")]
     Unreachable,
-    /// The node did not answer in time.
+    /// The node did not respond in time.
     #[error("it did not respond in time")]
     Late,
-    /// The registry of the node is stale, so the node cannot authorize anybody at the moment.
+    /// The node's registry is stale, so it cannot currently authorize calls.
     #[error("it cannot currently confirm that its certificate registry is up to date")]
     Stale,
-    /// The node runs another version, or is starting or stopping.
+    /// The node runs a different version, or is starting or stopping.
     #[error("it could not process the request")]
     Failed,
     /// The node refused the call.
@@ -139,12 +140,12 @@ fn operation(call: &Call) -> ServerOperation {
 }
 
 impl Consensus {
-    /// Sets the access to the connections and metrics of this node. Only the first call has an effect.
+    /// Installs the handler for this node's connections and metrics. Only the first call has an effect.
     pub fn serve_with(&self, local: Arc<dyn Local>) {
         let _first = self.local.set(local);
     }
 
-    /// Sends each node its call, on behalf of the permit's author. Returns the answers in the order of the calls.
+    /// Sends each node its call, on behalf of the permit's author. Returns the responses in the order of the calls.
     pub async fn ask_nodes(
         &self,
         permit: &Permit,

@@ -7,11 +7,11 @@ use std::time::Duration;
 pub(in crate::consensus) struct Rate {
     /// Tokens in a full bucket.
     pub burst: u32,
-    /// Time until a token is added.
+    /// Time to refill one token.
     pub refill: Duration,
 }
 
-/// A token bucket on the boot clock. It is full at first.
+/// A token bucket on the boot clock. It starts full.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::consensus) struct Budget {
     rate: Rate,

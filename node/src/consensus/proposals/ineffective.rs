@@ -3,11 +3,11 @@
 //! Every log entry costs an audit record, a result that is stored for a day, and disk space on every node, even if its
 //! command is refused. Before the leader writes a command to the log, it applies three rules:
 //!
-//! 1. A command about a second factor that would change nothing is answered from the registry, without a log entry.
+//! 1. A second-factor command that would change nothing is answered from the registry, without a log entry.
 //! 2. Each certificate has a budget for commands that are refused or concern only their author. Once it is used up,
 //!    further commands are refused, and recorded like denied calls.
-//! 3. On a full disk, only commands that revoke existing rights may use the reserve, and only those of administrators
-//!    may use its last part.
+//! 3. On a full disk, only commands that revoke existing permissions may use the reserve, and only administrators'
+//!    commands may use the last of it.
 
 use std::{
     collections::BTreeMap,
@@ -64,7 +64,7 @@ impl IneffectiveCommands {
     }
 }
 
-/// The decision about a command before it reaches the log.
+/// The result of screening a command before it reaches the log.
 pub(in crate::consensus) enum Gate {
     /// The command is answered without a log entry.
     Answered(Box<Applied>),
@@ -120,14 +120,14 @@ impl Consensus {
         let is_spent = match written {
             Ok(Applied { outcome: Some(applied::Outcome::Refusal(_)), .. }) => true,
             Ok(_) => token.is_self_service,
-            Err(error) => matches!(error, Error::Timeout), // The command may have an entry.
+            Err(error) => matches!(error, Error::Timeout), // The command may be in the log.
         };
         if !is_spent {
             self.ineffective.give_back(&token.author);
         }
     }
 
-    /// Applies rule 1. Returns `None` if the command needs a log entry. This is also the case for a request id that
+    /// Applies rule 1. Returns `None` if the command needs a log entry. This is also the case for a request ID that
     /// already has a result, because the state machine returns that result.
     async fn idle_answer(
         &self,
@@ -152,7 +152,7 @@ impl Consensus {
         let answer = cluster::idle_answer(&registry, author, command);
         let answer = answer.map_err(|refusal| Error::Refused(Box::new(refusal)))?;
         let Some(outcome) = answer else { return Ok(None) };
-        // Another call may have ended the session just now. Wait, because the answer guarantees that the session has
+        // Another call may have just ended the session. Wait, because the response guarantees that the session has
         // ended on every node.
         let term = group.raft.metrics().borrow_watched().current_term;
         self.wait_revoked(&registry, index, term, deadline).await?;

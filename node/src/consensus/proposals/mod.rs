@@ -1,7 +1,7 @@
 //! Turns authorized commands into log entries, on this node or on the leader.
 //!
-//! A proposal is retried under its request id until its deadline. The state machine stores the result of each request
-//! id, so a command whose first answer was lost is applied only once.
+//! A proposal is retried with the same request ID until its deadline. The state machine stores the result of each
+//! request ID, so a command whose first response was lost is applied only once.
 
 pub(super) mod budget;
 pub(super) mod ineffective;
@@ -37,7 +37,7 @@ use crate::{
     names::{DatabaseId, GroupId, NodeId, RequestId, Timestamp},
 };
 
-/// Pause before a proposal is retried if its leader is unknown or not ready.
+/// Delay before a proposal is retried if its leader is unknown or not ready.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 impl Consensus {
@@ -45,7 +45,7 @@ impl Consensus {
     /// until no node authorizes calls with an older registry.
     ///
     /// # Errors
-    /// [`Error::Refused`] is the state machine's answer. After [`Error::Timeout`] the outcome is unknown.
+    /// [`Error::Refused`] comes from the state machine. After [`Error::Timeout`] the outcome is unknown.
     pub async fn propose_cluster(
         &self,
         permit: Permit,
@@ -82,7 +82,7 @@ impl Consensus {
         if permit.operation().required() < database::operation(&command).required() {
             return Err(Error::refused(
                 "DATABASE_ACCESS_DENIED",
-                "the permit is for another operation",
+                "the request was authorized for a different operation",
             ));
         }
         let proposal = Proposal {
@@ -115,14 +115,15 @@ impl Consensus {
                 Ok(()) => self.try_propose(author, &proposal, deadline, &mut sent).await,
                 // The registry may be fresh at the next attempt.
                 Err(Error::Stale | Error::StaleOnFullDisk) => Err(Error::NoLeader),
-                // If a previous attempt was sent, it may have been applied. The denial would then be a wrong answer.
+                // If a previous attempt was sent, it may have been applied. Returning a denial would then be
+                // misleading.
                 Err(denied) => return Err(if sent { Error::Timeout } else { denied }),
             };
             let error = match tried {
                 Ok(applied) => return answer(applied),
                 Err(error) => error,
             };
-            // Once an attempt was sent, the command may be in the log, even if a later attempt fails.
+            // Once an attempt has been sent, the command may be in the log, even if a later attempt fails.
             let settled = !matches!(error, Error::Stale | Error::Stopped(_));
             let error = if settled || tries == 0 || !sent { error } else { Error::Timeout };
             tries += 1;
@@ -138,7 +139,7 @@ impl Consensus {
     }
 
     /// Authorizes a write again before a retry, because its author may have lost the permission since the first
-    /// attempt. Commands of the cluster group are authorized again when they are applied.
+    /// attempt. Cluster group commands are authorized again when they are applied.
     async fn decide_again(
         &self,
         author: Author,
@@ -180,8 +181,8 @@ impl Consensus {
         Ok(applied)
     }
 
-    /// Returns the leader of a group. If the group does not run on this node, returns one of its members, and another
-    /// one at each retry.
+    /// Returns the leader of a group. If the group does not run on this node, returns one of its members, rotating
+    /// through them on retries.
     pub(super) fn leader_of_group(&self, id: GroupId) -> Result<NodeId, Error> {
         if let Some(group) = self.groups.find(id) {
             return group.leader().ok_or(Error::NoLeader);
@@ -191,7 +192,7 @@ impl Consensus {
             .database()
             .and_then(|id| registry.database_by_id(id).cloned())
             .ok_or(Error::NoLeader)?;
-        // A member that does not lead answers with an error, and the next attempt asks the next member.
+        // A member that is not the leader returns an error, and the retry goes to the next member.
         let turn = usize::try_from(self.clock.boot().as_millis() / RETRY_PAUSE.as_millis())
             .unwrap_or_default();
         let count = holders.node_ids.len().max(1);
@@ -292,8 +293,8 @@ impl Consensus {
         }
     }
 
-    /// Adds the cluster's time, its command version and the size limit of the database to the command. `apply` uses only
-    /// these values, so that all replicas get the same result.
+    /// Adds the cluster's time, its command version and the database size limit to the command. `apply` uses only these
+    /// values, so that all replicas get the same result.
     fn stamp(&self, author: Author, proposal: Proposal) -> log::Command {
         let registry = self.registry();
         let database = registry.database_by_id(DatabaseId(proposal.group));
@@ -318,7 +319,7 @@ impl Consensus {
         }
     }
 
-    /// Records a command that was refused before it reached the log as a denial in the audit log.
+    /// Records a denial in the audit log for a command that was refused before it reached the Raft log.
     fn note_refusal(&self, author: Author, proposal: &Proposal, error: &Error) {
         let (Error::Refused(refusal), Some(proposal::Command::Cluster(command))) =
             (error, &proposal.command)
@@ -366,7 +367,7 @@ impl Consensus {
         self.linearize_cluster(deadline).await?;
         let joined = crate::names::Thumbprint::of(&join.certificate);
         if self.registry().members_of(&joined).any(|node| node.incarnation == join.incarnation) {
-            return Ok(()); // A retry of a node whose answer was lost.
+            return Ok(()); // A node is retrying after a lost response.
         }
         let tokens = group.state.read(cluster::join_tokens)?;
         let now = self.leader_time().0; // This time is fresh, because the call was just authorized.
@@ -391,8 +392,8 @@ impl Consensus {
         Err(Error::refused("JOIN_TOKEN_REFUSED", why))
     }
 
-    /// Refuses to remove a node unless the other nodes that answer are a majority of the voters in each of its groups.
-    /// This is necessary because a removed node is disconnected immediately.
+    /// Refuses to remove a node unless the remaining reachable nodes form a majority of the voters in each of its
+    /// groups. This is necessary because a removed node is disconnected immediately.
     async fn check_removal(&self, leaving: NodeId) -> Result<(), Error> {
         let nodes = self.status_all().await;
         let up: BTreeSet<u64> = nodes
@@ -405,10 +406,14 @@ impl Consensus {
         for group in groups.filter(|group| group.voters.contains(&leaving.0)) {
             let staying = group.voters.iter().filter(|id| up.contains(id)).count();
             if staying <= group.voters.len() / 2 {
+                let otherwise = if GroupId(group.group_id) == GroupId::CLUSTER {
+                    "demote the node (`rookery cluster demote`)"
+                } else {
+                    "delete the database; demoting the node helps only for the cluster group"
+                };
                 let why = format!(
                     "without node {leaving}, group `{}` would lose its quorum (only {staying} of {} voters online): \
-                     bring any offline nodes back first, demote the node (`rookery cluster demote`), or delete the \
-                     database",
+                     bring any offline nodes back first, or {otherwise}",
                     group.group,
                     group.voters.len()
                 );
@@ -418,7 +423,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// Returns the timestamp of a new entry: the cluster's time, but never earlier than the last timestamp that was
+    /// Returns the timestamp of a new entry: the cluster time, but never earlier than the last timestamp that was
     /// confirmed by several clocks (`cluster_time`). If this node's registry is stale, it uses its own clock.
     fn stamped(&self) -> i64 {
         let now = if self.is_fresh() { self.leader_time().0 } else { self.clock.wall().0 };
@@ -432,9 +437,9 @@ impl Consensus {
 
     /// Step 5 of `freshness`: waits until no node can authorize calls with a registry older than `index`.
     ///
-    /// `term` is the term of the entry. If this node has not recorded its leadership in that term, it has not noticed
-    /// it yet, or another leader wrote the entry. In both cases, this node does not know which promises exist. It then
-    /// waits until every possible promise has expired.
+    /// `term` is the term of the entry. If this node has not recorded its leadership in that term, either it has not
+    /// yet noticed that it is the leader, or another leader wrote the entry. In both cases, this node does not know
+    /// which promises exist. It then waits until every possible promise has expired.
     pub(super) async fn wait_revoked(
         &self,
         before: &Registry,
@@ -458,9 +463,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Waits until the nodes that answer have applied a change that revokes nothing, so that the client can use it on
-    /// any node. The wait for other nodes is short, because security does not depend on it. Revocations use
-    /// `wait_revoked`.
+    /// Waits for reachable nodes to apply a change that revokes nothing, so that the client sees it on any node. The
+    /// timeout is short, because security does not depend on this wait. Revocations use `wait_revoked`.
     async fn wait_known(&self, index: u64, deadline: Instant) {
         let me = self.node_id();
         let until = deadline.min(Instant::now() + limits::GRANT_KNOWN_WAIT);
@@ -470,7 +474,7 @@ impl Consensus {
             let body = channel_request::Body::Confirm(ConfirmRequest { index });
             self.ask_peer_until(node, body, until)
         });
-        drop(join_all(asked).await); // Other nodes get the change with the log.
+        drop(join_all(asked).await); // Other nodes get the change through replication.
     }
 
     /// Waits until `node` has applied `index`, or until every promise to it has expired.
@@ -493,7 +497,7 @@ impl Consensus {
         }
     }
 
-    /// Sends a call to a peer and waits for its answer, at most `timeout`.
+    /// Sends a call to a peer and waits up to `timeout` for the response.
     pub(super) async fn ask_peer(
         &self,
         node: NodeId,

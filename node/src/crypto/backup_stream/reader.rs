@@ -10,7 +10,7 @@ use super::{
 };
 use crate::crypto::{SecretKey, seal};
 
-/// The proof that a backup was completely written or read. The next incremental backup of its chain requires it.
+/// Proof that a backup was completely written or read. The next incremental backup in its chain requires it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WholeBackup(BackupHeader);
 
@@ -41,7 +41,7 @@ pub struct BackupReader<R: Read> {
     buffer: Zeroizing<Vec<u8>>,
     /// Number of content bytes in `buffer` that were already returned.
     given: usize,
-    /// The first byte after the current chunk, if there is one. The current chunk is then not the last.
+    /// A one-byte lookahead past the current chunk. If set, the current chunk is not the last.
     ahead: Option<u8>,
     chunk: u64,
     state: State,
@@ -57,7 +57,7 @@ impl<R: Read> BackupReader<R> {
     /// Reads and authenticates the header and compares it with the expected backup. Reads no content.
     ///
     /// # Errors
-    /// [`BackupError`] inside an [`io::Error`]; errors of `input`.
+    /// [`BackupError`] inside an [`io::Error`]; errors from `input`.
     pub fn open(mut input: R, key: &BackupKey, expected: Expected<'_>) -> io::Result<Self> {
         let mut bytes = [0; BACKUP_HEADER_BYTES];
         input.read_exact(&mut bytes).map_err(|error| {
@@ -113,7 +113,7 @@ impl<R: Read> BackupReader<R> {
             return Err(self.diagnose(content_bytes, last).into());
         }
         if last && content_bytes == 0 && chunk > 0 {
-            // The writer never produces this: after a full last chunk it adds no empty one.
+            // The writer never produces this: it does not append an empty chunk after a full one.
             return Err(BackupError::Chunk(chunk).into());
         }
         self.buffer.truncate(content_bytes);
@@ -154,7 +154,7 @@ impl<R: Read> BackupReader<R> {
         seal::decrypt(self.key.expose(), nonce, &[], content, tag).is_ok()
     }
 
-    /// Returns the reason why a chunk cannot be decrypted. The chunk itself may be intact, but the stream truncated or
+    /// Determines why a chunk cannot be decrypted. The chunk itself may be intact if the stream was truncated or
     /// extended.
     fn diagnose(&mut self, content_bytes: usize, last: bool) -> BackupError {
         let chunk = self.chunk;

@@ -1,4 +1,4 @@
-//! Tests of the format: golden bytes, a specific error for each manipulation, and arbitrary splits of writes and reads.
+//! Format tests: golden bytes, a specific error for each kind of tampering, and arbitrary splits of writes and reads.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::{Cursor, Read, Write};
@@ -48,7 +48,7 @@ fn read_full(stream: &[u8]) -> (Vec<u8>, Result<WholeBackup, BackupError>) {
     read(stream, &key(), Expected::Full(DATABASE))
 }
 
-/// Returns the error of reading a stream. Checks that the content before the error is a prefix of `written`.
+/// Reads a stream that must fail and returns the error. Checks that the content read so far is a prefix of `written`.
 fn refused(stream: &[u8], written: &[u8], why: &str) -> BackupError {
     let (given, ended) = read_full(stream);
     assert!(written.starts_with(&given), "{why}: returned data that was never written");
@@ -92,7 +92,7 @@ fn flipped_bit_is_reported_at_its_position() {
     let written = content(2 * CHUNK + 100);
     let (stream, _) = full(&written);
     let body = stream.len() - BACKUP_HEADER_BYTES;
-    // Every byte of the header, the start, the end and the tag of each chunk, and some bytes in between.
+    // Covers every header byte; the start, end and tag of each chunk; and some bytes in between.
     let borders = (0..3).flat_map(|chunk| {
         let (from, to) = (chunk * SEALED_CHUNK, ((chunk + 1) * SEALED_CHUNK).min(body));
         (from..from + 4).chain(to - TAG_BYTES - 4..to)
@@ -215,7 +215,7 @@ fn unexpected_backup_is_refused_with_the_mismatching_field() {
 
 #[test]
 fn key_id_is_authenticated_with_the_header() {
-    // The key id in the header is that of the given key, but the stream was written with another key.
+    // The key ID in the header matches the given key, but the stream was written with a different key.
     let (stream, _) = full(b"content");
     let other = BackupKey { key: SecretKey::take(&mut [8; 32]), id: key().id() };
     assert_eq!(read(&stream, &other, Expected::Full(DATABASE)).1, Err(BackupError::Header));

@@ -23,8 +23,8 @@ pub struct BackupWriter<W: Write> {
     out: W,
     key: SecretKey,
     header: BackupHeader,
-    /// Content of the current chunk. A full chunk stays here until more content or `finish` shows whether it is the
-    /// last one.
+    /// Content of the current chunk. A full chunk stays here until the next write or `finish`, because only then is it
+    /// known whether the chunk is the last.
     buffer: Zeroizing<Vec<u8>>,
     chunk: u64,
     failed: Option<String>,
@@ -34,7 +34,7 @@ impl<W: Write> BackupWriter<W> {
     /// Begins a full backup of a database, which starts a new chain.
     ///
     /// # Errors
-    /// [`BackupError::ChunkBytes`], [`BackupError::Random`]; errors of `out` while the header is written.
+    /// [`BackupError::ChunkBytes`], [`BackupError::Random`]; errors from `out` while the header is written.
     pub fn full(
         out: W,
         key: &BackupKey,
@@ -45,7 +45,8 @@ impl<W: Write> BackupWriter<W> {
         Self::begin(out, key, &at, chunk_bytes, random_bytes()?)
     }
 
-    /// Begins the incremental backup that follows `previous` in its chain. `key` may differ from the key of `previous`.
+    /// Begins the incremental backup that follows `previous` in its chain. `key` may differ from the key used for
+    /// `previous`.
     ///
     /// # Errors
     /// Same as for [`BackupWriter::full`].
@@ -68,7 +69,7 @@ impl<W: Write> BackupWriter<W> {
         let header = BackupHeader::new(key, at, chunk_bytes, salt)?;
         out.write_all(&header.encode())?;
         let key = header.derive(key, "rookery backup v1 chunks");
-        // Allocated at full size, because a buffer that grows would leave copies of the content in memory.
+        // Preallocated, because a growing buffer would leave copies of the content in memory.
         let buffer = Zeroizing::new(Vec::with_capacity(chunk_bytes + TAG_BYTES));
         Ok(Self { out, key, header, buffer, chunk: 0, failed: None })
     }
@@ -83,7 +84,7 @@ impl<W: Write> BackupWriter<W> {
     /// the caller must fsync, and the [`WholeBackup`] that the next incremental backup requires.
     ///
     /// # Errors
-    /// Errors of `out`, including those of earlier writes. After an error, the stream is not a valid backup.
+    /// Errors from `out`, including those from earlier writes. After an error, the stream is not a valid backup.
     pub fn finish(mut self) -> io::Result<(W, WholeBackup)> {
         self.usable()?;
         self.put_chunk(true)?;
@@ -114,8 +115,8 @@ impl<W: Write> Write for BackupWriter<W> {
             return Ok(0);
         }
         if self.buffer.len() == self.header.chunk_bytes {
-            // A failed write may have written a part of the chunk, and readers would refuse everything after it. The
-            // error is therefore final.
+            // A failed write may have written part of the chunk, and readers would refuse everything after it. The
+            // error is therefore permanent.
             self.put_chunk(false).inspect_err(|error| self.failed = Some(error.to_string()))?;
         }
         let room = self.header.chunk_bytes - self.buffer.len();

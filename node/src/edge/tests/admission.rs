@@ -75,8 +75,7 @@ async fn callers_are_refused_before_their_message_is_read_and_audited_once() {
             let status = call(&client, rpc, "identity", Vec::new(), false).await;
             assert_eq!(status.code(), Code::Unauthenticated, "{rpc}");
             refused += 1;
-            // The streams of unfinished requests stay open for a while, so a new connection is needed from time to
-            // time.
+            // The streams of unfinished requests stay open for a while, so reconnect periodically.
             if refused % 30 == 0 {
                 client = fixture.connect(who.as_ref()).await;
             }
@@ -86,7 +85,7 @@ async fn callers_are_refused_before_their_message_is_read_and_audited_once() {
     }
 }
 
-/// Sends more refused requests than the number of stream resets (1,024) after which HTTP/2 closes a connection.
+/// HTTP/2 closes a connection after 1,024 stream resets, so this test sends more refused requests than that.
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_whose_messages_arrive_late_leave_the_connection_open() {
     let fixture = Fixture::start();

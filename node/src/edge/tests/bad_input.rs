@@ -13,11 +13,11 @@ use tonic::Code;
 use super::{BOUNDS, Fixture};
 use crate::{edge::rpcs::of_clients, limits, tls::testing::identity};
 
-/// Returns a ClientHello of TLS 1.1 (RFC 4346) with one cipher suite and no extensions.
+/// Returns a TLS 1.1 ClientHello (RFC 4346) with one cipher suite and no extensions.
 fn tls11_hello() -> Vec<u8> {
     let mut hello = vec![0x03, 0x02]; // version
     hello.extend([7; 32]); // random
-    hello.extend([0]); // session id
+    hello.extend([0]); // session ID
     hello.extend([0, 2, 0xc0, 0x09]); // ECDHE_ECDSA_WITH_AES_128_CBC_SHA
     hello.extend([1, 0]); // no compression
     let length = u8::try_from(hello.len()).unwrap();
@@ -64,7 +64,7 @@ async fn invalid_tls_gets_only_an_alert() {
     let huge = [0x16, 3, 1, 0xff, 0xff].to_vec();
     for (what, bytes) in [("TLS 1.1", tls11_hello()), ("garbage", garbage), ("huge", huge)] {
         let (back, _) = sent(&fixture, &bytes).await;
-        // A TLS alert (record type 21) with two bytes: the level fatal and the description.
+        // A TLS alert (record type 21) with two bytes: the level (fatal) and the description.
         let is_alert = back.is_empty() || (back.len() == 7 && back[0] == 0x15 && back[5] == 2);
         assert!(is_alert, "{what}: {back:02x?}");
     }
@@ -146,7 +146,7 @@ async fn headers_cannot_set_the_identity() {
     }
 }
 
-/// Returns a gRPC message with this flag and length, which can be wrong.
+/// Returns a gRPC message with this flag and length prefix, which may be deliberately wrong.
 fn message(flag: u8, length: u32, body: &[u8]) -> Vec<u8> {
     [&[flag], length.to_be_bytes().as_slice(), body].concat()
 }

@@ -134,7 +134,7 @@ async fn lists_are_filtered_by_access_and_paginated() {
     assert_eq!((names(&second), second.next_page_token.as_str()), (vec!["d".to_owned()], ""));
     let invalid = (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned());
     assert_eq!(told(list("nonsense".into()).await), invalid);
-    // A page token of another caller is refused.
+    // Another caller's page token is refused.
     let request =
         database::ListDatabasesRequest { page_size: 2, page_token: first.next_page_token };
     let root = fixture.as_root().await;
@@ -293,7 +293,7 @@ async fn edits_check_the_expected_etag() {
     assert_eq!(told(late), (Code::Aborted, "CONCURRENCY".to_owned()));
     let nonsense = client.security().edit_certificate(edit("amy", "0")).await;
     assert_eq!(told(nonsense), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
-    // Uploads that overwrite also check the etag. Other uploads refuse one.
+    // Overwriting uploads check the etag too. Passing an etag without `overwrite` is an error.
     let upload = |etag: &str, overwrite| security::UploadCertificateRequest {
         name: "agnes".into(),
         clearance: Clearance::User.into(),

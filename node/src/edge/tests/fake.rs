@@ -67,7 +67,7 @@ struct Records {
 }
 
 impl Fake {
-    /// Creates a cluster of one node with one administrator.
+    /// Creates a single-node cluster with one administrator.
     pub(super) fn formed(
         node: &[u8],
         administrator: &[u8],

@@ -1,4 +1,4 @@
-//! Listing and closing connections, and the metrics of pages and calls, on a single node.
+//! Tests listing and closing connections, and page and call metrics, on a single node.
 
 use std::time::Duration;
 
@@ -128,7 +128,7 @@ async fn closing_connections_validates_the_target() {
     assert_eq!(cut(&root, &alice, "n1", u64::MAX).await.unwrap(), 0);
 }
 
-/// Requests a page of the Studio.
+/// Requests a Studio page.
 async fn get(client: &Client, path: &str) -> (u16, String) {
     let request = http::Request::builder()
         .uri(format!("https://{}{path}", client.address))
@@ -180,7 +180,7 @@ async fn pages_and_their_calls_are_counted_separately() {
         assert!(text.contains(line), "{line}\n{text}");
     }
     assert!(!text.contains(r#"rpc="other""#), "{text}");
-    // The connection counts only the requests of the client, not the RPCs that a page calls within this process.
+    // The connection counts only the client's requests, not the RPCs that a page calls in-process.
     let open = list(&root, &thumbprint(&fixture.root)).await;
     assert_eq!(open.iter().map(|it| it.calls).max(), Some(3), "two pages and this list: {open:?}");
     let calls = |text: &str| -> u64 {

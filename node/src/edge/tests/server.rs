@@ -215,7 +215,7 @@ async fn bootstrapped_node_keeps_its_data_across_a_restart() {
     drop(site.folder);
 }
 
-/// Checks that repeated refused commands do not fill the log, and that they have a rate limit.
+/// Checks that repeated refused commands do not fill the log, and that they are rate-limited.
 async fn repeated_commands_leave_no_trail(client: &Client) {
     let head = async || {
         let asked = audit::ListRecordsRequest { page_size: 1, ..Default::default() };

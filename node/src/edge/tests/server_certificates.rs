@@ -1,4 +1,4 @@
-//! Refusals of a certificate replacement before anything is written to the log.
+//! Certificate replacements that are refused before anything is written to the log.
 
 use rookery_proto::{
     log::v1::{self as log, cluster_command::Command},

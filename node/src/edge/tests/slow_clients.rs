@@ -54,7 +54,7 @@ async fn strangers_have_few_health_streams_and_are_disconnected_when_idle() {
     drop(silent);
 }
 
-/// Returns a document of almost the maximum size.
+/// Returns a document just under the size limit.
 fn large_document() -> Vec<u8> {
     let text = "x".repeat(LARGE_BYTES);
     format!("{{\"text\":\"{text}\"}}").into_bytes()

@@ -16,7 +16,7 @@ struct Browser {
     client: Client,
     /// Session cookie.
     cookie: Option<String>,
-    /// Cookie of the notice that the next page shows.
+    /// Cookie holding the notice to show on the next page.
     notice: Option<String>,
 }
 
@@ -45,7 +45,7 @@ impl Shown {
         self
     }
 
-    /// Checks that the response is a redirect to this address.
+    /// Checks that the response is a redirect to this URL.
     #[track_caller]
     fn leads_to(&self, location: &str) -> &Self {
         assert_eq!((self.status, self.header("location")), (303, location), "{}", self.what);
@@ -62,7 +62,7 @@ impl Browser {
         self.ask("GET", path, &[("sec-fetch-site", "same-origin")], "").await
     }
 
-    /// Submits a form from a page of the same origin.
+    /// Submits a form from a same-origin page.
     async fn post(&mut self, path: &str, form: &str) -> Shown {
         let origin = format!("https://{}", self.client.address);
         let headers = [
@@ -209,7 +209,7 @@ async fn browser_requests_cannot_reach_grpc_services() {
     let alice = identity("alice");
     fixture.register(&alice, Clearance::Operator, &[]).await;
     let thumbprint = alice.thumbprint().to_string();
-    // A message of 66 bytes. Its only field is the thumbprint with 64 bytes.
+    // A 66-byte message whose only field is the 64-byte thumbprint.
     let message = format!("\0\0\0\0\u{42}\u{a}\u{40}{thumbprint}");
     let path = "/rookery.security.v1.SecurityService/DeleteCertificate";
     let shown = format!("/studio/certificate?t={thumbprint}");
@@ -306,7 +306,7 @@ async fn names_are_escaped_and_round_trip_unchanged() {
         let text = shown.has(200, name).text();
         assert!(!text.contains("<script>") && !text.contains("<img src=x"), "{path}");
     }
-    // Ids and contents of documents may contain characters that are not allowed in names.
+    // Document IDs and contents may contain characters that are not allowed in names.
     let document = rookery_proto::document::v1::PutDocumentRequest {
         database: "sales".into(),
         id: "</td>\u{202e}ecila\u{200b}".into(),
@@ -393,7 +393,7 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
     assert_eq!(made.header("content-encoding"), "");
     let secret = between(&made.text(), "id=\"secret\">", "<").replace(' ', "");
     let recovery = between(&made.text(), "id=\"recovery-codes\"><li>", "<").to_owned();
-    // The second factor is not active until the first code was entered.
+    // The second factor is not active until the first code is entered.
     browser.get("/studio").await.has(200, "Overview");
     let wrong = browser.post("/studio/second-factor/confirm", "code=000000").await;
     wrong.has(403, "Attempts left before");
@@ -426,7 +426,7 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
         thief.get(asked).await.leads_to(log_in);
     }
     thief.cookie = None;
-    // The certificate alone does not end the session.
+    // The certificate alone is not enough to end the session.
     thief.post("/studio/log-out", "").await;
     browser.get("/studio").await.has(200, "Log out");
     thief
@@ -438,7 +438,7 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
     thief.post("/studio/log-in", "code=12").await.has(400, "six digits");
     thief.post("/studio/log-in", &format!("code={first}")).await.has(409, "already been used");
 
-    // A correct code sets the cookie and leads to the requested page.
+    // A correct code sets the cookie and redirects to the requested page.
     let right = format!("code={}&minutes=30&to=%2Fstudio%2Fcertificates%3Fq%3Da", code(&secret, 0));
     let opened = thief.post("/studio/log-in", &right).await;
     let cookie = opened.leads_to(asked).header("set-cookie").to_owned();

@@ -20,7 +20,7 @@ async fn events(root: &Browser, path: &str, last: Option<&str>) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Returns the address for live updates of a page.
+/// Returns a page's live update URL.
 fn live(page: &Shown) -> String {
     let found = page.text.split_once("data-live=\"").and_then(|(_, rest)| rest.split_once('"'));
     unescaped(found.unwrap_or_else(|| panic!("nothing to follow in {}", page.text)).0)
@@ -46,12 +46,12 @@ async fn live_stream_starts_after_the_last_record_of_the_page() {
     let told = events(&root, &here, None).await;
     assert_eq!(sequences(&told), [newest + 2, newest + 1]);
     assert!(told.contains(&format!("id: {}\n", newest + 2)), "{told}");
-    // A reconnecting browser sends the id of its last event.
+    // A reconnecting browser sends the ID of its last event.
     let last = (newest + 1).to_string();
     assert_eq!(sequences(&events(&root, &here, Some(&last)).await), [newest + 2]);
     // Without a start position, the stream starts with the next new record.
     assert_eq!(sequences(&events(&root, "/studio/audit/live", None).await), [0_u64; 0]);
-    // Live updates use the filters of the page, even if no record matches yet.
+    // Live updates use the page's filters, even if no record matches yet.
     let page = root.get("/studio/audit?operation=enable-database").await;
     page.check(200, &["id=\"no-records\""], &[]);
     let here = live(&page);

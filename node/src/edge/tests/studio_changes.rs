@@ -1,5 +1,5 @@
-//! Messages of the Studio after changes that failed, were refused or have an unknown outcome, and after submitting a
-//! form twice.
+//! Studio messages after changes that failed, were refused or have an unknown outcome, and after submitting a form
+//! twice.
 
 use super::{
     fake::Mood,
@@ -62,7 +62,7 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     again.check(303, &[], &[]);
     assert_eq!(again.location, "/studio/database?db=new");
 
-    // The page of a document keeps the entered text.
+    // The document page keeps the entered text.
     let id = new_id(&root).await;
     let put = [("db", "sales"), ("id", "a"), ("json", "{\"n\":1}"), ("request_id", id.as_str())];
     fixture.fake.be(Mood::Unanswered);
@@ -75,7 +75,7 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     root.post("/studio/document", &put).await.check(303, &[], &[]);
     assert_eq!(root.get(page).await.value("etag"), etag, "the first version is still stored");
 
-    // Without a request id, as in a page of an older version, the page does not offer to submit the form again.
+    // Without a request ID (as in a form from an older version), the page does not offer to resubmit the form.
     fixture.fake.be(Mood::Unanswered);
     let state = [("db", "sales"), ("to", "disabled")];
     root.post("/studio/database/state", &state).await.check(504, &[UNKNOWN], &[NOTHING, AGAIN]);
@@ -117,13 +117,13 @@ async fn resubmitted_form_is_applied_once_and_gets_the_same_response() {
     let document = "/studio/document?db=sales&id=a";
     let put = [("db", "sales"), ("id", "a"), ("json", "{\"n\":1}")];
     let id = twice("/studio/document", &put, document).await;
-    // The same request id with other content is refused.
+    // Reusing a request ID with different content is refused.
     let other = [("db", "sales"), ("id", "b"), ("json", "{}"), ("request_id", id.as_str())];
     let told = root.post("/studio/document", &other).await;
     told.check(400, &["already submitted with different values", NOTHING], &[UNKNOWN]);
     assert_ne!(told.value("request_id"), id, "the form that is shown again counts as a new one");
     root.get("/studio/document?db=sales&id=b").await.check(404, &[], &[]);
-    // Without a request id, the second submission is a conflict.
+    // Without a request ID, the second submission is a conflict.
     root.post("/studio/document", &put).await.check(409, &["Someone else saved"], &[]);
 
     let etag = root.get(document).await.value("etag");
@@ -157,7 +157,7 @@ async fn resubmitted_form_is_applied_once_and_gets_the_same_response() {
     told.check(400, &["was already submitted", NOTHING], &["id=\"token\"", AGAIN]);
     let page = root.get("/studio/cluster").await;
     assert_eq!(page.text.matches("/studio/cluster/token/revoke").count(), 1, "{}", page.text);
-    // An invalid request id is reported.
+    // An invalid request ID is reported.
     let wrong = [("minutes", "5"), ("request_id", "x")];
     root.post("/studio/cluster/token", &wrong).await.check(400, &["must be a UUID"], &[UNKNOWN]);
 }

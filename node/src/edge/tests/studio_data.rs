@@ -1,4 +1,4 @@
-//! The database and document pages of the Studio, requested as by a browser.
+//! The Studio's database and document pages, tested with a simulated browser.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(super) struct Shown {
 }
 
 impl Shown {
-    /// Checks the status and which texts the page must and must not contain.
+    /// Checks the status and which strings the page must and must not contain.
     #[track_caller]
     pub(super) fn check(&self, http: u16, says: &[&str], never: &[&str]) {
         assert_eq!(self.http, http, "{}", self.text);
@@ -31,7 +31,7 @@ impl Shown {
         }
     }
 
-    /// Returns the address of the first link after this text.
+    /// Returns the URL of the first link after this text.
     pub(super) fn link(&self, mark: &str) -> Option<String> {
         let (_, rest) = self.text.split_once(mark)?;
         let (_, rest) = rest.split_once("href=\"")?;
@@ -119,7 +119,7 @@ async fn a_document_is_created_changed_and_deleted() {
     assert_eq!(made.location, "/studio/document?db=sales&id=orders%2F1");
     let page = root.get(&made.location).await;
     page.check(200, &["orders/1", "12345678901234567890123", "Save"], &["New document"]);
-    // The line endings of the form do not become part of the document.
+    // The form's line endings do not become part of the document.
     let file = root.get("/studio/document/download?db=sales&id=orders%2F1").await;
     assert_eq!(file.text, "{\n  \"n\": 12345678901234567890123\n}");
     let changed = root.put("orders/1", "{\"n\":2}", &page.value("etag")).await;
@@ -164,7 +164,7 @@ async fn edit_conflict_shows_both_versions() {
     root.put("a", "{\"n\":\"ours\"}", &current).await.check(303, &[], &[]);
     root.get("/studio/document?db=sales&id=a").await.check(200, &["ours"], &["theirs"]);
 
-    // Conflicts also occur when creating a document whose id exists, and when changing a deleted document.
+    // Conflicts also occur when creating a document whose ID exists, and when changing a deleted document.
     root.put("a", "{\"n\":3}", "").await.check(409, &["Stored version", "Save my version"], &[]);
     let etag = root.get("/studio/document?db=sales&id=a").await.value("etag");
     let which = [("db", "sales"), ("id", "a"), ("etag", etag.as_str())];
@@ -178,9 +178,9 @@ async fn edit_conflict_shows_both_versions() {
     wrong.check(400, &["duplicate field name", "&#34;a&#34;:2"], &["Stored version"]);
     let wrong = root.put("a", "{", &etag).await;
     wrong.check(400, &["preserved below", ">\n{</textarea>"], &["Metadata", "Download", "Delete"]);
-    // Deleting without the version of the document is refused.
+    // Deleting without a document version is refused.
     let blind = root.post("/studio/document/delete", &[("db", "sales"), ("id", "a")]).await;
-    blind.check(400, &["not contain the version"], &[]);
+    blind.check(400, &["missing the document version"], &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -401,7 +401,7 @@ async fn access_is_granted_and_removed_on_the_database_page() {
     let holds = async |access: &str| {
         let page = root.get("/studio/database?db=sales").await;
         let held = page.text.contains(&format!("<td>{access}</td><td>valid</td>"));
-        held || (access == "none" && page.text.contains("No User has access"))
+        held || (access == "none" && page.text.contains("No Users have access"))
     };
     let asked = send(give("read-write", &etag, "")).await;
     asked.check(
@@ -410,7 +410,7 @@ async fn access_is_granted_and_removed_on_the_database_page() {
         &[],
     );
     assert!(holds("none").await, "it waits for the confirmation");
-    // A confirmation for another version of the registration is not valid.
+    // A confirmation for a different version of the registration is not valid.
     send(give("read-write", &etag, "1")).await.check(200, &["more permissions"], &[]);
     assert!(holds("none").await);
     send(give("read-write", &etag, &asked.value("confirmed"))).await.check(303, &[], &[]);

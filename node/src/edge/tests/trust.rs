@@ -1,4 +1,4 @@
-//! Well-known admins, renewed certificates, and the recording of uses.
+//! Well-known admins, renewed certificates, and usage tracking.
 
 use rookery_proto::{
     admin::v1::{self as owner},
@@ -60,7 +60,7 @@ async fn validity_dates_apply_to_well_known_admins() {
     declare(&fixture, &both).await;
     topology(&present).await.unwrap();
     assert_eq!(reason(&topology(&past).await.unwrap_err()), "CERTIFICATE_EXPIRED");
-    // A well-known admin has all rights of a Cluster Admin, although it is not registered.
+    // A well-known admin has all permissions of a Cluster Admin, although it is not registered.
     let me = present.security().who_am_i(security::WhoAmIRequest {}).await.unwrap().into_inner();
     assert!(me.well_known && !me.registered && !me.cluster_id.is_empty());
     assert_eq!((me.clearance(), me.state.as_str()), (Clearance::ClusterAdmin, "valid"));
@@ -92,7 +92,7 @@ async fn an_unknown_certificate_is_registered_by_its_first_call_or_not_at_all() 
     assert_eq!(fixture.fake.registry().revision, before, "strangers write nothing");
 }
 
-/// Sets the policy. The author is the node, which also has the rights of a Cluster Admin.
+/// Sets the policy. The author is the node, which also has the permissions of a Cluster Admin.
 async fn by_node_as_admin(fixture: &Fixture, set: log::SetSecurityPolicy) {
     by_node(fixture, Command::SetSecurityPolicy(set)).await;
 }

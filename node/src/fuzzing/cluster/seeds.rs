@@ -1,4 +1,4 @@
-//! Commands of administrators and nodes, as input for the fuzz target.
+//! Administrator and node commands that seed the fuzz target.
 
 use super::*;
 

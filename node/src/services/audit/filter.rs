@@ -64,12 +64,15 @@ impl Filter {
 
 fn text(field: &'static str, given: &str) -> Result<Option<String>, Status> {
     if given.len() > 4 * limits::AUDIT_TEXT_CHARS_MAX {
-        return Err(convert::invalid(field, "is too long"));
+        return Err(convert::invalid(
+            field,
+            format!("must not be longer than {} bytes", 4 * limits::AUDIT_TEXT_CHARS_MAX),
+        ));
     }
     Ok((!given.is_empty()).then(|| given.to_owned()))
 }
 
-/// A filter for the author: a part of the name, or the prefix of the thumbprint.
+/// An author filter: a name substring or a thumbprint prefix.
 #[derive(Debug, Clone)]
 struct Actor {
     name: String,

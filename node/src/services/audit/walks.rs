@@ -78,13 +78,10 @@ pub(super) struct Export {
 
 impl Export {
     /// Writes all lines. Blocks while the reader is slow, for up to `patience` per message. If the chain is broken, the
-    /// export ends with an error after the lines before the break.
+    /// export writes the lines up to the break and then fails.
     pub(super) fn write(self, to: &mpsc::Sender<ExportResponse>) -> Result<(), Status> {
         let broken = |wrong: ChainError| {
-            convert::internal(
-                "The audit log of this node is damaged; run `rookery audit verify`",
-                wrong,
-            )
+            convert::internal("This node's audit log is damaged; run `rookery audit verify`", wrong)
         };
         let start = self.view.start().map_err(broken)?;
         let mut chain = Chain::new(self.view.cluster_id(), start).map_err(broken)?;
@@ -144,7 +141,8 @@ impl Export {
 /// Sends lines. Returns whether the reader is still connected. Blocks the thread, so call it only on a blocking thread.
 ///
 /// # Errors
-/// `READER_TOO_SLOW` if the reader accepts nothing for `patience`, because the number of concurrent exports is limited.
+/// `READER_TOO_SLOW` if the reader accepts nothing for `patience`. This keeps a stalled reader from holding one of the
+/// limited export slots.
 pub(super) fn send(
     lines: &mut Vec<u8>,
     to: &mpsc::Sender<ExportResponse>,

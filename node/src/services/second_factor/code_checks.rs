@@ -1,4 +1,4 @@
-//! Limits the code checks on this node: one at a time per certificate, and a maximum number in total.
+//! Limits concurrent code checks on this node: one per certificate, with an overall maximum.
 //!
 //! The log counts wrong codes for all nodes, but only after each check. Without this limit, a caller could try
 //! thousands of codes before the first one is counted, and fill the log with the results.
@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 
 use crate::{limits, names::Thumbprint};
 
-/// The certificates with a running code check.
+/// Certificates with a code check in progress.
 #[derive(Debug, Default)]
 pub struct CodeChecks(Mutex<BTreeSet<Thumbprint>>);
 
-/// A running check of one code. Dropping it ends the check.
+/// A code check in progress. Dropping it releases the slot.
 #[derive(Debug)]
 pub struct CodeCheck {
     checks: Arc<CodeChecks>,
@@ -21,7 +21,8 @@ pub struct CodeCheck {
 }
 
 impl CodeChecks {
-    /// Starts a check. Returns `None` if a check for this certificate or too many others are running.
+    /// Starts a check. Returns `None` if one is already running for this certificate, or if too many are running
+    /// overall.
     #[must_use]
     pub fn begin(self: &Arc<Self>, thumbprint: Thumbprint) -> Option<CodeCheck> {
         let mut under_way = self.0.lock();

@@ -1,7 +1,8 @@
 //! The second-factor service: enroll, confirm, log in, log out, remove and status.
 //!
 //! Codes are checked here, with the leader's time, because only the service can decrypt the secret. The result takes
-//! effect through the log: a correct code proposes a new session, and a wrong code proposes to increase the counter.
+//! effect through the log: a correct code proposes a new session, and a wrong code proposes incrementing the failure
+//! counter.
 
 pub mod code_checks;
 
@@ -45,8 +46,8 @@ service! {
 }
 
 impl Service {
-    /// Creates a second factor. The plaintext secret exists only in the response, which cannot be repeated. If it is
-    /// lost, enroll again to replace the unconfirmed second factor.
+    /// Creates a second factor. The plaintext secret exists only in the response, which cannot be replayed. If the
+    /// response is lost, enroll again to replace the unconfirmed second factor.
     pub async fn enrol(&self, call: Call<EnrolRequest>) -> Result<EnrolResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
@@ -118,7 +119,7 @@ impl Service {
     pub async fn log_out(&self, call: Call<LogOutRequest>) -> Result<LogOutResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
-        // The access decision has already compared the token of the call with this session.
+        // The access decision has already compared the call's token with this session.
         let session = context.registration().and_then(|it| it.second_factor?.session);
         let token_digest = session.and_then(|session| session.token_digest);
         let token_digest = token_digest.map_or_else(Vec::new, |digest| digest.to_vec());
@@ -260,7 +261,7 @@ async fn open_session(
     deadline: Instant,
 ) -> Result<Opened, Status> {
     let _one_at_a_time = services.code_checks.begin(holder).ok_or_else(busy)?;
-    // Read the registry only now, so that it includes the result of the previous check.
+    // The registry must not be read any earlier, because it must include the result of the previous check.
     let fresh = services.engine.fresh(deadline).await.map_err(convert::status)?;
     let record = in_force(&fresh, &holder, &wish)?;
     let secrets = Secrets::new(services.engine.as_ref(), &services.node.sealing);
@@ -308,8 +309,7 @@ fn in_force<'f>(
 ) -> Result<&'f SecondFactorRecord, Status> {
     let record = fresh.registry.second_factor(holder);
     if wish.confirms && record.is_some_and(|record| record.confirmed) {
-        let message =
-            "The second factor of this certificate is already confirmed. Log in with a code.";
+        let message = "This certificate's second factor is already confirmed. Log in with a code.";
         let (code, reason) = (Code::AlreadyExists, "ALREADY_EXISTS");
         return Err(convert::Answer::new(code, reason, message).status());
     }
@@ -351,7 +351,7 @@ fn matching(
     }
 }
 
-/// Counts a wrong code for all nodes, before the caller learns that it was wrong.
+/// Counts a wrong code cluster-wide before the caller learns that it was wrong.
 async fn wrong_code(services: &Services, holder: &Thumbprint, deadline: Instant) -> Status {
     let note = log::NoteWrongCode { thumbprint: holder.as_bytes().to_vec() };
     let noted = match as_member(services, Command::NoteWrongCode(note), deadline).await {

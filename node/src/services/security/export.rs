@@ -15,8 +15,8 @@ use crate::{
     services::security::package,
 };
 
-/// Exports the certificates of all members without duplicates, and never a key. Includes the current certificate of
-/// this node if it is not the registered one.
+/// Exports all members' certificates, without duplicates or private keys. Includes the current certificate of this node
+/// if it is not the registered one.
 ///
 /// # Errors
 /// The password is invalid, or the node is busy.
@@ -41,7 +41,7 @@ pub async fn server_certificates(
     Ok(ExportServerCertificatesResponse { pfx, pem, thumbprints, file_name })
 }
 
-/// Returns the certificates by node name. If this node presents another certificate than the registered one, both are
+/// Returns the certificates by node name. If this node presents a certificate other than the registered one, both are
 /// included.
 fn certificates_of(edge: &Edge, context: &CallContext) -> BTreeMap<String, Vec<u8>> {
     let registry = &context.registry;

@@ -46,12 +46,16 @@ fn query(asked: &ListCertificatesRequest, context: &CallContext) -> Result<Query
         Ok(_) | Err(_) => Some(parse::clearance(asked.clearance)?),
     };
     if asked.name_contains.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
-        return Err(convert::invalid("name_contains", "is too long"));
+        return Err(convert::invalid(
+            "name_contains",
+            format!("must not be longer than {} characters", limits::CERTIFICATE_NAME_CHARS_MAX),
+        ));
     }
     let within = i64::try_from(asked.expiring_within_seconds).ok();
     let within_ms = within.and_then(|seconds| seconds.checked_mul(1000));
-    let within_ms = within_ms
-        .ok_or_else(|| convert::invalid("expiring_within_seconds", "is too far in the future"))?;
+    let within_ms = within_ms.ok_or_else(|| {
+        convert::invalid("expiring_within_seconds", format!("must be at most {}", i64::MAX / 1000))
+    })?;
     Ok(Query {
         at: context.at,
         clearance,

@@ -1,8 +1,8 @@
 //! The security service: generate, upload, clone, list, show, edit, disable, delete and purge certificates, and "who am
 //! I".
 //!
-//! Access is checked three times. The edge checks the operation of the RPC. This service checks the rules about the
-//! target certificate, for a fast answer with an explanation. `apply` checks both again, and its decision is final.
+//! Access is checked three times. The edge checks the RPC's operation. This service checks the rules for the target
+//! certificate, so that it can fail early with an explanation. `apply` checks both again, and its decision is final.
 
 mod export;
 mod list;
@@ -51,8 +51,8 @@ service! {
 }
 
 impl Service {
-    /// Generates a certificate. The private key exists only in the response, which cannot be repeated: a retry would
-    /// create another key, so the log refuses a retry with the same request id. If the response is lost, delete the
+    /// Generates a certificate. The private key exists only in the response, which cannot be replayed: a retry would
+    /// create a different key, so the log refuses a retry with the same request ID. If the response is lost, delete the
     /// certificate and generate another one.
     pub async fn generate_certificate(
         &self,
@@ -87,8 +87,8 @@ impl Service {
         })
     }
 
-    /// Generates a certificate with the permissions of another one. The rules for generating a certificate with these
-    /// permissions apply.
+    /// Generates a certificate with the same permissions as an existing one. The usual rules for generating
+    /// certificates apply.
     pub async fn clone_certificate(
         &self,
         call: Call<CloneCertificateRequest>,
@@ -145,7 +145,7 @@ impl Service {
         })
     }
 
-    /// Registers all certificates of an upload as one entry, with one command. If one of them is invalid, all are
+    /// Registers all certificates in an upload as one entry, with one command. If any of them is invalid, all are
     /// refused.
     pub async fn upload_certificate(
         &self,
@@ -296,8 +296,8 @@ impl Service {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
         let thumbprint = parse::thumbprint(&asked.thumbprint)?;
-        // Do not fail if the certificate is unknown: an earlier attempt with this request id may have deleted it. Only
-        // the log knows this.
+        // Do not fail if the certificate is unknown: an earlier attempt with this request ID may have deleted it. Only
+        // `apply` can tell.
         if context.registry.is_well_known(&thumbprint) {
             return Err(well_known());
         }
@@ -419,7 +419,7 @@ impl Service {
         Target { is_current_member: target.is_current_member || is_a_nodes, ..target }
     }
 
-    /// Returns whether this is the certificate of this node or of any member.
+    /// Returns whether the certificate belongs to this node or to any member.
     fn is_a_nodes(&self, thumbprint: &Thumbprint, context: &CallContext) -> bool {
         context.registry.member(thumbprint).is_some()
             || *thumbprint == self.0.node.identity.load().thumbprint()
@@ -442,7 +442,7 @@ impl Service {
         let log::cluster_outcome::Outcome::Certificate(record) = outcome else {
             return Err(unexpected_outcome());
         };
-        // The new certificate may have a grant for a database that is newer than the registry of the access decision.
+        // The new certificate may have a grant for a database created after the call was authorized.
         let registry = self.0.engine.registry();
         certificate_view::record(record, &registry, context.at)
     }
@@ -523,14 +523,14 @@ fn state_command(
     })
 }
 
-/// Converts the name of a field of the command to the name in the upload request.
+/// Maps a command field name to the corresponding upload request field.
 fn upload_field(field: String) -> String {
     let is_certificate = field == "der" || field.starts_with("secondaries");
     if is_certificate { "certificate".to_owned() } else { field }
 }
 
 impl Services {
-    /// Checks the rules about certificates before a command is proposed.
+    /// Checks the certificate rules before a command is proposed.
     pub(super) fn allowed(
         &self,
         context: &CallContext,

@@ -1,5 +1,5 @@
 //! Issues a certificate and creates the package for its holder. The private key is either created here and stored only
-//! in the package, or it belongs to a certificate request and never reaches this node.
+//! in the package, or it stays with the author of a certificate signing request and never reaches this node.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::{
 
 /// Certificates are backdated by a week, for clients whose clocks are behind.
 const BACKDATED_MS: i64 = 7 * 24 * 3600 * 1000;
-/// Shortest lifetime.
+/// Minimum lifetime.
 const LIFE_MIN: Duration = Duration::from_secs(60);
 
 /// The contents of a new certificate and its package.
@@ -37,12 +37,12 @@ pub struct PackageRequest {
 pub enum Key {
     /// A new key pair.
     New {
-        /// The password of the PFX file. `None`: a password is generated.
+        /// The PFX password. `None`: a password is generated.
         password: Option<Secret>,
-        /// The encryption of the PFX file.
+        /// The PFX encryption scheme.
         protection: Protection,
     },
-    /// The key of a certificate request.
+    /// The key from a certificate signing request.
     Of(SigningRequest),
 }
 
@@ -132,7 +132,7 @@ pub fn password(text: String) -> Result<Secret, Status> {
     if chosen.expose().chars().any(char::is_control) {
         return invalid("must not contain control characters");
     }
-    // The key derivation of PKCS#12 supports only characters of the Basic Multilingual Plane.
+    // PKCS#12 key derivation supports only characters in the Basic Multilingual Plane.
     if chosen.expose().chars().any(|c| u32::from(c) > 0xffff) {
         return invalid(
             "must not contain characters beyond U+FFFF, such as emoji: PFX files do not support them",

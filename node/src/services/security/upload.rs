@@ -27,7 +27,7 @@ pub async fn read(edge: &Edge, certificate: Vec<u8>, password: String) -> Result
     read.map_err(refused)
 }
 
-/// Validates every certificate of an upload, the primary first.
+/// Validates every certificate in an upload, starting with the primary.
 ///
 /// # Errors
 /// INVALID_ARGUMENT for `certificate`. If the upload has several certificates, the message names the invalid one.

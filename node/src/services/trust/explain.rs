@@ -1,4 +1,4 @@
-//! The RPCs `Explain` and `WhoMay`. `authz` decides and explains; this module creates the responses.
+//! The `Explain` and `WhoMay` RPCs. `authz` decides and explains; this module creates the responses.
 
 use rookery_proto::security::v1::{
     Entitled, ExplainRequest, ExplainResponse, Explanation, WhoMayRequest, WhoMayResponse,
@@ -40,7 +40,7 @@ fn operation(name: &str) -> Result<Operation, Status> {
     })
 }
 
-/// A database as named by the caller, with its id if it exists.
+/// A database as named by the caller, with its ID if it exists.
 struct Database<'a> {
     asked: &'a str,
     id: Option<DatabaseId>,

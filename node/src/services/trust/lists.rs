@@ -16,7 +16,7 @@ use crate::{
 };
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
-/// Uses are recorded with a resolution of one minute: the actual time is anywhere within the recorded minute.
+/// Usage is recorded with one-minute resolution: the actual time is anywhere within the recorded minute.
 const USE_RESOLUTION_MS: i64 = 60_000;
 
 /// The start and size of a page of certificates.
@@ -44,7 +44,7 @@ impl Page {
     }
 }
 
-/// Lists certificates that were not used since a given time. Excludes node certificates, because nodes use them to
+/// Lists certificates that have not been used since a given time. Excludes node certificates, because nodes use them to
 /// connect to each other.
 pub fn unused(
     asked: &ListUnusedRequest,
@@ -74,7 +74,7 @@ pub fn unused(
     Ok(ListUnusedResponse { certificates, next_page_token })
 }
 
-/// Lists the well-known admins that members declare. Their number is limited, so there are no pages.
+/// Lists the well-known admins that members declare. The list is bounded, so it is not paginated.
 pub fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
     let registry = &context.registry;
     let name = |id: &NodeId| registry.node(*id).map(|node| node.name.clone());

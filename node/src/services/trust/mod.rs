@@ -1,6 +1,7 @@
 //! The trust service: explanations, unused certificates, well-known admins, the security policy and notifications.
 //!
-//! All data comes from the registry of the access decision. Only the security policy can be changed, through the log.
+//! All data comes from the registry that was used to authorize the call. Only the security policy can be changed,
+//! through the log.
 
 mod explain;
 mod lists;
@@ -23,8 +24,8 @@ service! {
 }
 
 impl Service {
-    /// Explains permissions. Registered callers may ask about their own certificate. For others, they need the
-    /// permission to view certificates.
+    /// Explains permissions. Registered callers may ask about their own certificate. Asking about other certificates
+    /// requires permission to view certificates.
     pub async fn explain(&self, call: Call<ExplainRequest>) -> Result<ExplainResponse, Status> {
         let subject = explain::subject(&call.message.thumbprint, &call.context)?;
         if Some(subject) != call.context.thumbprint() {

@@ -1,4 +1,4 @@
-//! Conversion of the security policy from and to API messages.
+//! Converts the security policy to and from API messages.
 
 use rookery_proto::{
     log::v1::{self as log, cluster_command::Command},

@@ -1,8 +1,9 @@
-//! Rotation of the file key: counts the files of each key version, and rewrites them with the newest key.
+//! File key rotation: counts the files per key version, and rewrites them with the newest key.
 //!
 //! New files use the newest key. A full compaction rewrites the tables, and a flush replaces the write-ahead logs. The
 //! files `MANIFEST-*`, `OPTIONS-*` and `IDENTITY` are rewritten only when the store is opened. A rotation is therefore
-//! complete after the next start, and [`Rocks::retire_file_keys`] destroys the older key when no file uses it any more.
+//! complete after the next restart, and [`Rocks::retire_file_keys`] destroys the older key when no file uses it any
+//! more.
 
 use std::{
     collections::BTreeMap,
@@ -19,12 +20,12 @@ use crate::{
     storage::Result,
 };
 
-/// Number of files of the store for each version of the file key. Files without a complete header (empty, or being
-/// created) are not counted.
+/// Number of store files per file key version. Files without a complete header (empty, or being created) are not
+/// counted.
 pub type FilesByKey = BTreeMap<u32, u64>;
 
 impl Rocks {
-    /// Creates a new file key. All files that are created after this use it.
+    /// Creates a new file key, which is used for all files created from now on.
     ///
     /// # Errors
     /// [`crate::storage::Error::Engine`] if the keyring cannot be written.
@@ -51,12 +52,12 @@ impl Rocks {
     }
 
     /// Cancels [`Rocks::rewrite_files`] and disables all later compactions and flushes. Call it only before the process
-    /// ends. No data is lost, because all of it is in the write-ahead log.
+    /// exits. No data is lost, because all of it is in the write-ahead log.
     pub fn stop_compactions(&self) {
         self.inner.database.cancel_all_background_work(false);
     }
 
-    /// Returns the number of files for each version of the file key.
+    /// Returns the number of files per file key version.
     ///
     /// # Errors
     /// [`crate::storage::Error::Engine`] if the folder cannot be read.
@@ -81,16 +82,16 @@ impl Rocks {
         Ok(older)
     }
 
-    /// Returns the versions of the file key in the keyring, in ascending order.
+    /// Returns the file key versions in the keyring, in ascending order.
     #[must_use]
     pub fn file_key_versions(&self) -> Vec<u32> {
         self.inner.keyring.keys().file_versions().collect()
     }
 }
 
-/// Removes files with an older key that RocksDB never rewrites, but creates again when it opens the store. These are
-/// `IDENTITY`, whose content is also in the manifest, and the `OPTIONS-*` files of earlier starts, which are never
-/// read.
+/// Removes `IDENTITY` and `OPTIONS-*` files that use an older key. RocksDB never rewrites them, but recreates them when
+/// it opens the store. Nothing is lost: the content of `IDENTITY` is also in the manifest, and `OPTIONS-*` files from
+/// earlier runs are never read.
 pub(super) fn drop_remade(store: &Path, newest: u32) -> Result<()> {
     for (path, version) in versions(store)? {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -102,7 +103,7 @@ pub(super) fn drop_remade(store: &Path, newest: u32) -> Result<()> {
     Ok(())
 }
 
-/// Returns the files of a store, each with the version of the file key that it uses.
+/// Returns the store's files, each with its file key version.
 fn versions(store: &Path) -> Result<Vec<(PathBuf, u32)>> {
     let failed = |error: io::Error| file_error("cannot be listed", store, &error);
     let mut found = Vec::new();

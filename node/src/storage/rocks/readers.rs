@@ -2,8 +2,8 @@
 //! with it.
 //!
 //! A view or a scan sees the records as they were when it began, even if they have been resealed with a newer key
-//! since. Each reader gets a number when it begins. Before a key rotation destroys the older key, it waits until all
-//! readers have ended that began before its last check of the records.
+//! since. Each reader gets a number when it begins. Before a key rotation destroys the older key, it waits for all
+//! readers that started before it last checked the records.
 
 use std::collections::BTreeSet;
 

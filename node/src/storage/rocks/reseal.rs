@@ -1,13 +1,13 @@
-//! Reseals the records of a group with its newest data key, while other reads and writes continue.
+//! Reseals a group's records with its newest data key, while other reads and writes continue.
 //!
 //! 1. `rotate_key` creates the new key while no write is in progress, so every later write uses the new key.
 //! 2. `reseal_step` reseals a few records at a time. It writes them while no other write is in progress, and only if
 //!    they have not changed since they were read. It therefore never overwrites a newer value.
 //! 3. `older_records` counts the records that still use an older key, in all tables and generations.
 //! 4. `destroy_older_keys` syncs all writes and then removes the older keys from the keyring. It does so only if no
-//!    record uses these keys and all readers from before the last check have ended.
+//!    record uses these keys and all readers that started before the last check have finished.
 //!
-//! After a crash at any point, the keyring contains both keys, and records can use either of them. The next start
+//! After a crash at any point, the keyring contains both keys, and records can use either of them. The next startup
 //! repeats steps 2 to 4 and skips the records that already use the newest key.
 
 use std::{sync::Arc, time::Duration};
@@ -25,11 +25,11 @@ use crate::{
     storage::{Error, Result, Space, Table},
 };
 
-/// Maximum wait for writes in progress. It is long enough for a few syncs of a busy disk. New writes are blocked during
+/// Maximum time to wait for in-flight writes, long enough for a few syncs on a busy disk. New writes are blocked during
 /// this time.
 const GATE_WAIT: Duration = Duration::from_millis(50);
 
-/// The progress of resealing the records of a group.
+/// Progress in resealing a group's records.
 #[derive(Debug, Clone, Default)]
 pub struct Walk {
     table: usize,
@@ -54,13 +54,13 @@ pub enum Step {
 /// Whether records of a group still use its older keys.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Named {
-    /// This number of records uses an older key.
+    /// This many records still use an older key.
     By(u64),
     /// No record uses an older key. Only readers that began earlier can still see such records.
     ByNone(Unused),
 }
 
-/// The proof that no record of a group uses an older key. Only readers that began before the check can still see such
+/// Proof that no record of a group uses an older key. Only readers that began before the check can still see such
 /// records.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unused {
@@ -127,8 +127,8 @@ impl Rocks {
         Ok(if older == 0 { Named::ByNone(Unused { group, line }) } else { Named::By(older) })
     }
 
-    /// Destroys the older keys of a group, unless there are active readers that may need them. Returns the number of
-    /// these readers.
+    /// Destroys a group's older keys, unless there are active readers that may need them. Returns the number of such
+    /// readers.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
@@ -142,7 +142,7 @@ impl Rocks {
         Ok(readers)
     }
 
-    /// Returns the groups whose key rotation is not complete, which are those with more than one key.
+    /// Returns the groups with an unfinished key rotation, i.e. those with more than one key.
     #[must_use]
     pub fn rotating(&self) -> Vec<GroupId> {
         let keys = self.inner.keyring.keys();
@@ -161,7 +161,7 @@ impl Inner {
     }
 
     /// Reseals some records of a table that use an older key, but does not write them. Returns these records, the new
-    /// position, and true if the table has no more records of the group.
+    /// position, and whether the end of the group's records in this table was reached.
     fn older_from(
         &self,
         handle: &Arc<BoundColumnFamily<'_>>,
@@ -204,7 +204,7 @@ impl Inner {
     }
 
     /// Writes the records that have not changed since they were read, while no other write is in progress. Returns
-    /// false if other writes did not end in time.
+    /// false if other writes did not finish in time.
     fn put_unchanged(
         &self,
         handle: &Arc<BoundColumnFamily<'_>>,

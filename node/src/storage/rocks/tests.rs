@@ -1,4 +1,4 @@
-//! Tests of the encrypted store with real files: data survives restarts, damage is detected, and no plaintext is on
+//! Tests for the encrypted store with real files: data survives restarts, damage is detected, and no plaintext is on
 //! disk.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
@@ -53,7 +53,8 @@ impl Data {
         self.folder.join(STORE_FOLDER)
     }
 
-    /// Calls `edit` with the RocksDB database itself. It decrypts files, but its values are still sealed.
+    /// Calls `edit` with the underlying RocksDB database. At this level, files are decrypted but values are still
+    /// sealed.
     pub(super) fn edit(&self, edit: impl FnOnce(&DB)) {
         let env = env::encrypting(FileCipher::new(self.keyring()));
         let database = open_database(&self.store(), &env, false).unwrap();
@@ -575,7 +576,7 @@ fn a_flipped_bit_in_the_middle_of_the_log_is_refused() {
     assert_eq!(all(&*data.open(), state(A)).len(), 100);
 }
 
-/// Returns the CRC32C, which RocksDB stores before each record of its logs.
+/// Returns the CRC32C, which RocksDB stores before each log record.
 fn crc32c(data: &[u8]) -> u32 {
     !data.iter().fold(u32::MAX, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
@@ -584,8 +585,8 @@ fn crc32c(data: &[u8]) -> u32 {
     })
 }
 
-/// Extends the bit flips in `wanted` with flips in the byte range `free`, so that all of them together do not change
-/// the CRC32C of the data. This works without knowing the data, because the checksum is linear.
+/// Extends the bit flips in `wanted` with flips in the byte range `free`, so that the combined flips leave the data's
+/// CRC32C unchanged. This works without knowing the data, because the checksum is linear.
 fn neutral_flips(wanted: Vec<u8>, free: std::ops::Range<usize>) -> Vec<u8> {
     type Row = (u32, Vec<u8>);
     fn reduce(rows: &BTreeMap<u32, Row>, (mut change, mut flips): Row) -> Row {
@@ -612,8 +613,8 @@ fn neutral_flips(wanted: Vec<u8>, free: std::ops::Range<usize>) -> Vec<u8> {
 }
 
 /// Writes an old value to a table and a new value to the write-ahead log. Then flips bits in the log, so that the new
-/// value belongs to another key. The flips do not change the checksum of RocksDB, so an attacker with access to the
-/// disk could make them without an encryption key. Returns the value that the store then reads.
+/// value belongs to a different key. The flips do not change RocksDB's checksum, so an attacker with access to the disk
+/// could make them without an encryption key. Returns the value that the store then reads.
 fn value_after_flips(env: &rocksdb::Env, frame_overhead_bytes: usize) -> Result<Vec<u8>> {
     let parent = tempfile::tempdir().unwrap();
     let database = open_database(parent.path(), env, true).unwrap();
@@ -628,8 +629,8 @@ fn value_after_flips(env: &rocksdb::Env, frame_overhead_bytes: usize) -> Result<
     drop(handle);
     drop(database);
 
-    // Format of a record: checksum (4) ‖ length (2) ‖ type (1) ‖ sequence (8) ‖ count (4) ‖ kind, table, length of the
-    // key (3) ‖ key ‖ length of the value (1) ‖ value. The checksum covers the type and everything after it.
+    // Record format: checksum (4) ‖ length (2) ‖ type (1) ‖ sequence (8) ‖ count (4) ‖ kind, table, key length (3) ‖
+    // key ‖ value length (1) ‖ value. The checksum covers the type and everything after it.
     let mut content = fs::read(&log).unwrap();
     let summed = &mut content[before + frame_overhead_bytes + 6..];
     let (key_at, value_at) = (1 + 8 + 4 + 3, 1 + 8 + 4 + 3 + key.len() + 1);
@@ -789,7 +790,7 @@ fn failed_keyring_write_during_a_rotation_fails_the_store() {
     for rotate in rotations {
         let data = Data::new();
         let rocks = data.open();
-        // A folder in the place of the temporary file makes the write fail.
+        // A folder at the temporary file's path makes the write fail.
         fs::create_dir(data.folder.join(crypto::KEYRING_FILE).with_extension("new")).unwrap();
         assert!(!rotate(&rocks));
         assert!(rocks.has_failed());

@@ -1,4 +1,4 @@
-//! Verification of the data of a stopped node: checks that every record can be decrypted with its key at its place.
+//! Offline data verification: checks that every record can be decrypted and is stored where it belongs.
 //!
 //! The store is opened read-only, and the write-ahead log is replayed only in memory, so nothing on disk changes. First
 //! the headers of all files are authenticated. Then every record is read and opened, which also authenticates the
@@ -31,14 +31,14 @@ use crate::{
 pub struct Failure {
     /// The location: a file, or a table with group and generation.
     pub place: String,
-    /// The reason, without content.
+    /// The reason. Never includes record content.
     pub why: String,
 }
 
 /// The result of a verification.
 #[derive(Debug, Clone, Default)]
 pub struct Verified {
-    /// Number of files of the store whose headers were checked.
+    /// Number of store files whose headers were checked.
     pub files: u64,
     /// Number of records that could be opened, by table and group.
     pub records: BTreeMap<(&'static str, GroupId), u64>,
@@ -58,7 +58,7 @@ impl Verified {
     }
 }
 
-/// Authenticates the whole store and the sentinel of a data folder with its keyring. Changes nothing.
+/// Authenticates the whole store and a data folder's sentinel with its keyring. Changes nothing.
 ///
 /// # Errors
 /// [`Error::Engine`] if the folder cannot be read at all. Errors in the data are not returned here, but listed in the
@@ -92,7 +92,7 @@ fn open(store: &Path, cipher: FileCipher) -> Result<DB> {
         .map(|name| Ok(rocksdb::ColumnFamilyDescriptor::new(name, family_options(&env, &cache)?)))
         .collect::<Result<Vec<_>>>()?;
     DB::open_cf_descriptors_read_only(&options, store, families, false)
-        .map_err(|error| Error::Engine(format!("it cannot be opened: {error}")))
+        .map_err(|error| Error::Engine(format!("cannot open the store: {error}")))
 }
 
 /// Authenticates the header of every file. Skips files that have no header yet, because they are empty or were never
@@ -140,7 +140,7 @@ fn verify_table(
         }
         let Err(error) = records.status() else { return Ok(()) };
         found.fail(format!("table {}", table.name()), error.to_string());
-        // Skips the damaged part: continues with the next table file whose first key is after the last record.
+        // Skip the damaged part and continue with the next table file whose first key is after the last record.
         let Some(next) = begins.iter().find(|begin| **begin > last) else { return Ok(()) };
         last = next.clone();
         records = database.raw_iterator_cf_opt(&handle, total_order());
@@ -148,7 +148,7 @@ fn verify_table(
     }
 }
 
-/// Returns the first key of each file of the table, in ascending order.
+/// Returns the first key of each of the table's SST files, in ascending order.
 fn beginnings(database: &DB, table: Table, found: &mut Verified) -> Vec<Vec<u8>> {
     match database.live_files() {
         Ok(files) => {
@@ -181,7 +181,7 @@ fn verify_filters(
 
 fn verify_record(table: Table, key: &[u8], sealed: &[u8], keyring: &Keyring, found: &mut Verified) {
     let Some((group, generation)) = prefix_of(key) else {
-        return found.fail(format!("table {}", table.name()), "a key is too short");
+        return found.fail(format!("table {}", table.name()), "a record key is too short");
     };
     let space = Space { table, group, generation };
     match keyring.keys().open(&place(space, key), sealed) {

@@ -1,4 +1,4 @@
-//! Tests of the rotation thread: completion, restarts, and the reported progress.
+//! Tests for the rotation thread: completion, restarts, and the reported progress.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -83,7 +83,7 @@ fn rotation_resumes_after_a_stop_and_does_not_start_twice() {
     let rotation = Rotation::start(rocks.clone(), none()).unwrap();
     assert!(rotation.rotate(subject).unwrap());
     assert!(!rotation.rotate(subject).unwrap(), "the rotation is in progress");
-    // Some records may be resealed, but the view prevents the completion.
+    // Some records may be resealed, but the open view keeps the rotation from completing.
     wait_for(&rotation, subject, |phase| *phase != Phase::Queued);
     drop(rotation);
     assert_eq!(rocks.rotating(), [A]);

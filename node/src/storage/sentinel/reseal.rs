@@ -1,4 +1,4 @@
-//! Keyring checks of the sentinel: refuses an older copy of the keyring, and reseals all slots before an older key is
+//! The sentinel's keyring handling: refuses an older copy of the keyring, and reseals all slots before an older key is
 //! destroyed.
 
 use std::path::Path;
@@ -6,18 +6,18 @@ use std::path::Path;
 use super::{Error, Keyring, Result, SLOTS, Sentinel};
 
 impl Sentinel {
-    /// Rewrites all slots, so that they are sealed with the newest data key. Durable when it returns.
+    /// Rewrites all slots, so that they are sealed with the newest data key. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
     pub fn reseal(&self) -> Result<()> {
-        // Each durable write replaces the oldest slot, so this number of writes replaces all slots.
+        // Each durable write replaces the oldest slot, so `SLOTS` writes replace them all.
         (0..SLOTS).try_for_each(|_| self.record_durably([]))
     }
 }
 
-/// Returns an error if the revision of the keyring is lower than the one in the sentinel. The keyring is then an older
-/// copy, which lacks new keys or still contains destroyed ones.
+/// Returns an error if the keyring revision is lower than the one in the sentinel. Such a keyring is an older copy,
+/// which lacks new keys or still contains destroyed ones.
 pub(super) fn check_keyring(folder: &Path, keyring: &Keyring, expected: u32) -> Result<()> {
     let found = keyring.keys().revision();
     if found >= expected {
@@ -84,7 +84,7 @@ mod tests {
         for slot in 0..SLOTS {
             let bytes = fs::read(slot_path(&folder, slot)).unwrap();
             assert!(bytes.len() > SEAL_OVERHEAD_BYTES);
-            // The key version follows the length (4 bytes) and the version of the format (1 byte).
+            // The key version follows the length (4 bytes) and the format version (1 byte).
             assert_eq!(bytes[5..9], newest.to_be_bytes(), "slot {slot}");
         }
         drop(sentinel);

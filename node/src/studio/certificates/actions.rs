@@ -1,6 +1,6 @@
 //! The actions that a visitor may perform on a certificate, so that pages can disable buttons and give the reason.
-//! Covers the table of operations (`authz`) and the certificate rules that depend only on the target. The RPCs check
-//! all rules again.
+//! Covers the operation table (`authz`) and the certificate rules that depend only on the target. The RPCs check all
+//! rules again.
 //!
 //! Not checked here: whether this is the last Cluster Admin certificate, because that depends on all other certificates.
 
@@ -29,13 +29,14 @@ pub enum Act {
     Cut,
 }
 
-/// Two operations from the table of operations: for certificates up to Operator, and for Cluster Admin and Cluster Node.
+/// A pair of operations: one for User and Operator certificates, the other for Cluster Admin and Cluster Node
+/// certificates.
 type Operations = (&'static str, &'static str);
 
 const DISABLE: Operations = ("disable-certificate", "disable-admin-certificate");
 
 impl Act {
-    /// Returns the operations that the visitor needs for this action. All of them are required.
+    /// Returns all operations that the visitor needs permission for to perform this action.
     fn operations(self) -> &'static [Operations] {
         match self {
             Self::Edit => &[("edit-certificate", "edit-admin-certificate")],
@@ -46,7 +47,7 @@ impl Act {
         }
     }
 
-    /// Returns why the action is not possible on the visitor's own certificate; empty if it is.
+    /// Returns why visitors cannot perform this action on their own certificate; empty if they can.
     fn to_oneself(self) -> &'static str {
         match self {
             Self::Disable => "You cannot disable your own certificate (rule B3.own).",
@@ -57,20 +58,20 @@ impl Act {
         }
     }
 
-    /// Returns why the action is not possible on the certificate of a node in the cluster; empty if it is.
+    /// Returns why this action is forbidden on a cluster member's certificate; empty if it is allowed.
     fn to_a_member(self) -> &'static str {
         match self {
             Self::Edit | Self::Disable | Self::Enable | Self::Delete => {
                 "This certificate is in use by a node. Remove the node from the cluster first (rule B3.member)."
             }
             Self::Cut => {
-                "These connections belong to a node of the cluster. Remove the node instead (rule B3.member)."
+                "These connections belong to a cluster node. Remove the node instead (rule B3.member)."
             }
             Self::Clone => "",
         }
     }
 
-    /// Returns why the action is not possible on a certificate with clearance Cluster Node; empty if it is.
+    /// Returns why this action is forbidden on a Cluster Node certificate; empty if it is allowed.
     fn to_a_node(self) -> &'static str {
         match self {
             Self::Clone => "Cluster Node certificates cannot be generated (rule B3.generate-node).",
@@ -86,18 +87,18 @@ impl Act {
     }
 }
 
-/// Returns whether only a Cluster Admin may manage certificates of this clearance.
+/// Returns whether only a Cluster Admin may manage certificates with this clearance.
 #[must_use]
 pub fn is_high(clearance: i32) -> bool {
     [Clearance::ClusterAdmin, Clearance::ClusterNode].map(i32::from).contains(&clearance)
 }
 
-/// Returns the operation for certificates of this clearance.
+/// Returns the operation for certificates with this clearance.
 fn named(operations: Operations, clearance: i32) -> &'static str {
     if is_high(clearance) { operations.1 } else { operations.0 }
 }
 
-/// Returns why the visitor may not perform the action on certificates of this clearance; empty if they may.
+/// Returns why the visitor may not perform the action on certificates with this clearance; empty if they may.
 #[must_use]
 pub fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
     let needed = act.operations().iter().map(|it| named(*it, clearance));
@@ -106,8 +107,8 @@ pub fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
 }
 
 impl Shown {
-    /// Returns why the visitor may not perform the action on this certificate, with the ID of the rule; empty if no
-    /// rule checked here forbids it.
+    /// Returns why the visitor may not perform the action on this certificate, including the rule ID; empty if no rule
+    /// checked here forbids it.
     #[must_use]
     pub fn why_not(&self, act: Act) -> String {
         let of_table = forbids(&self.frame, act, self.it.clearance);
@@ -131,13 +132,14 @@ impl Shown {
         self.thumbprints().any(|it| it == own)
     }
 
-    /// Returns whether the visitor may change only the name: Operators on their own certificate.
+    /// Returns whether the visitor is an Operator viewing their own certificate, and so may change only its name.
     #[must_use]
     pub fn is_own_of_an_operator(&self) -> bool {
         self.is_own() && self.frame.who().clearance == i32::from(Clearance::Operator)
     }
 
-    /// Records whether a node uses a certificate of this entry. `members` contains the thumbprints of the nodes' certificates.
+    /// Records whether a node uses a certificate in this entry. `members` contains the thumbprints of the nodes'
+    /// certificates.
     #[must_use]
     pub fn among(mut self, members: &BTreeSet<String>) -> Self {
         let is_a_members = self.thumbprints().any(|it| members.contains(it));
@@ -145,7 +147,7 @@ impl Shown {
         self
     }
 
-    /// Asks the cluster whether a node uses the certificate, and records the answer.
+    /// Asks the cluster whether a node uses the certificate, and records the result.
     pub async fn asked_of_nodes(self, calls: &Calls) -> Result<Self, Status> {
         // Nodes use only certificates with this clearance. Visitors who may not view those cannot manage them either.
         let concerns = self.it.clearance == i32::from(Clearance::ClusterNode);
@@ -215,7 +217,7 @@ mod tests {
             Clearance::ClusterNode,
             "B3.member B3.generate-node B3.member B3.member B3.member B3.member",
         );
-        // The table of operations is checked first. It depends on the clearance of the target.
+        // The operation table is checked first. The required operation depends on the target's clearance.
         let ordinary: Vec<&str> =
             operations.iter().copied().filter(|it| !it.contains("admin")).collect();
         let operator = Frame::for_visitor(own, &ordinary);

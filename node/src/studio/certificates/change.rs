@@ -98,7 +98,7 @@ pub async fn delete_form(visit: Visit, Query(which): Query<Which>) -> Answer {
 #[derive(Debug, Deserialize)]
 pub struct Delete {
     t: String,
-    /// The name of the certificate, for the notice.
+    /// The certificate name, for the notice.
     #[serde(default)]
     name: String,
 }

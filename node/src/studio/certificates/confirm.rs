@@ -1,11 +1,12 @@
-//! The confirmation of certificate changes, on a page without editable fields.
+//! The read-only confirmation page for certificate changes.
 //!
 //! 1. The page shows the changes, and contains the submitted form as hidden fields.
-//! 2. Another hidden field is the confirmation. It is a digest of the visitor, the version that the change was compared
-//!    with, every form field, and whether the page warned that the visitor loses rights.
+//! 2. Another hidden field holds the confirmation: a digest of the visitor, the version that the change was compared
+//!    with, every form field, and whether the page warned that the visitor loses permissions.
 //! 3. If any of these differ when the form is submitted, the page asks again.
 //!
-//! The digest is not a secret and does not prevent a change. It ensures that visitors confirm only the change that was shown.
+//! The digest is neither a secret nor an access control. It ensures that visitors confirm only the change that was
+//! shown.
 
 use askama::Template;
 use axum::{http::StatusCode, response::Response};
@@ -18,44 +19,44 @@ use super::{
 };
 use crate::studio::{answer, visit::Frame};
 
-/// The field with the confirmation.
+/// The field that holds the confirmation digest.
 const CONFIRMED: &str = "confirmed";
 /// The button that leads back to the form.
 const CHANGE: &str = "change";
-/// The field with the version that the form was opened with.
+/// The field that holds the version from when the form was opened.
 const FROM: &str = "from";
-/// The field with the version that the change was compared with.
+/// The field that holds the version the change was compared against.
 const ETAG: &str = "etag";
 
-/// Fields of a form that are not part of the registration.
+/// Form fields that are not part of the registration.
 const CONTROL: [&str; 5] = [CONFIRMED, CHANGE, FROM, ETAG, super::once::FIELD];
 
 /// Why a change needs confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
-    /// The holder gets more rights.
+    /// The holder gains permissions.
     Widens,
     /// Someone else changed the certificate in the meantime.
     Stale,
     /// An entry is overwritten.
     Overwrites,
-    /// The visitor loses rights.
+    /// The visitor loses permissions.
     OwnLoss,
 }
 
 /// The confirmation in a submitted form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answered {
-    /// No confirmation of this change.
+    /// This change has not been confirmed.
     Nothing,
-    /// A confirmation of the change that was shown.
+    /// The visitor confirmed the change shown.
     Yes,
-    /// A confirmation of the change that was shown. The page also warned that the visitor loses rights.
+    /// The visitor confirmed the change shown, after a warning that they would lose permissions.
     YesToOwnLoss,
 }
 
 impl Answered {
-    /// Compares the confirmation of a form with the current version.
+    /// Checks a form's confirmation against the current version.
     pub fn of(frame: &Frame, version: &str, fields: &Fields) -> Self {
         let given = fields.other(CONFIRMED);
         let is = |own_loss| given == digest(&frame.who().thumbprint, version, fields, own_loss);
@@ -80,7 +81,7 @@ pub fn opened_with(fields: &Fields) -> &str {
     }
 }
 
-/// Returns all entered values, with the names of their fields.
+/// Returns all entered values with their field names.
 fn entered(fields: &Fields) -> Vec<(&str, &str)> {
     let named = [
         ("name", &fields.name),
@@ -94,12 +95,12 @@ fn entered(fields: &Fields) -> Vec<(&str, &str)> {
     all.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// Returns the digest of a confirmation (SHA-256) in hexadecimal. Each part is prefixed with its length, so that
-/// different fields never result in the same input.
+/// Returns the confirmation digest (SHA-256) in hex. Each part is length-prefixed, so different fields never produce
+/// the same hash input.
 fn digest(visitor: &str, version: &str, fields: &Fields, own_loss: bool) -> String {
     let mut sum = Sha256::new();
     let mut add = |part: &str| {
-        let part = part.replace("\r\n", "\n"); // Browsers send line ends as CR LF.
+        let part = part.replace("\r\n", "\n"); // Browsers send line endings as CR LF.
         sum.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
         sum.update(part.as_bytes());
     };
@@ -135,7 +136,7 @@ struct ConfirmPage<'a> {
 pub struct Question<'a> {
     /// The current entry.
     pub c: &'a Shown,
-    /// The path that the form is sent to.
+    /// The form's action URL.
     pub action: &'a str,
     /// The heading, which describes the change.
     pub title: &'a str,
@@ -212,7 +213,7 @@ mod tests {
             assert_eq!(Answered::of(who, version, &fields(&pairs)), expected, "{changed:?}");
         };
         check(&root, "7", &[], Answered::Yes);
-        // Control fields and line ends make no difference.
+        // Control fields and line endings make no difference.
         check(&root, "7", &[("etag", "7"), ("from", "6"), ("grant:stock", "")], Answered::Yes);
         check(&root, "7", &[("request_id", "x"), ("note", "a\nb")], Answered::Yes);
         check(&root, "8", &[], Answered::Nothing);

@@ -1,4 +1,4 @@
-//! The open connections of a certificate on its page, and closing them.
+//! Lists and closes a certificate's open connections.
 
 use rookery_proto::monitoring::v1::{
     CloseConnectionsRequest, Connection, ListConnectionsRequest, NodeAnswer,
@@ -9,16 +9,16 @@ use tonic::Status;
 use super::{Shown, actions::Act};
 use crate::studio::{contract::Calls, visit::Frame, words};
 
-/// Maximum number of connections on the page. The oldest ones of each node come first.
+/// Maximum number of connections on the page. The oldest ones on each node come first.
 const ROWS_MAX: u32 = 50;
 
 /// The open connections of a certificate.
 pub struct Open {
     /// The connections that the page lists.
     pub rows: Vec<Connection>,
-    /// The number of all connections.
+    /// The total number of connections.
     pub total: u64,
-    /// Nodes that did not answer, with the reason.
+    /// Nodes that did not respond, with the reason.
     pub silent: Vec<String>,
     /// Why the visitor may not close connections; empty if they may.
     pub why_not: String,
@@ -55,13 +55,13 @@ impl Open {
         }
     }
 
-    /// Formats a moment relative to now.
+    /// Formats a timestamp relative to now.
     #[must_use]
     pub fn relative(&self, unix_ms: &i64) -> String {
         words::relative(*unix_ms, self.now)
     }
 
-    /// Formats a number with grouped digits.
+    /// Formats a number with thousands separators.
     #[must_use]
     pub fn count(&self, number: &u64) -> String {
         words::count(*number)
@@ -72,11 +72,11 @@ fn named(node: &NodeAnswer) -> String {
     format!("{}: {}", node.node, node.why)
 }
 
-/// The connections to close: all of a certificate, or one on a node.
+/// The connections to close: either all that use a certificate, or a single connection on one node.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Cut {
-    /// The thumbprint of the certificate.
+    /// The certificate thumbprint.
     pub t: String,
     node: String,
     id: u64,
@@ -106,10 +106,10 @@ impl Cut {
 pub struct Done {
     /// The number of closed connections on all nodes.
     pub count: u64,
-    /// The number on each node that closed any.
+    /// Per-node counts, for nodes that closed at least one connection.
     pub by_node: Vec<String>,
-    /// Nodes that did not answer.
+    /// Nodes that did not respond.
     pub silent: Vec<String>,
-    /// The effect on the holder of the certificate, in one sentence.
+    /// The effect on the certificate holder, in one sentence.
     pub note: String,
 }

@@ -1,4 +1,4 @@
-//! Certificates that need renewal, above the list: those that have expired, and those that expire soon.
+//! The renewal warnings above the certificate list, for expired and expiring certificates.
 
 use rookery_proto::security::v1::{
     Certificate, CertificateSort, CertificateState, ListCertificatesRequest,
@@ -14,13 +14,13 @@ const COUNTED_MAX: u32 = 100;
 
 /// Certificates in one state.
 pub struct Due {
-    /// The CSS class of the note.
+    /// The CSS class for the note.
     pub class: &'static str,
     /// The first certificates in this state.
     pub rows: Vec<Row>,
     /// A label with the number of omitted certificates; empty if all are shown.
     pub more: String,
-    /// The path of the list of all certificates in this state.
+    /// The link to the full list of certificates in this state.
     pub path: &'static str,
 }
 
@@ -37,11 +37,11 @@ pub struct Row {
 /// A state in which certificates need renewal.
 struct Kind {
     state: CertificateState,
-    /// The name of the state in the contract.
+    /// The name of the state in the API.
     word: &'static str,
     class: &'static str,
     verb: &'static str,
-    /// Whether the latest expiry date comes first. Of the expired certificates, the most recent one probably matters most.
+    /// Whether to sort by expiry date, latest first. Recently expired certificates are likely to matter most.
     descending: bool,
     path: &'static str,
 }
@@ -65,7 +65,7 @@ const KINDS: [Kind; 2] = [
     },
 ];
 
-/// Returns the certificates that need renewal, without empty states.
+/// Returns the certificates that need renewal, grouped by state. Empty groups are omitted.
 pub async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<Due>, Status> {
     let mut found = Vec::new();
     for kind in &KINDS {

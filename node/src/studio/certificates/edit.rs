@@ -1,6 +1,8 @@
-//! Editing a certificate. If the holder gets more rights or the editor loses some, the changes are shown and must be confirmed.
+//! Editing a certificate. If the holder gains permissions or the editor loses some, the changes are shown and must be
+//! confirmed.
 //!
-//! Only changed fields are sent, so that a visitor who may change only the name is not refused because of the others.
+//! Only changed fields are sent, so that unchanged fields cannot cause a permission error for a visitor who may edit
+//! only the name.
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode, response::Response};
@@ -34,7 +36,7 @@ struct EditPage {
     sheet: Sheet,
     /// The version that the form is based on.
     etag: String,
-    /// Whether someone else changed the certificate after the form was opened, to the same values as in the form.
+    /// Whether someone else has made the same change since the form was opened.
     stale: bool,
 }
 
@@ -47,7 +49,7 @@ impl EditPage {
         etag: String,
     ) -> Result<Self, Box<Refused>> {
         let mut sheet = Sheet::new(calls, &frame, fields).await?;
-        // The form offers the clearance Cluster Node only if the certificate already has it.
+        // The form offers Cluster Node clearance only if the certificate already has it.
         sheet.nodes_too = c.it.clearance == i32::from(Clearance::ClusterNode);
         Ok(Self { frame, c, sheet, etag, stale: false })
     }
@@ -70,8 +72,7 @@ pub async fn form(visit: Visit, Query(which): Query<Which>) -> Answer {
 pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, fields.other("t")).await?;
-    // If the form is shown again, it keeps the version that it was opened with, because its values were not compared
-    // with a newer one.
+    // A redisplayed form keeps its original version, because its values have not been compared with a newer one.
     let opened = confirm::opened_with(&fields).to_owned();
     if confirm::is_to_change(&fields) {
         return Ok(answer::page(&EditPage::of(&calls, frame, c, fields, opened).await?));
@@ -100,12 +101,12 @@ pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer 
     }
     let wrong = FieldError::of(&status, &fields);
     let told = Refused::told(&frame, &status, outcome::FormError::of(&frame, &status, ""));
-    // The error of the change is shown even if the form cannot be loaded.
+    // Show the original error even if the form cannot be loaded.
     let page = EditPage::of(&calls, frame, c, fields, opened).await.map_err(|_| told)?;
     Ok(page.refused(field_error::code(&status), wrong))
 }
 
-/// Returns why a change needs confirmation, or `None` if it needs none.
+/// Returns why a change needs confirmation, or `None` if it does not.
 fn doubt(
     before: &Certificate,
     fields: &Fields,
@@ -133,7 +134,7 @@ fn asked(
     Question { c, action: PATH, title: &title, why, differences, fields }.page(frame)
 }
 
-/// Returns a request with the differences to the current certificate, bound to its version.
+/// Builds a request containing only the changed fields, conditional on the certificate's current version.
 fn request(before: &Certificate, after: &Fields, own_loss: bool) -> EditCertificateRequest {
     let clearance = i32::from(after.clearance());
     let grants = after.grants();

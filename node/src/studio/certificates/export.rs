@@ -1,4 +1,4 @@
-//! Export of the nodes' public certificates, for the upload to another cluster.
+//! Exports the nodes' public certificates for upload to another cluster.
 
 use askama::Template;
 use axum::{
@@ -25,7 +25,7 @@ pub async fn form(visit: Visit) -> Answer {
     Ok(answer::page(&ExportPage { frame: visit.frame }))
 }
 
-/// The format of the file.
+/// The export file format.
 #[derive(Debug, Deserialize)]
 pub struct ExportForm {
     #[serde(default)]

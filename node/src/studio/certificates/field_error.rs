@@ -1,4 +1,4 @@
-//! Errors about a field of a form, with the label that the form shows.
+//! Form field errors, labelled to match the form.
 
 use axum::http::StatusCode;
 use rookery_proto::security::v1::Grant;
@@ -7,12 +7,12 @@ use tonic::{Code, Status};
 use super::fields::Fields;
 use crate::studio::{answer, outcome};
 
-/// An error about a field of a form.
+/// A form field error.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FieldError {
-    /// The ID of the field in the form; empty if the error is about no field.
+    /// The form field ID; empty if the error is not specific to a field.
     pub id: &'static str,
-    /// The label of the field in the form.
+    /// The form field label.
     pub label: String,
     /// What is wrong.
     pub why: String,
@@ -20,7 +20,7 @@ pub struct FieldError {
     pub unknown: bool,
 }
 
-/// Fields of the contract, with their IDs and labels in forms.
+/// Maps API fields to form field IDs and labels.
 const FIELDS: [(&str, &str, &str); 12] = [
     ("name", "name", "Name"),
     ("clearance", "clearance", "Security clearance"),
@@ -37,15 +37,15 @@ const FIELDS: [(&str, &str, &str); 12] = [
 ];
 
 impl FieldError {
-    /// Creates an error about one field.
+    /// Creates an error for one field.
     pub fn at(id: &'static str, why: impl Into<String>) -> Self {
         let label = FIELDS.iter().find(|it| it.1 == id).map_or("", |it| it.2);
         Self { id, label: label.to_owned(), why: why.into(), unknown: false }
     }
 
-    /// Creates an error from the status of a call.
+    /// Creates an error from a gRPC status.
     pub fn of(status: &Status, fields: &Fields) -> Self {
-        // The gRPC message is written for programs, and names fields that a page does not show.
+        // The gRPC message is meant for API clients and mentions fields that the page does not show.
         let (path, why) = if status.code() == Code::DeadlineExceeded {
             (String::new(), "The cluster did not respond in time.".to_owned())
         } else {
@@ -55,8 +55,8 @@ impl FieldError {
         Self { unknown, ..Self::named(&path, &why, &fields.grants()) }
     }
 
-    /// Creates an error from the status of a call with files. `nodes` contains the node of each file, or an empty name
-    /// if the file is for all nodes.
+    /// Creates an error from a failed file upload. `nodes` holds each file's target node, or an empty name if the file
+    /// is for all nodes.
     pub fn of_files(status: &Status, nodes: &[String]) -> Self {
         let wrong = Self::of(status, &Fields::default());
         let (path, _) = answer::field(status);
@@ -67,12 +67,12 @@ impl FieldError {
         }
     }
 
-    /// Returns the same error for a call that only reads and therefore cannot have changed anything.
+    /// Marks the error as coming from a read-only call, which cannot have changed anything.
     pub fn unsent(self) -> Self {
         Self { unknown: false, ..self }
     }
 
-    /// Finds a field by its path in the contract.
+    /// Finds a field by its path in the API.
     fn named(path: &str, why: &str, grants: &[Grant]) -> Self {
         let name = path.split(['[', '.']).next().unwrap_or_default();
         let Some((_, id, label)) = FIELDS.iter().find(|it| it.0 == name) else {
@@ -87,13 +87,13 @@ impl FieldError {
     }
 }
 
-/// Returns the index in the path of a field. For the list `grants`, `grants[2].access` has the index 2.
+/// Extracts the list index from a field path, e.g. 2 from `grants[2].access`.
 fn place(path: &str, list: &str) -> Option<usize> {
     let (place, _) = path.strip_prefix(list)?.strip_prefix('[')?.split_once(']')?;
     place.parse().ok()
 }
 
-/// Returns the HTTP status of the page that shows a refusal.
+/// Returns the HTTP status for the error page.
 pub fn code(status: &Status) -> StatusCode {
     answer::as_http(status.code()).0
 }

@@ -1,4 +1,4 @@
-//! The form fields of a registration: name, clearance, access to databases, note, owner.
+//! The registration form fields: name, clearance, database access, note and owner.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use serde::Deserialize;
 use super::field_error::FieldError;
 use crate::studio::{answer::Refused, contract::Calls, visit::Frame, words};
 
-/// Maximum number of databases in the grid of access levels. Access to further databases is given on their own pages.
+/// Maximum number of databases in the access grid. Access to the rest is granted from each database's page.
 const GRID_MAX: u32 = 200;
 
-/// The prefix of the field names in the grid; the name of the database follows.
+/// Field name prefix in the access grid, followed by the database name.
 const GRANT: &str = "grant:";
 
 /// The fields as they were submitted.
@@ -23,19 +23,19 @@ const GRANT: &str = "grant:";
 pub struct Fields {
     /// The name.
     pub name: String,
-    /// The clearance, as the form names it.
+    /// The clearance, as a form value.
     pub clearance: String,
     /// The note.
     pub note: String,
     /// The owner.
     pub owner: String,
-    /// All other fields of the form, including the grid.
+    /// All other form fields, including the grid.
     #[serde(flatten)]
     pub others: BTreeMap<String, String>,
 }
 
 impl Fields {
-    /// Returns the fields of a registered certificate, to edit it.
+    /// Prefills the edit form from a registered certificate.
     pub fn of(certificate: &Certificate) -> Self {
         let access = |grant: &Grant| {
             (format!("{GRANT}{}", grant.database), access_field(grant.access).to_owned())
@@ -49,7 +49,7 @@ impl Fields {
         }
     }
 
-    /// Returns the clearance. Unknown values become `Unspecified`, which the RPC refuses.
+    /// Returns the clearance. Unknown values become `Unspecified`, which the RPC rejects.
     pub fn clearance(&self) -> Clearance {
         match self.clearance.as_str() {
             "user" => Clearance::User,
@@ -60,7 +60,7 @@ impl Fields {
         }
     }
 
-    /// Returns the grants of the grid. Only Users have grants.
+    /// Returns the grants selected in the grid. Only Users have grants.
     pub fn grants(&self) -> Vec<Grant> {
         if self.clearance() != Clearance::User {
             return Vec::new();
@@ -87,7 +87,7 @@ impl Fields {
             .then(|| FieldError::at("clearance", "select an option."))
     }
 
-    /// Returns another field of the form; empty if it is missing.
+    /// Returns a field from `others`; empty if it is missing.
     pub fn other(&self, field: &str) -> &str {
         self.others.get(field).map_or("", String::as_str)
     }
@@ -98,7 +98,7 @@ impl Fields {
     }
 }
 
-/// Returns the name of a clearance in forms.
+/// Returns the form value for a clearance.
 pub fn clearance_field(number: i32) -> &'static str {
     match Clearance::try_from(number) {
         Ok(Clearance::User) => "user",
@@ -118,26 +118,26 @@ fn access_field(number: i32) -> &'static str {
     }
 }
 
-/// The columns of the grid.
+/// The access grid columns.
 pub const ACCESSES: [(&str, &str); 4] =
     [("", "None"), ("read", "Read"), ("read-write", "Read/Write"), ("admin", "Admin")];
 
-/// The form fields as a page shows them: values, choices and the error.
+/// The view model for the form: values, choices and any error.
 pub struct Sheet {
     /// The entered values.
     pub fields: Fields,
-    /// The rows of the grid.
+    /// The access grid rows.
     pub databases: Vec<Database>,
     /// Whether there are more databases than rows.
     pub more_databases: bool,
-    /// The refused field, and the reason.
+    /// The rejected field and the reason.
     pub wrong: Option<FieldError>,
-    /// Whether the clearance may also be Cluster Node.
+    /// Whether the form offers Cluster Node clearance.
     pub nodes_too: bool,
 }
 
 impl Sheet {
-    /// Loads the databases of the grid.
+    /// Loads the databases for the access grid.
     pub async fn new(calls: &Calls, frame: &Frame, fields: Fields) -> Result<Self, Box<Refused>> {
         let asked = ListDatabasesRequest { page_size: GRID_MAX, page_token: String::new() };
         let listed = calls.databases().list_databases(asked).await.map_err(Refused::on(frame))?;
@@ -151,7 +151,7 @@ impl Sheet {
         })
     }
 
-    /// Returns the number of grants, in words, that an edit keeps although the grid does not list their databases.
+    /// Formats the number of grants that are not shown in the grid but are preserved by an edit.
     #[must_use]
     pub fn kept(&self) -> String {
         words::several(self.beyond().len() as u64, "more grant")
@@ -176,7 +176,7 @@ impl Sheet {
             .collect()
     }
 
-    /// Returns whether the field with this ID was refused.
+    /// Returns whether the field with this ID was rejected.
     pub fn is_wrong(&self, id: &str) -> bool {
         self.wrong.as_ref().is_some_and(|wrong| wrong.id == id)
     }
@@ -191,16 +191,16 @@ pub struct Difference {
     pub before: String,
     /// The new value.
     pub after: String,
-    /// Whether the holder gets more rights.
+    /// Whether the holder gains permissions.
     pub widens: bool,
 }
 
-/// Returns the access levels of grants, by database.
+/// Maps each database to its granted access level.
 pub fn accesses(grants: &[Grant]) -> BTreeMap<String, i32> {
     grants.iter().map(|grant| (grant.database.clone(), grant.access)).collect()
 }
 
-/// Returns the changed fields of an edit, and whether each adds rights.
+/// Returns the fields changed by an edit, and whether each adds permissions.
 pub fn differences(before: &Certificate, after: &Fields) -> Vec<Difference> {
     let mut out = Vec::new();
     let mut text = |field: &str, before: &str, after: &str| {

@@ -1,5 +1,5 @@
-//! Generating a certificate: a form, then a page that shows the package with the private key once. A clone gets the
-//! rights of another certificate.
+//! Generating a certificate: a form, followed by a one-time download page for the package with the private key. Cloning
+//! copies the permissions from an existing certificate.
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode};
@@ -138,7 +138,7 @@ pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer 
             }
             let wrong = Some((field_error::code(&status), FieldError::of(&status, &fields)));
             let told = Refused::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
-            // The error of the change is shown even if the form cannot be loaded.
+            // Show the original error even if the form cannot be loaded.
             let id = once::again(&id, &status);
             form_page(&calls, frame, fields, &days, id, wrong).await.map_err(|_| told)
         }
@@ -161,7 +161,7 @@ fn request(fields: &Fields, lifetime_seconds: u64) -> GenerateCertificateRequest
     }
 }
 
-/// Converts a number of days to seconds. Refuses 0, for which the contract would use its default of five years.
+/// Converts a number of days to seconds. Rejects 0, which the API would treat as the five-year default.
 fn lifetime(days: &str) -> Result<u64, FieldError> {
     let days = days.trim().parse::<u64>().ok().filter(|days| (1..=DAYS_MAX).contains(days));
     let seconds = days.map(|days| days.saturating_mul(DAY_SECONDS));
@@ -244,7 +244,7 @@ pub async fn clone_submit(visit: Visit, FormBody(fields): FormBody<CloneFields>)
     Ok(answer::page_with(code, &page))
 }
 
-/// Converts the response to a clone request, because the page shows a clone like any other new certificate.
+/// Converts a clone response to a generate response, because both are shown on the same page.
 fn generated(made: CloneCertificateResponse) -> GenerateCertificateResponse {
     let CloneCertificateResponse { certificate, package, password, file_name } = made;
     GenerateCertificateResponse { certificate, package, password, file_name }

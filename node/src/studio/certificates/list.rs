@@ -1,4 +1,5 @@
-//! The certificate list: certificates that need renewal, nodes, well-known admins, search, filters, sorting, pages.
+//! The certificate list: certificates that need renewal, nodes, well-known admins, search, filters, sorting and
+//! pagination.
 
 use askama::Template;
 use axum::extract::Query;
@@ -23,7 +24,7 @@ use crate::studio::{
 /// Certificates per page.
 const PAGE_SIZE: u32 = 50;
 
-/// The query parameters of the list. Empty ones do not filter.
+/// The query parameters for the list. Empty filters are ignored.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
 pub struct ListRequest {
@@ -62,7 +63,7 @@ impl ListRequest {
             _ => CertificateSort::Name,
         };
         let words = self.q.trim();
-        // Eight or more hexadecimal digits are the beginning of a thumbprint, everything else is part of a name.
+        // Treat eight or more hex digits as a thumbprint prefix, and anything else as part of a name.
         let digits = words.replace([':', ' '], "");
         let is_thumbprint =
             digits.len() >= 8 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -80,7 +81,7 @@ impl ListRequest {
         }
     }
 
-    /// Returns the path of this list with another order or page.
+    /// Returns the path of this list with a different sort order or page.
     fn path(&self, sort: &str, page: &str) -> String {
         let pairs = [
             ("q", self.q.as_str()),
@@ -158,7 +159,7 @@ impl Server {
     }
 }
 
-/// A well-known admin: a Cluster Admin that is declared in the configuration of nodes.
+/// A well-known admin: a Cluster Admin declared in a node's configuration.
 struct WellKnown {
     it: WellKnownAdmin,
     now: i64,

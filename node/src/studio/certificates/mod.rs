@@ -1,11 +1,11 @@
-//! Certificates: who has access to the cluster, and the certificates of the nodes.
+//! Certificates: who has access to the cluster, and the node certificates.
 //!
 //! | file | content |
 //! | --- | --- |
 //! | [`list`], `due` | the list, and above it the certificates that need renewal |
 //! | [`show`], `connections` | one certificate with its open connections |
 //! | `actions` | the actions that a visitor may perform, so that pages can disable buttons |
-//! | `fields`, `field_error` | the form fields of a registration; errors about one of them |
+//! | `fields`, `field_error` | registration form fields and their errors |
 //! | [`edit`], `confirm` | changes, and their confirmation |
 //! | [`generate`], [`upload`] | new certificates; `once` prevents duplicates if a form is submitted twice |
 //! | [`change`], [`purge`] | disable, enable, delete |
@@ -37,7 +37,7 @@ use rookery_proto::security::v1::{Certificate, Clearance, GetCertificateRequest,
 
 use super::{answer::Refused, contract::Calls, visit::Frame, words};
 
-/// Returns the routes of this area.
+/// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/certificates", get(list::page))
@@ -61,13 +61,13 @@ pub fn routes() -> Router<Contract> {
 /// Maximum number of grants in a table row.
 const GRANTS_SHOWN: usize = 4;
 
-/// A certificate as pages show it.
+/// The view model for a certificate.
 pub struct Shown {
     /// The certificate.
     pub it: Certificate,
-    /// The frame of the page: the visitor and the time.
+    /// The page frame, which provides the visitor and the current time.
     frame: Frame,
-    /// Whether a node of the cluster uses the certificate.
+    /// Whether a cluster member uses the certificate.
     is_a_members: bool,
 }
 
@@ -100,13 +100,13 @@ impl Shown {
         words::short(&self.it.thumbprint)
     }
 
-    /// Returns the clearance in words.
+    /// Returns the clearance's display name.
     #[must_use]
     pub fn clearance(&self) -> &'static str {
         words::clearance(self.it.clearance)
     }
 
-    /// Returns the CSS class of the state's tag.
+    /// Returns the CSS class for the state badge.
     #[must_use]
     pub fn class(&self) -> &'static str {
         state_class(&self.it.state)
@@ -142,26 +142,26 @@ impl Shown {
         self.it.grants.len().saturating_sub(GRANTS_SHOWN)
     }
 
-    /// Returns the access of a grant in words.
+    /// Returns the display name of a grant's access level.
     #[must_use]
     pub fn access(&self, grant: &Grant) -> &'static str {
         words::access(grant.access)
     }
 
-    /// Returns the number of other certificates of the entry, in words.
+    /// Formats the number of secondary certificates in the entry.
     #[must_use]
     pub fn further(&self) -> String {
         words::several(self.it.secondaries.len() as u64, "other certificate")
     }
 
-    /// Returns the thumbprints of the entry, the primary's first.
+    /// Returns the entry's thumbprints, primary first.
     fn thumbprints(&self) -> impl Iterator<Item = &str> {
         let others = self.it.secondaries.iter().map(|it| it.thumbprint.as_str());
         std::iter::once(self.it.thumbprint.as_str()).chain(others)
     }
 }
 
-/// Returns the CSS class of a state's tag.
+/// Returns the CSS class for a state badge.
 #[must_use]
 pub fn state_class(state: &str) -> &'static str {
     match state {
@@ -186,7 +186,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::{fs, path::Path};
 
-    /// A disabled button must contain its reason as text, because not everybody can see tooltips.
+    /// A disabled button must explain in text why it is disabled, because not all users can see tooltips.
     #[test]
     fn every_disabled_button_has_a_text_reason() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/studio/templates");

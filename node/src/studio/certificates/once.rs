@@ -1,9 +1,9 @@
 //! Protection against duplicate submissions. Forms that register certificates contain a request ID, which is new each
 //! time the form is shown.
 //!
-//! The cluster stores the result of each request ID for a day, and returns it if the same request is sent again. This
-//! does not work for packages, because their private keys are never stored. If such a form is submitted twice, the
-//! page explains where to find the certificate.
+//! The cluster stores the result for each request ID for a day, and returns it if the same request is sent again. This
+//! does not work for packages, because their private keys are never stored. If such a form is submitted twice, the page
+//! explains where to find the certificate.
 
 use askama::Template;
 use axum::{http::StatusCode, response::Response};
@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::studio::{answer, outcome, visit::Frame, words};
 
-/// The field with the request ID.
+/// The request ID field.
 pub const FIELD: &str = "request_id";
 
 /// Returns a request ID for a new form.
@@ -20,8 +20,8 @@ pub fn fresh() -> String {
     Uuid::new_v4().to_string()
 }
 
-/// Returns the request ID for a form that is shown again. If the result is unknown, the form keeps its ID, so that
-/// submitting it again cannot make the change twice. After a refusal, it gets a new ID.
+/// Returns the request ID for a redisplayed form. If the outcome is unknown, the form keeps its ID, so that
+/// resubmitting cannot apply the change twice. After a rejection, it gets a new ID.
 pub fn again(id: &str, refused: &Status) -> String {
     if id.is_empty() || !outcome::is_unknown(refused) { fresh() } else { id.to_owned() }
 }
@@ -31,7 +31,7 @@ pub fn again(id: &str, refused: &Status) -> String {
 struct SentPage<'a> {
     frame: &'a Frame,
     name: &'a str,
-    /// The path of the empty form, to start again.
+    /// The path of a blank form, for starting over.
     form: &'a str,
     /// Whether the form creates a package, which is shown only once.
     package: bool,
@@ -44,7 +44,7 @@ impl SentPage<'_> {
     }
 }
 
-/// Returns the page for a form whose request ID was used before, or `None` for other refusals.
+/// Returns the page for a form whose request ID was used before, or `None` for other errors.
 pub fn sent_before(
     frame: &Frame,
     refused: &Status,

@@ -1,4 +1,4 @@
-//! The nodes' own certificates, their replacement, and its live progress.
+//! Shows and replaces node certificates, with live progress.
 //!
 //! Without scripts, the page reloads itself while a replacement is running. With scripts, it receives the progress as
 //! server-sent events ([`live`]).
@@ -41,7 +41,7 @@ use crate::{
 
 const PATH: &str = "/studio/certificates/server";
 
-/// The replacement stops waiting for nodes this long before the first certificate that it replaces expires (ADR 13).
+/// A replacement stops waiting for nodes once an old certificate is this close to expiry (ADR 13).
 const LAST_DAYS_MS: i64 = 3 * 24 * 3600 * 1000;
 
 #[derive(Template)]
@@ -56,7 +56,7 @@ struct ServerPage {
 }
 
 impl ServerPage {
-    /// Returns the names of the nodes, each once.
+    /// Returns the distinct node names.
     fn nodes(&self) -> BTreeSet<&str> {
         self.certificates.iter().map(|it| it.node_name.as_str()).collect()
     }
@@ -86,7 +86,7 @@ impl ServerPage {
     }
 }
 
-/// A replacement as the page and the stream show it.
+/// Replacement progress, for both the page and the event stream.
 struct Progress {
     frame: Frame,
     it: ServerCertificateReplacement,
@@ -139,7 +139,7 @@ impl Progress {
         2 * self.it.nodes.len()
     }
 
-    /// Returns the progress of a node, and the CSS class of its tag.
+    /// Returns a node's progress and the CSS class for its badge.
     fn step(&self, node: &NodeReplacement) -> (&'static str, &'static str) {
         match (node.swapped_unix_ms, node.installed_unix_ms) {
             _ if self.it.phase == "aborted" => ("cancelled", ""),
@@ -219,7 +219,7 @@ async fn shown(
 ) -> Answer {
     let found = state(&calls, &frame).await;
     let (certificates, progress) = found.map_err(|error| match &wrong {
-        // If the page cannot be loaded either, the error of the change is shown.
+        // If the page also fails to load, show the original error.
         Some(status) => Refused::told(&frame, status, outcome::FormError::of(&frame, status, "")),
         None => Refused::before_change(&frame)(error),
     })?;
@@ -228,7 +228,7 @@ async fn shown(
     Ok(answer::page_with(code, &ServerPage { frame, certificates, progress, wrong, unchanged }))
 }
 
-/// Returns the selected files with their passwords. Each is for one node, or for all if its node is empty.
+/// Returns the selected files with their passwords. Each is for one node, or for all nodes if the node name is empty.
 fn chosen(form: &mut WithFiles) -> Vec<NewServerCertificate> {
     let files = std::mem::take(&mut form.files).into_iter();
     let new = files.filter_map(|(field, mut content)| {
@@ -247,7 +247,8 @@ fn chosen(form: &mut WithFiles) -> Vec<NewServerCertificate> {
     new.collect()
 }
 
-/// `POST /studio/certificates/server`: starts a replacement on all nodes, with one certificate for all or one for each.
+/// `POST /studio/certificates/server`: starts a replacement on all nodes, with either a shared certificate or one per
+/// node.
 pub async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
     let Visit { calls, frame } = visit;
     let certificates = chosen(&mut form);
@@ -278,8 +279,8 @@ pub async fn abort(visit: Visit) -> Answer {
 
 /// `GET /studio/certificates/server/live`: sends the progress whenever it changes (server-sent events, WHATWG HTML 9.2).
 ///
-/// Each poll is a call that checks the permissions again. The stream ends when a call is refused, when the replacement
-/// has ended, and after [`limits::STUDIO_STREAM_LIFE`]. The event `ended` tells the page to reload.
+/// Each poll rechecks permissions. The stream ends when a call is rejected, when the replacement finishes, or after
+/// [`limits::STUDIO_STREAM_LIFE`]. The `ended` event tells the page to reload.
 pub async fn live(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     state(&calls, &frame).await.map_err(Refused::on(&frame))?;

@@ -1,4 +1,4 @@
-//! One certificate: its content, permissions and audit records.
+//! The certificate details page: contents, permissions and audit records.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +79,7 @@ async fn author(calls: &Calls, thumbprint: &str) -> Option<String> {
     Some(told.certificate?.name)
 }
 
-/// Returns the audit records about a certificate; none if the visitor may not see the log.
+/// Returns the audit records about a certificate; empty if the visitor may not see the log.
 async fn records(calls: &Calls, frame: &Frame, thumbprint: &str) -> Result<Vec<Row>, Status> {
     if !frame.may("view-audit") {
         return Ok(Vec::new());

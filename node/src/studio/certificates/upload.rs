@@ -1,9 +1,9 @@
 //! Uploading a certificate in two steps: first the file, then clearance and access. A private key in the file is
-//! discarded in the first step. The page of the second step contains only the public certificates.
+//! discarded in the first step. The second page contains only the public certificates.
 //!
 //! If the first certificate is already registered and its entry is to be overwritten, the changes are shown and
-//! confirmed like those of an edit. The call is bound to the version that was shown, so that nothing is overwritten
-//! unseen.
+//! confirmed as for an edit. The call is conditional on the version that was shown, so that nothing is overwritten
+//! without review.
 
 use askama::Template;
 use axum::{http::StatusCode, response::Response};
@@ -60,13 +60,13 @@ struct UploadedCertificate {
     registered: Registered,
 }
 
-/// The registration of an uploaded certificate.
+/// The registration status of an uploaded certificate.
 enum Registered {
     /// It is not registered.
     No,
     /// It is registered in this entry.
     In(Box<Shown>),
-    /// Unknown, or declared in the configuration of nodes. Contains the explanation.
+    /// The status is unknown, or the certificate is declared in a node's configuration. Holds an explanation.
     Untold(String),
 }
 
@@ -105,7 +105,7 @@ impl RightsPage {
         !self.sheet.fields.other(KEY_DROPPED).is_empty()
     }
 
-    /// Returns the number of issuer certificates that were left out, in words; empty if none.
+    /// Formats the number of skipped issuer certificates; empty if zero.
     fn issuers(&self) -> String {
         match self.sheet.fields.other(ISSUERS).parse::<usize>() {
             Ok(0) | Err(_) => String::new(),
@@ -114,7 +114,7 @@ impl RightsPage {
         }
     }
 
-    /// Returns the warnings about single certificates.
+    /// Returns the warnings for individual certificates.
     fn warnings(&self) -> Vec<(&str, String)> {
         let all = self.certificates.iter().map(|it| (it.c.short(), it.warning()));
         all.filter(|(_, warning)| !warning.is_empty()).collect()
@@ -126,15 +126,15 @@ impl RightsPage {
 struct Uploaded {
     frame: Frame,
     c: Shown,
-    /// The number of other certificates of the entry, in words; empty if none.
+    /// The formatted number of secondary certificates in the entry; empty if zero.
     others: String,
 }
 
-/// Hidden fields with facts from the first step that the certificates do not contain: whether the file had a private
-/// key, and how many issuer certificates were left out.
+/// Hidden fields that carry information over from the first step: whether the file had a private key, and how many
+/// issuer certificates were skipped.
 const KEY_DROPPED: &str = "key-dropped";
 const ISSUERS: &str = "issuers";
-/// The field with the certificates.
+/// The field that holds the certificates.
 const PEM: &str = "pem";
 
 /// `GET /studio/certificates/upload`.
@@ -160,7 +160,7 @@ pub async fn file(visit: Visit, mut form: WithFiles) -> Answer {
     }
 }
 
-/// Returns the fields of the second step that come from the file.
+/// Returns the fields that are carried over from the file to the second step.
 fn kept(found: &InspectCertificateResponse) -> Fields {
     let pem: String = found.certificates.iter().map(|it| pem(&it.der)).collect();
     let dropped = if found.private_key_dropped { "yes" } else { "" };
@@ -173,7 +173,7 @@ fn kept(found: &InspectCertificateResponse) -> Fields {
     Fields { others: others.collect(), ..Fields::default() }
 }
 
-/// Returns the page of the second step.
+/// Returns the page for the second step.
 async fn rights(
     calls: &Calls,
     frame: Frame,
@@ -194,7 +194,7 @@ async fn rights(
     Ok(answer::page_with(code.unwrap_or(StatusCode::OK), &page))
 }
 
-/// `POST /studio/certificates/register`: registers the certificates with their rights.
+/// `POST /studio/certificates/register`: registers the certificates with their permissions.
 pub async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let id = fields.other(once::FIELD).to_owned();
@@ -238,12 +238,12 @@ pub async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answe
     }
     let wrong = Some((field_error::code(&status), FieldError::of(&status, &fields)));
     let told = Refused::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
-    // The error of the change is shown even if the form cannot be loaded.
+    // Show the original error even if the form cannot be loaded.
     let page = rights(&calls, frame, fields, certificates, once::again(&id, &status), wrong).await;
     page.map_err(|_| told)
 }
 
-/// Returns the entry that an upload would overwrite: the one of its first certificate.
+/// Returns the entry that an upload would overwrite: the one containing its first certificate.
 async fn overwritten(
     calls: &Calls,
     frame: &Frame,
@@ -253,7 +253,7 @@ async fn overwritten(
     let asked = GetCertificateRequest { thumbprint: first.thumbprint.clone() };
     match calls.security().get_certificate(asked).await {
         Ok(_) => found(calls, frame, &first.thumbprint).await.map(Some),
-        // A well-known admin has no entry either. The response to the upload explains what to do.
+        // A well-known admin has no entry either. The upload response explains what to do.
         Err(status) if [Code::NotFound, Code::FailedPrecondition].contains(&status.code()) => {
             Ok(None)
         }
@@ -261,7 +261,7 @@ async fn overwritten(
     }
 }
 
-/// Returns what an overwrite changes: everything that an edit can change, and the certificates of the entry.
+/// Returns what an overwrite changes: everything that an edit can change, and the certificates in the entry.
 fn changes(entry: &Certificate, fields: &Fields, uploaded: &[Certificate]) -> Vec<Difference> {
     let mut changes = differences(entry, fields);
     let before: Vec<&str> = entry.secondaries.iter().map(|it| it.thumbprint.as_str()).collect();

@@ -1,5 +1,5 @@
-//! Access to one database: search for a User, then give, change or remove access. Every change is an edit of one
-//! certificate that keeps all its other grants. It needs confirmation if it gives or removes anything.
+//! Database access: search for a User, then grant, change or revoke access. Each change edits one certificate and
+//! preserves its other grants. Granting or revoking access requires confirmation.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::studio::{
 /// Maximum number of Users in a search result.
 const FOUND_MAX: u32 = 20;
 
-/// The query parameters of a search.
+/// The query parameters for a search.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Search {
@@ -36,7 +36,7 @@ pub struct Search {
 impl Search {
     fn request(&self) -> ListCertificatesRequest {
         let words = self.q.trim();
-        // Eight or more hexadecimal digits are the beginning of a thumbprint, everything else is part of a name.
+        // Treat eight or more hex digits as a thumbprint prefix, and anything else as part of a name.
         let digits = words.replace([':', ' '], "");
         let is_thumbprint =
             digits.len() >= 8 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -72,7 +72,7 @@ impl GrantPage {
 /// A User with or without access.
 struct User {
     it: Certificate,
-    /// The access to this database; unspecified without a grant.
+    /// The access level for this database; unspecified if there is no grant.
     access: i32,
 }
 
@@ -85,7 +85,7 @@ impl User {
         words::access(self.access)
     }
 
-    /// Returns whether the form preselects this access: the current one, or Read by default.
+    /// Returns whether the form preselects this access level: the current one, or Read by default.
     fn begins_with(&self, access: Access) -> bool {
         let none = self.access == i32::from(Access::Unspecified);
         self.access == i32::from(access) || (none && access == Access::Read)
@@ -100,13 +100,13 @@ impl User {
     }
 }
 
-/// Returns the access level of a certificate's grant for a database; unspecified without a grant.
+/// Returns a certificate's access level for a database; unspecified if there is no grant.
 fn access(certificate: &Certificate, database: &str) -> i32 {
     let grant = certificate.grants.iter().find(|it| it.database.eq_ignore_ascii_case(database));
     grant.map_or(0, |grant| grant.access)
 }
 
-/// `GET /studio/database/grant?db=&q=`: searches for Users by name, or by the beginning of a thumbprint.
+/// `GET /studio/database/grant?db=&q=`: searches for Users by name or thumbprint prefix.
 pub async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
     let Visit { calls, frame } = visit;
     let found = calls.security().list_certificates(search.request()).await;
@@ -134,7 +134,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Returns the requested access. Unknown values are refused, so that they never remove access.
+    /// Returns the requested access level. Unknown values are rejected, so that they cannot revoke access by accident.
     fn access(&self) -> Result<i32, Status> {
         match self.access.as_str() {
             "none" => Ok(Access::Unspecified.into()),
@@ -145,8 +145,7 @@ impl Change {
         }
     }
 
-    /// Returns whether the current registration is the one for which the change was confirmed. Otherwise it must be
-    /// confirmed again.
+    /// Returns whether the change was confirmed against the current registration. If not, it must be confirmed again.
     fn is_confirmed(&self, certificate: &Certificate) -> bool {
         !self.confirmed.is_empty() && self.confirmed == certificate.etag
     }
@@ -201,14 +200,14 @@ pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer 
             (status, wrong)
         }
     };
-    // Visitors without permission see this error, even if they may not see the database.
+    // Show the permission error even to visitors who may not view the database.
     if status.code() == Code::PermissionDenied {
         return Err(Refused::told(&visit.frame, &status, wrong));
     }
     show::after_change(visit, &change.db, &status, wrong).await
 }
 
-/// The next step of a change: a confirmation with the new access level, or the edit.
+/// The next step: either confirm the new access level or apply the edit.
 enum Wanted {
     Confirmation(Box<User>, i32),
     Edit(Box<EditCertificateRequest>),
@@ -230,7 +229,7 @@ impl Change {
         }
         let is_so = after == access(&certificate, &self.db);
         let is_old = !self.etag.is_empty() && self.etag != certificate.etag;
-        // If the same form is submitted twice, the change is already made. The cluster then returns the stored result.
+        // On a duplicate submission, the change has already been applied, and the cluster returns the stored result.
         let comes_again = is_so && !self.request_id.is_empty();
         if is_old && !comes_again {
             let why = "The certificate was changed after you opened this page. Check the current access and try again.";
@@ -260,7 +259,7 @@ fn edit(certificate: Certificate, change: &Change, access: i32) -> EditCertifica
         clearance: certificate.clearance,
         grants: grants.into_values().collect(),
         set_grants: true,
-        // The version that was shown, or the current one if the form contains none.
+        // The version that was shown, or the current one if the form has no etag.
         expected_etag: match change.etag.as_str() {
             "" => certificate.etag,
             shown => shown.to_owned(),

@@ -1,4 +1,4 @@
-//! Creating a database: its name, and the number of its replicas or the selected nodes.
+//! Creating a database from a name and either a replica count or a set of nodes.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::studio::{
     visit::{Frame, Visit},
 };
 
-/// The prefix of the field names for nodes.
+/// Field name prefix for the node selection.
 const NODE: &str = "node:";
 
 #[derive(Template)]

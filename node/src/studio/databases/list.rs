@@ -24,7 +24,7 @@ const PAGE_SIZE: u32 = 50;
 /// Maximum number of databases whose statistics are loaded concurrently.
 const COUNTED_AT_ONCE: usize = 8;
 
-/// The query parameters of the list.
+/// The query parameters for the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PageRequest {
@@ -46,7 +46,7 @@ struct Row {
     created: String,
     /// The replicas with their lag; empty if the visitor may not see the cluster status.
     replicas: Vec<Replica>,
-    /// Names of the nodes with a replica whose status is unknown.
+    /// Names of the replica nodes whose status is unknown.
     silent: Vec<String>,
     documents: String,
     bytes: String,
@@ -98,8 +98,8 @@ pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     Ok(answer::page(&List { frame, databases, first, next }))
 }
 
-/// Loads the statistics of all databases concurrently. Any replica can return them, so that a database without a leader
-/// has statistics too.
+/// Loads the statistics of all databases concurrently. Any replica can serve them, so they are available even without a
+/// leader.
 async fn sizes(
     calls: &Calls,
     databases: &[Database],

@@ -3,14 +3,13 @@
 //! | file | content |
 //! | --- | --- |
 //! | [`list`] | all databases that the visitor may read |
-//! | [`create`] | a new database, on selected nodes or on a number of them |
+//! | [`create`] | a new database, on selected nodes or with a replica count |
 //! | [`show`] | one database: sizes, collections, replicas, Users with access |
-//! | [`access`] | giving and removing access to one database |
+//! | [`access`] | granting and revoking access to one database |
 //! | [`change`] | enable, disable, delete |
 //!
-//! Visitors with access to a database see what this access permits. Calls that need Operator clearance are made only
-//! for Operators and above, so that the rest of the page works for everybody. Future pages for indexes belong to
-//! [`show`].
+//! Visitors see what their access level permits. Calls that need Operator clearance are made only for Operators and
+//! above, so that the rest of the page works for everybody. Future index pages belong in [`show`].
 
 pub mod access;
 pub mod change;
@@ -35,7 +34,7 @@ use tonic::{Request, Status};
 pub use super::words::several;
 use super::{contract::Calls, visit::Frame, words};
 
-/// Returns the routes of this area.
+/// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/databases", get(list::page))
@@ -48,16 +47,16 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/database/delete", get(change::delete_form).post(change::delete))
 }
 
-/// Timeout of a call that loads one part of a page, so that one unavailable database does not delay the whole page.
+/// Timeout for loading one part of a page, so that one unavailable database does not delay the whole page.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns whether a database is enabled and therefore accepts calls about its documents.
+/// Returns whether a database is enabled and therefore accepts document requests.
 #[must_use]
 pub fn is_enabled(state: i32) -> bool {
     state == i32::from(DatabaseState::Enabled)
 }
 
-/// Returns the path of a database's own page.
+/// Returns the path of a database's details page.
 fn path(database: &str) -> String {
     format!("/studio/database{}", words::query(&[("db", database)]))
 }
@@ -66,7 +65,7 @@ fn documents_path(database: &str) -> String {
     format!("/studio/documents{}", words::query(&[("db", database)]))
 }
 
-/// Returns all nodes with their groups; none if the visitor may not see them, or if the call fails.
+/// Returns all nodes with their groups; empty if the visitor may not see them, or if the call fails.
 async fn nodes(calls: &Calls, frame: &Frame) -> Vec<NodeStatus> {
     if !frame.may("view-cluster-status") {
         return Vec::new();
@@ -80,7 +79,7 @@ async fn nodes(calls: &Calls, frame: &Frame) -> Vec<NodeStatus> {
         .map_or_else(|_| Vec::new(), |it| it.into_inner().nodes)
 }
 
-/// Returns the name of an access level, spelled as on all pages.
+/// Returns the display name of an access level.
 fn spelled(access: &str) -> &str {
     if access == "ReadWrite" { words::access(Access::ReadWrite.into()) } else { access }
 }
@@ -89,7 +88,7 @@ fn name(status: &NodeStatus) -> String {
     status.node.as_ref().map_or_else(String::new, |node| node.name.clone())
 }
 
-/// Loads the statistics of a database, with the timeout [`PATIENCE`].
+/// Loads a database's statistics, timing out after [`PATIENCE`].
 async fn counted(
     calls: &Calls,
     asked: GetDatabaseStatisticsRequest,
@@ -99,7 +98,7 @@ async fn counted(
     Ok(calls.databases().get_database_statistics(request).await?.into_inner())
 }
 
-/// A replica of a database.
+/// A database replica.
 struct Replica {
     node: String,
     role: String,

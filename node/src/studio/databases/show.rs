@@ -1,4 +1,4 @@
-//! The page of one database, as far as the visitor may see it.
+//! The database details page, limited to what the visitor may see.
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode};
@@ -23,7 +23,7 @@ use crate::studio::{
     words,
 };
 
-/// Maximum number of certificates with access that the page lists.
+/// Maximum number of certificates in the page's access list.
 const HOLDERS_MAX: u32 = 200;
 /// Collections per page.
 const COLLECTIONS_MAX: u32 = 50;
@@ -32,9 +32,9 @@ const COLLECTIONS_MAX: u32 = 50;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Which {
-    /// The name of the database.
+    /// The database name.
     pub db: String,
-    /// The token of a page of collections.
+    /// The page token for the collection list.
     pub page: String,
 }
 
@@ -87,7 +87,7 @@ struct Counted {
 
 struct Collection {
     name: Vec<Piece>,
-    /// The path of its documents. Empty for the documents without a collection.
+    /// The link to its documents; empty for documents without a collection.
     path: String,
     documents: String,
     bytes: String,
@@ -165,8 +165,8 @@ pub async fn page(visit: Visit, Query(which): Query<Which>) -> Answer {
     shown(&calls, frame, which, it, None).await
 }
 
-/// Returns the page with the error of a change that was made on it. If the page cannot be loaded, returns only the
-/// error, because the result of the change must be shown.
+/// Renders the page with the error from a failed change. If the page cannot be loaded, renders only the error, because
+/// the visitor must see the outcome.
 pub(super) async fn after_change(
     visit: Visit,
     db: &str,

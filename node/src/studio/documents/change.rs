@@ -1,5 +1,5 @@
-//! Creating, changing and deleting a document. Each change is bound to the version that its form is based on. If
-//! another version is stored by then, the page shows both, and the visitor chooses.
+//! Creating, updating and deleting a document. Each write is conditional on the version that the form was opened with.
+//! On a conflict, the page shows both versions and lets the visitor choose.
 
 use rookery_proto::document::v1::{
     DeleteDocumentRequest, Document, Precondition, PutDocumentRequest, precondition::Condition,
@@ -37,7 +37,7 @@ pub struct Entered {
     /// The etag of the version that was read; empty if the document must not exist yet.
     #[serde(default)]
     etag: String,
-    /// Not empty if the document is stored on one line, and the page only formatted it for editing.
+    /// Non-empty if the document is stored on one line and was pretty-printed only for editing.
     #[serde(default)]
     one_line: String,
     #[serde(default)]
@@ -49,8 +49,8 @@ impl Entered {
         !self.one_line.is_empty()
     }
 
-    /// Returns the document. Browsers send every line end as CR LF (URL Standard, 5.2); it is stored as LF. This
-    /// changes no value, because JSON escapes line ends in strings.
+    /// Returns the document, converting the CR LF line endings that browsers send (URL Standard, 5.2) to LF. Values are
+    /// unaffected, because JSON escapes line breaks in strings.
     fn document(&self) -> Document {
         let text = self.json.replace("\r\n", "\n");
         let one_line = self.is_one_line().then(|| layout::on_one_line(&text)).flatten();
@@ -71,7 +71,7 @@ impl Entered {
     }
 }
 
-/// `POST /studio/document`: creates the document, or changes the version that was read.
+/// `POST /studio/document`: creates the document, or updates the version that was read.
 pub async fn put(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
     let document = entered.document();
     let request = PutDocumentRequest {
@@ -91,7 +91,7 @@ pub async fn put(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
     }
 }
 
-/// Returns the form again, with the submitted values and the error. After a conflict, it also contains the stored version.
+/// Redisplays the form with the submitted values and the error. After a conflict, it also contains the stored version.
 async fn refused(
     visit: Visit,
     entered: &Entered,
@@ -101,7 +101,7 @@ async fn refused(
     let Visit { calls, frame } = visit;
     let db = entered.db.clone();
     let wrong = FormError::of(&frame, status, &entered.request_id);
-    // The error of the change is shown even if the page cannot be loaded.
+    // Show the original error even if the page cannot be loaded.
     let alone = || Refused::told(&frame, status, wrong.clone());
     let rights = Rights::on(&calls, &frame, &db).await.map_err(|_| alone())?;
     let conflict = match is_conflict(status) {
@@ -120,7 +120,8 @@ async fn refused(
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
-/// Converts the position in a JSON error to the line and column in the editor, which may show the document formatted.
+/// Converts the position in a JSON error to the line and column in the editor, where the document may be
+/// pretty-printed.
 fn located(mut wrong: FormError, page: &Show) -> FormError {
     let position = wrong.why.strip_prefix("line ").and_then(|it| it.split_once(" (byte "));
     let Some((offset, rule)) = position.and_then(|(_, rest)| rest.split_once("): ")) else {
@@ -147,7 +148,8 @@ async fn conflict(calls: &Calls, db: &str, ours: &Document) -> Result<Conflict, 
     Ok(Conflict { now, differences, more })
 }
 
-/// Returns the differences between the submitted and the stored document. For large documents, returns only that they differ.
+/// Returns the differences between the submitted and the stored document. For large documents, reports only that they
+/// differ.
 fn compared(ours: &Document, now: &Document) -> (Vec<compare::Difference>, bool) {
     let most = limits::STUDIO_EDITED_BYTES_MAX;
     if ours.json.len() > most || now.json.len() > most {
@@ -170,7 +172,7 @@ fn is_conflict(status: &Status) -> bool {
 pub async fn delete(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
     let which = Which { db: entered.db.clone(), id: entered.id.clone() };
     if entered.etag.is_empty() {
-        let why = "The form does not contain the version of the document.";
+        let why = "The form is missing the document version.";
         return show::stored(visit, which, Some(Status::invalid_argument(why))).await;
     }
     let request = DeleteDocumentRequest {

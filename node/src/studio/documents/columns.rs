@@ -1,4 +1,4 @@
-//! The columns of the document table, and the value of a document in each.
+//! Columns and cell values for the document table.
 //!
 //! A column is a path: `name`, or `address.city` for a nested field. Values are shown as they are stored: a number with
 //! thirty digits keeps all of them.
@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::limits;
 
-/// Maximum number of columns if the visitor has chosen none.
+/// Maximum number of default columns.
 const DEFAULT_MAX: usize = 5;
 /// Maximum number of columns that a visitor may choose.
 pub const CHOSEN_MAX: usize = 15;
@@ -31,8 +31,8 @@ pub fn chosen(asked: &str) -> Vec<String> {
     columns
 }
 
-/// Returns the fields that most documents of a page have and that a table can show: no objects, no lists, no names that
-/// a path cannot express. If fields are equally frequent, the first ones in the documents win.
+/// Returns the most common fields among the documents on a page. Skips objects, arrays and names that a path cannot
+/// express. Ties are broken by order of appearance.
 #[must_use]
 pub fn of_documents<'a>(documents: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
     let mut counts: Vec<(String, usize)> = Vec::new();
@@ -52,10 +52,10 @@ pub fn of_documents<'a>(documents: impl Iterator<Item = &'a [u8]>) -> Vec<String
     counts.into_iter().take(DEFAULT_MAX).map(|(name, _)| name).collect()
 }
 
-/// Maximum number of fields of one document that are considered for columns. A document can have up to 100,000 fields.
+/// Maximum number of fields per document that are considered for columns. A document can have up to 100,000 fields.
 const NAMES_OF_ONE_MAX: usize = 64;
 
-/// Returns the names of a document's fields with simple values, in their order.
+/// Returns the names of a document's scalar fields, in order.
 fn scalars(document: &[u8]) -> Vec<String> {
     let Ok(fields) = serde_json::from_slice::<Ordered<'_>>(document) else { return Vec::new() };
     let fits = |name: &str| !name.is_empty() && name.len() <= 64 && !name.contains([',', '.']);
@@ -92,16 +92,17 @@ impl<'de: 'a, 'a> serde::Deserialize<'de> for Ordered<'a> {
     }
 }
 
-/// Maximum number of parts of a path.
+/// Maximum number of path segments.
 const PARTS_MAX: usize = 8;
 
-/// Returns the value at a path of a document, as a table shows it; empty if the path does not exist.
+/// Returns the value at a path in a document, formatted for a table cell; empty if the path does not exist.
 ///
-/// A field whose whole name is the path comes first, even if the name contains dots. Otherwise the part before the
-/// first dot is a field, and the rest is searched in its value.
+/// A field whose name matches the whole path takes precedence, even if the name contains dots. Otherwise the part
+/// before the first dot is a field, and the rest is looked up in its value.
 #[must_use]
 pub fn cell(document: &[u8], path: &str) -> String {
-    // Both are limited, because each column parses the document again, and each part of the path parses the value below it.
+    // Limit both document size and path depth: each column reparses the document, and each path segment reparses a
+    // nested value.
     if document.len() > limits::STUDIO_EDITED_BYTES_MAX || path.split('.').count() > PARTS_MAX {
         return String::new();
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
-/// Maximum number of differences that a page lists. Both versions are shown completely below them.
+/// Maximum number of differences that a page lists. Both versions are shown in full below them.
 pub const SHOWN_MAX: usize = 50;
 
 /// One difference.
@@ -18,8 +18,8 @@ pub struct Difference {
     pub theirs: Option<String>,
 }
 
-/// Returns the first differences between two JSON documents, at most [`SHOWN_MAX`], and whether there are more. Layout,
-/// field order and string escapes do not matter, but the notation of numbers does.
+/// Returns the first differences between two JSON documents, at most [`SHOWN_MAX`], and whether there are more.
+/// Whitespace, field order and string escapes do not matter, but number notation does.
 #[must_use]
 pub fn differences(ours: &str, theirs: &str) -> (Vec<Difference>, bool) {
     let mut found = Vec::new();
@@ -117,7 +117,7 @@ mod tests {
         );
         check(r#"{"a":{}}"#, r#"{"a":[]}"#, &[("a", "{}", "[]")]);
         check(r#"{"a":"<b>"}"#, r#"{"a":null}"#, &[("a", "\"<b>\"", "null")]);
-        // Malformed JSON differs as a whole.
+        // Malformed JSON is reported as a single difference.
         check("{", "{}", &[("", "{", "{}")]);
     }
 

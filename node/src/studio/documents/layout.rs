@@ -1,12 +1,12 @@
-//! The layout of JSON text: formatted over several lines for people, and back on one line. Only the white space between
-//! tokens changes. Strings and numbers stay the same byte for byte, which parsing and serializing would not guarantee.
+//! Pretty-prints and minifies JSON text. Only the whitespace between tokens changes. Strings and numbers stay the same
+//! byte for byte, which parsing and serializing would not guarantee.
 
 use serde_json::value::RawValue;
 
-/// Indentation of one level.
+/// One level of indentation.
 const INDENT: &str = "  ";
 
-/// Returns whether the text is on one line, as programs write it.
+/// Returns whether the text is on one line, as is typical of machine-generated JSON.
 #[must_use]
 pub fn is_one_line(json: &[u8]) -> bool {
     !json.trim_ascii().contains(&b'\n')
@@ -49,8 +49,8 @@ pub fn spread(json: &str, bytes_max: usize) -> Option<String> {
     Some(out)
 }
 
-/// Converts a byte offset in `json` to a line and column (from 1) in `shown`: the same text with more white space
-/// between tokens.
+/// Converts a byte offset in `json` to a line and column (1-based) in `shown`, which is the same text with more
+/// whitespace between tokens.
 #[must_use]
 pub fn place(json: &[u8], offset: usize, shown: &str) -> (usize, usize) {
     let json = String::from_utf8_lossy(json);
@@ -67,7 +67,7 @@ pub fn place(json: &[u8], offset: usize, shown: &str) -> (usize, usize) {
     (line, column)
 }
 
-/// Returns the text without white space between its tokens, or `None` if it is not valid JSON.
+/// Returns the text without whitespace between its tokens, or `None` if it is not valid JSON.
 #[must_use]
 pub fn on_one_line(json: &str) -> Option<String> {
     Some(Tokens::of(json)?.collect())
@@ -86,7 +86,8 @@ struct Tokens<'a> {
 }
 
 impl<'a> Tokens<'a> {
-    /// Creates the iterator. Returns `None` if the text is not valid JSON: without white space, its tokens could merge.
+    /// Creates the iterator. Returns `None` if the text is not valid JSON, because removing whitespace could then merge
+    /// tokens.
     fn of(json: &'a str) -> Option<Self> {
         let whole: &RawValue = serde_json::from_str(json).ok()?;
         Some(Self { rest: whole.get() })

@@ -1,4 +1,4 @@
-//! The table of documents, its collections, and the export of exactly the rows that are shown.
+//! The document table, the collection list, and the export of the displayed rows.
 
 use askama::Template;
 use axum::{
@@ -26,13 +26,13 @@ use crate::studio::{
     words,
 };
 
-/// Maximum number of databases in the selection list.
+/// Maximum number of databases in the dropdown.
 const DATABASES_MAX: u32 = 200;
 /// Maximum number of collections that the page lists.
 const COLLECTIONS_MAX: u32 = 12;
-/// Maximum characters of a value in a table. The page of the document shows the rest.
+/// Maximum number of characters in a table cell. The document page shows the full value.
 const CELL_CHARS_MAX: usize = 60;
-/// Maximum characters of an ID in a table.
+/// Maximum ID length in a table, in characters.
 const ID_CHARS_MAX: usize = 120;
 
 #[derive(Template)]
@@ -51,7 +51,7 @@ struct List {
 }
 
 impl List {
-    /// Returns the names of the current columns, as the placeholder of the form field.
+    /// Returns the current column names, for use as the form field's placeholder.
     fn placeholder(&self) -> String {
         let names: Vec<&str> = self.columns.iter().map(|it| it.path.as_str()).collect();
         invisible_characters::plain(&names.join(", "), CELL_CHARS_MAX)
@@ -84,7 +84,8 @@ struct Counted {
 struct Collection {
     name: Vec<Piece>,
     documents: String,
-    /// The path of the list with only this collection. Empty for the documents without a collection, which no list can select.
+    /// The link to the list filtered by this collection. Empty for documents without a collection, because there is no
+    /// filter for them.
     path: String,
     current: bool,
 }
@@ -216,7 +217,7 @@ fn row(database: &str, document: &Document, columns: &[String]) -> Row {
     }
 }
 
-/// Returns a digest of the shown rows: of their IDs and versions.
+/// Returns a digest of the IDs and versions of the displayed rows.
 fn digest(documents: &[Document]) -> String {
     let mut digest = Sha256::new();
     for document in documents {
@@ -229,7 +230,7 @@ fn digest(documents: &[Document]) -> String {
     digest.get(..32).unwrap_or_default().to_owned()
 }
 
-/// `GET /studio/documents/export`: the shown rows as JSON lines, in the format of `rookery doc bulk`.
+/// `GET /studio/documents/export`: the displayed rows as JSON lines, in the format that `rookery doc bulk` reads.
 pub async fn export(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = Refused::on(&frame);
@@ -255,8 +256,8 @@ fn lines(documents: Vec<Document>) -> Vec<u8> {
     for document in documents {
         let head = serde_json::json!({ "id": document.id, "collection": document.collection });
         let head = head.to_string();
-        // The stored bytes are copied without parsing, because they were validated when they were written. Line ends
-        // can be removed, because JSON escapes line ends in strings.
+        // The stored bytes are copied without parsing, because they were validated when they were written. Line breaks
+        // can be removed, because JSON escapes them in strings.
         lines.extend_from_slice(head.trim_end_matches('}').as_bytes());
         lines.extend_from_slice(b",\"document\":");
         lines.extend(document.json.into_iter().filter(|byte| !matches!(byte, b'\n' | b'\r')));

@@ -1,17 +1,17 @@
-//! Documents: a table, single documents, and changes that are bound to the version that was read.
+//! Documents: listing, viewing and editing, with optimistic concurrency control.
 //!
 //! | file | content |
 //! | --- | --- |
-//! | [`pages`] | the query parameters of a list, and its links to the next and previous page |
-//! | [`list`] | the table, the collections with their counts, the export of the shown rows |
+//! | [`pages`] | the query parameters for a list, and its links to the next and previous page |
+//! | [`list`] | the table, the collections with their counts, the export of the displayed rows |
 //! | [`columns`] | the columns of the table |
 //! | [`show`] | one document: text, metadata, forms |
 //! | [`change`] | create, change, delete; conflicts with changes by others |
 //! | [`compare`] | the differences between two versions |
-//! | [`layout`] | JSON text over several lines, and back on one line |
+//! | [`layout`] | pretty-printing and minifying JSON |
 //!
-//! For later features: queries will replace the filters of the list, the revisions of a document belong below its
-//! metadata, and indexes belong to the page of their database.
+//! Future features: queries will replace the list filters, a document's revisions belong below its metadata, and
+//! indexes belong on the database page.
 
 pub mod change;
 mod columns;
@@ -28,7 +28,7 @@ use axum::{
     routing::{get, post},
 };
 
-/// Returns the routes of this area.
+/// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/documents", get(list::page))
@@ -39,7 +39,7 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/document/delete", post(change::delete))
 }
 
-/// Returns the path of a document's own page.
+/// Returns the path of a document's details page.
 fn path(database: &str, id: &str) -> String {
     at("/studio/document", database, id)
 }

@@ -1,7 +1,7 @@
-//! Paging of document lists: the query parameters, and the links to the next and previous page.
+//! Pagination for document lists: the query parameters, and the links to the next and previous page.
 //!
-//! A page token leads only to the next page. Therefore each link also contains the tokens of the previous pages, and
-//! the server stores nothing between requests. A token grants no access; it is bound to its caller and query.
+//! A page token leads only to the next page. Each link therefore also carries the previous pages' tokens, so the server
+//! keeps no state between requests. A token grants no access; it is bound to its caller and query.
 
 use rookery_proto::document::v1::ListDocumentsRequest;
 use serde::Deserialize;
@@ -10,38 +10,37 @@ use crate::studio::words;
 
 /// Documents per page.
 const PAGE_SIZE: u32 = 50;
-/// Maximum number of previous pages whose tokens a link contains.
+/// Maximum number of previous page tokens in a link.
 const BACK_MAX: usize = 16;
 /// Maximum total size of these tokens in bytes, because a link must fit into a request.
 const BACK_BYTES_MAX: usize = 8 * 1024;
 /// The placeholder for the first page, which has no token. No token contains a dot.
 const FIRST: &str = ".";
 
-/// The query parameters of a list.
+/// The query parameters for a list.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
 pub struct PageRequest {
     /// The database.
     pub db: String,
-    /// The prefix of the IDs.
+    /// The ID prefix.
     pub prefix: String,
     /// The collection; empty for all.
     pub collection: String,
     /// Field names, separated by commas; empty for the most frequent fields.
     pub columns: String,
-    /// The token of the page; empty for the first one.
+    /// The page token; empty for the first page.
     pub page: String,
-    /// The tokens of the previous pages, separated by commas, the most recent last.
+    /// Comma-separated tokens for the previous pages, most recent last.
     pub back: String,
-    /// For an export: the digest of the shown rows.
+    /// For an export: the digest of the displayed rows.
     pub rows: String,
     /// The database to which the submitted filters belong; empty if no form was submitted.
     pub of: String,
 }
 
 impl PageRequest {
-    /// Returns these parameters. If the visitor has selected another database, filters and columns are removed, because
-    /// they belong to the previous one.
+    /// Clears the filters and columns if the visitor has switched to a different database.
     #[must_use]
     pub fn of_one_database(self) -> Self {
         match self.of.is_empty() || self.of.eq_ignore_ascii_case(&self.db) {
@@ -50,7 +49,7 @@ impl PageRequest {
         }
     }
 
-    /// Returns a path with these parameters and another page.
+    /// Returns a path with these parameters for a different page.
     fn at(&self, path: &str, page: &str, back: &str, rows: &str) -> String {
         let pairs = [
             ("db", self.db.as_str()),
@@ -64,7 +63,7 @@ impl PageRequest {
         format!("{path}{}", words::query(&pairs))
     }
 
-    /// Returns the path of the first page of a collection, or of all documents if `collection` is empty.
+    /// Returns the link to the first page of a collection, or of all documents if `collection` is empty.
     #[must_use]
     pub fn of_collection(&self, collection: &str) -> String {
         let asked = Self { collection: collection.to_owned(), ..self.clone() };
@@ -77,13 +76,13 @@ impl PageRequest {
         self.at("/studio/documents", "", "", "")
     }
 
-    /// Returns the path of the first page of the database, without filters and chosen columns.
+    /// Returns the link to the database's first page, without filters or custom columns.
     #[must_use]
     pub fn unfiltered(&self) -> String {
         Self { db: self.db.clone(), ..Self::default() }.first()
     }
 
-    /// Returns the path of the next page; empty at the end.
+    /// Returns the path of the next page; empty on the last page.
     #[must_use]
     pub fn next(&self, token: &str) -> String {
         if token.is_empty() {
@@ -115,20 +114,20 @@ impl PageRequest {
         self.back.split(',').filter(|it| !it.is_empty())
     }
 
-    /// Returns the path for the export of this page. The export is refused if the rows have changed.
+    /// Returns the export link for this page. The export fails if the rows have changed.
     #[must_use]
     pub fn export(&self, rows: &str) -> String {
         self.at("/studio/documents/export", &self.page, "", rows)
     }
 
-    /// Returns the path of the form for a new document.
+    /// Returns the link to the new document form.
     #[must_use]
     pub fn create(&self) -> String {
         let pairs = [("db", self.db.as_str()), ("collection", &self.collection)];
         format!("/studio/documents/create{}", words::query(&pairs))
     }
 
-    /// Returns whether there are filters or chosen columns.
+    /// Returns whether any filters or custom columns are set.
     #[must_use]
     pub fn is_filtered(&self) -> bool {
         [&self.prefix, &self.collection, &self.columns].into_iter().any(|it| !it.is_empty())

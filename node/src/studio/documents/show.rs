@@ -1,4 +1,4 @@
-//! One document: its text, its metadata, and the forms that change it.
+//! The document page: contents, metadata and edit forms.
 
 use askama::Template;
 use axum::{
@@ -24,14 +24,13 @@ use crate::{
     },
 };
 
-/// Maximum characters of a document in a preview.
+/// Maximum length of a document preview, in characters.
 const PREVIEW_CHARS_MAX: usize = 4_000;
-/// Maximum size of a document that is formatted over several lines for editing. If the formatted text would be larger,
-/// the document is edited as it is stored.
+/// Maximum size of a pretty-printed document in the editor. Above this limit, the document is edited as stored.
 const SPREAD_BYTES_MAX: usize = 4 * limits::STUDIO_EDITED_BYTES_MAX;
-/// Invisible characters whose positions a page lists.
+/// Maximum number of invisible characters listed on a page.
 const HIDDEN_MAX: usize = 20;
-/// Maximum characters of an ID in a heading. The longest ID fits.
+/// Maximum ID length in a heading, in characters. Large enough for any valid ID.
 const ID_CHARS_MAX: usize = limits::DOCUMENT_ID_BYTES_MAX;
 
 /// Selects a document.
@@ -39,37 +38,37 @@ const ID_CHARS_MAX: usize = limits::DOCUMENT_ID_BYTES_MAX;
 pub struct Which {
     /// The database.
     pub db: String,
-    /// The ID of the document.
+    /// The document ID.
     pub id: String,
 }
 
-/// The page of a document that is stored, or will be created.
+/// The page for an existing or new document.
 #[derive(Template)]
 #[template(path = "documents/show.html")]
 pub(super) struct Show {
     pub frame: Frame,
     pub rights: Rights,
     pub db: String,
-    /// The content of the form. Its etag is that of the version on which a save is based; empty for a new document.
+    /// The form contents. The etag identifies the version being edited, and is empty for a new document.
     pub document: Document,
-    /// Whether the text is stored on one line, and formatted over several lines for editing.
+    /// Whether the text is stored on one line but pretty-printed for editing.
     pub one_line: bool,
     pub wrong: Option<FormError>,
     /// What someone else changed in the meantime.
     pub conflict: Option<Conflict>,
-    /// The request ID of the form.
+    /// The form's request ID.
     pub request_id: String,
 }
 
-/// A conflict with a change by someone else.
+/// A conflict with a concurrent change.
 pub(super) struct Conflict {
-    /// The document that is stored now; `None` if it was deleted.
+    /// The currently stored document; `None` if it was deleted.
     pub now: Option<Document>,
     pub differences: Vec<Shown>,
     pub more: bool,
 }
 
-/// A difference as the page shows it.
+/// A difference formatted for display.
 pub(super) struct Shown {
     path: Vec<Piece>,
     ours: Vec<Piece>,
@@ -123,12 +122,12 @@ impl Show {
         self.document.etag.is_empty()
     }
 
-    /// Returns whether the page shows the stored document, and not submitted values.
+    /// Returns whether the page shows the stored document rather than submitted values.
     fn is_stored(&self) -> bool {
         self.document.revision > 0
     }
 
-    /// Returns the operation that the visitor needs to save.
+    /// Returns the operation that the visitor needs permission for in order to save.
     fn save(&self) -> &'static str {
         "put-document"
     }
@@ -150,8 +149,8 @@ impl Show {
         self.document.json.len() <= limits::STUDIO_EDITED_BYTES_MAX
     }
 
-    /// Returns the text for the editor. If the document is stored on one line, the text is formatted over several
-    /// lines. The form says so, and saving puts it back on one line.
+    /// Returns the text for the editor. A document stored on one line is pretty-printed. The form records this, so that
+    /// the document is minified again on save.
     pub(super) fn text(&self) -> String {
         let text = String::from_utf8_lossy(&self.document.json);
         let spread = self.one_line.then(|| layout::spread(&text, SPREAD_BYTES_MAX));
@@ -207,7 +206,7 @@ impl Show {
     }
 }
 
-/// Loads a document as it is stored now.
+/// Loads the current version of a document.
 pub(super) async fn found(calls: &Calls, database: &str, id: &str) -> Result<Document, Status> {
     let asked =
         GetDocumentRequest { database: database.to_owned(), id: id.to_owned(), stale_ok: false };
@@ -220,7 +219,7 @@ pub async fn page(visit: Visit, Query(which): Query<Which>) -> Answer {
     stored(visit, which, None).await
 }
 
-/// Returns the page of a stored document, with the reason if a change of it was refused.
+/// Renders the page for a stored document, including the error if a change was rejected.
 pub(super) async fn stored(visit: Visit, which: Which, wrong: Option<Status>) -> Answer {
     let Visit { calls, frame } = visit;
     let document = found(&calls, &which.db, &which.id).await;

@@ -1,5 +1,5 @@
-//! Tests of second factors that concern more than one certificate: entries with several certificates, renewals, and the
-//! policy that requires second factors.
+//! Tests for second factors that involve more than one certificate: entries with several certificates, renewals, and
+//! the policy that requires second factors.
 
 use super::*;
 use crate::cluster::tests::{
@@ -44,7 +44,7 @@ fn all_certificates_of_an_entry_share_a_second_factor_and_its_session() {
         let ended: Vec<_> =
             replica.registry().sessions_ended(Timestamp(NOW), Timestamp(NOW + 2 * HOUR)).collect();
         assert_eq!(ended, ENTRY.map(thumb));
-        // A code works once for the whole entry, and wrong codes of all its certificates add up.
+        // A code works once for the whole entry, and wrong codes are counted across all its certificates.
         let again = open(replica.session("n4", step(NOW)));
         replica.no(Cert("n3"), again, "SECOND_FACTOR_CODE_USED", "");
         for name in ["carol", "x", "n4", "x", "carol"] {

@@ -1,5 +1,5 @@
-//! The certificate pages of the Studio: confirmations apply only to the changes that were shown, refusals explain the
-//! reason, and repeated forms have no further effect.
+//! The Studio's certificate pages: confirmations apply only to the changes that were shown, refusals explain the
+//! reason, and resubmitted forms have no further effect.
 
 use std::collections::BTreeMap;
 
@@ -134,7 +134,7 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
         assert_ne!(again.hidden()["confirmed"], changed.1);
         assert_eq!(fixture.certificate(&t).await, before, "{changed:?}");
     }
-    // A confirmation is valid only for the user who got it.
+    // A confirmation is valid only for the user it was issued to.
     let boss = identity("boss");
     fixture.register(&boss, Clearance::ClusterAdmin, &[]).await;
     let mut other = Browser::of(&fixture, Some(&boss)).await;
@@ -151,7 +151,7 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
     root.send(EDIT, &asked.hidden()).await.leads_to(&page);
     assert_eq!(fixture.certificate(&t).await.grants[0].access, i32::from(Access::Admin));
     root.get(&page).await.has(200, "Certificate “somebody” saved.");
-    // A confirmation is not valid for another version of the certificate.
+    // A confirmation is not valid for a different version of the certificate.
     let stale = root.send(EDIT, &asked.hidden()).await;
     stale.has(409, "Someone else made the same changes");
 }
@@ -428,7 +428,7 @@ async fn a_form_that_is_sent_twice_generates_once_and_says_what_to_do() {
     form.extend(fields(&[("days", "30"), ("grant:missing", "read")]));
     let refused = root.send(GENERATE, &form).await;
     refused.has(404, "<a href=\"#grants\">Database access, missing</a>: ");
-    // The refused form has already used its request id, so the page contains a new one.
+    // The refused form has already used its request ID, so the page contains a new one.
     assert_ne!(refused.hidden()["request_id"], first_id);
     form.remove("grant:missing");
     form.extend(refused.hidden());
@@ -449,7 +449,7 @@ async fn a_form_that_is_sent_twice_generates_once_and_says_what_to_do() {
         .await
         .has(409, "This form was already submitted");
     assert_eq!(fixture.named("copied").await.len(), 1);
-    // A form without a request id is accepted too.
+    // A form without a request ID is also accepted.
     clone.remove("request_id");
     root.send("/studio/certificate/clone", &clone).await.has(200, "id=\"download\"");
     clone.extend(fields(&[("days", "0")]));

@@ -1,5 +1,5 @@
-//! Tests of resealing with concurrent reads and writes: no data is lost, and older keys are destroyed only when nothing
-//! needs them.
+//! Tests for resealing with concurrent reads and writes: no data is lost, and older keys are destroyed only when
+//! nothing needs them.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 use std::{
@@ -181,7 +181,7 @@ fn a_damaged_record_stops_a_rotation_and_the_older_key_stays() {
     assert_eq!(versions(&rocks, A).len(), 2);
 }
 
-/// An attacker combines a copy of the store from before a deletion with the keyring from after it.
+/// An attacker combines a copy of the store taken before a deletion with the keyring as it is afterwards.
 #[test]
 fn store_copy_cannot_be_decrypted_with_the_post_deletion_keyring() {
     let data = Data::new();
@@ -206,7 +206,7 @@ fn store_copy_cannot_be_decrypted_with_the_post_deletion_keyring() {
     assert_eq!(rocks.get(state(B), b"key").unwrap(), Some(b"value".to_vec()));
     let error = rocks.get(state(A), b"key").unwrap_err();
     assert!(matches!(error, Error::NoKey(A)), "{error}");
-    // A new data key of the group cannot open the record either.
+    // A new data key for the group cannot open the record either.
     rocks.create_key(A).unwrap();
     let error = rocks.get(state(A), b"key").unwrap_err();
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
