@@ -401,6 +401,6 @@ mod tests {
         let many: Vec<(&str, &[u8])> = names.iter().map(|n| (n.as_str(), &b""[..])).collect();
         check(&many, "too many files");
         let error = Context::from_package(b"no zip").unwrap_err().to_string();
-        assert!(error.starts_with("package: "), "{error}");
+        assert!(error.starts_with("invalid package: "), "{error}");
     }
 }

@@ -388,7 +388,7 @@ mod tests {
             .iter()
             .map(|it| (it.node.as_str(), it.answered, it.connections, it.why.as_str()))
             .collect();
-        assert_eq!(told, [("n1", true, 1, ""), ("n2", false, 0, "it did not answer in time")]);
+        assert_eq!(told, [("n1", true, 1, ""), ("n2", false, 0, "it did not respond in time")]);
     }
 
     #[test]

@@ -26,31 +26,27 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures::StreamExt as _;
-use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rookery_proto::peer::v1::{
     self as peer, ChannelRequest, ChannelResponse, Hello, channel_request, channel_response,
-    peer_service_client::PeerServiceClient,
 };
-use rustls_pki_types::ServerName;
 use tokio::{
-    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     time::{Instant, timeout, timeout_at},
 };
-use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::transport::{self, Endpoint};
+use tonic::transport;
 
-use super::{flapping::Disconnects, folder_age::Ages};
+pub use super::connection::{client, connect};
+use super::{connection::connect_seen, flapping::Disconnects, folder_age::Ages};
 use crate::{
     consensus::types::PROTOCOL_VERSION,
     consensus::types::{Malformed, Member},
     limits,
     names::{Incarnation, NodeId, Thumbprint},
-    tls::{self, CurrentIdentity, TlsIdentity},
+    tls::{CurrentIdentity, TlsIdentity},
 };
 
 /// Metadata key used when refusing a node whose data folder was rolled back. The value is the folder's newest session
@@ -106,65 +102,6 @@ pub enum CallError {
 
 fn unreachable(why: impl Into<Arc<str>>) -> CallError {
     CallError::Unreachable(why.into())
-}
-
-/// Opens a connection to a node that has one of the `expected` certificates, and requests the first one by server name
-/// (SNI). The host name is not checked.
-///
-/// # Errors
-/// The address cannot be reached, or a different node is listening there.
-pub async fn connect(
-    address: &str,
-    identity: Arc<TlsIdentity>,
-    expected: &[Thumbprint],
-) -> io::Result<transport::Channel> {
-    Ok(connect_seen(address, identity, expected).await?.0)
-}
-
-/// Like [`connect`], but also returns the certificate that was presented.
-async fn connect_seen(
-    address: &str,
-    identity: Arc<TlsIdentity>,
-    expected: &[Thumbprint],
-) -> io::Result<(transport::Channel, Option<Thumbprint>)> {
-    let stream = dial(address, identity, expected).await?;
-    let seen = tls::leaf_thumbprint(stream.get_ref().1);
-    let once = Mutex::new(Some(TokioIo::new(stream)));
-    // The connector works only once, so that tonic cannot reconnect without the caller's knowledge.
-    let connector = tower::service_fn(move |_: http::Uri| {
-        let stream = once.lock().take().ok_or_else(|| io::Error::other("the connection is closed"));
-        async move { stream }
-    });
-    let connection = Endpoint::from_static("http://peer")
-        .http2_keep_alive_interval(limits::PEER_PING_INTERVAL)
-        .keep_alive_timeout(limits::PEER_PING_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(limits::PEER_WINDOW_BYTES)
-        .initial_connection_window_size(limits::PEER_WINDOW_BYTES)
-        .connect_with_connector(connector)
-        .await
-        .map_err(io::Error::other)?;
-    Ok((connection, seen))
-}
-
-async fn dial(
-    address: &str,
-    identity: Arc<TlsIdentity>,
-    expected: &[Thumbprint],
-) -> io::Result<TlsStream<TcpStream>> {
-    let config = tls::pinned_client_config(identity, expected).map_err(io::Error::other)?;
-    let name = expected.first().map(tls::expected_name).unwrap_or_default();
-    let name = ServerName::try_from(name).map_err(io::Error::other)?; // The name is not checked.
-    let tcp = TcpStream::connect(address).await?;
-    tcp.set_nodelay(true)?;
-    TlsConnector::from(config).connect(name, tcp).await
-}
-
-/// Returns a peer service client for a connection, with the protocol's message size limits.
-pub fn client(connection: transport::Channel) -> PeerServiceClient<transport::Channel> {
-    PeerServiceClient::new(connection)
-        .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
 }
 
 static CALLS_SENT: AtomicU64 = AtomicU64::new(0);

@@ -1,6 +1,7 @@
 //! The other members: their identities, and how this node calls them.
 
 pub mod channel;
+mod connection;
 mod dialling;
 mod flapping;
 pub mod folder_age;
