@@ -121,7 +121,8 @@ impl NodeKeys {
     /// the key comes from a command.
     ///
     /// # Errors
-    /// [`Error::Configuration`], [`Error::SameKey`], [`Error::Crypto`]. The current master key stays in use.
+    /// [`Error::Configuration`], [`Error::SameKey`], [`Error::Crypto`]: the current master key stays in use.
+    /// [`Error::Storage`]: the keyring on disk may need either key, so both must stay configured.
     pub fn rotate_master(&self) -> Result<RotateMasterKeyResponse, Error> {
         let mut source = self.source.lock();
         let config = self.configured()?;
@@ -135,7 +136,7 @@ impl NodeKeys {
         if master.id() == former {
             return Err(Error::SameKey(former));
         }
-        self.keyring.rewrap(&master)?;
+        self.store.rotate_master_key(&master)?;
         tracing::warn!(%former, master_key = %master.id(), source = %next, "the master key was rotated");
         *source = next.clone();
         Ok(RotateMasterKeyResponse {

@@ -16,7 +16,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, WaitForCompactOptions};
 
 use super::{Rocks, TABLES, column_family, engine, file_error};
 use crate::{
-    crypto::{FILE_HEADER_BYTES, FileCipher},
+    crypto::{FILE_HEADER_BYTES, FileCipher, MasterKey},
     storage::Result,
 };
 
@@ -25,6 +25,14 @@ use crate::{
 pub type FilesByKey = BTreeMap<u32, u64>;
 
 impl Rocks {
+    /// Seals the keyring with a new master key. The store's files are not rewritten.
+    ///
+    /// # Errors
+    /// [`crate::storage::Error::Engine`] if the keyring cannot be written.
+    pub fn rotate_master_key(&self, master: &MasterKey) -> Result<()> {
+        self.inner.keyring(self.inner.keyring.rewrap(master))
+    }
+
     /// Creates a new file key, which is used for all files created from now on.
     ///
     /// # Errors

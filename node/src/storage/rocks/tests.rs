@@ -785,14 +785,17 @@ fn the_end_of_the_prefix_space_has_no_successor() {
 
 #[test]
 fn failed_keyring_write_during_a_rotation_fails_the_store() {
-    let rotations: [fn(&Rocks) -> bool; 2] =
-        [|rocks| rocks.rotate_file_key().is_ok(), |rocks| rocks.rotate_key(A).is_ok()];
+    let rotations: [fn(&Rocks, &Data) -> bool; 3] = [
+        |rocks, data| rocks.rotate_master_key(&data.master).is_ok(),
+        |rocks, _| rocks.rotate_file_key().is_ok(),
+        |rocks, _| rocks.rotate_key(A).is_ok(),
+    ];
     for rotate in rotations {
         let data = Data::new();
         let rocks = data.open();
         // A folder at the temporary file's path makes the write fail.
         fs::create_dir(data.folder.join(crypto::KEYRING_FILE).with_extension("new")).unwrap();
-        assert!(!rotate(&rocks));
+        assert!(!rotate(&rocks, &data));
         assert!(rocks.has_failed());
     }
 }
