@@ -55,6 +55,8 @@ pub struct Size {
 
 /// A desktop window.
 pub const WIDE: Size = Size { name: "wide", width: 1280, height: 900 };
+/// A tablet.
+pub const MEDIUM: Size = Size { name: "medium", width: 820, height: 1180 };
 /// A phone.
 pub const NARROW: Size = Size { name: "narrow", width: 390, height: 844 };
 

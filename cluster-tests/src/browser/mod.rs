@@ -19,7 +19,7 @@ mod policy;
 mod profile;
 mod site;
 
-pub use driver::{Browser, NARROW, Size, Theme, WIDE};
+pub use driver::{Browser, MEDIUM, NARROW, Size, Theme, WIDE};
 pub use html::{Control, Html};
 pub use look::Findings;
 pub use policy::choose_certificates;

@@ -1,13 +1,13 @@
 //! Every page in a real browser: screenshots for human review, and automatic checks.
 //!
-//! Each page is shown wide and narrow, light and dark. A script in the page looks for usability problems
+//! Each page is shown in three widths, light and dark. A script in the page looks for usability problems
 //! (`cluster_tests::browser`, `look.js`). The screenshots are in `studio-screenshots` in the target folder.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
-    browser::{self, Browser, NARROW, Theme, WIDE},
+    browser::{self, Browser, MEDIUM, NARROW, Theme, WIDE},
     identity::Identity,
 };
 
@@ -49,7 +49,7 @@ impl Album {
 
     /// Opens a page and checks it in every size and theme.
     async fn page(&mut self, browser: &Browser, name: &str, url: &str) -> Result<()> {
-        for size in [NARROW, WIDE] {
+        for size in [NARROW, MEDIUM, WIDE] {
             browser.resize(size).await?;
             browser.goto(url).await?;
             self.themes(browser, name, size).await?;
@@ -63,12 +63,17 @@ impl Album {
         // this test.
         self.themes(browser, name, WIDE).await?;
         self.keyboard(browser, name).await?;
-        browser.resize(NARROW).await?;
-        for theme in [Theme::Light, Theme::Dark] {
-            browser.prefer(theme).await?;
-            let found = browser.look(NARROW, theme).await?;
-            self.note(name, found.problems.into_iter().filter(|it| !it.contains("moved while")));
-            self.shoot(browser, &format!("{name}-{}-narrow", theme.name())).await?;
+        for size in [NARROW, MEDIUM] {
+            browser.resize(size).await?;
+            for theme in [Theme::Light, Theme::Dark] {
+                browser.prefer(theme).await?;
+                let found = browser.look(size, theme).await?;
+                self.note(
+                    name,
+                    found.problems.into_iter().filter(|it| !it.contains("moved while")),
+                );
+                self.shoot(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;
+            }
         }
         browser.resize(WIDE).await
     }
