@@ -5,7 +5,10 @@
 //! complete log. The leader therefore stops sending on these channels until its lease has expired and the followers
 //! have elected another node. For Raft, this is the same as a short partition.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use crate::{consensus::Consensus, limits, names::NodeId};
 
@@ -17,19 +20,17 @@ impl Consensus {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let flapping = self.flapping_peers();
-            let must_step_down = !flapping.is_empty()
-                && self.groups.all().iter().any(|group| {
-                    group.is_leader() && is_majority(&flapping, &group.raft.voter_ids().collect())
-                });
-            if !must_step_down {
+            if flapping.is_empty() || !self.is_replaceable_by(&flapping) {
                 continue;
             }
             tracing::info!(peers = ?flapping, "connections to most voters keep breaking; stepping down as leader");
             self.set_suspended(&flapping, true);
-            tokio::time::sleep(2 * self.config.raft.leader_lease()).await;
+            let until = Instant::now() + 2 * self.config.raft.leader_lease();
+            while Instant::now() < until && self.is_replaceable_by(&flapping) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
             self.set_suspended(&flapping, false);
-            // If all links are flapping, no other leader would do better. The delay leaves time for writes between
-            // elections.
+            // If all links are flapping, no other leader would do better. The delay limits the number of elections.
             tokio::time::sleep(limits::HANDOVER_PAUSE).await;
         }
     }
@@ -39,6 +40,14 @@ impl Consensus {
         let Ok(channels) = self.channels() else { return BTreeSet::new() };
         let all = channels.members().into_iter().filter_map(|node| channels.peer(node));
         all.filter(|channel| channel.is_flapping()).map(|channel| channel.node().0).collect()
+    }
+
+    /// Returns whether this node leads a group in which `peers` are a majority of the voters.
+    fn is_replaceable_by(&self, peers: &BTreeSet<u64>) -> bool {
+        self.groups
+            .all()
+            .iter()
+            .any(|group| group.is_leader() && is_majority(peers, &group.raft.voter_ids().collect()))
     }
 
     fn set_suspended(&self, nodes: &BTreeSet<u64>, suspended: bool) {
