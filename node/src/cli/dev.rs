@@ -73,19 +73,23 @@ impl Dev {
         let store = Store::of_user()?;
         let before = store.current()?;
         let mut running = Vec::new();
+        let mut imported = false;
         // The handlers are installed before the first node starts. Otherwise an early signal would leave the node
         // running.
         let listen = |kind| signal(kind).map_err(|e| Failed::unexpected(e.to_string()));
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
         let ended = tokio::select! {
-            ended = self.play(session, &folder, &store, &mut running) => ended,
+            ended = self.play(session, &folder, &store, &mut running, &mut imported) => ended,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
         };
         stop(&mut running).await;
         if !self.keep {
-            store.forget(CONTEXT, before.as_deref())?;
+            // Before the import, a context with this name belongs to an earlier playground.
+            if imported {
+                store.forget(CONTEXT, before.as_deref())?;
+            }
             if given.is_none() {
                 fs::remove_dir_all(&folder).map_err(|e| Failed::file(&folder, &e))?;
             }
@@ -99,6 +103,7 @@ impl Dev {
         folder: &Path,
         store: &Store,
         running: &mut Vec<Running>,
+        imported: &mut bool,
     ) -> Result<()> {
         let names = prepared(folder, self.nodes)?;
         for name in &names {
@@ -110,6 +115,7 @@ impl Dev {
         let package = folder.join("admin/admin.zip");
         let bytes = fs::read(&package).map_err(|e| Failed::file(&package, &e))?;
         store.import(&bytes, Some(CONTEXT), true)?;
+        *imported = true;
         store.set_current(CONTEXT)?;
         print(session, running, folder)?;
         Err(first_exit(running).await)
