@@ -32,7 +32,9 @@ pub(super) fn apply(
         let bytes = state.get(&records::document_key(&write.id))?;
         let record = bytes.as_deref().map(records::decode).transpose()?;
         precondition(place, write, database, record.as_ref())?;
-        let change = writes::known(entry.index, write)?.prepare(record.as_ref())?;
+        let change = writes::known(entry.index, write)?
+            .prepare(record.as_ref())
+            .map_err(|refusal| writes::in_batch(place, refusal))?;
         let old = bytes.zip(record).map(|(bytes, record)| Stored {
             collection: record.collection,
             json_bytes: record.json.len() as u64,

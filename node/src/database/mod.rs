@@ -84,10 +84,7 @@ pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
     let mut ids = BTreeSet::new();
     let mut bytes = 0usize;
     for (place, write) in writes.iter().enumerate() {
-        let kind = check_write(write).map_err(|refusal| Refusal {
-            field: format!("writes[{place}].{}", refusal.field),
-            ..refusal
-        })?;
+        let kind = check_write(write).map_err(|refusal| writes::in_batch(place, refusal))?;
         if !ids.insert(write.id.as_str()) {
             let field = format!("writes[{place}].id");
             let message = "the batch contains more than one write to the same document";

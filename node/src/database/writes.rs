@@ -1,5 +1,7 @@
 //! The kinds of writes in a batch. Each one defines its permission, its validation and its effect on a document.
 
+use std::borrow::Cow;
+
 use rookery_proto::log::v1::{
     DeleteDocument, DocumentRecord, DocumentWrite, PutDocument, Refusal, document_write::Operation,
 };
@@ -13,7 +15,7 @@ use crate::{
 
 /// The effect of a write on its document.
 pub(super) enum Change<'a> {
-    Store(&'a PutDocument),
+    Store(Cow<'a, PutDocument>),
     Delete,
 }
 
@@ -56,6 +58,11 @@ pub(super) fn known(index: u64, write: &DocumentWrite) -> Result<&dyn Write, Err
     typed(write).ok_or(Error::UnknownCommand { index, what: "write operation" })
 }
 
+/// Makes the field path of a write's refusal relative to its batch.
+pub(super) fn in_batch(position: usize, refusal: Refusal) -> Refusal {
+    Refusal { field: format!("writes[{position}].{}", refusal.field), ..refusal }
+}
+
 impl Write for PutDocument {
     fn operation(&self) -> DatabaseOperation {
         DatabaseOperation::PutDocument
@@ -75,7 +82,7 @@ impl Write for PutDocument {
     }
 
     fn prepare(&self, _: Option<&DocumentRecord>) -> Result<Change<'_>, Refusal> {
-        Ok(Change::Store(self))
+        Ok(Change::Store(Cow::Borrowed(self)))
     }
 }
 

@@ -179,7 +179,7 @@ impl StateMachine {
         };
         if !results::is_supported(command.version) {
             let why = format!(
-                "it has version {}, but this node supports only version {COMMAND_VERSION}; install the Rookery \
+                "it has version {}, but this node supports up to version {COMMAND_VERSION}; install the Rookery \
                  version that the other nodes run",
                 command.version
             );
