@@ -9,7 +9,8 @@ use std::{hint::black_box, process::Command};
 use criterion::{Criterion, criterion_group, criterion_main};
 use rookery::{
     certificates::{
-        self, HolderKey, IssueRequest, Issued, PackageContents, Protection, Secret, SigningRequest,
+        self, HolderKey, IssueRequest, IssuedCertificate, PackageContents, Protection, Secret,
+        SigningRequest,
     },
     names::Timestamp,
 };
@@ -22,7 +23,7 @@ fn request() -> IssueRequest {
     }
 }
 
-fn package(issued: &Issued, password: &Secret) -> Vec<u8> {
+fn package(issued: &IssuedCertificate, password: &Secret) -> Vec<u8> {
     let pem = &issued.key_pem;
     certificates::package(&PackageContents {
         name: "alice",
@@ -57,7 +58,7 @@ fn generate(c: &mut Criterion) {
 }
 
 /// Creates a PFX file with OpenSSL, which allows any number of iterations.
-fn pfx(issued: &Issued, how: &[&str]) -> Vec<u8> {
+fn pfx(issued: &IssuedCertificate, how: &[&str]) -> Vec<u8> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path();
     let both = certificates::certificate_pem(&issued.der) + issued.key_pem.expose();

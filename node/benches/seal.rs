@@ -7,7 +7,7 @@ use std::{hint::black_box, io::Write as _};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use rookery::{
     crypto::{
-        BackupKey, BackupReader, BackupWriter, Expected, FILE_HEADER_BYTES, FRAME_BYTES_MAX,
+        BackupKey, BackupReader, BackupWriter, ExpectedBackup, FILE_HEADER_BYTES, FRAME_BYTES_MAX,
         FileCipher, Keyring, MasterKey, Place, Purpose, SecretKey,
     },
     limits,
@@ -136,7 +136,7 @@ fn backups(criterion: &mut Criterion) {
         let stream = write(chunk_bytes);
         group.bench_function(format!("read, chunks of {chunk_bytes}"), |bencher| {
             bencher.iter(|| {
-                let expected = Expected::Full(DatabaseId(1));
+                let expected = ExpectedBackup::Full(DatabaseId(1));
                 let mut reader = BackupReader::open(stream.as_slice(), &key, expected).unwrap();
                 std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
                 reader.finish().unwrap()

@@ -1,6 +1,6 @@
 //! The configuration of a node: `rookery.toml`, then `ROOKERY_SECTION__KEY`, then `--set`, validated as a whole.
 //!
-//! A later layer overrides an earlier one, and [`Loaded::origin`] returns the layer that each value came from. Relative
+//! A later layer overrides an earlier one, and [`LoadedConfig::origin`] returns the layer that each value came from. Relative
 //! paths in all layers are resolved against the configuration file's folder. [`Config`] never contains a secret, only
 //! the file, variable or command that provides it.
 //!
@@ -51,7 +51,7 @@ const MASTER_KEY_KEYS: [&str; 6] = [
 pub struct Config {
     /// The file and overrides for reloading. `None`: the configuration was not loaded with [`load`].
     #[serde(skip)]
-    pub loaded_from: Option<Arc<LoadedFrom>>,
+    pub loaded_from: Option<Arc<ConfigSource>>,
     /// Name and data folder of the node.
     pub node: Node,
     /// Listen addresses.
@@ -384,13 +384,13 @@ impl fmt::Display for Origin {
 
 /// A configuration with the origin of each value.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The values.
     pub config: Config,
     origins: BTreeMap<String, Origin>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// Returns the origin of the value for a dotted key, such as `node.name`.
     #[must_use]
     pub fn origin(&self, key: &str) -> &Origin {
@@ -497,12 +497,12 @@ impl Overrides {
 
 /// The file and its overrides, for reloading.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoadedFrom {
+pub struct ConfigSource {
     path: PathBuf,
     overrides: Overrides,
 }
 
-impl LoadedFrom {
+impl ConfigSource {
     /// Loads the current configuration from the file.
     ///
     /// # Errors
@@ -516,11 +516,11 @@ impl LoadedFrom {
 ///
 /// # Errors
 /// [`Error::Read`] and [`Error::Parse`] for the file, and [`Error::Invalid`] with all problems.
-pub fn load(path: &Path, overrides: &Overrides) -> Result<Loaded, Error> {
+pub fn load(path: &Path, overrides: &Overrides) -> Result<LoadedConfig, Error> {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let text = read_bounded(&path).map_err(|source| Error::Read { path: path.clone(), source })?;
     let mut loaded = parse(&text, &path, overrides)?;
-    let from = LoadedFrom { path, overrides: overrides.relevant() };
+    let from = ConfigSource { path, overrides: overrides.relevant() };
     loaded.config.loaded_from = Some(Arc::new(from));
     Ok(loaded)
 }
@@ -529,7 +529,7 @@ pub fn load(path: &Path, overrides: &Overrides) -> Result<Loaded, Error> {
 ///
 /// # Errors
 /// The same as for [`load`].
-pub fn parse(text: &str, path: &Path, overrides: &Overrides) -> Result<Loaded, Error> {
+pub fn parse(text: &str, path: &Path, overrides: &Overrides) -> Result<LoadedConfig, Error> {
     let unparsable = |e: toml::de::Error| Error::Parse {
         path: path.to_owned(),
         message: e.to_string().trim_end().to_owned(),
@@ -560,7 +560,11 @@ pub fn parse(text: &str, path: &Path, overrides: &Overrides) -> Result<Loaded, E
     config.resolve(path.parent().unwrap_or(Path::new("/")));
     config.default_advertised();
     let problems = config.problems(path, &origins);
-    if problems.is_empty() { Ok(Loaded { config, origins }) } else { Err(Error::Invalid(problems)) }
+    if problems.is_empty() {
+        Ok(LoadedConfig { config, origins })
+    } else {
+        Err(Error::Invalid(problems))
+    }
 }
 
 /// Returns the values from the environment and the options. Later values override earlier ones.

@@ -12,7 +12,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// What happens to a job when the node shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AtEnd {
+pub enum ShutdownPolicy {
     /// The job is cancelled immediately, even in the middle of its work.
     Drop,
     /// The job watches its cancellation token and finishes on its own.
@@ -26,7 +26,7 @@ pub struct Job<T: 'static> {
     /// When the job runs.
     pub when: &'static str,
     /// What happens to the job when the node shuts down.
-    pub at_end: AtEnd,
+    pub at_end: ShutdownPolicy,
     /// The function that runs the job.
     pub run: fn(Arc<T>, CancellationToken) -> BoxFuture<'static, ()>,
 }
@@ -56,15 +56,15 @@ impl Jobs {
     pub fn spawn(
         &self,
         name: &'static str,
-        at_end: AtEnd,
+        at_end: ShutdownPolicy,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         let (stop, on_fatal) = (self.stop.clone(), self.on_fatal.clone());
         let work = AssertUnwindSafe(work).catch_unwind();
         self.tasks.spawn(async move {
             let ended = match at_end {
-                AtEnd::Finish => work.await,
-                AtEnd::Drop => tokio::select! {
+                ShutdownPolicy::Finish => work.await,
+                ShutdownPolicy::Drop => tokio::select! {
                     ended = work => ended,
                     () = stop.cancelled() => Ok(()),
                 },
@@ -120,7 +120,7 @@ mod tests {
             Job {
                 name: "finishes",
                 when: "once",
-                at_end: AtEnd::Finish,
+                at_end: ShutdownPolicy::Finish,
                 run: |finished, stop| {
                     Box::pin(async move {
                         stop.cancelled().await;
@@ -131,13 +131,13 @@ mod tests {
             Job {
                 name: "is dropped",
                 when: "never",
-                at_end: AtEnd::Drop,
+                at_end: ShutdownPolicy::Drop,
                 run: |_, _| Box::pin(std::future::pending()),
             },
         ];
         jobs.start(JOBS, &finished);
         #[allow(clippy::panic)]
-        jobs.spawn("panics", AtEnd::Drop, async { panic!("as a test") });
+        jobs.spawn("panics", ShutdownPolicy::Drop, async { panic!("as a test") });
         let why = reasons.recv().await.unwrap_or_default();
         assert!(why.contains("\"panics\""), "{why}");
         jobs.end(Duration::from_secs(10)).await;

@@ -1,9 +1,9 @@
 //! The entry point of the program. Everything else is in the library, so that tests can use it.
 
-use rookery::os::allocator::Wiping;
+use rookery::os::allocator::WipingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Wiping = Wiping(std::alloc::System);
+static ALLOCATOR: WipingAllocator = WipingAllocator(std::alloc::System);
 
 fn main() -> std::process::ExitCode {
     rookery::cli::main()

@@ -184,9 +184,9 @@ pub(crate) fn once(
     let old = state.get(&key)?;
     let old = old.map(|bytes| decode(&bytes).map(|kept| (bytes, kept))).transpose()?;
     match find(old.as_ref().map(|(_, kept)| kept), &digest, &entry)? {
-        Found::Nothing => {}
-        Found::Kept(applied) => return Ok(*applied),
-        Found::OtherCommand => {
+        Lookup::Nothing => {}
+        Lookup::Kept(applied) => return Ok(*applied),
+        Lookup::OtherCommand => {
             let refusal = refusal_at(
                 "REQUEST_ID_REUSED",
                 "request_id",
@@ -253,23 +253,23 @@ pub(crate) fn is_kept(read: &dyn Read, space: Space, id: RequestId) -> Result<bo
     Ok(read.get(space, &result_key(id.as_bytes()))?.is_some())
 }
 
-enum Found {
+enum Lookup {
     Nothing,
     Kept(Box<Applied>),
     OtherCommand,
 }
 
-fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Result<Found, Error> {
-    let Some(kept) = kept else { return Ok(Found::Nothing) };
+fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Result<Lookup, Error> {
+    let Some(kept) = kept else { return Ok(Lookup::Nothing) };
     if is_past(kept, entry.index, entry.at) {
-        return Ok(Found::Nothing); // An expired result is ignored, whether it was already pruned or not.
+        return Ok(Lookup::Nothing); // An expired result is ignored, whether it was already pruned or not.
     }
     if kept.digest != digest {
-        return Ok(Found::OtherCommand);
+        return Ok(Lookup::OtherCommand);
     }
     kept.applied
         .clone()
-        .map(|applied| Found::Kept(Box::new(applied)))
+        .map(|applied| Lookup::Kept(Box::new(applied)))
         .ok_or_else(|| Error::corrupt("request result", "it is empty"))
 }
 

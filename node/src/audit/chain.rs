@@ -49,7 +49,7 @@ impl Start {
 
 /// Counts of verified records and checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Walked {
+pub struct WalkCounts {
     /// Number of records after the anchor.
     pub records: u64,
     /// Number of administrative records up to the anchor.
@@ -75,7 +75,7 @@ pub struct Chain {
     /// Sequence number and hash of the last administrative record.
     administrative: (u64, Hash),
     last_checkpoint: Option<u64>,
-    walked: Walked,
+    walked: WalkCounts,
 }
 
 impl Chain {
@@ -108,7 +108,7 @@ impl Chain {
             at: start.older_anchor,
             administrative: (start.older_anchor, start.older_hash),
             last_checkpoint: None,
-            walked: Walked::default(),
+            walked: WalkCounts::default(),
         })
     }
 
@@ -126,7 +126,7 @@ impl Chain {
 
     /// Returns how many records and checkpoints have been verified so far.
     #[must_use]
-    pub fn walked(&self) -> Walked {
+    pub fn walked(&self) -> WalkCounts {
         self.walked
     }
 
@@ -248,7 +248,7 @@ impl Chain {
     ///
     /// # Errors
     /// The chain ends with a different record, or no checkpoint covers the anchor.
-    pub fn end(&self, sequence: u64, hash: &[u8]) -> Result<Walked, ChainError> {
+    pub fn end(&self, sequence: u64, hash: &[u8]) -> Result<WalkCounts, ChainError> {
         if self.last < sequence {
             let why =
                 format!("is missing: the chain is truncated and should end at record {sequence}");

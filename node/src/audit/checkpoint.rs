@@ -22,7 +22,8 @@ pub fn message(cluster_id: &str, checkpoint: &AuditCheckpoint) -> Vec<u8> {
 /// Returns whether this checkpoint was signed for this cluster with the certificate's key.
 #[must_use]
 pub fn is_signed(cluster_id: &str, checkpoint: &AuditCheckpoint, certificate: &[u8]) -> bool {
-    let signed = tls::Signed { scheme: checkpoint.scheme, signature: checkpoint.signature.clone() };
+    let signed =
+        tls::SchemeSignature { scheme: checkpoint.scheme, signature: checkpoint.signature.clone() };
     Thumbprint::of(certificate).as_bytes().as_slice() == checkpoint.thumbprint
         && tls::is_signed(certificate, &message(cluster_id, checkpoint), &signed)
 }

@@ -22,13 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Hash,
-    chain::{Chain, ChainError, Start, Walked},
+    chain::{Chain, ChainError, Start, WalkCounts},
     checkpoint::Ending,
 };
 use crate::{
     limits,
     names::Thumbprint,
-    tls::{self, Signed},
+    tls::{self, SchemeSignature},
 };
 
 /// Version of the export format.
@@ -338,7 +338,7 @@ pub fn checkpoint(checkpoint: &AuditCheckpoint, to: &mut Vec<u8>) {
 }
 
 /// Writes the last line of an export.
-pub fn end(ending: &Ending, signed: Signed, to: &mut Vec<u8>) {
+pub fn end(ending: &Ending, signed: SchemeSignature, to: &mut Vec<u8>) {
     let end = End {
         records: ending.records,
         older: ending.older,
@@ -356,7 +356,7 @@ pub fn end(ending: &Ending, signed: Signed, to: &mut Vec<u8>) {
 
 /// The result of a successful verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verified {
+pub struct Verification {
     /// Cluster ID.
     pub cluster_id: String,
     /// Sequence number of the anchor; 0 if no record was pruned.
@@ -366,7 +366,7 @@ pub struct Verified {
     /// Hash of the last record.
     pub hash: Hash,
     /// Counts of verified records and checkpoints.
-    pub walked: Walked,
+    pub walked: WalkCounts,
     /// Whether the signature of the last line was checked.
     pub ending_checked: bool,
 }
@@ -378,7 +378,7 @@ pub struct Verified {
 pub fn verify(
     from: impl BufRead,
     certificates: &BTreeMap<Thumbprint, Vec<u8>>,
-) -> Result<Verified, Verify> {
+) -> Result<Verification, Verify> {
     let mut lines = Lines { from, number: 0 };
     let Some(Line::Begin(begin)) = lines.next()? else {
         return Err(ChainError::at(0, "the first line is not an export header").into());
@@ -429,7 +429,7 @@ fn ended(
     begin: &Begin,
     end: &End,
     certificates: &BTreeMap<Thumbprint, Vec<u8>>,
-) -> Result<Verified, ChainError> {
+) -> Result<Verification, ChainError> {
     let walked = chain.end(end.sequence, &end.hash)?;
     let told = (end.records, end.older, end.checkpoints);
     if told != (walked.records, walked.older, walked.checkpoints) {
@@ -459,12 +459,12 @@ fn ended(
         thumbprint: thumbprint(&end.thumbprint)?,
     };
     let certificate = certificates.get(&ending.thumbprint);
-    let signed = Signed { scheme: end.scheme, signature: end.signature.clone() };
+    let signed = SchemeSignature { scheme: end.scheme, signature: end.signature.clone() };
     if certificate.is_some_and(|it| !tls::is_signed(it, &ending.message(), &signed)) {
         let why = format!("the last line is not signed by node {}", ending.node_id);
         return Err(ChainError::at(0, why));
     }
-    Ok(Verified {
+    Ok(Verification {
         cluster_id: ending.cluster_id,
         anchor_sequence: ending.anchor_sequence,
         sequence: ending.sequence,

@@ -221,7 +221,7 @@ fn certificates(of: &[&TlsIdentity]) -> BTreeMap<Thumbprint, Vec<u8>> {
     of.iter().map(|it| (it.thumbprint(), it.certificate_der().to_vec())).collect()
 }
 
-fn verified(lines: &[String], of: &[&TlsIdentity]) -> Result<lines::Verified, ChainError> {
+fn verified(lines: &[String], of: &[&TlsIdentity]) -> Result<lines::Verification, ChainError> {
     let text = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     lines::verify(Cursor::new(text), &certificates(of)).map_err(|error| match error {
         Verify::ChainError(wrong) => wrong,

@@ -54,7 +54,7 @@ pub fn decide_server(
     revision: u64,
 ) -> Result<Permit, Denied> {
     let asked = Requirement::server(operation, revision);
-    let caller = Asking { caller, demand: demand(operation), at };
+    let caller = AccessRequest { caller, demand: demand(operation), at };
     let author = match operation.rule() {
         ServerRule::Public => anyone(caller.caller),
         ServerRule::JoinToken => presented(&caller).map_err(|why| asked.certificate(why))?,
@@ -84,7 +84,8 @@ pub fn decide_database(
     revision: u64,
 ) -> Result<DatabasePermit, Denied> {
     let asked = Requirement::database(operation, revision);
-    let who = proven(&Asking::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
+    let who =
+        proven(&AccessRequest::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
     let have = who.0.access(database);
     if have.is_none_or(|have| have < operation.required()) {
         return Err(asked.access_denied(have.map(|have| have.label())));
@@ -103,7 +104,7 @@ pub fn decide_any_database(
     at: Timestamp,
     revision: u64,
 ) -> Result<(), Denied> {
-    let proven = proven(&Asking::of_database(caller, at));
+    let proven = proven(&AccessRequest::of_database(caller, at));
     proven.map(drop).map_err(|why| Requirement::database(operation, revision).certificate(why))
 }
 
@@ -121,7 +122,8 @@ pub fn decide_missing_database(
     revision: u64,
 ) -> Result<(), Denied> {
     let asked = Requirement::database(operation, revision);
-    let who = proven(&Asking::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
+    let who =
+        proven(&AccessRequest::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
     if who.0.clearance.covers(Clearance::Operator) {
         Ok(())
     } else {
@@ -141,7 +143,7 @@ pub fn reaches(registration: &Registration, operation: ServerOperation, at: Time
 }
 
 /// The reason why a certificate is refused at a given time.
-enum Refused<'a> {
+enum CertificateFault<'a> {
     Missing,
     Unknown(crate::names::Thumbprint),
     Disabled,
@@ -152,13 +154,13 @@ enum Refused<'a> {
 }
 
 /// A caller, the required second factor, and the time of the decision.
-struct Asking<'a> {
+struct AccessRequest<'a> {
     caller: Caller<'a>,
     demand: Demand,
     at: Timestamp,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> AccessRequest<'a> {
     fn of_database(caller: Caller<'a>, at: Timestamp) -> Self {
         Self { caller, demand: Demand::Session, at }
     }
@@ -166,32 +168,32 @@ impl<'a> Asking<'a> {
 
 /// A registered and valid certificate, with a valid session if the operation requires one. Only [`proven`] and
 /// [`member`] create this type, and permits for registered callers require it.
-struct Proven<'a>(&'a Registration);
+struct AuthenticatedCaller<'a>(&'a Registration);
 
-impl Proven<'_> {
+impl AuthenticatedCaller<'_> {
     fn author(&self) -> Author {
         Author::Certificate(self.0.thumbprint)
     }
 }
 
 /// Performs the checks that come before the rule, in order.
-fn proven<'a>(asking: &Asking<'a>) -> Result<Proven<'a>, Refused<'a>> {
+fn proven<'a>(asking: &AccessRequest<'a>) -> Result<AuthenticatedCaller<'a>, CertificateFault<'a>> {
     let (registration, gap) = match asking.caller {
-        Caller::Anonymous => return Err(Refused::Missing),
-        Caller::Unknown(thumbprint) => return Err(Refused::Unknown(thumbprint)),
+        Caller::Anonymous => return Err(CertificateFault::Missing),
+        Caller::Unknown(thumbprint) => return Err(CertificateFault::Unknown(thumbprint)),
         Caller::Registered(registration) => (registration, None),
         Caller::Unproven(registration, gap) => (registration, Some(gap)),
     };
     match state(registration, asking.at) {
         State::Valid => {}
-        State::Disabled => return Err(Refused::Disabled),
-        State::NotYetValid => return Err(Refused::NotYetValid(registration)),
-        State::Expired => return Err(Refused::Expired(registration)),
+        State::Disabled => return Err(CertificateFault::Disabled),
+        State::NotYetValid => return Err(CertificateFault::NotYetValid(registration)),
+        State::Expired => return Err(CertificateFault::Expired(registration)),
     }
     match lack(registration, gap, asking) {
-        Some(Lack::Session) => Err(Refused::NoSession),
-        Some(Lack::Enrolment) => Err(Refused::NotEnrolled),
-        None => Ok(Proven(registration)),
+        Some(Lack::Session) => Err(CertificateFault::NoSession),
+        Some(Lack::Enrolment) => Err(CertificateFault::NotEnrolled),
+        None => Ok(AuthenticatedCaller(registration)),
     }
 }
 
@@ -217,10 +219,10 @@ pub(super) fn lacks_second_factor(
         Caller::Unproven(registration, gap) => (registration, Some(gap)),
     };
     let demand = operation.map_or(Demand::Session, demand);
-    lack(registration, gap, &Asking { caller, demand, at })
+    lack(registration, gap, &AccessRequest { caller, demand, at })
 }
 
-fn lack(registration: &Registration, gap: Option<Gap>, asking: &Asking<'_>) -> Option<Lack> {
+fn lack(registration: &Registration, gap: Option<Gap>, asking: &AccessRequest<'_>) -> Option<Lack> {
     if asking.demand == Demand::Nothing || registration.is_member() {
         return None;
     }
@@ -240,7 +242,7 @@ fn anyone(caller: Caller<'_>) -> Author {
 }
 
 /// Accepts any unregistered certificate. A registered certificate must be valid.
-fn presented<'a>(asking: &Asking<'a>) -> Result<Author, Refused<'a>> {
+fn presented<'a>(asking: &AccessRequest<'a>) -> Result<Author, CertificateFault<'a>> {
     match asking.caller {
         Caller::Unknown(thumbprint) => Ok(Author::Certificate(thumbprint)),
         Caller::Anonymous | Caller::Registered(_) | Caller::Unproven(..) => {
@@ -250,7 +252,7 @@ fn presented<'a>(asking: &Asking<'a>) -> Result<Author, Refused<'a>> {
 }
 
 fn cleared(
-    asking: &Asking<'_>,
+    asking: &AccessRequest<'_>,
     required: Clearance,
     asked: &Requirement,
 ) -> Result<Author, Denied> {
@@ -264,12 +266,12 @@ fn cleared(
 
 /// Accepts members. Ignores the dates of their node certificates: otherwise, a cluster whose certificates have all
 /// expired could never agree on new ones. A removed node or a replaced certificate is no longer in the registry.
-fn member(asking: &Asking<'_>, asked: &Requirement) -> Result<Author, Denied> {
+fn member(asking: &AccessRequest<'_>, asked: &Requirement) -> Result<Author, Denied> {
     if let Caller::Registered(who) = asking.caller
         && who.is_member()
         && !who.disabled
     {
-        return Ok(Proven(who).author());
+        return Ok(AuthenticatedCaller(who).author());
     }
     let who = proven(asking).map_err(|why| asked.certificate(why))?;
     if who.0.is_member() { Ok(who.author()) } else { Err(asked.not_a_member(who.0.clearance)) }
@@ -314,10 +316,10 @@ impl Requirement {
         }
     }
 
-    fn certificate(&self, why: Refused<'_>) -> Denied {
+    fn certificate(&self, why: CertificateFault<'_>) -> Denied {
         let required = self.required;
         let (reason, have, message) = match why {
-            Refused::Missing => (
+            CertificateFault::Missing => (
                 DeniedReason::CertificateRequired,
                 "no certificate".to_owned(),
                 format!(
@@ -325,7 +327,7 @@ impl Requirement {
                      that is registered in this cluster."
                 ),
             ),
-            Refused::Unknown(thumbprint) => (
+            CertificateFault::Unknown(thumbprint) => (
                 DeniedReason::CertificateUnknown,
                 "an unregistered certificate".to_owned(),
                 format!(
@@ -334,14 +336,14 @@ impl Requirement {
                      certificate."
                 ),
             ),
-            Refused::Disabled => (
+            CertificateFault::Disabled => (
                 DeniedReason::CertificateDisabled,
                 "a disabled certificate".to_owned(),
                 "This certificate was disabled by an administrator. Ask an administrator to enable it, or \
                  connect with another one."
                     .to_owned(),
             ),
-            Refused::NotYetValid(who) => (
+            CertificateFault::NotYetValid(who) => (
                 DeniedReason::CertificateNotYetValid,
                 "a certificate that is not yet valid".to_owned(),
                 format!(
@@ -350,7 +352,7 @@ impl Requirement {
                     moment(who.not_before)
                 ),
             ),
-            Refused::Expired(who) => (
+            CertificateFault::Expired(who) => (
                 DeniedReason::CertificateExpired,
                 "an expired certificate".to_owned(),
                 format!(
@@ -358,14 +360,14 @@ impl Requirement {
                     moment(who.not_after)
                 ),
             ),
-            Refused::NoSession => (
+            CertificateFault::NoSession => (
                 DeniedReason::SecondFactorRequired,
                 "a certificate without an active session".to_owned(),
                 "This certificate requires a second factor, and the call has no active session. Log in with a code \
                  (`rookery second-factor login`) and send the session token with each call."
                     .to_owned(),
             ),
-            Refused::NotEnrolled => (
+            CertificateFault::NotEnrolled => (
                 DeniedReason::SecondFactorNotEnrolled,
                 "a certificate without a second factor".to_owned(),
                 "The security policy requires a second factor for this clearance, but this certificate does not have \

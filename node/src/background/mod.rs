@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     consensus::Consensus,
     edge::Edge,
-    jobs::{AtEnd, Job},
+    jobs::{Job, ShutdownPolicy},
     names::Thumbprint,
 };
 
@@ -36,7 +36,7 @@ macro_rules! jobs {
         pub const JOBS: &[Job<Background>] = &[$(Job {
             name: $name,
             when: $when,
-            at_end: AtEnd::$end,
+            at_end: ShutdownPolicy::$end,
             run: |node, stop| Box::pin($run(node, stop)),
         },)*];
     };

@@ -37,7 +37,7 @@ pub struct IssueRequest {
 
 /// A new certificate and its private key.
 #[derive(Debug)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub der: Vec<u8>,
     /// Its private key, PKCS#8 in PEM.
@@ -53,7 +53,7 @@ pub fn issue_client(
     request: &IssueRequest,
     issuer_der: &[u8],
     issuer_key_pem: &str,
-) -> Result<Issued, Error> {
+) -> Result<IssuedCertificate, Error> {
     signed(client_params(request)?, &issuer(issuer_der, issuer_key_pem)?)
 }
 
@@ -90,7 +90,7 @@ pub fn issue_node(
     names: &[String],
     issuer_der: &[u8],
     issuer_key_pem: &str,
-) -> Result<Issued, Error> {
+) -> Result<IssuedCertificate, Error> {
     if names.is_empty() || names.len() > limits::NODE_CERTIFICATE_NAMES_MAX {
         let max = limits::NODE_CERTIFICATE_NAMES_MAX;
         return Err(Error::Request(format!("a node certificate must have 1 to {max} host names")));
@@ -108,14 +108,14 @@ pub fn issue_node(
 ///
 /// # Errors
 /// Invalid names or dates, or a random number generator failure.
-pub fn issue_ca(request: &IssueRequest) -> Result<Issued, Error> {
+pub fn issue_ca(request: &IssueRequest) -> Result<IssuedCertificate, Error> {
     let mut params = params(request, Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.use_authority_key_identifier_extension = false;
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = new_key()?;
     let certificate = params.self_signed(&key).map_err(Error::Issue)?;
-    Ok(Issued { der: certificate.der().to_vec(), key_pem: key_pem(&key) })
+    Ok(IssuedCertificate { der: certificate.der().to_vec(), key_pem: key_pem(&key) })
 }
 
 fn params(request: &IssueRequest, names: Vec<String>) -> Result<CertificateParams, Error> {
@@ -183,10 +183,13 @@ fn key_pem(key: &KeyPair) -> Secret {
     pem("PRIVATE KEY", key.serialized_der())
 }
 
-fn signed(params: CertificateParams, issuer: &Issuer<'_, KeyPair>) -> Result<Issued, Error> {
+fn signed(
+    params: CertificateParams,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<IssuedCertificate, Error> {
     let key = new_key()?;
     let certificate = params.signed_by(&key, issuer).map_err(Error::Issue)?;
-    Ok(Issued { der: certificate.der().to_vec(), key_pem: key_pem(&key) })
+    Ok(IssuedCertificate { der: certificate.der().to_vec(), key_pem: key_pem(&key) })
 }
 
 /// Returns the issuer after checking that its certificate and its key match.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::certificates::{Refused, parse::x509};
+use crate::certificates::{InputError, parse::x509};
 
 /// SHA-256 of a SubjectPublicKeyInfo (RFC 7469, section 2.4). It is the same for all certificates with the same key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,7 +34,7 @@ impl fmt::Debug for KeyDigest {
 ///
 /// # Errors
 /// Same as for [`super::parse`].
-pub fn key_digest(der: &[u8]) -> Result<KeyDigest, Refused> {
+pub fn key_digest(der: &[u8]) -> Result<KeyDigest, InputError> {
     let x509 = x509(der)?;
     Ok(KeyDigest(Sha256::digest(x509.public_key().raw).into()))
 }
@@ -43,7 +43,7 @@ pub fn key_digest(der: &[u8]) -> Result<KeyDigest, Refused> {
 ///
 /// # Errors
 /// Same as for [`super::parse`], for either one.
-pub fn same_issuer(one: &[u8], other: &[u8]) -> Result<bool, Refused> {
+pub fn same_issuer(one: &[u8], other: &[u8]) -> Result<bool, InputError> {
     Ok(x509(one)?.issuer().as_raw() == x509(other)?.issuer().as_raw())
 }
 

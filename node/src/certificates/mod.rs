@@ -36,10 +36,12 @@ mod server;
 mod upload;
 
 pub use display::{escape, is_misleading};
-pub use issue::{IssueRequest, Issued, issue_ca, issue_client, issue_for_request, issue_node};
+pub use issue::{
+    IssueRequest, IssuedCertificate, issue_ca, issue_client, issue_for_request, issue_node,
+};
 pub use lineage::{KeyDigest, key_digest, same_issuer};
 pub use package::{HolderKey, PackageContents, file_stem, package, password};
-pub use parse::{Parsed, parse};
+pub use parse::{ParsedCertificate, parse};
 pub use pem::{certificate_pem, pem};
 pub use pfx::{Protection, collection};
 pub use registrable::{Usage, check_registrable};
@@ -52,7 +54,7 @@ use crate::{limits, names::Timestamp};
 
 /// Why a certificate, a request or a PKCS#12 file was refused. The fault is always in the submitted data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum InputError {
     /// The input is empty.
     #[error("the certificate is empty")]
     Empty,
@@ -267,15 +269,15 @@ fn moment(at: Timestamp) -> String {
         .map_or_else(|_| format!("{at} ms after 1970"), |at| at.to_string())
 }
 
-fn bounded(bytes: &[u8], bytes_max: usize) -> Result<(), Refused> {
+fn bounded(bytes: &[u8], bytes_max: usize) -> Result<(), InputError> {
     match bytes.len() {
-        0 => Err(Refused::Empty),
-        n if n > bytes_max => Err(Refused::TooLarge { bytes: n, bytes_max }),
+        0 => Err(InputError::Empty),
+        n if n > bytes_max => Err(InputError::TooLarge { bytes: n, bytes_max }),
         _ => Ok(()),
     }
 }
 
-fn bounded_certificate(der: &[u8]) -> Result<(), Refused> {
+fn bounded_certificate(der: &[u8]) -> Result<(), InputError> {
     bounded(der, limits::CERTIFICATE_BYTES_MAX)
 }
 

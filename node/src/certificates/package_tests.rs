@@ -39,7 +39,11 @@ fn entries(der: &[u8], name: &str, key: HolderKey<'_>) -> BTreeMap<String, (u32,
         .collect()
 }
 
-fn package_of(issued: &Issued, name: &str, password: &Secret) -> BTreeMap<String, (u32, Vec<u8>)> {
+fn package_of(
+    issued: &IssuedCertificate,
+    name: &str,
+    password: &Secret,
+) -> BTreeMap<String, (u32, Vec<u8>)> {
     let protection = Protection::Modern;
     entries(&issued.der, name, HolderKey::Made { pem: &issued.key_pem, password, protection })
 }
@@ -227,7 +231,7 @@ fn a_collection_contains_only_public_certificates() {
     let ca = authority();
     let key = ca.key_pem.expose();
     let names = ["127.0.0.1".to_owned()];
-    let nodes: Vec<Issued> = (0..3)
+    let nodes: Vec<IssuedCertificate> = (0..3)
         .map(|n| issue_node(&request(&format!("n{n}")), &names, &ca.der, key).unwrap())
         .collect();
     let ders: Vec<&[u8]> = nodes.iter().map(|node| node.der.as_slice()).collect();
@@ -267,12 +271,12 @@ fn a_node_certificate_comes_with_its_key_from_pem_or_pkcs12() {
     assert_eq!(server_identity(longest.as_bytes(), "").unwrap().chain.len(), count_max);
     let too_long = format!("{longest}{certificate}");
     for (wrong, expected) in [
-        (certificate.as_str(), Refused::NoPrivateKey),
-        (node.key_pem.expose(), Refused::NoCertificate),
-        (twice.as_str(), Refused::SeveralPrivateKeys),
-        (too_long.as_str(), Refused::ChainTooLong { count: count_max + 1, count_max }),
-        ("", Refused::Empty),
-        ("nothing", Refused::NoCertificate),
+        (certificate.as_str(), InputError::NoPrivateKey),
+        (node.key_pem.expose(), InputError::NoCertificate),
+        (twice.as_str(), InputError::SeveralPrivateKeys),
+        (too_long.as_str(), InputError::ChainTooLong { count: count_max + 1, count_max }),
+        ("", InputError::Empty),
+        ("nothing", InputError::NoCertificate),
     ] {
         assert_eq!(server_identity(wrong.as_bytes(), "").err(), Some(expected), "{wrong}");
     }

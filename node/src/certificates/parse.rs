@@ -12,7 +12,7 @@ use x509_parser::{
 };
 
 use crate::{
-    certificates::{Refused, bounded_certificate, der, display::push_escaped, escape},
+    certificates::{InputError, bounded_certificate, der, display::push_escaped, escape},
     names::{Thumbprint, Timestamp},
 };
 
@@ -23,7 +23,7 @@ const SERIAL_SHOWN_BYTES_MAX: usize = 64;
 
 /// The fields of a certificate that are stored and displayed. All text is escaped and limited in length.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parsed {
+pub struct ParsedCertificate {
     /// SHA-256 of the DER, which identifies the certificate.
     pub thumbprint: Thumbprint,
     /// SHA-1 of the DER in hex, only for comparison with the output of other tools.
@@ -50,9 +50,9 @@ pub struct Parsed {
 ///
 /// # Errors
 /// The input is empty, too large, malformed, not canonical, or followed by other bytes.
-pub fn parse(der: &[u8]) -> Result<Parsed, Refused> {
+pub fn parse(der: &[u8]) -> Result<ParsedCertificate, InputError> {
     let x509 = x509(der)?;
-    Ok(Parsed {
+    Ok(ParsedCertificate {
         thumbprint: Thumbprint::of(der),
         thumbprint_sha1: hex::encode(Sha1::digest(der)),
         der: der.to_vec(),
@@ -67,12 +67,12 @@ pub fn parse(der: &[u8]) -> Result<Parsed, Refused> {
 }
 
 /// Parses a certificate with x509-parser, after checking that its encoding is canonical.
-pub(super) fn x509(bytes: &[u8]) -> Result<X509Certificate<'_>, Refused> {
+pub(super) fn x509(bytes: &[u8]) -> Result<X509Certificate<'_>, InputError> {
     bounded_certificate(bytes)?;
     der::check(bytes)?;
     let (rest, x509) = X509Certificate::from_der(bytes)
-        .map_err(|_| Refused::Malformed("its ASN.1 structure is invalid"))?;
-    if rest.is_empty() { Ok(x509) } else { Err(Refused::TrailingBytes(rest.len())) }
+        .map_err(|_| InputError::Malformed("its ASN.1 structure is invalid"))?;
+    if rest.is_empty() { Ok(x509) } else { Err(InputError::TrailingBytes(rest.len())) }
 }
 
 fn milliseconds(seconds: i64) -> Timestamp {

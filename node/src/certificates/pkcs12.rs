@@ -18,7 +18,7 @@
 use zeroize::Zeroizing;
 
 use crate::{
-    certificates::{Refused, der},
+    certificates::{InputError, der},
     crypto::pkcs12::{Hash, Mac, OldCipher, Password, Scheme},
     limits,
 };
@@ -79,7 +79,7 @@ enum Part<'a> {
 ///
 /// # Errors
 /// The file is damaged, in BER, unsupported, without a MAC, or exceeds a limit; or the password is wrong.
-pub(super) fn read(bytes: &[u8], password: Option<&str>) -> Result<Contents, Refused> {
+pub(super) fn read(bytes: &[u8], password: Option<&str>) -> Result<Contents, InputError> {
     open(bytes, password, Contents::default()).map(|opened| opened.contents)
 }
 
@@ -90,32 +90,36 @@ pub(super) fn read(bytes: &[u8], password: Option<&str>) -> Result<Contents, Ref
 pub(super) fn read_with_key(
     bytes: &[u8],
     password: Option<&str>,
-) -> Result<(Contents, Zeroizing<Vec<u8>>), Refused> {
+) -> Result<(Contents, Zeroizing<Vec<u8>>), InputError> {
     let wanted = Contents { key_wanted: true, ..Contents::default() };
-    let Opened { mut contents, password, rounds_total } = open(bytes, password, wanted)?;
+    let DecodedFile { mut contents, password, rounds_total } = open(bytes, password, wanted)?;
     let key = match contents.key.take() {
-        None => return Err(Refused::NoPrivateKey),
+        None => return Err(InputError::NoPrivateKey),
         Some(Key::Plain(key)) => key,
         Some(Key::Shrouded(scheme, ciphertext)) => {
             let rounds_total = rounds_total.saturating_add(scheme.cost());
             within_bounds(u64::from(scheme.rounds()), rounds_total)?;
             scheme
                 .decrypt(&password, &ciphertext)
-                .ok_or(Refused::Pkcs12("its private key cannot be decrypted"))?
+                .ok_or(InputError::Pkcs12("its private key cannot be decrypted"))?
         }
     };
     Ok((contents, key))
 }
 
 /// A file whose parts have all been read.
-struct Opened {
+struct DecodedFile {
     contents: Contents,
     password: Password,
     /// Total key derivation rounds so far.
     rounds_total: u64,
 }
 
-fn open(bytes: &[u8], password: Option<&str>, mut contents: Contents) -> Result<Opened, Refused> {
+fn open(
+    bytes: &[u8],
+    password: Option<&str>,
+    mut contents: Contents,
+) -> Result<DecodedFile, InputError> {
     let password = password.filter(|text| !text.is_empty());
     // Step 1 (see the top of this file).
     let outside = Outside::read(bytes)?;
@@ -129,21 +133,21 @@ fn open(bytes: &[u8], password: Option<&str>, mut contents: Contents) -> Result<
             Part::Encrypted(scheme, ciphertext) => {
                 let plain: Zeroizing<Vec<u8>> = scheme
                     .decrypt(&password, ciphertext)
-                    .ok_or(Refused::Pkcs12("part of it cannot be decrypted"))?;
+                    .ok_or(InputError::Pkcs12("part of it cannot be decrypted"))?;
                 contents.take(&plain)?;
             }
         }
     }
-    Ok(Opened { contents, password, rounds_total })
+    Ok(DecodedFile { contents, password, rounds_total })
 }
 
 /// Checks the highest per-key round count and the total round count against their limits.
-fn within_bounds(most: u64, total: u64) -> Result<(), Refused> {
+fn within_bounds(most: u64, total: u64) -> Result<(), InputError> {
     for (rounds, rounds_max) in
         [(most, limits::PKCS12_ROUNDS_MAX), (total, limits::PKCS12_ROUNDS_TOTAL_MAX)]
     {
         if rounds > rounds_max {
-            return Err(Refused::Pkcs12Rounds { rounds, rounds_max });
+            return Err(InputError::Pkcs12Rounds { rounds, rounds_max });
         }
     }
     Ok(())
@@ -158,30 +162,30 @@ struct Outside<'a> {
 }
 
 impl<'a> Outside<'a> {
-    fn read(bytes: &'a [u8]) -> Result<Self, Refused> {
+    fn read(bytes: &'a [u8]) -> Result<Self, InputError> {
         let (mut pfx, rest) = Fields::open(bytes, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(Refused::Pkcs12("it has trailing data"));
+            return Err(InputError::Pkcs12("it has trailing data"));
         }
         if pfx.number()? != 3 {
-            return Err(Refused::Pkcs12Unsupported("only version 3 is supported"));
+            return Err(InputError::Pkcs12Unsupported("only version 3 is supported"));
         }
         let mut safe = pfx.group(SEQUENCE)?;
         let kind = safe.take(OID)?;
         if kind != DATA {
             let why = "it is protected by a signature instead of a password";
-            return Err(Refused::Pkcs12Unsupported(why));
+            return Err(InputError::Pkcs12Unsupported(why));
         }
         let authenticated = safe.group(CONTEXT_0)?.take(OCTETS)?;
         if pfx.is_empty() {
-            return Err(Refused::Pkcs12WithoutMac);
+            return Err(InputError::Pkcs12WithoutMac);
         }
         let mac = mac(pfx.group(SEQUENCE)?)?;
         Ok(Self { authenticated, parts: parts(authenticated)?, mac })
     }
 
     /// Checks all round counts against the limits. Returns their sum.
-    fn affordable(&self, password_given: bool) -> Result<u64, Refused> {
+    fn affordable(&self, password_given: bool) -> Result<u64, InputError> {
         // "No password" has two encodings, and both may have to be tried.
         let mac = u64::from(self.mac.rounds) * if password_given { 1 } else { 2 };
         let mut most = u64::from(self.mac.rounds);
@@ -197,20 +201,20 @@ impl<'a> Outside<'a> {
     }
 
     /// Returns the password if it matches the MAC.
-    fn proven(&self, given: Option<&str>) -> Result<Password, Refused> {
+    fn proven(&self, given: Option<&str>) -> Result<Password, InputError> {
         let candidates = match given {
             Some(text) => vec![Password::new(text)],
             None => vec![Password::new(""), Password::absent()],
         };
         let holds = |password: &Password| self.mac.holds(password, self.authenticated);
         candidates.into_iter().find(holds).ok_or(match given {
-            Some(_) => Refused::WrongPassword,
-            None => Refused::PasswordRequired,
+            Some(_) => InputError::WrongPassword,
+            None => InputError::PasswordRequired,
         })
     }
 }
 
-fn mac(mut fields: Fields<'_>) -> Result<Mac, Refused> {
+fn mac(mut fields: Fields<'_>) -> Result<Mac, InputError> {
     let mut digest = fields.group(SEQUENCE)?;
     let hash = match digest.group(SEQUENCE)?.take(OID)? {
         SHA1 => Hash::Sha1,
@@ -219,7 +223,7 @@ fn mac(mut fields: Fields<'_>) -> Result<Mac, Refused> {
             Some([2]) => Hash::Sha384,
             Some([3]) => Hash::Sha512,
             Some([4]) => Hash::Sha224,
-            _ => return Err(Refused::Pkcs12Unsupported("its MAC algorithm is not supported")),
+            _ => return Err(InputError::Pkcs12Unsupported("its MAC algorithm is not supported")),
         },
     };
     let expected = digest.take(OCTETS)?.to_vec();
@@ -228,22 +232,22 @@ fn mac(mut fields: Fields<'_>) -> Result<Mac, Refused> {
     Ok(Mac { hash, salt, rounds, expected })
 }
 
-fn parts(authenticated: &[u8]) -> Result<Vec<Part<'_>>, Refused> {
+fn parts(authenticated: &[u8]) -> Result<Vec<Part<'_>>, InputError> {
     let (mut safes, rest) = Fields::open(authenticated, SEQUENCE)?;
     if !rest.is_empty() {
-        return Err(Refused::Pkcs12("it has trailing data after the last part"));
+        return Err(InputError::Pkcs12("it has trailing data after the last part"));
     }
     let mut parts = Vec::new();
     while !safes.is_empty() {
         if parts.len() == limits::PKCS12_PARTS_MAX {
-            return Err(Refused::Pkcs12TooMany("parts", limits::PKCS12_PARTS_MAX));
+            return Err(InputError::Pkcs12TooMany("parts", limits::PKCS12_PARTS_MAX));
         }
         parts.push(part(safes.group(SEQUENCE)?)?);
     }
     Ok(parts)
 }
 
-fn part(mut fields: Fields<'_>) -> Result<Part<'_>, Refused> {
+fn part(mut fields: Fields<'_>) -> Result<Part<'_>, InputError> {
     let kind = fields.take(OID)?;
     let mut content = fields.group(CONTEXT_0)?;
     if kind == DATA {
@@ -251,27 +255,27 @@ fn part(mut fields: Fields<'_>) -> Result<Part<'_>, Refused> {
     }
     if kind != ENCRYPTED_DATA {
         let why = "part of it is encrypted with a public key instead of a password";
-        return Err(Refused::Pkcs12Unsupported(why));
+        return Err(InputError::Pkcs12Unsupported(why));
     }
     let mut encrypted = content.group(SEQUENCE)?;
     if encrypted.number()? != 0 {
-        return Err(Refused::Pkcs12Unsupported("an encrypted part has an unsupported version"));
+        return Err(InputError::Pkcs12Unsupported("an encrypted part has an unsupported version"));
     }
     let mut inner = encrypted.group(SEQUENCE)?;
     if inner.take(OID)? != DATA {
-        return Err(Refused::Pkcs12("an encrypted part has an unexpected content type"));
+        return Err(InputError::Pkcs12("an encrypted part has an unexpected content type"));
     }
     let scheme = scheme(inner.whole(SEQUENCE)?)?;
     let ciphertext = match inner.next()? {
         (CONTEXT_0_OCTETS, ciphertext) => ciphertext,
-        (CONTEXT_0, _) => return Err(Refused::Pkcs12Ber),
-        _ => return Err(Refused::Pkcs12("an encrypted part is empty")),
+        (CONTEXT_0, _) => return Err(InputError::Pkcs12Ber),
+        _ => return Err(InputError::Pkcs12("an encrypted part is empty")),
     };
     Ok(Part::Encrypted(scheme, ciphertext))
 }
 
-fn scheme(algorithm: &[u8]) -> Result<Scheme, Refused> {
-    let unsupported = Refused::Pkcs12Unsupported("its encryption algorithm is not supported");
+fn scheme(algorithm: &[u8]) -> Result<Scheme, InputError> {
+    let unsupported = InputError::Pkcs12Unsupported("its encryption algorithm is not supported");
     let (mut fields, _) = Fields::open(algorithm, SEQUENCE)?;
     let cipher = match fields.take(OID)? {
         PBES2 => return Scheme::modern(algorithm).ok_or(unsupported),
@@ -286,21 +290,21 @@ fn scheme(algorithm: &[u8]) -> Result<Scheme, Refused> {
 
 impl Contents {
     /// Extracts the certificates, and the private key if requested, from one part.
-    fn take(&mut self, part: &[u8]) -> Result<(), Refused> {
+    fn take(&mut self, part: &[u8]) -> Result<(), InputError> {
         let (bags, rest) = Fields::open(part, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(Refused::Pkcs12("it has trailing data after a list of bags"));
+            return Err(InputError::Pkcs12("it has trailing data after a list of bags"));
         }
         self.bags(bags, 0)
     }
 
-    fn bags(&mut self, mut bags: Fields<'_>, depth: usize) -> Result<(), Refused> {
+    fn bags(&mut self, mut bags: Fields<'_>, depth: usize) -> Result<(), InputError> {
         if depth > limits::PKCS12_DEPTH_MAX {
-            return Err(Refused::Pkcs12TooMany("nesting levels", limits::PKCS12_DEPTH_MAX));
+            return Err(InputError::Pkcs12TooMany("nesting levels", limits::PKCS12_DEPTH_MAX));
         }
         while !bags.is_empty() {
             if self.bags == limits::PKCS12_BAGS_MAX {
-                return Err(Refused::Pkcs12TooMany("bags", limits::PKCS12_BAGS_MAX));
+                return Err(InputError::Pkcs12TooMany("bags", limits::PKCS12_BAGS_MAX));
             }
             self.bags += 1;
             let mut bag = bags.group(SEQUENCE)?;
@@ -327,21 +331,21 @@ impl Contents {
         Ok(())
     }
 
-    fn key(&mut self, key: Key) -> Result<(), Refused> {
+    fn key(&mut self, key: Key) -> Result<(), InputError> {
         self.private_key = true;
         match self.key.replace(key) {
             None => Ok(()),
-            Some(_) => Err(Refused::Pkcs12TooMany("private keys", 1)),
+            Some(_) => Err(InputError::Pkcs12TooMany("private keys", 1)),
         }
     }
 
-    fn certificate(&mut self, mut bag: Fields<'_>) -> Result<(), Refused> {
+    fn certificate(&mut self, mut bag: Fields<'_>) -> Result<(), InputError> {
         if bag.take(OID)? != X509 {
-            return Err(Refused::Pkcs12Unsupported("it contains a non-X.509 certificate"));
+            return Err(InputError::Pkcs12Unsupported("it contains a non-X.509 certificate"));
         }
         let der = bag.group(CONTEXT_0)?.take(OCTETS)?;
         if self.certificates.len() == limits::UPLOAD_CERTIFICATES_MAX {
-            return Err(Refused::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
+            return Err(InputError::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
         }
         self.certificates.push(der.to_vec());
         Ok(())
@@ -353,7 +357,7 @@ struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
     /// Opens the first value of `bytes`. Returns its fields and the bytes that follow.
-    fn open(bytes: &'a [u8], tag: u8) -> Result<(Self, &'a [u8]), Refused> {
+    fn open(bytes: &'a [u8], tag: u8) -> Result<(Self, &'a [u8]), InputError> {
         let mut fields = Self(bytes);
         let opened = fields.group(tag)?;
         Ok((opened, fields.0))
@@ -364,40 +368,40 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the tag and the content of the next field.
-    fn next(&mut self) -> Result<(u8, &'a [u8]), Refused> {
+    fn next(&mut self) -> Result<(u8, &'a [u8]), InputError> {
         let (tag, content, rest) = der::split_value(self.0).map_err(|refused| {
-            let ber = matches!(refused, Refused::NotCanonical(_));
-            if ber { Refused::Pkcs12Ber } else { Refused::Pkcs12("it is truncated") }
+            let ber = matches!(refused, InputError::NotCanonical(_));
+            if ber { InputError::Pkcs12Ber } else { InputError::Pkcs12("it is truncated") }
         })?;
         self.0 = rest;
         Ok((tag, content))
     }
 
     /// Returns the content of the next field, which must have this tag.
-    fn take(&mut self, tag: u8) -> Result<&'a [u8], Refused> {
+    fn take(&mut self, tag: u8) -> Result<&'a [u8], InputError> {
         match self.next()? {
             (found, content) if found == tag => Ok(content),
             // A constructed string, which DER forbids.
-            (found, _) if found == tag | 0x20 => Err(Refused::Pkcs12Ber),
-            _ => Err(Refused::Pkcs12("a field has an unexpected type")),
+            (found, _) if found == tag | 0x20 => Err(InputError::Pkcs12Ber),
+            _ => Err(InputError::Pkcs12("a field has an unexpected type")),
         }
     }
 
     /// Returns the fields inside the next field, which must have this tag.
-    fn group(&mut self, tag: u8) -> Result<Self, Refused> {
+    fn group(&mut self, tag: u8) -> Result<Self, InputError> {
         self.take(tag).map(Self)
     }
 
     /// Returns the next field with its tag and length.
-    fn whole(&mut self, tag: u8) -> Result<&'a [u8], Refused> {
+    fn whole(&mut self, tag: u8) -> Result<&'a [u8], InputError> {
         let before = self.0;
         self.take(tag)?;
         let bytes = before.len() - self.0.len();
-        before.get(..bytes).ok_or(Refused::Pkcs12("it is truncated"))
+        before.get(..bytes).ok_or(InputError::Pkcs12("it is truncated"))
     }
 
     /// Reads the next field as an unsigned number; returns `u64::MAX` if it does not fit.
-    fn number(&mut self) -> Result<u64, Refused> {
+    fn number(&mut self) -> Result<u64, InputError> {
         let digits = self.take(INTEGER)?;
         let digits = digits.strip_prefix(&[0]).unwrap_or(digits);
         if digits.len() > 8 {
@@ -407,13 +411,13 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads the next field as a number of rounds, which must be at least 1.
-    fn rounds(&mut self) -> Result<u32, Refused> {
+    fn rounds(&mut self) -> Result<u32, InputError> {
         let rounds = self.number()?;
         let rounds_max = limits::PKCS12_ROUNDS_MAX;
         match u32::try_from(rounds) {
-            Ok(0) => Err(Refused::Pkcs12("an iteration count is 0")),
+            Ok(0) => Err(InputError::Pkcs12("an iteration count is 0")),
             Ok(rounds) => Ok(rounds),
-            Err(_) => Err(Refused::Pkcs12Rounds { rounds, rounds_max }),
+            Err(_) => Err(InputError::Pkcs12Rounds { rounds, rounds_max }),
         }
     }
 }

@@ -10,7 +10,7 @@ use x509_parser::{
 
 use crate::{
     certificates::{
-        Parsed, Refused,
+        InputError, ParsedCertificate,
         parse::{Key, x509},
     },
     names::Timestamp,
@@ -37,11 +37,15 @@ pub enum Usage {
 /// # Errors
 /// The first failed check, in this order: version, key, dates, CA, key usage, extended key usage, critical extensions,
 /// self-signature, and whether the TLS library can parse the certificate.
-pub fn check_registrable(parsed: &Parsed, usage: Usage, at: Timestamp) -> Result<(), Refused> {
+pub fn check_registrable(
+    parsed: &ParsedCertificate,
+    usage: Usage,
+    at: Timestamp,
+) -> Result<(), InputError> {
     let x509 = x509(&parsed.der)?;
     let version = x509.version().0;
     if version != 2 {
-        return Err(Refused::Version(version.saturating_add(1)));
+        return Err(InputError::Version(version.saturating_add(1)));
     }
     check_key(&Key::of(x509.public_key()))?;
     dates(parsed, at)?;
@@ -49,79 +53,81 @@ pub fn check_registrable(parsed: &Parsed, usage: Usage, at: Timestamp) -> Result
     usages(&x509, usage)?;
     self_signature(&x509)?;
     let der = CertificateDer::from(parsed.der.as_slice());
-    webpki::EndEntityCert::try_from(&der).map_err(|why| Refused::Tls(why.to_string()))?;
+    webpki::EndEntityCert::try_from(&der).map_err(|why| InputError::Tls(why.to_string()))?;
     Ok(())
 }
 
 /// Checks that a key is strong enough and that TLS connections can use it.
-pub(super) fn check_key(key: &Key) -> Result<(), Refused> {
+pub(super) fn check_key(key: &Key) -> Result<(), InputError> {
     match key {
         Key::P256 | Key::P384 | Key::Ed25519 => Ok(()),
-        Key::Rsa { bits, .. } if *bits < 2_048 => Err(Refused::WeakKey(format!("{bits}-bit RSA"))),
+        Key::Rsa { bits, .. } if *bits < 2_048 => {
+            Err(InputError::WeakKey(format!("{bits}-bit RSA")))
+        }
         Key::Rsa { bits, .. } if *bits > RSA_BITS_MAX => {
-            Err(Refused::UnsupportedKey(format!("RSA {bits}")))
+            Err(InputError::UnsupportedKey(format!("RSA {bits}")))
         }
         Key::Rsa { exponent: Some(e), .. } if *e < 65_537 || e % 2 == 0 => {
-            Err(Refused::WeakKey(format!("RSA with exponent {e}")))
+            Err(InputError::WeakKey(format!("RSA with exponent {e}")))
         }
         Key::Rsa { exponent: Some(e), .. } if *e < 1 << 33 => Ok(()),
-        Key::Rsa { .. } => Err(Refused::MalformedKey("the RSA exponent is out of range")),
-        Key::Malformed { why, .. } => Err(Refused::MalformedKey(why)),
-        Key::Other(name) => Err(Refused::UnsupportedKey(name.clone())),
+        Key::Rsa { .. } => Err(InputError::MalformedKey("the RSA exponent is out of range")),
+        Key::Malformed { why, .. } => Err(InputError::MalformedKey(why)),
+        Key::Other(name) => Err(InputError::UnsupportedKey(name.clone())),
     }
 }
 
-fn dates(parsed: &Parsed, at: Timestamp) -> Result<(), Refused> {
+fn dates(parsed: &ParsedCertificate, at: Timestamp) -> Result<(), InputError> {
     if parsed.not_after < parsed.not_before {
-        Err(Refused::Dates)
+        Err(InputError::Dates)
     } else if parsed.not_after < at {
-        Err(Refused::Expired(parsed.not_after))
+        Err(InputError::Expired(parsed.not_after))
     } else {
         Ok(())
     }
 }
 
 /// Refuses duplicate and malformed extensions, and critical ones that the handshake would not understand.
-fn extensions(x509: &X509Certificate<'_>) -> Result<(), Refused> {
+fn extensions(x509: &X509Certificate<'_>) -> Result<(), InputError> {
     let all = x509.extensions();
     for (place, extension) in all.iter().enumerate() {
         let oid = extension.oid.to_id_string();
         if all.iter().take(place).any(|earlier| earlier.oid == extension.oid) {
-            return Err(Refused::Extension(oid));
+            return Err(InputError::Extension(oid));
         }
         if extension.parsed_extension().error().is_some() {
-            return Err(Refused::Extension(oid));
+            return Err(InputError::Extension(oid));
         }
         // The extensions that the TLS library understands: key usage, alternative names, basic constraints, name
         // constraints, CRL points, extended key usage.
         let understood = ["15", "17", "19", "30", "31", "37"];
         let known = oid.strip_prefix("2.5.29.").is_some_and(|last| understood.contains(&last));
         if extension.critical && !known {
-            return Err(Refused::CriticalExtension(oid));
+            return Err(InputError::CriticalExtension(oid));
         }
     }
     Ok(())
 }
 
-fn usages(x509: &X509Certificate<'_>, usage: Usage) -> Result<(), Refused> {
-    let unreadable = |_: X509Error| Refused::Extension("2.5.29.15, 19 or 37".to_owned());
+fn usages(x509: &X509Certificate<'_>, usage: Usage) -> Result<(), InputError> {
+    let unreadable = |_: X509Error| InputError::Extension("2.5.29.15, 19 or 37".to_owned());
     if x509.basic_constraints().map_err(unreadable)?.is_some_and(|found| found.value.ca) {
-        return Err(Refused::Authority);
+        return Err(InputError::Authority);
     }
     let key_usage = x509.key_usage().map_err(unreadable)?;
     if key_usage.is_some_and(|found| !found.value.digital_signature()) {
-        return Err(Refused::KeyUsage);
+        return Err(InputError::KeyUsage);
     }
     let extended = x509.extended_key_usage().map_err(unreadable)?;
     extended.map_or(Ok(()), |found| purpose(found.value, usage))
 }
 
-fn purpose(extended: &ExtendedKeyUsage<'_>, usage: Usage) -> Result<(), Refused> {
+fn purpose(extended: &ExtendedKeyUsage<'_>, usage: Usage) -> Result<(), InputError> {
     let (named, word) = match usage {
         Usage::Client => (extended.client_auth, "clientAuth"),
         Usage::Node => (extended.server_auth, "serverAuth"),
     };
-    if named || extended.any { Ok(()) } else { Err(Refused::ExtendedKeyUsage(word)) }
+    if named || extended.any { Ok(()) } else { Err(InputError::ExtendedKeyUsage(word)) }
 }
 
 /// Checks the signature of a certificate that names itself as its issuer. If its own key did not sign it, the file is
@@ -129,16 +135,16 @@ fn purpose(extended: &ExtendedKeyUsage<'_>, usage: Usage) -> Result<(), Refused>
 ///
 /// Subject and issuer can have the same name by coincidence. Then the key identifiers differ, and nothing is checked:
 /// signatures from other issuers do not matter, because trust comes only from registration.
-fn self_signature(x509: &X509Certificate<'_>) -> Result<(), Refused> {
+fn self_signature(x509: &X509Certificate<'_>) -> Result<(), InputError> {
     if x509.subject().as_raw() != x509.issuer().as_raw() || signed_by_another(x509) {
         return Ok(());
     }
     match x509.verify_signature(None) {
         Ok(()) => Ok(()),
         Err(X509Error::SignatureUnsupportedAlgorithm) => {
-            Err(Refused::Tls("it is self-signed with an unsupported algorithm".to_owned()))
+            Err(InputError::Tls("it is self-signed with an unsupported algorithm".to_owned()))
         }
-        Err(_) => Err(Refused::SelfSignature),
+        Err(_) => Err(InputError::SelfSignature),
     }
 }
 

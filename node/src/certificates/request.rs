@@ -10,7 +10,7 @@ use x509_parser::{
 
 use crate::{
     certificates::{
-        Refused, bounded, der, parse::Key, pem, registrable::check_key, upload::is_private_key,
+        InputError, bounded, der, parse::Key, pem, registrable::check_key, upload::is_private_key,
     },
     limits,
 };
@@ -30,7 +30,7 @@ impl SigningRequest {
     ///
     /// # Errors
     /// No request, a malformed request, an unusable key, or an invalid signature.
-    pub fn parse(bytes: &[u8]) -> Result<Self, Refused> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, InputError> {
         bounded(bytes, limits::CERTIFICATE_REQUEST_BYTES_MAX)?;
         if bytes.first() == Some(&0x30) {
             return Self::from_der(bytes);
@@ -38,19 +38,20 @@ impl SigningRequest {
         Self::from_der(&from_pem(bytes)?)
     }
 
-    fn from_der(bytes: &[u8]) -> Result<Self, Refused> {
+    fn from_der(bytes: &[u8]) -> Result<Self, InputError> {
         if is_private_key(bytes) && !is_request(bytes) {
-            return Err(Refused::PrivateKey);
+            return Err(InputError::PrivateKey);
         }
-        der::check(bytes).map_err(|_| Refused::Request("it is not a single complete DER value"))?;
+        der::check(bytes)
+            .map_err(|_| InputError::Request("it is not a single complete DER value"))?;
         let (_, request) = X509CertificationRequest::from_der(bytes)
-            .map_err(|_| Refused::Request("its ASN.1 structure is not PKCS#10"))?;
+            .map_err(|_| InputError::Request("its ASN.1 structure is not PKCS#10"))?;
         let public_key = &request.certification_request_info.subject_pki;
         let key = Key::of(public_key);
         check_key(&key)?;
         request.verify_signature().map_err(|error| {
             let unsupported = matches!(error, X509Error::SignatureUnsupportedAlgorithm);
-            if unsupported { Refused::RequestAlgorithm } else { Refused::RequestSignature }
+            if unsupported { InputError::RequestAlgorithm } else { InputError::RequestSignature }
         })?;
         Ok(Self { public_key: public_key.raw.to_vec(), key_algorithm: key.to_string() })
     }
@@ -68,16 +69,16 @@ impl SigningRequest {
     }
 }
 
-fn from_pem(bytes: &[u8]) -> Result<Vec<u8>, Refused> {
+fn from_pem(bytes: &[u8]) -> Result<Vec<u8>, InputError> {
     let mut private_key = false;
     for section in pem::sections(bytes) {
         private_key |= section.label.ends_with(b"PRIVATE KEY");
         // Windows uses the second label.
         if [&b"CERTIFICATE REQUEST"[..], b"NEW CERTIFICATE REQUEST"].contains(&section.label) {
-            return section.decode().ok_or(Refused::Request("its PEM encoding is invalid"));
+            return section.decode().ok_or(InputError::Request("its PEM encoding is invalid"));
         }
     }
-    Err(if private_key { Refused::PrivateKey } else { Refused::NoRequest })
+    Err(if private_key { InputError::PrivateKey } else { InputError::NoRequest })
 }
 
 /// Returns whether the value begins like a request: `SEQUENCE { SEQUENCE …`. A private key begins with

@@ -95,7 +95,7 @@ fn only_the_key_of_a_request_is_used() {
         });
         // The certificate can be registered for a client, but not for a node, because it lacks serverAuth.
         assert_eq!(judge(&der, Usage::Client), Ok(()));
-        assert_eq!(judge(&der, Usage::Node), Err(Refused::ExtendedKeyUsage("serverAuth")));
+        assert_eq!(judge(&der, Usage::Node), Err(InputError::ExtendedKeyUsage("serverAuth")));
     }
 }
 
@@ -117,7 +117,7 @@ fn invalid_requests_are_refused() {
     let mut unsigned = good.clone();
     let last = unsigned.len() - 1;
     unsigned[last] ^= 1;
-    let weak = |why: &str| Refused::WeakKey(why.to_owned());
+    let weak = |why: &str| InputError::WeakKey(why.to_owned());
     let bytes_max = limits::CERTIFICATE_REQUEST_BYTES_MAX;
     let p521 = {
         let folder = tempfile::tempdir().unwrap();
@@ -138,43 +138,43 @@ fn invalid_requests_are_refused() {
         "65537",
         &["-sigopt", "rsa_padding_mode:pss", "-sigopt", "rsa_pss_saltlen:32", "-sha256"],
     );
-    let table: Vec<(&str, Vec<u8>, Refused)> = vec![
-        ("nothing", Vec::new(), Refused::Empty),
-        ("a byte", b"0".to_vec(), Refused::Request("it is not a single complete DER value")),
-        ("a word", b"request".to_vec(), Refused::NoRequest),
+    let table: Vec<(&str, Vec<u8>, InputError)> = vec![
+        ("nothing", Vec::new(), InputError::Empty),
+        ("a byte", b"0".to_vec(), InputError::Request("it is not a single complete DER value")),
+        ("a word", b"request".to_vec(), InputError::NoRequest),
         (
             "too large",
             vec![0x30; bytes_max + 1],
-            Refused::TooLarge { bytes: bytes_max + 1, bytes_max },
+            InputError::TooLarge { bytes: bytes_max + 1, bytes_max },
         ),
-        ("a certificate", certificate_pem(&authority().der).into_bytes(), Refused::NoRequest),
+        ("a certificate", certificate_pem(&authority().der).into_bytes(), InputError::NoRequest),
         (
             "a certificate in DER",
             authority().der,
-            Refused::Request("its ASN.1 structure is not PKCS#10"),
+            InputError::Request("its ASN.1 structure is not PKCS#10"),
         ),
-        ("a private key", key.serialize_pem().into_bytes(), Refused::PrivateKey),
-        ("a private key in DER", key.serialize_der(), Refused::PrivateKey),
+        ("a private key", key.serialize_pem().into_bytes(), InputError::PrivateKey),
+        ("a private key in DER", key.serialize_der(), InputError::PrivateKey),
         (
             "trailing bytes",
             [good.as_slice(), &[0]].concat(),
-            Refused::Request("it is not a single complete DER value"),
+            InputError::Request("it is not a single complete DER value"),
         ),
         (
             "damaged PEM",
             pem.replacen("MI", "M!", 1).into_bytes(),
-            Refused::Request("its PEM encoding is invalid"),
+            InputError::Request("its PEM encoding is invalid"),
         ),
         (
             "PEM without end",
             pem.as_bytes()[..pem.len() - 10].to_vec(),
-            Refused::Request("its PEM encoding is invalid"),
+            InputError::Request("its PEM encoding is invalid"),
         ),
-        ("a different key", stolen, Refused::RequestSignature),
-        ("a damaged signature", unsigned, Refused::RequestSignature),
+        ("a different key", stolen, InputError::RequestSignature),
+        ("a damaged signature", unsigned, InputError::RequestSignature),
         ("RSA 1024", rsa_csr("1024", "65537", &[]), weak("1024-bit RSA")),
         ("RSA with exponent 3", rsa_csr("2048", "3", &[]), weak("RSA with exponent 3")),
-        ("P-521", p521, Refused::UnsupportedKey("ECDSA P-521".to_owned())),
+        ("P-521", p521, InputError::UnsupportedKey("ECDSA P-521".to_owned())),
     ];
     for (words, bytes, expected) in table {
         assert_eq!(SigningRequest::parse(&bytes), Err(expected), "{words}");

@@ -7,7 +7,7 @@ use rustls_pki_types::{
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::{
-    certificates::{Refused, bounded, parse::x509, pkcs12},
+    certificates::{InputError, bounded, parse::x509, pkcs12},
     limits,
 };
 
@@ -26,7 +26,7 @@ pub struct ServerIdentity {
 /// # Errors
 /// There is no certificate, no private key, too many certificates, or more than one private key; or the file cannot be
 /// opened.
-pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity, Refused> {
+pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity, InputError> {
     bounded(content, limits::UPLOAD_BYTES_MAX)?;
     let identity = match content.first() {
         Some(0x30) => from_pkcs12(content, password)?,
@@ -34,18 +34,18 @@ pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity,
     };
     let count_max = limits::CERTIFICATE_CHAIN_MAX;
     match identity.chain.len() {
-        0 => Err(Refused::NoCertificate),
-        count if count > count_max => Err(Refused::ChainTooLong { count, count_max }),
+        0 => Err(InputError::NoCertificate),
+        count if count > count_max => Err(InputError::ChainTooLong { count, count_max }),
         _ => Ok(identity),
     }
 }
 
-fn from_pem(content: &[u8]) -> Result<ServerIdentity, Refused> {
+fn from_pem(content: &[u8]) -> Result<ServerIdentity, InputError> {
     let mut chain = Vec::new();
     let mut keys: Vec<Zeroizing<Vec<u8>>> = Vec::new();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(content) {
         let (kind, mut body) =
-            section.map_err(|_| Refused::Malformed("its PEM encoding is invalid"))?;
+            section.map_err(|_| InputError::Malformed("its PEM encoding is invalid"))?;
         let is_key =
             [SectionKind::PrivateKey, SectionKind::RsaPrivateKey, SectionKind::EcPrivateKey]
                 .contains(&kind);
@@ -59,33 +59,33 @@ fn from_pem(content: &[u8]) -> Result<ServerIdentity, Refused> {
     }
     match (keys.pop(), keys.is_empty()) {
         (Some(key), true) => Ok(ServerIdentity { chain, key }),
-        (Some(_), false) => Err(Refused::SeveralPrivateKeys),
-        (None, _) if chain.is_empty() => Err(Refused::NoCertificate),
-        (None, _) => Err(Refused::NoPrivateKey),
+        (Some(_), false) => Err(InputError::SeveralPrivateKeys),
+        (None, _) if chain.is_empty() => Err(InputError::NoCertificate),
+        (None, _) => Err(InputError::NoPrivateKey),
     }
 }
 
-fn from_pkcs12(content: &[u8], password: &str) -> Result<ServerIdentity, Refused> {
+fn from_pkcs12(content: &[u8], password: &str) -> Result<ServerIdentity, InputError> {
     let (contents, key) = pkcs12::read_with_key(content, Some(password))?;
     let der = PrivateKeyDer::try_from(key.as_slice())
-        .map_err(|_| Refused::Pkcs12("its private key is not PKCS#8"))?;
+        .map_err(|_| InputError::Pkcs12("its private key is not PKCS#8"))?;
     let public = rustls::crypto::aws_lc_rs::sign::any_supported_type(&der)
         .ok()
         .and_then(|key| key.public_key().map(|public| public.to_vec()))
-        .ok_or(Refused::Pkcs12("its private key type is not supported for TLS"))?;
+        .ok_or(InputError::Pkcs12("its private key type is not supported for TLS"))?;
     Ok(ServerIdentity { chain: chain_of(&public, contents.certificates)?, key })
 }
 
 /// Returns the certificate for a public key, followed by its issuers among the other certificates. Issuers are matched
 /// by name, as usual for chains.
-fn chain_of(public: &[u8], mut certificates: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Refused> {
+fn chain_of(public: &[u8], mut certificates: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, InputError> {
     let mut own = None;
     for (place, der) in certificates.iter().enumerate() {
         if x509(der)?.public_key().raw == public {
             own = own.or(Some(place));
         }
     }
-    let mut chain = vec![certificates.swap_remove(own.ok_or(Refused::KeyMismatch)?)];
+    let mut chain = vec![certificates.swap_remove(own.ok_or(InputError::KeyMismatch)?)];
     while let Some(last) = chain.last() {
         let last = x509(last)?;
         if last.subject().as_raw() == last.issuer().as_raw() {

@@ -130,7 +130,7 @@ fn changed(der: &[u8], path: &[usize], change: impl FnOnce(&mut Node)) -> Vec<u8
     node.write()
 }
 
-pub(super) fn judge(der: &[u8], usage: Usage) -> Result<(), Refused> {
+pub(super) fn judge(der: &[u8], usage: Usage) -> Result<(), InputError> {
     check_registrable(&parse(der)?, usage, NOW)
 }
 
@@ -147,8 +147,8 @@ fn critical(oid: &[u64]) -> CustomExtension {
 
 #[test]
 fn supported_keys_are_accepted_and_others_refused_by_name() {
-    let unsupported = |name: &str| Err(Refused::UnsupportedKey(name.to_owned()));
-    let weak = |why: &str| Err(Refused::WeakKey(why.to_owned()));
+    let unsupported = |name: &str| Err(InputError::UnsupportedKey(name.to_owned()));
+    let weak = |why: &str| Err(InputError::WeakKey(why.to_owned()));
     let table = [
         (own(|_| ()), "ECDSA P-256", Ok(())),
         (with_key(&PKCS_ECDSA_P384_SHA384, |_| ()), "ECDSA P-384", Ok(())),
@@ -171,7 +171,7 @@ fn supported_keys_are_accepted_and_others_refused_by_name() {
         assert_eq!(parse(&der).unwrap().key_algorithm, algorithm);
         assert_eq!(judge(&der, Usage::Client), expected, "{algorithm}");
     }
-    let expired = Refused::Expired(Timestamp(1_798_761_600_000)).to_string();
+    let expired = InputError::Expired(Timestamp(1_798_761_600_000)).to_string();
     assert_eq!(expired, "the certificate expired at 2027-01-01T00:00:00Z; create a new one");
     let message = judge(&fixture("p521"), Usage::Client).unwrap_err().to_string();
     assert!(message.starts_with("ECDSA P-521 keys are not supported; use"), "{message}");
@@ -180,8 +180,8 @@ fn supported_keys_are_accepted_and_others_refused_by_name() {
 #[test]
 fn dates_usages_and_extensions_are_validated() {
     use Usage::{Client, Node};
-    let eku = |word| Err(Refused::ExtendedKeyUsage(word));
-    let table: Vec<(&str, Edit, Usage, Result<(), Refused>)> = vec![
+    let eku = |word| Err(InputError::ExtendedKeyUsage(word));
+    let table: Vec<(&str, Edit, Usage, Result<(), InputError>)> = vec![
         ("an ordinary client", |_| (), Client, Ok(())),
         ("valid from next year", |p| p.not_before = date_time_ymd(2028, 1, 1), Client, Ok(())),
         ("year 9999", |p| p.not_after = date_time_ymd(9999, 12, 31), Client, Ok(())),
@@ -190,26 +190,26 @@ fn dates_usages_and_extensions_are_validated() {
             "expired",
             |p| p.not_after = date_time_ymd(2027, 1, 1),
             Client,
-            Err(Refused::Expired(Timestamp(1_798_761_600_000))),
+            Err(InputError::Expired(Timestamp(1_798_761_600_000))),
         ),
         (
             "ends before it begins",
             |p| p.not_before = date_time_ymd(2040, 1, 1),
             Client,
-            Err(Refused::Dates),
+            Err(InputError::Dates),
         ),
         (
             "a CA's",
             |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
             Client,
-            Err(Refused::Authority),
+            Err(InputError::Authority),
         ),
         ("explicit CA:FALSE", |p| p.is_ca = IsCa::ExplicitNoCa, Client, Ok(())),
         (
             "key usage certSign only",
             |p| p.key_usages = vec![KeyUsagePurpose::KeyCertSign],
             Client,
-            Err(Refused::KeyUsage),
+            Err(InputError::KeyUsage),
         ),
         ("no key usage", |p| p.key_usages.clear(), Client, Ok(())),
         ("no extended key usage, client", |p| p.extended_key_usages.clear(), Client, Ok(())),
@@ -235,7 +235,7 @@ fn dates_usages_and_extensions_are_validated() {
             "unknown critical extension",
             |p| p.custom_extensions.push(critical(&[1, 3, 6, 1, 4, 1, 99_999, 1])),
             Client,
-            Err(Refused::CriticalExtension("1.3.6.1.4.1.99999.1".to_owned())),
+            Err(InputError::CriticalExtension("1.3.6.1.4.1.99999.1".to_owned())),
         ),
         (
             "critical certificate policies, which TLS does not understand",
@@ -246,7 +246,7 @@ fn dates_usages_and_extensions_are_validated() {
                 p.custom_extensions.push(extension);
             },
             Client,
-            Err(Refused::CriticalExtension("2.5.29.32".to_owned())),
+            Err(InputError::CriticalExtension("2.5.29.32".to_owned())),
         ),
         (
             "unknown extension that is not critical",
@@ -266,7 +266,7 @@ fn dates_usages_and_extensions_are_validated() {
                 p.custom_extensions.push(extension);
             },
             Client,
-            Err(Refused::Extension("2.5.29.19".to_owned())),
+            Err(InputError::Extension("2.5.29.19".to_owned())),
         ),
         (
             "the same extension twice",
@@ -278,7 +278,7 @@ fn dates_usages_and_extensions_are_validated() {
                 p.custom_extensions.push(again);
             },
             Client,
-            Err(Refused::Extension("2.5.29.15".to_owned())),
+            Err(InputError::Extension("2.5.29.15".to_owned())),
         ),
         ("serial 0", |p| p.serial_number = Some(SerialNumber::from_slice(&[0])), Client, Ok(())),
         (
@@ -293,7 +293,7 @@ fn dates_usages_and_extensions_are_validated() {
         assert_eq!(judge(&own(edit), usage), expected, "{words}, self-signed");
         assert_eq!(judge(&by_another(edit), usage), expected, "{words}, signed by another");
     }
-    assert_eq!(judge(&fixture("v1"), Client), Err(Refused::Version(1)));
+    assert_eq!(judge(&fixture("v1"), Client), Err(InputError::Version(1)));
 }
 
 #[test]
@@ -317,9 +317,9 @@ fn an_invalid_self_signature_is_refused() {
             bits.bytes()[last] ^= 1;
         })
     };
-    assert_eq!(judge(&damage(&own(|_| ())), Usage::Client), Err(Refused::SelfSignature));
+    assert_eq!(judge(&damage(&own(|_| ())), Usage::Client), Err(InputError::SelfSignature));
     let rsa = damage(&fixture("rsa2048"));
-    assert_eq!(judge(&rsa, Usage::Client), Err(Refused::SelfSignature));
+    assert_eq!(judge(&rsa, Usage::Client), Err(InputError::SelfSignature));
     // Signatures from other issuers are not checked: trust comes only from registration.
     assert_eq!(judge(&damage(&by_another(|_| ())), Usage::Client), Ok(()));
 }
@@ -362,15 +362,15 @@ fn only_canonical_der_is_accepted() {
     assert_eq!(der[..2], [0x30, 0x82]);
     let with = |head: &[u8], tail: &[u8]| [head, &der[4..], tail].concat();
     let outer = u16::from_be_bytes([der[2], der[3]]).to_be_bytes();
-    let canonical = |result: Result<Parsed, Refused>| match result {
-        Err(Refused::NotCanonical(why)) => why,
+    let canonical = |result: Result<ParsedCertificate, InputError>| match result {
+        Err(InputError::NotCanonical(why)) => why,
         other => panic!("{other:?}"),
     };
     let long = canonical(parse(&with(&[0x30, 0x83, 0, outer[0], outer[1]], &[])));
     assert_eq!(long, "a non-minimal length encoding");
     assert_eq!(canonical(parse(&with(&[0x30, 0x80], &[0, 0]))), "an indefinite length");
-    assert_eq!(parse(&[der.as_slice(), &[0]].concat()), Err(Refused::TrailingBytes(1)));
-    assert_eq!(parse(&[der.as_slice(), &der].concat()), Err(Refused::TrailingBytes(der.len())));
+    assert_eq!(parse(&[der.as_slice(), &[0]].concat()), Err(InputError::TrailingBytes(1)));
+    assert_eq!(parse(&[der.as_slice(), &der].concat()), Err(InputError::TrailingBytes(der.len())));
     let padded = changed(&der, SERIAL, |serial| serial.bytes().insert(0, 0));
     let padded = changed(&padded, SERIAL, |serial| serial.bytes().insert(0, 0));
     assert_eq!(canonical(parse(&padded)), "a non-minimal integer encoding");
@@ -385,17 +385,17 @@ fn only_canonical_der_is_accepted() {
 
 #[test]
 fn sizes_and_depths_are_bounded() {
-    assert_eq!(parse(&[]), Err(Refused::Empty));
+    assert_eq!(parse(&[]), Err(InputError::Empty));
     let bytes = limits::CERTIFICATE_BYTES_MAX + 1;
     let bytes_max = limits::CERTIFICATE_BYTES_MAX;
-    assert_eq!(parse(&vec![0x30; bytes]), Err(Refused::TooLarge { bytes, bytes_max }));
+    assert_eq!(parse(&vec![0x30; bytes]), Err(InputError::TooLarge { bytes, bytes_max }));
     let mut deep = vec![0x05, 0x00];
     for _ in 0..60 {
         deep = [vec![0x30, u8::try_from(deep.len()).unwrap()], deep].concat();
     }
-    assert_eq!(parse(&deep), Err(Refused::Malformed("it is nested too deeply")));
+    assert_eq!(parse(&deep), Err(InputError::Malformed("it is nested too deeply")));
     let huge = [0x30, 0x84, 0xff, 0xff, 0xff, 0xff, 0x00];
-    assert_eq!(parse(&huge), Err(Refused::Malformed("it is truncated")));
+    assert_eq!(parse(&huge), Err(InputError::Malformed("it is truncated")));
     assert!(parse(&[0x30, 0x89, 1, 1, 1, 1, 1, 1, 1, 1, 1]).is_err());
 }
 
@@ -485,7 +485,7 @@ pub(super) fn request(name: &str) -> IssueRequest {
     }
 }
 
-pub(super) fn authority() -> Issued {
+pub(super) fn authority() -> IssuedCertificate {
     issue_ca(&request("Test CA")).unwrap()
 }
 
@@ -495,7 +495,7 @@ fn issued_certificates_are_registrable_and_match_the_request() {
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
     let parsed = parse(&client.der).unwrap();
     assert_eq!(judge(&client.der, Usage::Client), Ok(()));
-    assert_eq!(judge(&client.der, Usage::Node), Err(Refused::ExtendedKeyUsage("serverAuth")));
+    assert_eq!(judge(&client.der, Usage::Node), Err(InputError::ExtendedKeyUsage("serverAuth")));
     assert_eq!((parsed.subject.as_str(), parsed.issuer.as_str()), ("CN=alice", "CN=Test CA"));
     assert_eq!(parsed.not_before, Timestamp(NOW.0 - 7 * DAY));
     assert_eq!(parsed.not_after, Timestamp(NOW.0 + 1_826 * DAY));
@@ -505,7 +505,7 @@ fn issued_certificates_are_registrable_and_match_the_request() {
     assert_eq!(x509.public_key().subject_public_key.data.as_ref(), key.public_key_raw());
     let issuer = parse::x509(&ca.der).unwrap();
     x509.verify_signature(Some(issuer.public_key())).unwrap();
-    assert_eq!(judge(&ca.der, Usage::Client), Err(Refused::Authority));
+    assert_eq!(judge(&ca.der, Usage::Client), Err(InputError::Authority));
     assert!(!format!("{client:?}").contains("PRIVATE"));
 }
 

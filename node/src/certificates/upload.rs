@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    certificates::{Refused, bounded, parse, parse::x509, pem, pkcs12},
+    certificates::{InputError, bounded, parse, parse::x509, pem, pkcs12},
     limits,
 };
 
@@ -24,12 +24,12 @@ impl Upload {
     /// Returns the certificate if there is exactly one.
     ///
     /// # Errors
-    /// [`Refused::SeveralCertificates`].
-    pub fn single(mut self) -> Result<Vec<u8>, Refused> {
+    /// [`InputError::SeveralCertificates`].
+    pub fn single(mut self) -> Result<Vec<u8>, InputError> {
         match (self.certificates.pop(), self.certificates.len()) {
             (Some(der), 0) => Ok(der),
-            (Some(_), others) => Err(Refused::SeveralCertificates(others + 1)),
-            (None, _) => Err(Refused::NoCertificate),
+            (Some(_), others) => Err(InputError::SeveralCertificates(others + 1)),
+            (None, _) => Err(InputError::NoCertificate),
         }
     }
 }
@@ -43,7 +43,7 @@ impl Upload {
 /// # Errors
 /// No certificates, too many, a duplicate, only a private key, a missing or wrong password, an exceeded bound, and
 /// everything that [`parse`] refuses.
-pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, Refused> {
+pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, InputError> {
     bounded(bytes, limits::UPLOAD_BYTES_MAX)?;
     let (found, private_key_dropped) =
         if bytes.first() == Some(&0x30) { from_der(bytes, password)? } else { from_pem(bytes)? };
@@ -54,25 +54,25 @@ pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, Refus
 }
 
 /// All certificates, and whether there was a private key among them.
-type Found = (Vec<Vec<u8>>, bool);
+type UploadContents = (Vec<Vec<u8>>, bool);
 
-fn from_der(bytes: &[u8], password: Option<&str>) -> Result<Found, Refused> {
+fn from_der(bytes: &[u8], password: Option<&str>) -> Result<UploadContents, InputError> {
     if is_pkcs12(bytes) {
         let contents = pkcs12::read(bytes, password)?;
         return match contents.certificates.is_empty() {
-            true if contents.private_key => Err(Refused::PrivateKey),
-            true => Err(Refused::NoCertificate),
+            true if contents.private_key => Err(InputError::PrivateKey),
+            true => Err(InputError::NoCertificate),
             false => Ok((contents.certificates, contents.private_key)),
         };
     }
     match parse(bytes) {
         Ok(parsed) => Ok((vec![parsed.der], false)),
-        Err(Refused::Malformed(_)) if is_private_key(bytes) => Err(Refused::PrivateKey),
+        Err(InputError::Malformed(_)) if is_private_key(bytes) => Err(InputError::PrivateKey),
         Err(refused) => Err(refused),
     }
 }
 
-fn from_pem(bytes: &[u8]) -> Result<Found, Refused> {
+fn from_pem(bytes: &[u8]) -> Result<UploadContents, InputError> {
     let mut certificates = Vec::new();
     let mut private_key = false;
     for section in pem::sections(bytes) {
@@ -80,15 +80,16 @@ fn from_pem(bytes: &[u8]) -> Result<Found, Refused> {
             private_key = true;
         } else if section.label == b"CERTIFICATE" {
             if certificates.len() == limits::UPLOAD_CERTIFICATES_MAX {
-                return Err(Refused::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
+                return Err(InputError::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
             }
-            certificates
-                .push(section.decode().ok_or(Refused::Malformed("its PEM encoding is invalid"))?);
+            certificates.push(
+                section.decode().ok_or(InputError::Malformed("its PEM encoding is invalid"))?,
+            );
         }
     }
     match certificates.is_empty() {
-        true if private_key => Err(Refused::PrivateKey),
-        true => Err(Refused::NoCertificate),
+        true if private_key => Err(InputError::PrivateKey),
+        true => Err(InputError::NoCertificate),
         false => Ok((certificates, private_key)),
     }
 }
@@ -96,14 +97,14 @@ fn from_pem(bytes: &[u8]) -> Result<Found, Refused> {
 /// Returns the certificates that did not issue another one. Issuers are matched by name, as usual for chains.
 /// Signatures are not checked, because trust comes only from registration. A self-issued certificate does not count as
 /// an issuer, so other certificates with the same name are kept.
-fn holders(all: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Refused> {
+fn holders(all: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, InputError> {
     let mut known = BTreeSet::new();
     let mut issuers = BTreeSet::new();
     let mut subjects = Vec::with_capacity(all.len());
     for der in &all {
         let certificate = x509(der)?;
         if !known.insert(der.as_slice()) {
-            return Err(Refused::Duplicate);
+            return Err(InputError::Duplicate);
         }
         let (subject, issuer) = (certificate.subject().as_raw(), certificate.issuer().as_raw());
         if subject != issuer {
@@ -114,7 +115,7 @@ fn holders(all: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Refused> {
     let holders = subjects.iter().map(|subject| !issuers.contains(subject)).collect::<Vec<_>>();
     let holders: Vec<_> =
         all.into_iter().zip(holders).filter_map(|(der, holds)| holds.then_some(der)).collect();
-    if holders.is_empty() { Err(Refused::Circle) } else { Ok(holders) }
+    if holders.is_empty() { Err(InputError::Circle) } else { Ok(holders) }
 }
 
 /// Returns whether `bytes` begin like a PKCS#12 file (RFC 7292, section 4): `SEQUENCE { INTEGER 3, SEQUENCE …`. Reading

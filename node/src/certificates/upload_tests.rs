@@ -178,8 +178,8 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
     let (left, right) = (named("a", "b", false), named("b", "a", false));
     let seventeen: Vec<Vec<u8>> = (0..17).map(|n| named(&format!("c{n}"), "x", false)).collect();
     let bytes_max = limits::UPLOAD_BYTES_MAX;
-    let too_large = |bytes| Err(Refused::TooLarge { bytes, bytes_max });
-    let table: Vec<(&str, Vec<u8>, Result<Upload, Refused>)> = vec![
+    let too_large = |bytes| Err(InputError::TooLarge { bytes, bytes_max });
+    let table: Vec<(&str, Vec<u8>, Result<Upload, InputError>)> = vec![
         ("DER", der.clone(), found(&[&der], 0, false)),
         ("PEM", pem.clone().into_bytes(), found(&[&der], 0, false)),
         ("PEM with CRLF", pem.replace('\n', "\r\n").into_bytes(), found(&[&der], 0, false)),
@@ -204,18 +204,22 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
         ("16", pems(&seventeen[..16].iter().collect::<Vec<_>>()), {
             found(&seventeen[..16].iter().collect::<Vec<_>>(), 0, false)
         }),
-        ("17", pems(&seventeen.iter().collect::<Vec<_>>()), Err(Refused::TooManyCertificates(16))),
-        ("a duplicate", pems(&[&der, &other, &der]), Err(Refused::Duplicate)),
-        ("a circular chain", pems(&[&left, &right]), Err(Refused::Circle)),
-        ("key alone", plain_key.clone().into_bytes(), Err(Refused::PrivateKey)),
-        ("encrypted key alone", encrypted.as_bytes().to_vec(), Err(Refused::PrivateKey)),
-        ("key in DER", key.serialize_der(), Err(Refused::PrivateKey)),
-        ("nothing", Vec::new(), Err(Refused::Empty)),
-        ("a byte", b"x".to_vec(), Err(Refused::NoCertificate)),
-        ("a byte of DER", vec![0x30], Err(Refused::Malformed("it is truncated"))),
-        ("a word", b"certificate".to_vec(), Err(Refused::NoCertificate)),
+        (
+            "17",
+            pems(&seventeen.iter().collect::<Vec<_>>()),
+            Err(InputError::TooManyCertificates(16)),
+        ),
+        ("a duplicate", pems(&[&der, &other, &der]), Err(InputError::Duplicate)),
+        ("a circular chain", pems(&[&left, &right]), Err(InputError::Circle)),
+        ("key alone", plain_key.clone().into_bytes(), Err(InputError::PrivateKey)),
+        ("encrypted key alone", encrypted.as_bytes().to_vec(), Err(InputError::PrivateKey)),
+        ("key in DER", key.serialize_der(), Err(InputError::PrivateKey)),
+        ("nothing", Vec::new(), Err(InputError::Empty)),
+        ("a byte", b"x".to_vec(), Err(InputError::NoCertificate)),
+        ("a byte of DER", vec![0x30], Err(InputError::Malformed("it is truncated"))),
+        ("a word", b"certificate".to_vec(), Err(InputError::NoCertificate)),
         ("two in DER", [der.clone(), other.clone()].concat(), {
-            Err(Refused::TrailingBytes(other.len()))
+            Err(InputError::TrailingBytes(other.len()))
         }),
         ("too large", vec![b'x'; bytes_max + 1], too_large(bytes_max + 1)),
         ("100 MB", vec![0x30; 100_000_000], too_large(100_000_000)),
@@ -223,17 +227,17 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
         (
             "one of two is damaged",
             [pems(&[&der]), pem_of(&[1, 2, 3])].concat(),
-            Err(Refused::Malformed("it is truncated")),
+            Err(InputError::Malformed("it is truncated")),
         ),
         (
             "PEM cut off",
             pem.as_bytes()[..pem.len() - 20].to_vec(),
-            Err(Refused::Malformed("its PEM encoding is invalid")),
+            Err(InputError::Malformed("its PEM encoding is invalid")),
         ),
         (
             "damaged PEM",
             pem.replacen("MII", "M!I", 1).into_bytes(),
-            Err(Refused::Malformed("its PEM encoding is invalid")),
+            Err(InputError::Malformed("its PEM encoding is invalid")),
         ),
     ];
     for (words, bytes, expected) in table {
@@ -241,7 +245,11 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
         assert_eq!(from_upload(&bytes, None), expected, "{words}");
         assert!(before.elapsed() < Duration::from_secs(1), "{words} took {:?}", before.elapsed());
     }
-    assert_eq!(judge(&root, Usage::Client), Err(Refused::Authority), "it is validated and refused");
+    assert_eq!(
+        judge(&root, Usage::Client),
+        Err(InputError::Authority),
+        "it is validated and refused"
+    );
 }
 
 fn pem_of(der: &[u8]) -> Vec<u8> {
@@ -312,11 +320,12 @@ fn openssl_files_are_read_with_every_key_type_and_protection() {
                 assert!(*server.key == key_der, "{words}: another key");
                 assert_eq!(parse(&der).unwrap().key_algorithm, algorithm);
                 let refused = if password.is_empty() {
-                    from_upload(&bytes, Some("x")).unwrap_err() == Refused::WrongPassword
+                    from_upload(&bytes, Some("x")).unwrap_err() == InputError::WrongPassword
                 } else {
-                    from_upload(&bytes, Some("Secret")).unwrap_err() == Refused::WrongPassword
-                        && from_upload(&bytes, None).unwrap_err() == Refused::PasswordRequired
-                        && from_upload(&bytes, Some("")).unwrap_err() == Refused::PasswordRequired
+                    from_upload(&bytes, Some("Secret")).unwrap_err() == InputError::WrongPassword
+                        && from_upload(&bytes, None).unwrap_err() == InputError::PasswordRequired
+                        && from_upload(&bytes, Some("")).unwrap_err()
+                            == InputError::PasswordRequired
                 };
                 assert!(refused, "{words}");
             }
@@ -328,10 +337,10 @@ fn openssl_files_are_read_with_every_key_type_and_protection() {
 fn a_server_file_must_contain_exactly_one_key_within_limits() {
     let shrouded = |algorithm: &[u8]| bag(2, &tlv(0x30, &[algorithm, &tlv(0x04, &[&[0; 64]])]));
     let certificate = certificate_bag(&own(|_| ()));
-    let unknown = Refused::Pkcs12Unsupported("its encryption algorithm is not supported");
-    let too_many = |rounds, rounds_max| Refused::Pkcs12Rounds { rounds, rounds_max };
+    let unknown = InputError::Pkcs12Unsupported("its encryption algorithm is not supported");
+    let too_many = |rounds, rounds_max| InputError::Pkcs12Rounds { rounds, rounds_max };
     let key = KeyPair::generate().unwrap();
-    let table: Vec<(&str, Vec<Vec<u8>>, Refused)> = vec![
+    let table: Vec<(&str, Vec<Vec<u8>>, InputError)> = vec![
         ("scrypt", vec![shrouded(&pbes2(&scrypt()))], unknown),
         ("many rounds", vec![key_bag(1_000_001)], too_many(1_000_001, 1_000_000)),
         ("many by PBKDF2", vec![shrouded(&pbes2(&pbkdf2(1_000_001)))], {
@@ -339,13 +348,13 @@ fn a_server_file_must_contain_exactly_one_key_within_limits() {
         }),
         // 3DES takes three derivations of 700,000 rounds; the MAC adds 2 rounds.
         ("many in all", vec![key_bag(700_000)], too_many(2_100_002, 2_000_000)),
-        ("two", vec![key_bag(2), key_bag(2)], Refused::Pkcs12TooMany("private keys", 1)),
+        ("two", vec![key_bag(2), key_bag(2)], InputError::Pkcs12TooMany("private keys", 1)),
         ("two, one in the clear", vec![bag(1, &key.serialize_der()), key_bag(2)], {
-            Refused::Pkcs12TooMany("private keys", 1)
+            InputError::Pkcs12TooMany("private keys", 1)
         }),
-        ("another's", vec![bag(1, &key.serialize_der())], Refused::KeyMismatch),
-        ("garbage", vec![key_bag(2)], Refused::Pkcs12("its private key cannot be decrypted")),
-        ("none", Vec::new(), Refused::NoPrivateKey),
+        ("another's", vec![bag(1, &key.serialize_der())], InputError::KeyMismatch),
+        ("garbage", vec![key_bag(2)], InputError::Pkcs12("its private key cannot be decrypted")),
+        ("none", Vec::new(), InputError::NoPrivateKey),
     ];
     for (words, keys, expected) in table {
         let bags = [std::slice::from_ref(&certificate), keys.as_slice()].concat();
@@ -356,8 +365,8 @@ fn a_server_file_must_contain_exactly_one_key_within_limits() {
     }
     let whole = pfx(&[part(&[certificate, key_bag(2)])], None);
     let without_mac = server_identity(&without_mac(&whole), "p").err();
-    assert_eq!(without_mac, Some(Refused::Pkcs12WithoutMac));
-    assert_eq!(server_identity(&whole, "q").err(), Some(Refused::WrongPassword));
+    assert_eq!(without_mac, Some(InputError::Pkcs12WithoutMac));
+    assert_eq!(server_identity(&whole, "q").err(), Some(InputError::WrongPassword));
 }
 
 /// Returns the file without its last field, the MAC.
@@ -379,20 +388,20 @@ fn unsupported_openssl_files_are_refused_with_a_reason() {
         (0..16).map(|n| certificate_pem(&named(&format!("c{n}"), "x", false))).collect();
     std::fs::write(folder.join("many.pem"), many).unwrap();
     let unknown = "its encryption algorithm is not supported";
-    let table: [(&[&str], Refused); 5] = [
-        (&["-in", "cert.pem", "-inkey", "key.pem", "-nomac"], Refused::Pkcs12WithoutMac),
-        (&["-nocerts", "-inkey", "key.pem"], Refused::PrivateKey),
+    let table: [(&[&str], InputError); 5] = [
+        (&["-in", "cert.pem", "-inkey", "key.pem", "-nomac"], InputError::Pkcs12WithoutMac),
+        (&["-nocerts", "-inkey", "key.pem"], InputError::PrivateKey),
         (
             &["-in", "cert.pem", "-nokeys", "-certpbe", "PBE-SHA1-RC4-128", "-legacy"],
-            Refused::Pkcs12Unsupported(unknown),
+            InputError::Pkcs12Unsupported(unknown),
         ),
         (
             &["-in", "cert.pem", "-inkey", "key.pem", "-certfile", "many.pem"],
-            Refused::TooManyCertificates(16),
+            InputError::TooManyCertificates(16),
         ),
         (
             &["-in", "cert.pem", "-nokeys", "-iter", "1000001"],
-            Refused::Pkcs12Rounds { rounds: 1_000_001, rounds_max: 1_000_000 },
+            InputError::Pkcs12Rounds { rounds: 1_000_001, rounds_max: 1_000_000 },
         ),
     ];
     for (how, expected) in table {
@@ -409,18 +418,18 @@ fn malicious_files_are_refused_early() {
     let good = certificate_bag(&der);
     let other = |n: u8| certificate_bag(&[0x30, 1, n]);
     let nested = (0..1_000).fold(good.clone(), |bags, _| bag(6, &tlv(0x30, &[&bags])));
-    let rounds = |rounds, rounds_max| Refused::Pkcs12Rounds { rounds, rounds_max };
+    let rounds = |rounds, rounds_max| InputError::Pkcs12Rounds { rounds, rounds_max };
     let one = || part(std::slice::from_ref(&good));
-    let unknown = Refused::Pkcs12Unsupported("its encryption algorithm is not supported");
+    let unknown = InputError::Pkcs12Unsupported("its encryption algorithm is not supported");
     let good_file = pfx(&[one()], None);
     let sdsi = {
         let sdsi = oid("1.2.840.113549.1.9.22.2");
         bag(3, &tlv(0x30, &[&sdsi, &tlv(0xa0, &[&tlv(0x04, &[&der])])]))
     };
-    let table: Vec<(&str, Vec<u8>, Refused)> = vec![
+    let table: Vec<(&str, Vec<u8>, InputError)> = vec![
         ("2^31 rounds of the MAC", pfx(&[one()], Some(1 << 31)), rounds(1 << 31, 1_000_000)),
         ("2^40 rounds of the MAC", pfx(&[one()], Some(1 << 40)), rounds(1 << 40, 1_000_000)),
-        ("0 rounds", pfx(&[one()], Some(0)), Refused::Pkcs12("an iteration count is 0")),
+        ("0 rounds", pfx(&[one()], Some(0)), InputError::Pkcs12("an iteration count is 0")),
         (
             "2^31 rounds of PBKDF2",
             pfx(&[encrypted(&pbes2(&pbkdf2(1 << 31)))], None),
@@ -446,45 +455,49 @@ fn malicious_files_are_refused_early() {
         (
             "garbage in an encrypted part",
             pfx(&[encrypted(&old_algorithm(3, 1))], None),
-            Refused::Pkcs12("part of it cannot be decrypted"),
+            InputError::Pkcs12("part of it cannot be decrypted"),
         ),
         (
             "1,000 levels",
             pfx(&[part(&[nested])], None),
-            Refused::Pkcs12TooMany("nesting levels", 4),
+            InputError::Pkcs12TooMany("nesting levels", 4),
         ),
         (
             "1,000 bags",
             pfx(&[part(&vec![key_bag(1 << 31); 1_000])], None),
-            Refused::Pkcs12TooMany("bags", 64),
+            InputError::Pkcs12TooMany("bags", 64),
         ),
-        ("1,000 parts", pfx(&vec![part(&[]); 1_000], None), Refused::Pkcs12TooMany("parts", 16)),
+        ("1,000 parts", pfx(&vec![part(&[]); 1_000], None), InputError::Pkcs12TooMany("parts", 16)),
         (
             "17 certificates",
             pfx(&[part(&(0..17).map(other).collect::<Vec<_>>())], None),
-            Refused::TooManyCertificates(16),
+            InputError::TooManyCertificates(16),
         ),
-        ("a duplicate", pfx(&[one(), one()], None), Refused::Duplicate),
+        ("a duplicate", pfx(&[one(), one()], None), InputError::Duplicate),
         (
             "no certificate in a bag",
             pfx(&[part(&[other(0)])], None),
-            Refused::Malformed("it is truncated"),
+            InputError::Malformed("it is truncated"),
         ),
         (
             "another kind of certificate",
             pfx(&[part(&[sdsi])], None),
-            Refused::Pkcs12Unsupported("it contains a non-X.509 certificate"),
+            InputError::Pkcs12Unsupported("it contains a non-X.509 certificate"),
         ),
-        ("nothing in it", pfx(&[], None), Refused::NoCertificate),
-        ("indefinite BER", indefinite(&good_file), Refused::Pkcs12Ber),
+        ("nothing in it", pfx(&[], None), InputError::NoCertificate),
+        ("indefinite BER", indefinite(&good_file), InputError::Pkcs12Ber),
         (
             "trailing bytes",
             [good_file.as_slice(), &[0]].concat(),
-            Refused::Pkcs12("it has trailing data"),
+            InputError::Pkcs12("it has trailing data"),
         ),
-        ("cut off", good_file[..good_file.len() - 1].to_vec(), Refused::Pkcs12("it is truncated")),
+        (
+            "cut off",
+            good_file[..good_file.len() - 1].to_vec(),
+            InputError::Pkcs12("it is truncated"),
+        ),
         ("only the header", vec![0x30, 5, 2, 1, 3, 0x30, 0], {
-            Refused::Pkcs12("it is truncated")
+            InputError::Pkcs12("it is truncated")
         }),
     ];
     for (words, bytes, expected) in table {

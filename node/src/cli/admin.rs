@@ -10,7 +10,7 @@ use rookery_client::{
 };
 
 use super::{
-    Action, Failed, Result, Row, Session, clearance_name,
+    Action, CommandError, Result, Row, Session, clearance_name,
     contexts::Place,
     grant,
     init::pki,
@@ -134,14 +134,14 @@ async fn generate(
     out: &std::path::Path,
     socket: &SocketOf,
 ) -> Result<()> {
-    CertificateName::parse(name).map_err(|e| Failed::usage(e.to_string()))?;
+    CertificateName::parse(name).map_err(|e| CommandError::usage(e.to_string()))?;
     let admin: Admin = socket.connect(session)?;
     let config = socket.file.load()?.config;
     let state = admin.node_state().await?;
     let place = Place::take(out)?;
     let made = pki::administrator(name)?;
     let ca_pem = trusted_by_clients(&config, &state)?;
-    let about = pki::About {
+    let about = pki::PackageInfo {
         ca_pem: &ca_pem,
         addresses: std::slice::from_ref(&config.advertise.client),
         nodes: &[Thumbprint::of(&state.certificate)],

@@ -18,11 +18,11 @@ use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
 
 use super::{
-    Column, Failed, Result, Row, Session, duration,
+    Column, CommandError, Result, Row, Session, duration,
     output::{column, time, wide},
 };
 use crate::{
-    audit::lines::{self, Verified, Verify},
+    audit::lines::{self, Verification, Verify},
     names::Thumbprint,
 };
 
@@ -187,18 +187,18 @@ async fn tail(session: &mut Session, filter: proto::Filter, after: Option<u64>) 
         proto::TailRecordsRequest { filter: Some(filter), after_sequence: after.unwrap_or(0) };
     loop {
         match follow(session, &client, &mut request).await {
-            Ok(()) | Err(Followed::Again) => tokio::time::sleep(TAIL_PAUSE).await,
-            Err(Followed::Failed(failed)) => return Err(failed),
+            Ok(()) | Err(FollowError::Again) => tokio::time::sleep(TAIL_PAUSE).await,
+            Err(FollowError::Failed(failed)) => return Err(failed),
         }
     }
 }
 
-enum Followed {
+enum FollowError {
     Again,
-    Failed(Failed),
+    Failed(CommandError),
 }
 
-impl<E: Into<Failed>> From<E> for Followed {
+impl<E: Into<CommandError>> From<E> for FollowError {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
@@ -208,7 +208,7 @@ async fn follow(
     session: &mut Session,
     client: &Client,
     request: &mut proto::TailRecordsRequest,
-) -> std::result::Result<(), Followed> {
+) -> std::result::Result<(), FollowError> {
     let mut records = client.tail_records(request.clone()).await?;
     loop {
         let batch = match records.message().await {
@@ -217,7 +217,7 @@ async fn follow(
             Err(status) => {
                 let error = Error::from(&status);
                 let again = matches!(error, Error::Unavailable(_));
-                return Err(if again { Followed::Again } else { error.into() });
+                return Err(if again { FollowError::Again } else { error.into() });
             }
         };
         for record in &batch.records {
@@ -263,7 +263,7 @@ async fn verify(session: &mut Session) -> Result<()> {
         .with("head_hash", hex::encode(&found.head_hash))
         .with("peers", peers);
     session.out.one("intact", &row)?;
-    if found.intact { Ok(()) } else { Err(Failed::check(found.why)) }
+    if found.intact { Ok(()) } else { Err(CommandError::check(found.why)) }
 }
 
 fn verify_file(session: &mut Session, file: &Path, certs: &[PathBuf]) -> Result<()> {
@@ -271,22 +271,22 @@ fn verify_file(session: &mut Session, file: &Path, certs: &[PathBuf]) -> Result<
     for path in certs {
         certificates.extend(certificates_in(path)?);
     }
-    let opened = File::open(file).map_err(|error| Failed::file(file, &error))?;
+    let opened = File::open(file).map_err(|error| CommandError::file(file, &error))?;
     match lines::verify(BufReader::new(opened), &certificates) {
         Ok(verified) => session.out.one("intact", &verified_row(&verified)),
-        Err(Verify::Read(error)) => Err(Failed::file(file, &error)),
+        Err(Verify::Read(error)) => Err(CommandError::file(file, &error)),
         Err(Verify::ChainError(wrong)) => {
             let row = Row::new()
                 .with("intact", false)
                 .with("bad_sequence", wrong.sequence)
                 .with("why", wrong.why.clone());
             session.out.one("intact", &row)?;
-            Err(Failed::check(wrong.to_string()))
+            Err(CommandError::check(wrong.to_string()))
         }
     }
 }
 
-fn verified_row(verified: &Verified) -> Row {
+fn verified_row(verified: &Verification) -> Row {
     Row::new()
         .with("intact", true)
         .with("cluster_id", verified.cluster_id.clone())
@@ -302,9 +302,9 @@ fn verified_row(verified: &Verified) -> Row {
 }
 
 fn certificates_in(path: &Path) -> Result<Vec<(Thumbprint, Vec<u8>)>> {
-    let pem = std::fs::read(path).map_err(|error| Failed::file(path, &error))?;
+    let pem = std::fs::read(path).map_err(|error| CommandError::file(path, &error))?;
     let found = CertificateDer::pem_slice_iter(&pem).collect::<std::result::Result<Vec<_>, _>>();
-    let bad = |why: String| Failed::usage(format!("{}: {why}", path.display()));
+    let bad = |why: String| CommandError::usage(format!("{}: {why}", path.display()));
     let found = found.map_err(|error| bad(error.to_string()))?;
     if found.is_empty() {
         return Err(bad("no PEM certificate found".to_owned()));
@@ -321,13 +321,13 @@ async fn export(session: &mut Session, out: Option<&Path>) -> Result<()> {
         bytes += part.lines.len();
         match (&mut file, out) {
             (Some(file), Some(path)) => {
-                file.write_all(&part.lines).map_err(|error| Failed::file(path, &error))?;
+                file.write_all(&part.lines).map_err(|error| CommandError::file(path, &error))?;
             }
             (None, _) | (_, None) => session.out.bytes(&part.lines)?,
         }
     }
     let (Some(file), Some(path)) = (file, out) else { return Ok(()) };
-    file.sync_all().map_err(|error| Failed::file(path, &error))?;
+    file.sync_all().map_err(|error| CommandError::file(path, &error))?;
     let row = Row::new().with("file", path.display().to_string()).with("bytes", bytes);
     session.out.one("file", &row)
 }
@@ -335,7 +335,7 @@ async fn export(session: &mut Session, out: Option<&Path>) -> Result<()> {
 fn new_file(path: &Path) -> Result<File> {
     let opened: io::Result<File> =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    opened.map_err(|error| Failed::file(path, &error))
+    opened.map_err(|error| CommandError::file(path, &error))
 }
 
 fn row(record: &AuditRecord) -> Row {

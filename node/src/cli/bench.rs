@@ -18,7 +18,7 @@ use hdrhistogram::Histogram;
 use rookery_client::{Client, Error, proto::document::v1 as proto};
 use serde_json::{Value, json};
 
-use super::{Failed, Result, Row, Session, duration};
+use super::{CommandError, Result, Row, Session, duration};
 
 /// Highest latency that the histogram records, in microseconds.
 const LATENCY_US_MAX: u64 = 120_000_000;
@@ -132,8 +132,10 @@ impl Bench {
         }
         let mut all = seen()?;
         while let Some(one) = tasks.join_next().await {
-            let one = one.map_err(|e| Failed::unexpected(e.to_string()))??;
-            all.latencies.add(&one.latencies).map_err(|e| Failed::unexpected(e.to_string()))?;
+            let one = one.map_err(|e| CommandError::unexpected(e.to_string()))??;
+            all.latencies
+                .add(&one.latencies)
+                .map_err(|e| CommandError::unexpected(e.to_string()))?;
             all.ended = all.ended.max(one.ended);
             for (kind, count) in one.errors {
                 *all.errors.entry(kind).or_default() += count;
@@ -215,9 +217,9 @@ impl Bench {
         for pid in &self.pid {
             let path = format!("/proc/{pid}/stat");
             let text = std::fs::read_to_string(&path)
-                .map_err(|e| Failed::file(std::path::Path::new(&path), &e))?;
+                .map_err(|e| CommandError::file(std::path::Path::new(&path), &e))?;
             sum += ticks(&text)
-                .ok_or_else(|| Failed::unexpected(format!("cannot parse {path}")))?
+                .ok_or_else(|| CommandError::unexpected(format!("cannot parse {path}")))?
                 / TICKS_PER_SECOND;
         }
         Ok(sum)
@@ -259,8 +261,9 @@ fn spread(client: &Client, number: usize) -> Client {
 }
 
 fn seen() -> Result<ClientResults> {
-    let latencies = Histogram::new_with_max(LATENCY_US_MAX, 3)
-        .map_err(|e| Failed::unexpected(format!("cannot create the latency histogram: {e}")))?;
+    let latencies = Histogram::new_with_max(LATENCY_US_MAX, 3).map_err(|e| {
+        CommandError::unexpected(format!("cannot create the latency histogram: {e}"))
+    })?;
     Ok(ClientResults { latencies, errors: BTreeMap::new(), ended: Instant::now() })
 }
 

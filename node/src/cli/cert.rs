@@ -14,7 +14,7 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::{
-    Action, ClearanceArg, Failed, Result, Row, Session,
+    Action, ClearanceArg, CommandError, Result, Row, Session,
     certificate_ref::CertificateRef,
     clearance_name, grant, grants, monitoring,
     output::{Format, time},
@@ -333,7 +333,7 @@ pub(in crate::cli) fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
     let bytes_max = limits::UPLOAD_BYTES_MAX as u64;
     // This buffer never grows, so no copy of its content is left in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(limits::UPLOAD_BYTES_MAX + 1));
-    let failed = |e: std::io::Error| Failed::file(path, &e);
+    let failed = |e: std::io::Error| CommandError::file(path, &e);
     if path == Path::new("-") {
         std::io::stdin().take(bytes_max + 1).read_to_end(&mut bytes).map_err(failed)?;
     } else {
@@ -342,7 +342,7 @@ pub(in crate::cli) fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
     }
     if bytes.len() as u64 > bytes_max {
         let why = format!("{} is larger than {bytes_max} bytes", path.display());
-        return Err(Failed::usage(why));
+        return Err(CommandError::usage(why));
     }
     Ok(bytes)
 }

@@ -7,7 +7,7 @@ use rookery_client::proto::security::v1 as proto;
 use zeroize::Zeroizing;
 
 use super::{
-    Column, Failed, Result, Row, Session,
+    Column, CommandError, Result, Row, Session,
     cert::read_bounded,
     duration,
     output::{Format, column, time, wide},
@@ -155,7 +155,7 @@ impl Replace {
             all.push(new(name, &read_bounded(path)?));
         }
         if all.is_empty() {
-            return Err(Failed::usage(
+            return Err(CommandError::usage(
                 "no certificate specified: use --cert, --pfx or --node NAME=FILE",
             ));
         }
@@ -219,7 +219,7 @@ async fn status(session: &mut Session, watch: bool, interval: Duration) -> Resul
         if !watch || !running {
             let failing = replacement.nodes.iter().any(|node| !node.error.is_empty());
             return match running && failing {
-                true => Err(Failed::check(
+                true => Err(CommandError::check(
                     "the replacement is blocked because a node reported an error",
                 )),
                 false => Ok(()),

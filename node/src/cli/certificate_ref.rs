@@ -7,7 +7,7 @@ use rookery_client::{
     proto::security::v1::{self as proto, ListCertificatesRequest},
 };
 
-use super::{Failed, Result, cert};
+use super::{CommandError, Result, cert};
 use crate::{
     limits,
     names::{Thumbprint, ThumbprintPrefix},
@@ -83,7 +83,7 @@ impl CertificateRef {
         found.sort_by(|a, b| a.thumbprint.cmp(&b.thumbprint));
         found.dedup();
         match found.as_slice() {
-            [] => Err(Failed::not_found(format!(
+            [] => Err(CommandError::not_found(format!(
                 "certificate {:?} not found; see `rookery cert list`. A thumbprint prefix must \
                  have at least {} digits",
                 self.0,
@@ -91,7 +91,7 @@ impl CertificateRef {
             ))),
             [one] => {
                 let thumbprint = one.thumbprint.parse::<Thumbprint>();
-                thumbprint.map_err(|e| Failed::unexpected(e.to_string()))
+                thumbprint.map_err(|e| CommandError::unexpected(e.to_string()))
             }
             several => {
                 let shown = several.iter().take(CANDIDATES_MAX);
@@ -101,7 +101,7 @@ impl CertificateRef {
                 let count = several.len();
                 let message =
                     format!("{:?} matches {count} certificates; use a thumbprint:{lines}", self.0);
-                Err(Failed::usage(message))
+                Err(CommandError::usage(message))
             }
         }
     }
@@ -130,7 +130,7 @@ fn beginning_with(entry: &proto::Certificate, prefix: &ThumbprintPrefix) -> Vec<
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::cli::failed::Exit;
+    use crate::cli::error::Exit;
 
     fn entry(name: &str, thumbprint: &str, secondaries: &[&str]) -> proto::Certificate {
         let secondary = |it: &&str| proto::SecondaryCertificate {

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use rookery_client::{Client, proto::cluster::v1 as proto};
 
 use super::{
-    Action, Column, Failed, Result, Row, Session, duration,
+    Action, Column, CommandError, Result, Row, Session, duration,
     output::{Format, column, time, wide},
     server,
 };
@@ -226,7 +226,7 @@ async fn node_of(client: &Client, text: &str) -> Result<(u64, String)> {
         .find(|node| node.name.eq_ignore_ascii_case(text) || Some(node.id) == id)
         .map(|node| (node.id, node.name))
         .ok_or_else(|| {
-            Failed::not_found(format!("node {text} not found; see `rookery cluster nodes`"))
+            CommandError::not_found(format!("node {text} not found; see `rookery cluster nodes`"))
         })
 }
 

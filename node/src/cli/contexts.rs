@@ -19,7 +19,7 @@ use rookery_client::{
     context::{CONTEXT_FILE, ContextFile, package_files},
 };
 
-use super::{Action, Column, Failed, Result, Row, Session, output::column};
+use super::{Action, Column, CommandError, Result, Row, Session, output::column};
 
 /// Maximum size of a package in bytes.
 const PACKAGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -107,10 +107,10 @@ impl Verb {
                 let folder = store.existing(&name)?;
                 session
                     .confirm(Action::Delete, &format!("context {name:?} and its private key"))?;
-                fs::remove_dir_all(&folder).map_err(|e| Failed::file(&folder, &e))?;
+                fs::remove_dir_all(&folder).map_err(|e| CommandError::file(&folder, &e))?;
                 if store.current()?.as_deref() == Some(name.as_str()) {
                     let path = store.folder.join("current");
-                    fs::remove_file(&path).map_err(|e| Failed::file(&path, &e))?;
+                    fs::remove_file(&path).map_err(|e| CommandError::file(&path, &e))?;
                 }
                 session.out.one("deleted", &Row::new().with("deleted", name))
             }
@@ -139,15 +139,15 @@ pub(super) fn resolve(file: Option<&Path>, name: Option<&str>) -> Result<Context
     }
 }
 
-fn no_context(store: &Store) -> Failed {
+fn no_context(store: &Store) -> CommandError {
     let names = store.names().unwrap_or_default();
     if !names.is_empty() {
         let names = names.join(", ");
-        return Failed::usage(format!(
+        return CommandError::usage(format!(
             "no context is selected; choose one with `rookery context use NAME`. Available contexts: {names}"
         ));
     }
-    Failed::usage(
+    CommandError::usage(
         "no context is configured: import a package with `rookery context import PACKAGE.zip`, \
          pass --context-file, or start a playground with `rookery dev`",
     )
@@ -162,14 +162,14 @@ fn load_file(path: &Path) -> Result<Context> {
 }
 
 fn read_package(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>> {
-    let length = fs::metadata(path).map_err(|e| Failed::file(path, &e))?.len();
+    let length = fs::metadata(path).map_err(|e| CommandError::file(path, &e))?.len();
     if length > PACKAGE_BYTES_MAX {
-        return Err(Failed::usage(format!(
+        return Err(CommandError::usage(format!(
             "{} is too large to be a client package (maximum {PACKAGE_BYTES_MAX} bytes)",
             path.display()
         )));
     }
-    fs::read(path).map(zeroize::Zeroizing::new).map_err(|e| Failed::file(path, &e))
+    fs::read(path).map(zeroize::Zeroizing::new).map_err(|e| CommandError::file(path, &e))
 }
 
 /// The folder that contains the contexts.
@@ -187,7 +187,7 @@ impl Store {
         } else if let Some(home) = env::var_os("HOME").filter(|f| !f.is_empty()) {
             PathBuf::from(home).join(".config/rookery")
         } else {
-            return Err(Failed::usage(
+            return Err(CommandError::usage(
                 "cannot locate the contexts folder because HOME is not set; set ROOKERY_CONFIG",
             ));
         };
@@ -207,11 +207,11 @@ impl Store {
         let folder = self.context_folder(&name);
         if folder.exists() {
             if !replace {
-                return Err(Failed::conflict(format!(
+                return Err(CommandError::conflict(format!(
                     "context {name} already exists; choose another --name, or use --replace"
                 )));
             }
-            fs::remove_dir_all(&folder).map_err(|e| Failed::file(&folder, &e))?;
+            fs::remove_dir_all(&folder).map_err(|e| CommandError::file(&folder, &e))?;
         }
         private_folder(&folder)?;
         for (file, content) in package_files(package)? {
@@ -229,7 +229,7 @@ impl Store {
     pub(super) fn forget(&self, name: &str, before: Option<&str>) -> Result<()> {
         let folder = self.context_folder(checked_name(name)?);
         if folder.exists() {
-            fs::remove_dir_all(&folder).map_err(|e| Failed::file(&folder, &e))?;
+            fs::remove_dir_all(&folder).map_err(|e| CommandError::file(&folder, &e))?;
         }
         if self.current()?.as_deref() != Some(name) {
             return Ok(());
@@ -238,7 +238,7 @@ impl Store {
             Some(before) => self.set_current(before),
             None => {
                 let path = self.folder.join("current");
-                fs::remove_file(&path).map_err(|e| Failed::file(&path, &e))
+                fs::remove_file(&path).map_err(|e| CommandError::file(&path, &e))
             }
         }
     }
@@ -248,7 +248,7 @@ impl Store {
         match fs::read_to_string(&path) {
             Ok(name) => Ok(Some(checked_name(name.trim())?.to_owned())),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(Failed::file(&path, &e)),
+            Err(e) => Err(CommandError::file(&path, &e)),
         }
     }
 
@@ -257,7 +257,7 @@ impl Store {
         let entries = match fs::read_dir(&folder) {
             Ok(entries) => entries,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(e) => return Err(Failed::file(&folder, &e)),
+            Err(e) => return Err(CommandError::file(&folder, &e)),
         };
         let mut names: Vec<String> = entries
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
@@ -273,7 +273,7 @@ impl Store {
 
     fn row(&self, name: &str) -> Result<Row> {
         let path = self.existing(name)?.join(CONTEXT_FILE);
-        let text = fs::read(&path).map_err(|e| Failed::file(&path, &e))?;
+        let text = fs::read(&path).map_err(|e| CommandError::file(&path, &e))?;
         let file = ContextFile::parse(&text)?;
         Ok(Row::new()
             .with("current", self.current()?.as_deref() == Some(name))
@@ -289,7 +289,9 @@ impl Store {
         if folder.is_dir() {
             Ok(folder)
         } else {
-            Err(Failed::not_found(format!("context {name} not found; see `rookery context list`")))
+            Err(CommandError::not_found(format!(
+                "context {name} not found; see `rookery context list`"
+            )))
         }
     }
 
@@ -306,7 +308,7 @@ fn checked_name(name: &str) -> Result<&str> {
         && !name.contains(['/', '\\', '\0'])
         && !name.chars().any(char::is_control);
     plain.then_some(name).ok_or_else(|| {
-        Failed::usage(format!("invalid context name {name:?}: choose another with --name"))
+        CommandError::usage(format!("invalid context name {name:?}: choose another with --name"))
     })
 }
 
@@ -316,7 +318,7 @@ pub(super) fn private_folder(path: &Path) -> Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(|e| Failed::file(path, &e))
+        .map_err(|e| CommandError::file(path, &e))
 }
 
 /// Writes a file that only the owner can read. Replaces an existing file atomically, by renaming a temporary one.
@@ -331,7 +333,7 @@ pub(super) fn write_private(path: &Path, content: &[u8]) -> Result<()> {
         file.sync_all()?;
         fs::rename(&part, path)
     };
-    write().map_err(|e| Failed::file(path, &e))
+    write().map_err(|e| CommandError::file(path, &e))
 }
 
 /// A reserved path for a file that will hold a secret. An empty file is created first, to check that the path is
@@ -346,7 +348,7 @@ impl Place {
     pub(super) fn take(path: &Path) -> Result<Self> {
         let mut options = fs::OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
-        options.open(path).map_err(|e| Failed::file(path, &e))?;
+        options.open(path).map_err(|e| CommandError::file(path, &e))?;
         Ok(Self { path: path.to_owned(), filled: false })
     }
 

@@ -23,9 +23,9 @@ use tokio::{
 };
 
 use super::{
-    Failed, Result, Row, Session,
+    CommandError, Result, Row, Session,
     contexts::{Store, private_folder},
-    failed::Exit,
+    error::Exit,
     init::{NewNode, Plan},
     server,
 };
@@ -56,7 +56,7 @@ pub(super) struct Dev {
     keep: bool,
 }
 
-struct Running {
+struct NodeProcess {
     name: String,
     folder: PathBuf,
     process: Child,
@@ -68,7 +68,7 @@ impl Dev {
         let folder = given.clone().unwrap_or_else(|| {
             std::env::temp_dir().join(format!("rookery-dev-{}", uuid::Uuid::new_v4()))
         });
-        let folder = std::path::absolute(&folder).map_err(|e| Failed::file(&folder, &e))?;
+        let folder = std::path::absolute(&folder).map_err(|e| CommandError::file(&folder, &e))?;
         private_folder(&folder)?;
         let store = Store::of_user()?;
         let before = store.current()?;
@@ -76,7 +76,7 @@ impl Dev {
         let mut imported = false;
         // The handlers are installed before the first node starts. Otherwise an early signal would leave the node
         // running.
-        let listen = |kind| signal(kind).map_err(|e| Failed::unexpected(e.to_string()));
+        let listen = |kind| signal(kind).map_err(|e| CommandError::unexpected(e.to_string()));
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
         let ended = tokio::select! {
@@ -91,7 +91,7 @@ impl Dev {
                 store.forget(CONTEXT, before.as_deref())?;
             }
             if given.is_none() {
-                fs::remove_dir_all(&folder).map_err(|e| Failed::file(&folder, &e))?;
+                fs::remove_dir_all(&folder).map_err(|e| CommandError::file(&folder, &e))?;
             }
         }
         ended
@@ -102,7 +102,7 @@ impl Dev {
         session: &mut Session,
         folder: &Path,
         store: &Store,
-        running: &mut Vec<Running>,
+        running: &mut Vec<NodeProcess>,
         imported: &mut bool,
     ) -> Result<()> {
         let names = prepared(folder, self.nodes)?;
@@ -113,7 +113,7 @@ impl Dev {
             ready(node).await?;
         }
         let package = folder.join("admin/admin.zip");
-        let bytes = fs::read(&package).map_err(|e| Failed::file(&package, &e))?;
+        let bytes = fs::read(&package).map_err(|e| CommandError::file(&package, &e))?;
         store.import(&bytes, Some(CONTEXT), true)?;
         *imported = true;
         store.set_current(CONTEXT)?;
@@ -126,7 +126,7 @@ impl Dev {
 fn prepared(folder: &Path, count: u8) -> Result<Vec<String>> {
     if folder.join("admin/admin.zip").exists() {
         let mut names: Vec<String> = fs::read_dir(folder)
-            .map_err(|e| Failed::file(folder, &e))?
+            .map_err(|e| CommandError::file(folder, &e))?
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .filter(|name| folder.join(name).join("rookery.toml").exists())
             .collect();
@@ -137,9 +137,9 @@ fn prepared(folder: &Path, count: u8) -> Result<Vec<String>> {
     let mut held = Vec::new();
     let mut port = || -> Result<u16> {
         let listener = TcpListener::bind(("127.0.0.1", 0));
-        let listener =
-            listener.map_err(|e| Failed::unexpected(format!("cannot find a free port: {e}")))?;
-        let address = listener.local_addr().map_err(|e| Failed::unexpected(e.to_string()))?;
+        let listener = listener
+            .map_err(|e| CommandError::unexpected(format!("cannot find a free port: {e}")))?;
+        let address = listener.local_addr().map_err(|e| CommandError::unexpected(e.to_string()))?;
         held.push(listener);
         Ok(address.port())
     };
@@ -165,12 +165,12 @@ fn prepared(folder: &Path, count: u8) -> Result<Vec<String>> {
     Ok(nodes.into_iter().map(|node| node.name).collect())
 }
 
-fn spawn(name: &str, folder: &Path) -> Result<Running> {
-    let program = std::env::current_exe().map_err(|e| Failed::unexpected(e.to_string()))?;
+fn spawn(name: &str, folder: &Path) -> Result<NodeProcess> {
+    let program = std::env::current_exe().map_err(|e| CommandError::unexpected(e.to_string()))?;
     let path = folder.join("log.txt");
     let log = fs::OpenOptions::new().create(true).append(true).open(&path);
-    let log = log.map_err(|e| Failed::file(&path, &e))?;
-    let errors = log.try_clone().map_err(|e| Failed::file(&path, &e))?;
+    let log = log.map_err(|e| CommandError::file(&path, &e))?;
+    let errors = log.try_clone().map_err(|e| CommandError::file(&path, &e))?;
     let mut command = Command::new(program);
     for (variable, _) in std::env::vars_os() {
         // These variables are meant for this command. If inherited, they would override every node's configuration.
@@ -188,12 +188,12 @@ fn spawn(name: &str, folder: &Path) -> Result<Running> {
         .process_group(0) // Ctrl-C reaches only this process, which then stops the nodes.
         .kill_on_drop(true)
         .spawn()
-        .map_err(|e| Failed::unexpected(format!("cannot start node {name}: {e}")))?;
-    Ok(Running { name: name.to_owned(), folder: folder.to_owned(), process })
+        .map_err(|e| CommandError::unexpected(format!("cannot start node {name}: {e}")))?;
+    Ok(NodeProcess { name: name.to_owned(), folder: folder.to_owned(), process })
 }
 
 /// Waits until a node is ready.
-async fn ready(node: &mut Running) -> Result<()> {
+async fn ready(node: &mut NodeProcess) -> Result<()> {
     let path = node.folder.join("rookery.toml");
     let config = config::load(&path, &Overrides::default())?.config;
     let address = config.listen.client.to_string();
@@ -218,17 +218,17 @@ async fn ready(node: &mut Running) -> Result<()> {
     }
 }
 
-impl Running {
-    fn failed(&self, what: &str) -> Failed {
+impl NodeProcess {
+    fn failed(&self, what: &str) -> CommandError {
         let log = fs::read(self.folder.join("log.txt")).unwrap_or_default();
         let tail = String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]);
         let message =
             format!("node {} {what}; last lines of its log:\n{}", self.name, tail.trim_end());
-        Failed::new(Exit::Unavailable, "unavailable", message)
+        CommandError::new(Exit::Unavailable, "unavailable", message)
     }
 }
 
-fn print(session: &mut Session, running: &[Running], folder: &Path) -> Result<()> {
+fn print(session: &mut Session, running: &[NodeProcess], folder: &Path) -> Result<()> {
     let mut rows = Vec::new();
     for node in running {
         let path = node.folder.join("rookery.toml");
@@ -270,7 +270,7 @@ fn program_name() -> String {
 }
 
 /// Waits for any node to exit and returns an error describing the exit.
-async fn first_exit(running: &mut [Running]) -> Failed {
+async fn first_exit(running: &mut [NodeProcess]) -> CommandError {
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
         for node in running.iter_mut() {
@@ -282,7 +282,7 @@ async fn first_exit(running: &mut [Running]) -> Failed {
 }
 
 /// Asks all nodes to stop, waits for each, and kills those that do not stop.
-async fn stop(running: &mut [Running]) {
+async fn stop(running: &mut [NodeProcess]) {
     for node in running.iter() {
         if let Some(pid) = node.process.id() {
             terminate(pid);

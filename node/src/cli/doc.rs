@@ -14,7 +14,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use super::{
-    Column, Failed, Result, Row, Session,
+    Column, CommandError, Result, Row, Session,
     output::{Format, Out, column, time, wide},
 };
 use crate::limits;
@@ -181,7 +181,7 @@ async fn get(session: &mut Session, document: DocumentArgs, stale_ok: bool) -> R
     let request = proto::GetDocumentRequest { database, id: id.clone(), stale_ok };
     let answer = session.client()?.get_document(request).await?;
     let Some(document) = answer.document else {
-        return Err(Failed::not_found(format!("document {id:?} not found")));
+        return Err(CommandError::not_found(format!("document {id:?} not found")));
     };
     match session.out.format {
         // Print only the document itself, so that it can be written to a file or passed to another program.
@@ -256,10 +256,10 @@ fn input(json: Option<String>, file: Option<PathBuf>) -> Result<Vec<u8>> {
     open(&path)?
         .take(limits::DOCUMENT_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)
-        .map_err(|e| Failed::file(&path, &e))?;
+        .map_err(|e| CommandError::file(&path, &e))?;
     if bytes.len() > limits::DOCUMENT_BYTES_MAX {
         let max = limits::DOCUMENT_BYTES_MAX;
-        return Err(Failed::usage(format!("the document is larger than {max} bytes")));
+        return Err(CommandError::usage(format!("the document is larger than {max} bytes")));
     }
     Ok(bytes)
 }
@@ -268,7 +268,7 @@ fn open(path: &Path) -> Result<Box<dyn BufRead + Send>> {
     if path == Path::new("-") {
         return Ok(Box::new(BufReader::new(std::io::stdin())));
     }
-    let file = File::open(path).map_err(|e| Failed::file(path, &e))?;
+    let file = File::open(path).map_err(|e| CommandError::file(path, &e))?;
     Ok(Box::new(BufReader::with_capacity(256 * 1024, file)))
 }
 
@@ -395,18 +395,18 @@ struct Report {
     batches: u64,
     failed_documents: u64,
     failures: Vec<String>,
-    first_failure: Option<Failed>,
+    first_failure: Option<CommandError>,
 }
 
 impl Report {
-    fn add(&mut self, ended: std::result::Result<Done, Failed>) {
+    fn add(&mut self, ended: std::result::Result<BatchResult, CommandError>) {
         match ended {
-            Ok(Done { documents, bytes, failure: None, .. }) => {
+            Ok(BatchResult { documents, bytes, failure: None, .. }) => {
                 self.batches += 1;
                 self.documents += documents;
                 self.bytes += bytes;
             }
-            Ok(Done { first_line, documents, failure: Some(failure), .. }) => {
+            Ok(BatchResult { first_line, documents, failure: Some(failure), .. }) => {
                 self.failed_documents += documents;
                 let what = format!("batch starting at line {first_line} ({documents} documents)");
                 self.fail(failure.context(&what));
@@ -415,7 +415,7 @@ impl Report {
         }
     }
 
-    fn fail(&mut self, failed: Failed) {
+    fn fail(&mut self, failed: CommandError) {
         if self.failures.len() < FAILURES_SHOWN_MAX {
             self.failures.push(failed.to_string());
         }
@@ -439,11 +439,11 @@ impl Report {
 }
 
 /// Result of one batch.
-struct Done {
+struct BatchResult {
     first_line: u64,
     documents: u64,
     bytes: u64,
-    failure: Option<Failed>,
+    failure: Option<CommandError>,
 }
 
 impl Bulk {
@@ -478,9 +478,10 @@ async fn send(
     client: &Client,
     database: &str,
     batch: std::result::Result<Batch, String>,
-) -> std::result::Result<Done, Failed> {
-    let batch = batch.map_err(|problem| Failed::usage(format!("invalid input at {problem}")))?;
-    let done = Done {
+) -> std::result::Result<BatchResult, CommandError> {
+    let batch =
+        batch.map_err(|problem| CommandError::usage(format!("invalid input at {problem}")))?;
+    let done = BatchResult {
         first_line: batch.first_line,
         documents: batch.writes.len() as u64,
         bytes: batch.bytes as u64,
@@ -493,7 +494,7 @@ async fn send(
     };
     Ok(match client.batch_write(request).await {
         Ok(_) => done,
-        Err(e) => Done { failure: Some(e.into()), ..done },
+        Err(e) => BatchResult { failure: Some(e.into()), ..done },
     })
 }
 

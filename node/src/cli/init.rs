@@ -18,7 +18,7 @@ use std::{
 use clap::Args;
 
 use super::{
-    Column, Failed, Result, Row, Session,
+    Column, CommandError, Result, Row, Session,
     contexts::{private_folder, write_private},
     output::column,
 };
@@ -27,7 +27,7 @@ use crate::{
     limits,
     names::{CertificateName, NodeName, Thumbprint},
 };
-use pki::Made;
+use pki::Credential;
 
 /// Default port of the ops listener.
 const OPS_PORT: u16 = 7445;
@@ -112,7 +112,7 @@ impl Init {
             None => nodes.as_slice(),
         };
         if all.is_empty() {
-            return Err(Failed::usage(
+            return Err(CommandError::usage(
                 "no nodes specified: use --nodes for a new cluster, or --name for an additional node",
             ));
         }
@@ -147,14 +147,14 @@ impl Init {
         };
         // If `init --nodes` has written to this folder before, the cluster's CA is already there.
         if self.ca.is_none() && !self.out.join("ca/ca.key").exists() {
-            return Err(Failed::usage(
+            return Err(CommandError::usage(
                 "an additional node needs a certificate signed by the cluster's CA, or clients \
                  will refuse it: add --ca DIR, the folder containing ca.crt and ca.key (OUT/ca \
                  from `rookery init --nodes`). To create a new cluster, use --nodes instead of \
                  --name",
             ));
         }
-        new_node(name, client, peer, OPS_PORT).map(Some).map_err(Failed::usage)
+        new_node(name, client, peer, OPS_PORT).map(Some).map_err(CommandError::usage)
     }
 }
 
@@ -169,7 +169,7 @@ impl Plan<'_> {
         let package = new_cluster.then(|| self.package());
         match keys.chain(package).find(|path| path.exists()) {
             None => Ok(()),
-            Some(path) => Err(Failed::conflict(format!(
+            Some(path) => Err(CommandError::conflict(format!(
                 "{} already exists; choose another --out, or use --if-missing to keep the existing files",
                 path.display()
             ))),
@@ -178,9 +178,9 @@ impl Plan<'_> {
 
     /// Creates everything for a new cluster.
     pub(super) fn cluster(&self) -> Result<Vec<Row>> {
-        CertificateName::parse(self.admin).map_err(|e| Failed::usage(e.to_string()))?;
+        CertificateName::parse(self.admin).map_err(|e| CommandError::usage(e.to_string()))?;
         if self.nodes.len() > limits::NODES_MAX {
-            return Err(Failed::usage(format!(
+            return Err(CommandError::usage(format!(
                 "too many nodes: the limit is {}",
                 limits::NODES_MAX
             )));
@@ -194,7 +194,7 @@ impl Plan<'_> {
         let formation = self.formation(&made, &admin);
         let text = formation.to_toml();
         // Report invalid addresses now, not when the node starts.
-        Formation::parse(&text, self.out).map_err(Failed::usage)?;
+        Formation::parse(&text, self.out).map_err(CommandError::usage)?;
         for (node, made) in self.nodes.iter().zip(&made) {
             let folder = self.write_node(node, made, &ca, true)?;
             write_private(&folder.join("cluster.toml"), text.as_bytes())?;
@@ -216,7 +216,7 @@ impl Plan<'_> {
     }
 
     /// Returns the CA from `--ca`, or the CA in the output folder. Creates the latter if it is missing.
-    fn authority(&self) -> Result<Made> {
+    fn authority(&self) -> Result<Credential> {
         if let Some(folder) = self.ca {
             return pki::load(&folder.join("ca.crt"), &folder.join("ca.key"));
         }
@@ -248,8 +248,8 @@ impl Plan<'_> {
         hosts
     }
 
-    fn formation(&self, made: &[Made], admin: &Made) -> Formation {
-        let member = |(id, (node, made)): (u64, (&NewNode, &Made))| Member {
+    fn formation(&self, made: &[Credential], admin: &Credential) -> Formation {
+        let member = |(id, (node, made)): (u64, (&NewNode, &Credential))| Member {
             id,
             name: node.name.clone(),
             client_address: node.client.clone(),
@@ -267,7 +267,13 @@ impl Plan<'_> {
         }
     }
 
-    fn write_node(&self, node: &NewNode, made: &Made, ca: &Made, forms: bool) -> Result<PathBuf> {
+    fn write_node(
+        &self,
+        node: &NewNode,
+        made: &Credential,
+        ca: &Credential,
+        forms: bool,
+    ) -> Result<PathBuf> {
         let folder = self.out.join(&node.name);
         private_folder(&folder)?;
         write_private(&folder.join("ca.crt"), ca.certificate_pem().as_bytes())?;
@@ -277,8 +283,9 @@ impl Plan<'_> {
         // Keep an existing master key, because data may already be encrypted with it.
         if !master_key.exists() {
             let mut key = zeroize::Zeroizing::new([0_u8; 32]);
-            getrandom::fill(key.as_mut_slice())
-                .map_err(|e| Failed::unexpected(format!("cannot generate random bytes: {e}")))?;
+            getrandom::fill(key.as_mut_slice()).map_err(|e| {
+                CommandError::unexpected(format!("cannot generate random bytes: {e}"))
+            })?;
             write_private(&master_key, key.as_slice())?;
         }
         write_private(&folder.join("rookery.toml"), self.configuration(node, forms)?.as_bytes())?;
@@ -288,7 +295,8 @@ impl Plan<'_> {
     fn configuration(&self, node: &NewNode, forms: bool) -> Result<String> {
         let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
         let (client, peer) = (host_and_port(&node.client), host_and_port(&node.peer));
-        let (client, peer) = (client.map_err(Failed::usage)?, peer.map_err(Failed::usage)?);
+        let (client, peer) =
+            (client.map_err(CommandError::usage)?, peer.map_err(CommandError::usage)?);
         // In a container, clients reach a node as `localhost`, but its peers use a different name.
         let is_local = loopback(client.0).is_some() && loopback(peer.0).is_some();
         let listen = |(host, port): (&str, u16)| {
@@ -314,11 +322,16 @@ impl Plan<'_> {
         Ok(text)
     }
 
-    fn write_administrator(&self, admin: &Made, ca: &Made, formation: &Formation) -> Result<()> {
+    fn write_administrator(
+        &self,
+        admin: &Credential,
+        ca: &Credential,
+        formation: &Formation,
+    ) -> Result<()> {
         let nodes = &formation.nodes;
         let addresses: Vec<String> = nodes.iter().map(|n| n.client_address.clone()).collect();
         let thumbprints: Vec<Thumbprint> = nodes.iter().map(|n| n.thumbprint).collect();
-        let about = pki::About {
+        let about = pki::PackageInfo {
             ca_pem: &ca.certificate_pem(),
             addresses: &addresses,
             nodes: &thumbprints,

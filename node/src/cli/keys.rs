@@ -11,7 +11,7 @@ use rookery_client::{
 };
 
 use super::{
-    Column, Failed, Result, Row, Session,
+    Column, CommandError, Result, Row, Session,
     contexts::Place,
     output::{column, time, wide},
     server::SocketOf,
@@ -90,7 +90,7 @@ async fn nodes(client: &Client, named: Option<&str>) -> Result<Vec<(Node, Client
         .collect();
     if nodes.is_empty() {
         let message = format!("node {} not found", named.unwrap_or_default());
-        return Err(Failed::not_found(message));
+        return Err(CommandError::not_found(message));
     }
     Ok(nodes)
 }
@@ -101,11 +101,11 @@ async fn status(session: &mut Session, named: Option<&str>) -> Result<()> {
     for (node, pinned) in nodes(&client, named).await? {
         match pinned.get_key_status(proto::GetKeyStatusRequest {}).await {
             Ok(status) => rows.extend(rows_of(&node.name, status)),
-            Err(error) => errors.push(Failed::from(error).context(&node.name)),
+            Err(error) => errors.push(CommandError::from(error).context(&node.name)),
         }
     }
     session.out.list(STATUS, "key", &rows)?;
-    Failed::combine(errors).map_or(Ok(()), Err)
+    CommandError::combine(errors).map_or(Ok(()), Err)
 }
 
 fn rows_of(node: &str, status: proto::GetKeyStatusResponse) -> Vec<Row> {
@@ -186,11 +186,11 @@ impl Rotate {
                 Ok(row) => rows.push(row),
                 // Ignore nodes without a replica of the database.
                 Err(error) if self.all && error.reason() == "NOT_HELD_HERE" => {}
-                Err(error) => errors.push(Failed::from(error).context(&node.name)),
+                Err(error) => errors.push(CommandError::from(error).context(&node.name)),
             }
         }
         session.out.list(ROTATED, "node", &rows)?;
-        Failed::combine(errors).map_or(Ok(()), Err)
+        CommandError::combine(errors).map_or(Ok(()), Err)
     }
 
     async fn on(

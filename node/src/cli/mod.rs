@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! Cli (clap) ── run ──> one function per verb ── Client, Admin or files ──> rows ── Out ──> table, json, …
-//!                                          └───> Failed { exit code } ──> standard error
+//!                                          └───> CommandError { exit code } ──> standard error
 //! ```
 //!
 //! | module | content |
 //! | --- | --- |
 //! | [`output`] | output formats and all writes to standard output |
-//! | [`failed`] | exit codes |
+//! | [`error`] | exit codes |
 //! | [`contexts`] | the user's saved contexts |
 //! | `examples` | one example for each command |
 //! | `certificate_ref` | certificates by thumbprint, prefix or name |
@@ -34,8 +34,8 @@ mod db;
 mod dev;
 mod doc;
 mod effective;
+mod error;
 mod examples;
-mod failed;
 mod init;
 mod keys;
 mod monitoring;
@@ -55,7 +55,7 @@ use std::{
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rookery_client::{Client, Context, Options, proto::security::v1 as security, retry::Policy};
 
-use failed::{Exit, Failed, Result};
+use error::{CommandError, Exit, Result};
 use output::{Column, Format, Out, Row};
 
 /// A document database cluster built for strict security
@@ -181,7 +181,7 @@ pub fn main() -> ExitCode {
         Err(e) => {
             return report(
                 format,
-                &Failed::unexpected(format!("cannot start the async runtime: {e}")),
+                &CommandError::unexpected(format!("cannot start the async runtime: {e}")),
             );
         }
     };
@@ -204,7 +204,7 @@ fn parse(
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
-fn report(format: Format, failed: &Failed) -> ExitCode {
+fn report(format: Format, failed: &CommandError) -> ExitCode {
     if failed.is_broken_pipe() {
         return ExitCode::SUCCESS;
     }
@@ -288,7 +288,7 @@ impl Session {
         }
         let (verb, doing) = action.words();
         if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-            return Err(Failed::usage(format!(
+            return Err(CommandError::usage(format!(
                 "Not {doing} {object}: no terminal to confirm on. Use --yes"
             )));
         }
@@ -297,8 +297,8 @@ impl Session {
             .default(false)
             .wait_for_newline(true)
             .interact()
-            .map_err(|e| Failed::unexpected(e.to_string()))?;
-        if confirmed { Ok(()) } else { Err(Failed::cancelled()) }
+            .map_err(|e| CommandError::unexpected(e.to_string()))?;
+        if confirmed { Ok(()) } else { Err(CommandError::cancelled()) }
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     Action, Column, Result, Row, Session,
     certificate_ref::CertificateRef,
     duration,
-    failed::{Exit, Failed},
+    error::{CommandError, Exit},
     output::{column, time, wide},
 };
 
@@ -222,5 +222,5 @@ fn all_answered(nodes: &[proto::NodeAnswer]) -> Result<()> {
         "the output is incomplete because some nodes did not respond: {}",
         silent.join("; ")
     );
-    Err(Failed::new(Exit::Unavailable, "silent-nodes", message))
+    Err(CommandError::new(Exit::Unavailable, "silent-nodes", message))
 }

@@ -8,7 +8,7 @@ use std::io::Write;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Value, value::RawValue};
 
-use super::failed::{Failed, Result};
+use super::error::{CommandError, Result};
 
 /// Output format
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -167,7 +167,7 @@ impl Out {
     /// Writes raw bytes.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         let written = self.writer.write_all(bytes).and_then(|()| self.writer.flush());
-        written.map_err(|e| Failed::stdout(&e))
+        written.map_err(|e| CommandError::stdout(&e))
     }
 
     /// Writes one line.
@@ -219,21 +219,22 @@ impl Out {
     }
 
     fn json(&mut self, value: &(impl Serialize + ?Sized)) -> Result<()> {
-        let text =
-            serde_json::to_string_pretty(value).map_err(|e| Failed::unexpected(e.to_string()))?;
+        let text = serde_json::to_string_pretty(value)
+            .map_err(|e| CommandError::unexpected(e.to_string()))?;
         self.line(&text)
     }
 
     /// Writes a JSON object on a single line, regardless of the output format. Line breaks in a stored document become
     /// spaces. This is safe because JSON strings cannot contain literal line breaks.
     pub(super) fn json_line(&mut self, value: &impl Serialize) -> Result<()> {
-        let text = serde_json::to_string(value).map_err(|e| Failed::unexpected(e.to_string()))?;
+        let text =
+            serde_json::to_string(value).map_err(|e| CommandError::unexpected(e.to_string()))?;
         self.line(&text.replace(['\n', '\r'], " "))
     }
 
     fn yaml(&mut self, value: &impl Serialize) -> Result<()> {
         let text =
-            serde_yaml_ng::to_string(value).map_err(|e| Failed::unexpected(e.to_string()))?;
+            serde_yaml_ng::to_string(value).map_err(|e| CommandError::unexpected(e.to_string()))?;
         self.bytes(text.as_bytes())
     }
 }
@@ -245,9 +246,9 @@ pub(super) fn written(format: Format, write: impl Fn(&mut Out) -> Result<()>) ->
     use std::sync::{Arc, Mutex};
 
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct CaptureBuffer(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Kept {
+    impl Write for CaptureBuffer {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -257,7 +258,7 @@ pub(super) fn written(format: Format, write: impl Fn(&mut Out) -> Result<()>) ->
         }
     }
 
-    let kept = Kept::default();
+    let kept = CaptureBuffer::default();
     write(&mut Out::new(Box::new(kept.clone()), format)).unwrap();
     let bytes = kept.0.lock().unwrap().clone();
     String::from_utf8(bytes).unwrap()

@@ -7,15 +7,15 @@ use std::{
 
 use clap::{Args, Subcommand};
 
-use super::{Column, Failed, Result, Row, Session, output::column};
+use super::{Column, CommandError, Result, Row, Session, output::column};
 use crate::{
     crypto::{
         self, KeyId, Keyring, MasterKey, MasterKeySource, PassphraseSource, RecoveryExport,
         RecoveryKey, SEALING_KEY_FILE, SealingKey,
     },
     limits, os,
-    own_certificate::Kept,
-    storage::{self, Verified},
+    own_certificate::IdentityStore,
+    storage::{self, Verification},
 };
 
 #[derive(Debug, Subcommand)]
@@ -26,7 +26,7 @@ pub(super) enum Verb {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
         #[command(flatten)]
-        with: With,
+        with: CurrentKeyArgs,
     },
     /// Change a data folder's master key
     Reseal {
@@ -34,7 +34,7 @@ pub(super) enum Verb {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
         #[command(flatten)]
-        with: With,
+        with: CurrentKeyArgs,
         #[command(flatten)]
         new: New,
     },
@@ -43,7 +43,7 @@ pub(super) enum Verb {
 /// The current key.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, id = "with")]
-pub(super) struct With {
+pub(super) struct CurrentKeyArgs {
     /// File containing the master key
     #[arg(long, value_name = "FILE")]
     master_key: Option<PathBuf>,
@@ -104,7 +104,7 @@ impl Verb {
     }
 }
 
-fn verify_store(session: &mut Session, data: &Path, with: &With) -> Result<()> {
+fn verify_store(session: &mut Session, data: &Path, with: &CurrentKeyArgs) -> Result<()> {
     let keyring = with.open(data)?;
     let mut found = storage::verify(data, &keyring).map_err(|e| check(&e))?;
     verify_files(data, &keyring, &mut found);
@@ -130,11 +130,11 @@ fn verify_store(session: &mut Session, data: &Path, with: &With) -> Result<()> {
         "{} failures ({more} of them not listed); {records} records passed verification",
         found.failures
     );
-    Err(Failed::check(message))
+    Err(CommandError::check(message))
 }
 
 /// Verifies the files that are encrypted with the keyring, except the store and the sentinel.
-fn verify_files(data: &Path, keyring: &Arc<Keyring>, found: &mut Verified) {
+fn verify_files(data: &Path, keyring: &Arc<Keyring>, found: &mut Verification) {
     if data.join(SEALING_KEY_FILE).exists() {
         found.files += 1;
         if let Err(error) = SealingKey::open_or_make(data, keyring) {
@@ -142,12 +142,12 @@ fn verify_files(data: &Path, keyring: &Arc<Keyring>, found: &mut Verified) {
         }
     }
     found.files += 1;
-    if let Err(error) = Kept::open(data, keyring.clone()) {
+    if let Err(error) = IdentityStore::open(data, keyring.clone()) {
         found.fail("certificates", error.to_string());
     }
 }
 
-fn reseal(session: &mut Session, data: &Path, with: &With, new: &New) -> Result<()> {
+fn reseal(session: &mut Session, data: &Path, with: &CurrentKeyArgs, new: &New) -> Result<()> {
     let keyring = with.open_to_reseal(data)?;
     let former = keyring.master_key_id();
     let source = new.source();
@@ -161,15 +161,15 @@ fn reseal(session: &mut Session, data: &Path, with: &With, new: &New) -> Result<
     session.out.one("data", &row)
 }
 
-fn check(error: &dyn std::error::Error) -> Failed {
-    Failed::check(error.to_string())
+fn check(error: &dyn std::error::Error) -> CommandError {
+    CommandError::check(error.to_string())
 }
 
-impl With {
+impl CurrentKeyArgs {
     /// Opens the keyring and locks the data folder. Fails if a running node uses the folder.
     fn open(&self, data: &Path) -> Result<Arc<Keyring>> {
         if !data.is_dir() {
-            return Err(Failed::not_found(format!("{} is not a folder", data.display())));
+            return Err(CommandError::not_found(format!("{} is not a folder", data.display())));
         }
         let opened = match &self.recovery {
             Some(export) => Keyring::recover(data, &read_export(export)?),
@@ -180,7 +180,7 @@ impl With {
         opened.map_err(|e| check(&e))
     }
 
-    /// Like [`With::open`], but first completes any interrupted master key change. The keyring may already be encrypted
+    /// Like [`CurrentKeyArgs::open`], but first completes any interrupted master key change. The keyring may already be encrypted
     /// with a new passphrase, and another change would overwrite that passphrase's salt.
     fn open_to_reseal(&self, data: &Path) -> Result<Arc<Keyring>> {
         if self.recovery.is_some() || !data.is_dir() {
@@ -240,21 +240,23 @@ fn source(
 }
 
 fn read_export(path: &Path) -> Result<RecoveryExport> {
-    let length = std::fs::metadata(path).map_err(|e| Failed::file(path, &e))?.len();
+    let length = std::fs::metadata(path).map_err(|e| CommandError::file(path, &e))?.len();
     if length > limits::KEYRING_BYTES_MAX as u64 * 2 {
-        return Err(Failed::check(format!("{} is not a recovery export", path.display())));
+        return Err(CommandError::check(format!("{} is not a recovery export", path.display())));
     }
-    let content = std::fs::read(path).map_err(|e| Failed::file(path, &e))?;
+    let content = std::fs::read(path).map_err(|e| CommandError::file(path, &e))?;
     let text = match std::env::var_os(RECOVERY_KEY_FILE) {
         Some(file) => {
             let file = PathBuf::from(file);
-            zeroize::Zeroizing::new(std::fs::read(&file).map_err(|e| Failed::file(&file, &e))?)
+            zeroize::Zeroizing::new(
+                std::fs::read(&file).map_err(|e| CommandError::file(&file, &e))?,
+            )
         }
         None => os::terminal::secret("Recovery key", RECOVERY_KEY_BYTES_MAX)
-            .map_err(|e| Failed::usage(format!("cannot prompt for the recovery key: {e}")))?,
+            .map_err(|e| CommandError::usage(format!("cannot prompt for the recovery key: {e}")))?,
     };
     let text = std::str::from_utf8(&text)
-        .map_err(|_| Failed::usage("invalid recovery key: expected letters and digits"))?;
+        .map_err(|_| CommandError::usage("invalid recovery key: expected letters and digits"))?;
     let key = RecoveryKey::parse(text).map_err(|e| check(&e))?;
     RecoveryExport::open(path, &content, &key).map_err(|e| check(&e))
 }

@@ -13,7 +13,7 @@ use rookery_client::{
 use zeroize::Zeroizing;
 
 use super::{
-    Action, Failed, Result, Row, Session,
+    Action, CommandError, Result, Row, Session,
     certificate_ref::CertificateRef,
     duration,
     output::{Format, time},
@@ -222,16 +222,18 @@ fn read_code(from_stdin: bool, recovery: bool) -> Result<Zeroizing<String>> {
     if from_stdin {
         let mut text = Zeroizing::new(String::new());
         let read = std::io::stdin().take(CODE_BYTES_MAX).read_to_string(&mut text);
-        read.map_err(|e| Failed::usage(format!("cannot read standard input: {e}")))?;
+        read.map_err(|e| CommandError::usage(format!("cannot read standard input: {e}")))?;
         return Ok(Zeroizing::new(text.trim().to_owned()));
     }
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Err(Failed::usage("cannot prompt for a code without a terminal. Use --code-stdin"));
+        return Err(CommandError::usage(
+            "cannot prompt for a code without a terminal. Use --code-stdin",
+        ));
     }
     let prompt = if recovery { "Recovery code" } else { "Authenticator code" };
     let typed: String = dialoguer::Input::new()
         .with_prompt(prompt)
         .interact_text()
-        .map_err(|e| Failed::unexpected(e.to_string()))?;
+        .map_err(|e| CommandError::unexpected(e.to_string()))?;
     Ok(Zeroizing::new(typed))
 }

@@ -17,12 +17,12 @@ use tonic_health::pb::{
 };
 
 use super::{
-    Column, Failed, Out, Result, Row, Session, contexts::Place, failed::Exit, init::pki,
+    Column, CommandError, Out, Result, Row, Session, contexts::Place, error::Exit, init::pki,
     output::column,
 };
 use crate::{
     certificates,
-    config::{self, Config, Loaded, Overrides},
+    config::{self, Config, LoadedConfig, Overrides},
     names::{CertificateName, Thumbprint},
     server, telemetry,
 };
@@ -44,7 +44,7 @@ pub(super) struct ConfigFile {
 }
 
 impl ConfigFile {
-    pub(super) fn load(&self) -> Result<Loaded> {
+    pub(super) fn load(&self) -> Result<LoadedConfig> {
         Ok(config::load(&self.config, &Overrides::from_process(&self.set))?)
     }
 }
@@ -60,8 +60,8 @@ impl Start {
     pub(super) async fn run(self) -> Result<()> {
         let config = self.file.load()?.config;
         config.check_files(&self.file.config)?;
-        telemetry::init(&config.log).map_err(|e| Failed::unexpected(e.to_string()))?;
-        let failed = |e: anyhow::Error| Failed::unexpected(format!("{e:#}"));
+        telemetry::init(&config.log).map_err(|e| CommandError::unexpected(e.to_string()))?;
+        let failed = |e: anyhow::Error| CommandError::unexpected(format!("{e:#}"));
         let told = server::told_to_stop().map_err(|e| failed(e.into()))?;
         let ended = server::run(config, told).await;
         telemetry::flush();
@@ -86,7 +86,7 @@ impl SocketOf {
             None => self.file.load()?.config.admin_socket(),
         };
         if !path.exists() {
-            return Err(Failed::new(
+            return Err(CommandError::new(
                 Exit::Unavailable,
                 "unavailable",
                 format!("the admin socket {} does not exist. Is the node running?", path.display()),
@@ -120,16 +120,16 @@ impl Bootstrap {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         let admin = self.socket.connect(session)?;
         if let Some(file) = &self.admin_certificate {
-            let certificate = std::fs::read(file).map_err(|e| Failed::file(file, &e))?;
+            let certificate = std::fs::read(file).map_err(|e| CommandError::file(file, &e))?;
             let formed = admin.bootstrap(certificate, &self.admin_name).await?;
             return session.out.one("cluster_id", &formed_row(&formed));
         }
         let (Some(name), Some(out)) = (&self.generate_admin, &self.out) else {
-            return Err(Failed::usage(
+            return Err(CommandError::usage(
                 "no Cluster Admin specified: use --admin-certificate, or --generate-admin with --out",
             ));
         };
-        CertificateName::parse(name).map_err(|e| Failed::usage(e.to_string()))?;
+        CertificateName::parse(name).map_err(|e| CommandError::usage(e.to_string()))?;
         let config = self.socket.file.load()?.config;
         // Check that the package can be written before the cluster is created. Without the package, no client could
         // access the new cluster, and bootstrapping cannot be repeated.
@@ -138,7 +138,7 @@ impl Bootstrap {
         let state = admin.node_state().await?;
         let ca_pem = trusted_by_clients(&config, &state)?;
         let formed = admin.bootstrap(made.der.clone(), name).await?;
-        let about = pki::About {
+        let about = pki::PackageInfo {
             ca_pem: &ca_pem,
             addresses: std::slice::from_ref(&config.advertise.client),
             nodes: &[Thumbprint::of(&state.certificate)],
@@ -186,7 +186,7 @@ impl Join {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         let address = self.url.trim_start_matches("https://").trim_end_matches('/');
         config::host_and_port(address)
-            .map_err(|why| Failed::usage(format!("the address {why}")))?;
+            .map_err(|why| CommandError::usage(format!("the address {why}")))?;
         let token = if self.token == "-" { read_line()? } else { self.token.clone() };
         let joined = self.socket.connect(session)?.join(address, token.trim()).await?;
         let row = Row::new().with("cluster_id", joined.cluster_id).with("node_id", joined.node_id);
@@ -198,12 +198,12 @@ fn read_line() -> Result<String> {
     let mut line = String::new();
     std::io::stdin()
         .read_line(&mut line)
-        .map_err(|e| Failed::unexpected(format!("cannot read standard input: {e}")))?;
+        .map_err(|e| CommandError::unexpected(format!("cannot read standard input: {e}")))?;
     Ok(line)
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|e| Failed::file(path, &e))
+    std::fs::read(path).map_err(|e| CommandError::file(path, &e))
 }
 
 /// `rookery health`
@@ -237,7 +237,11 @@ impl Health {
         if serving {
             Ok(())
         } else {
-            Err(Failed::new(Exit::Unavailable, "unavailable", format!("not serving: {status}")))
+            Err(CommandError::new(
+                Exit::Unavailable,
+                "unavailable",
+                format!("not serving: {status}"),
+            ))
         }
     }
 }
@@ -287,8 +291,9 @@ pub(super) async fn serving(
 /// Returns a context without a certificate, which suffices for health checks. It accepts only a server that holds the
 /// node's private key. The host name is not checked: the expected name is taken from the certificate itself.
 fn visitor(address: &str, node: &GetNodeStateResponse) -> Result<Context> {
-    let unfit =
-        |e: certificates::Refused| Failed::unexpected(format!("invalid node certificate: {e}"));
+    let unfit = |e: certificates::InputError| {
+        CommandError::unexpected(format!("invalid node certificate: {e}"))
+    };
     let names = certificates::parse(&node.certificate).map_err(unfit)?.alternative_names;
     let ca = certificates::certificate_pem(&node.certificate);
     let addresses = vec![address.to_owned()];
@@ -359,9 +364,9 @@ fn value_row((key, value, origin): (String, String, config::Origin)) -> Row {
 fn check(file: &ConfigFile, out: &mut Out) -> Result<()> {
     let checked = config::load(&file.config, &Overrides::from_process(&file.set))
         .and_then(|loaded| loaded.config.check_files(&file.config).map(|()| loaded))
-        .map_err(|e| Failed::check(e.to_string()))?;
+        .map_err(|e| CommandError::check(e.to_string()))?;
     if let Some(path) = &checked.config.formation.file {
-        config::Formation::load(path).map_err(|e| Failed::check(e.to_string()))?;
+        config::Formation::load(path).map_err(|e| CommandError::check(e.to_string()))?;
     }
     let row = Row::new()
         .with("file", file.config.display().to_string())

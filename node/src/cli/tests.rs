@@ -280,7 +280,8 @@ fn destructive_commands_require_yes_without_a_terminal() {
 fn errors_have_their_exit_codes() {
     use tonic::{Code, Status};
     let check = |code: Code, exit: Exit| {
-        let failed = Failed::from(rookery_client::Error::from_status(&Status::new(code, "words")));
+        let failed =
+            CommandError::from(rookery_client::Error::from_status(&Status::new(code, "words")));
         assert_eq!(failed.exit, exit, "{code:?}");
     };
     check(Code::Unauthenticated, Exit::Refused);
@@ -298,7 +299,7 @@ fn errors_have_their_exit_codes() {
         request_id: uuid::Uuid::nil(),
         last: Box::new(rookery_client::Failure::from_status(&Status::unavailable("gone"))),
     };
-    let failed = Failed::from(unknown);
+    let failed = CommandError::from(unknown);
     assert_eq!(failed.exit, Exit::TimedOut);
     let json = failed.render(Format::Json);
     assert!(json.contains("\"request_id\":\"00000000-0000-0000-0000-000000000000\""), "{json}");
@@ -309,7 +310,7 @@ fn errors_have_their_exit_codes() {
 #[test]
 fn invalid_field_is_reported_once() {
     let status = crate::edge::convert::invalid("name", "must not be empty");
-    let failed = Failed::from(rookery_client::Error::from_status(&status));
+    let failed = CommandError::from(rookery_client::Error::from_status(&status));
     for format in [Format::Table, Format::Json] {
         let printed = failed.render(format);
         assert_eq!(printed.matches("must not be empty").count(), 1, "{printed}");
@@ -318,9 +319,12 @@ fn invalid_field_is_reported_once() {
 
 #[test]
 fn errors_from_several_nodes_are_reported_once_each() {
-    assert!(Failed::combine(Vec::new()).is_none());
-    let errors = vec![Failed::conflict("busy").context("n1"), Failed::usage("bad").context("n2")];
-    let failed = Failed::combine(errors).unwrap();
+    assert!(CommandError::combine(Vec::new()).is_none());
+    let errors = vec![
+        CommandError::conflict("busy").context("n1"),
+        CommandError::usage("bad").context("n2"),
+    ];
+    let failed = CommandError::combine(errors).unwrap();
     assert_eq!(failed.exit, Exit::Conflict);
     assert_eq!(failed.render(Format::Table), "error: n1: busy\n  n2: bad");
 }

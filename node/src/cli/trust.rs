@@ -7,7 +7,7 @@ use clap::{Subcommand, ValueEnum};
 use rookery_client::{Client, proto::security::v1 as proto};
 
 use super::{
-    ClearanceArg, Column, Failed, Result, Row, Session, cert, clearance_name, duration,
+    ClearanceArg, Column, CommandError, Result, Row, Session, cert, clearance_name, duration,
     effective::Effective,
     output::{column, time, wide},
 };
@@ -170,7 +170,7 @@ impl Policy {
                     RenewalArg::SameKeySameIssuer => proto::Renewal::SameKeySameIssuer,
                 };
                 if renew_cluster_admins && renewal == proto::Renewal::Explicit {
-                    return Err(Failed::usage(
+                    return Err(CommandError::usage(
                         "--renew-cluster-admins requires --renewal same-key-same-issuer",
                     ));
                 }

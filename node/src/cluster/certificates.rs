@@ -16,9 +16,10 @@ use crate::{
         Access, Clearance, Registration, ServerOperation,
         certificates_rules::{self, Action, Target},
     },
-    certificates::{self, Parsed},
+    certificates::{self, ParsedCertificate},
     cluster::{
-        Applying, Certificate, Outcome, Registry, check, command::Command, denial, done, records,
+        ApplyContext, Certificate, Outcome, Registry, check, command::Command, denial, done,
+        records,
     },
     names::{CertificateName, Thumbprint},
     results::{refusal, refusal_at, with},
@@ -41,7 +42,7 @@ impl Command for PutCertificate {
         self.overwrite
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let collection = check::check_put(self, "")?;
         let registered = state.registry.certificate_details(&collection.primary.thumbprint);
@@ -50,8 +51,9 @@ impl Command for PutCertificate {
         }
         expect_revision(self.expected_revision, 0)?; // If a revision is expected, the entry to overwrite was deleted.
         let action = if self.generated { Action::Generate } else { Action::Upload };
-        let is_a_members =
-            |(_, parsed): (String, &Parsed)| state.registry.member(&parsed.thumbprint).is_some();
+        let is_a_members = |(_, parsed): (String, &ParsedCertificate)| {
+            state.registry.member(&parsed.thumbprint).is_some()
+        };
         let target = Target {
             requested: Some(check::clearance("clearance", self.clearance)?),
             is_current_member: collection.all().any(is_a_members),
@@ -96,7 +98,7 @@ impl Command for EditCertificate {
         may_narrow(before, self)
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let (named, target) = state.target(actor, &self.thumbprint)?;
         let requested = self.clearance.map(|number| check::clearance("clearance", number));
@@ -146,7 +148,7 @@ impl Command for SetCertificateState {
     }
 
     /// Disables or enables an entry.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let (named, target) = state.target(actor, &self.thumbprint)?;
         let action = if self.disabled { Action::Disable } else { Action::Enable };
@@ -168,7 +170,7 @@ impl Command for DeleteCertificate {
     }
 
     /// Deletes an entry, including its secondaries.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let (named, target) = state.target(actor, &self.thumbprint)?;
         decide(actor, Action::Delete, &target)?;
@@ -179,7 +181,7 @@ impl Command for DeleteCertificate {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     pub(super) fn not_registered(
         &self,
         thumbprint: &Thumbprint,
@@ -325,7 +327,7 @@ impl Registry {
     }
 }
 
-pub(super) fn secondary_record(parsed: &Parsed) -> SecondaryRecord {
+pub(super) fn secondary_record(parsed: &ParsedCertificate) -> SecondaryRecord {
     SecondaryRecord {
         thumbprint: parsed.thumbprint.as_bytes().to_vec(),
         der: parsed.der.clone(),
@@ -337,7 +339,7 @@ pub(super) fn secondary_record(parsed: &Parsed) -> SecondaryRecord {
 
 /// Returns the SHA-256 digest of the public key. Returns an empty digest if the key cannot be read; it is then computed
 /// when the record is loaded.
-fn key_digest(parsed: &Parsed) -> Vec<u8> {
+fn key_digest(parsed: &ParsedCertificate) -> Vec<u8> {
     certificates::key_digest(&parsed.der).map_or_else(|_| Vec::new(), |key| key.as_bytes().to_vec())
 }
 

@@ -6,7 +6,7 @@ use rookery_proto::log::v1::{GrantByName, NodeRecord, PutCertificate, Refusal};
 
 use crate::{
     authz::{Access, Clearance},
-    certificates::{self, Parsed},
+    certificates::{self, ParsedCertificate},
     limits,
     names::{self, CertificateName, DatabaseName, Incarnation, NodeName, Thumbprint},
     results::refusal_at,
@@ -32,7 +32,10 @@ pub(super) fn clearance(field: impl Into<String>, number: u32) -> Result<Clearan
     Clearance::try_from(number).map_err(|e| invalid(field, e))
 }
 
-pub(super) fn certificate(field: impl Into<String>, der: &[u8]) -> Result<Parsed, Refusal> {
+pub(super) fn certificate(
+    field: impl Into<String>,
+    der: &[u8],
+) -> Result<ParsedCertificate, Refusal> {
     let field = field.into();
     if der.len() > limits::CERTIFICATE_BYTES_MAX {
         return Err(too_many(field, limits::CERTIFICATE_BYTES_MAX));
@@ -66,14 +69,14 @@ pub(super) fn grants(grants: &[GrantByName]) -> Result<Vec<(DatabaseName, Access
 /// The certificates of one entry.
 pub(super) struct Collection {
     /// The certificate that identifies the entry.
-    pub primary: Parsed,
+    pub primary: ParsedCertificate,
     /// The other certificates.
-    pub secondaries: Vec<Parsed>,
+    pub secondaries: Vec<ParsedCertificate>,
 }
 
 impl Collection {
     /// Returns all certificates, primary first, each with its field path.
-    pub(super) fn all(&self) -> impl Iterator<Item = (String, &Parsed)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (String, &ParsedCertificate)> {
         let secondaries = self.secondaries.iter().enumerate();
         std::iter::once(("der".to_owned(), &self.primary))
             .chain(secondaries.map(|(place, parsed)| (format!("secondaries[{place}]"), parsed)))

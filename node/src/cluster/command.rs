@@ -2,7 +2,7 @@
 
 use rookery_proto::log::v1::{ClusterCommand, Refusal, cluster_command};
 
-use super::{Applying, Outcome, Registry};
+use super::{ApplyContext, Outcome, Registry};
 use crate::{authz::ServerOperation, results::FIRST_COMMAND_VERSION};
 
 /// The kind of author that a command requires.
@@ -64,7 +64,7 @@ pub(super) trait Command {
     }
 
     /// Applies the command. All checks come before the first write, because a refusal must not change the state.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome;
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome;
 }
 
 macro_rules! typed {

@@ -12,7 +12,7 @@ use rookery_proto::log::v1::{
 
 use crate::{
     authz::ServerOperation,
-    cluster::{Applying, Error, Outcome, Registry, check, command::Command, records},
+    cluster::{ApplyContext, Error, Outcome, Registry, check, command::Command, records},
     limits,
     names::{DatabaseId, DatabaseName, NodeName},
     results::{refusal, refusal_at},
@@ -46,7 +46,7 @@ impl Command for CreateDatabase {
         false
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let name = check::database_name(&self.name)?;
         if let Some(other) = state.registry.database(&name) {
             let message = format!("database {} already exists", other.name);
@@ -95,7 +95,7 @@ impl Command for SetDatabaseState {
         !self.enabled
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (_, found) = state.existing(&self.name)?;
         let mut record = DatabaseRecord::clone(&found);
         if record.enabled != self.enabled {
@@ -120,7 +120,7 @@ impl Command for SetDatabaseLimit {
         false
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (_, found) = state.existing(&self.name)?;
         let mut record = DatabaseRecord::clone(&found);
         if record.size_bytes_max != self.size_bytes_max {
@@ -142,7 +142,7 @@ impl Command for DeleteDatabase {
     }
 
     /// Deletes the database and all grants on it in the same log entry.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (name, found) = state.existing(&self.name)?;
         state.drop_grants(found.id)?;
         state.forget_database(&name, found.id)?;
@@ -150,7 +150,7 @@ impl Command for DeleteDatabase {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns the IDs of the nodes for a new database, in ascending order: the nodes that the command names, or else
     /// those with the fewest databases.
     fn place(&self, create: &CreateDatabase) -> Result<Vec<u64>, Refusal> {

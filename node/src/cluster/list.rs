@@ -170,14 +170,14 @@ pub struct Page<'a> {
     pub next: Option<Position>,
 }
 
-type Sorted = OrdMap<Position, Arc<Certificate>>;
+type SortIndex = OrdMap<Position, Arc<Certificate>>;
 
 /// The primaries of all entries, indexed for lists and rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entries {
-    by_name: Sorted,
-    by_expiry: Sorted,
-    by_created: Sorted,
+    by_name: SortIndex,
+    by_expiry: SortIndex,
+    by_created: SortIndex,
     by_clearance: [OrdSet<Thumbprint>; Clearance::ALL.len()],
     by_database: OrdMap<DatabaseId, OrdSet<Thumbprint>>,
     disabled: OrdSet<Thumbprint>,
@@ -212,7 +212,7 @@ impl Entries {
         self.by_expiry.range(..end).map(|(_, certificate)| certificate)
     }
 
-    fn sorted(&self, sort: Sort) -> &Sorted {
+    fn sorted(&self, sort: Sort) -> &SortIndex {
         match sort {
             Sort::Name => &self.by_name,
             Sort::Expiry => &self.by_expiry,

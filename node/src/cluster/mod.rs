@@ -180,7 +180,7 @@ impl Cluster {
         let mut witness = Some(audit::Witness::of(index, command, cluster, &registry));
         let applied = results::once(index, command, state, revision, |entry, state| {
             state.watch();
-            let mut applying = Applying {
+            let mut applying = ApplyContext {
                 entry,
                 registry: &mut registry,
                 overlay: state,
@@ -293,7 +293,7 @@ pub fn check(command: &ClusterCommand) -> Result<(), Refusal> {
 }
 
 /// The context of a command that is being applied.
-struct Applying<'a, 'o> {
+struct ApplyContext<'a, 'o> {
     entry: &'a Entry<'a>,
     registry: &'a mut Registry,
     overlay: &'a mut Overlay<'o>,
@@ -308,7 +308,7 @@ struct Applying<'a, 'o> {
 
 type Outcome = Result<cluster_outcome::Outcome, Stop>;
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Authorizes the author, validates the command, then applies it. This order must not change: it determines which
     /// refusal is stored.
     fn run(&mut self, command: &ClusterCommand) -> Outcome {

@@ -11,9 +11,9 @@ use subtle::ConstantTimeEq as _;
 
 use crate::{
     authz::{self, Clearance, ServerOperation},
-    certificates::{self, Parsed},
+    certificates::{self, ParsedCertificate},
     cluster::{
-        Applying, Error, Outcome, Registry, check,
+        ApplyContext, Error, Outcome, Registry, check,
         command::{Authority, Command},
         denial, done, records,
     },
@@ -72,7 +72,7 @@ impl Command for FormCluster {
 
     /// Registers nodes 1 to N, their certificates, and the first administrators. The author is the node itself. It read
     /// this data from its own files, and the owner of these files may choose the first administrators.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         if state.registry.is_formed() {
             let refused = refusal("ALREADY_FORMED", "this cluster has already been formed");
             return Err(with(refused, "cluster_id", &state.registry.cluster_id).into());
@@ -131,7 +131,7 @@ impl Command for JoinNode {
     }
 
     /// Admits a node under a new ID, authorized by the join token. A refusal does not use up the token.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let parsed = check::certificate("certificate", &self.certificate)?;
         state.token_admits(self, &parsed.thumbprint)?;
         state.nothing_is_taken(self, &parsed.thumbprint)?;
@@ -170,7 +170,7 @@ impl Command for CreateJoinToken {
     }
 
     /// Also deletes expired tokens, so that they do not count against the limit.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let now = state.entry.at.0;
         if self.expires_unix_ms <= now {
             return Err(check::invalid("expires_unix_ms", "must be in the future").into());
@@ -224,7 +224,7 @@ impl Command for RevokeJoinToken {
         false // Tokens are checked only in `apply`, so a revocation takes effect immediately.
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let id = self.id.as_bytes();
         if records::get::<JoinTokenRecord>(state.overlay, id)?.is_none() {
             return Err(refusal_at("NOT_FOUND", "id", "the join token does not exist").into());
@@ -242,7 +242,7 @@ impl Command for RemoveNode {
     /// Marks a node as removed, revokes its certificates, and removes it from its databases.
     ///
     /// Refused if one of its databases has at most two replicas; the refusal names these databases.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let id = NodeId(self.node_id);
         let Some(node) = state.registry.node(id).map(|node| NodeRecord::clone(node)) else {
             let message = format!("node {id} does not exist");
@@ -282,7 +282,7 @@ impl Command for RemoveNode {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Refuses if the author is a certificate: no certificate is registered before the cluster is formed.
     fn written_by_the_node(&self) -> Result<(), Refusal> {
         match self.entry.author {
@@ -305,7 +305,7 @@ impl Applying<'_, '_> {
         &self,
         node: &NodeRecord,
         der: &[u8],
-        parsed: &Parsed,
+        parsed: &ParsedCertificate,
     ) -> CertificateRecord {
         let put = PutCertificate {
             der: der.to_vec(),
@@ -322,7 +322,7 @@ impl Applying<'_, '_> {
         &mut self,
         node: NodeRecord,
         der: &[u8],
-        parsed: &Parsed,
+        parsed: &ParsedCertificate,
     ) -> Result<NodeRecord, Error> {
         let certificate = self.node_certificate(&node, der, parsed);
         let node = NodeRecord {
@@ -400,7 +400,7 @@ impl Applying<'_, '_> {
 
     /// Refuses a certificate that was deleted, disabled or revoked with its node, and any other certificate with the
     /// same key. Otherwise anyone with a copy of the key could become a member.
-    fn never_revoked(&self, joining: &Parsed) -> Result<(), Refusal> {
+    fn never_revoked(&self, joining: &ParsedCertificate) -> Result<(), Refusal> {
         let key = certificates::key_digest(&joining.der);
         let key = key.map_err(|why| check::invalid("certificate", why))?;
         if !self.registry.was_revoked(&key) {

@@ -13,7 +13,7 @@ use crate::{
         certificates_rules::{Action, Target},
     },
     cluster::{
-        Applying, Certificate, Outcome,
+        ApplyContext, Certificate, Outcome,
         certificates::{confirmed, decide, expect_revision, is_primary},
         check::{self, Collection},
         registry::administrator_until,
@@ -22,7 +22,7 @@ use crate::{
     results::refusal_at,
 };
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Overwrites an entry. `registered` is the registration of the certificate that the upload names as its primary.
     pub(super) fn overwrite_certificate(
         &mut self,

@@ -4,7 +4,7 @@ use rookery_proto::log::v1::{NodeRecord, Refusal, RegisterSealingKey, cluster_ou
 
 use crate::{
     authz::ServerOperation,
-    cluster::{Applying, Outcome, Registry, check, command::Command},
+    cluster::{ApplyContext, Outcome, Registry, check, command::Command},
     names::NodeId,
     results::{Author, Stop, refusal_at},
 };
@@ -23,7 +23,7 @@ impl Command for RegisterSealingKey {
     }
 
     /// Stores the public key used to seal secrets for this node.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let node =
             NodeRecord { sealing_key: self.key.clone(), revision: state.entry.index, ..node };
@@ -32,7 +32,7 @@ impl Command for RegisterSealingKey {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns the member with this ID. Refuses if the author is not a certificate of that node.
     pub(super) fn the_node_itself(&self, id: u64) -> Result<NodeRecord, Stop> {
         let own = match self.entry.author {

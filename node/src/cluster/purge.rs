@@ -16,7 +16,7 @@ use crate::{
         Clearance, Registration, ServerOperation,
         certificates_rules::{self, Action, Target},
     },
-    cluster::{Applying, Certificate, Error, Outcome, check, command::Command},
+    cluster::{ApplyContext, Certificate, Error, Outcome, check, command::Command},
     names::{Thumbprint, Timestamp},
 };
 
@@ -29,7 +29,7 @@ impl Command for PurgeCertificates {
         check::purge_limit(self.limit).map(drop)
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let at = state.entry.at;
         let limit = check::purge_limit(self.limit)?;
@@ -45,7 +45,7 @@ impl Command for PurgeCertificates {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns the entries to purge, the number of expired certificates that the author may not delete, and whether
     /// more entries are left for the next call.
     fn choose_expired(

@@ -28,7 +28,7 @@ use crate::{
         certificates_rules::{self, Action},
     },
     cluster::{
-        Applying, Certificate, Error, Outcome, Registry,
+        ApplyContext, Certificate, Error, Outcome, Registry,
         check::{invalid, thumbprint, too_many},
         command::{Command, Trace},
         denial, done, records,
@@ -95,7 +95,7 @@ impl Command for PutClusterSecret {
     }
 
     /// The key ID is the log index, so the newest secret has the highest ID.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let current = state.registry.current_cluster_secret().map_or(0, |record| record.key_id);
         if self.replaces != current {
             return Err(overtaken("another cluster secret was created concurrently").into());
@@ -132,7 +132,7 @@ impl Command for SealClusterSecret {
         Trace::None
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let mut record = state.cluster_secret(self.key_id)?;
         for one in state.members_only(&self.sealed) {
             if !record.sealed.iter().any(|other| other.node_id == one.node_id) {
@@ -154,7 +154,7 @@ impl Command for ForgetClusterSecret {
         false
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let record = state.cluster_secret(self.key_id)?;
         let current = state.registry.current_cluster_secret();
         let in_use = state.registry.second_factors().any(|factor| factor.key_id == self.key_id);
@@ -180,7 +180,7 @@ impl Command for EnrolSecondFactor {
         false
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let thumbprint = state.managed(actor, &self.thumbprint)?;
         if state.registry.second_factor(&thumbprint).is_some_and(|record| record.confirmed) {
@@ -233,7 +233,7 @@ impl Command for OpenSession {
         Trace::Routine
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let mut record = state.factor_in_force(&self.thumbprint)?;
         if record.enrolled_revision != self.enrolled_revision {
@@ -290,7 +290,7 @@ impl Command for NoteWrongCode {
         Trace::Routine
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let mut record = state.factor_in_force(&self.thumbprint)?;
         let now = state.entry.at.0;
         let counts_from = now.saturating_sub(millis(limits::WRONG_CODE_WINDOW));
@@ -320,7 +320,7 @@ impl Command for EndSession {
     }
 
     /// Ends the author's session if its token matches the one in the command. Other sessions are unaffected.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let mut record = state.factor(actor.thumbprint.as_bytes())?;
         if is_session_of(&record, self) {
@@ -340,7 +340,7 @@ impl Command for RemoveSecondFactor {
         thumbprint(&self.thumbprint).map(drop)
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
         let thumbprint = state.managed(actor, &self.thumbprint)?;
         state.factor(&self.thumbprint)?;
@@ -367,7 +367,7 @@ impl Command for ResealSecondFactor {
         Trace::None
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let mut record = state.factor(&self.thumbprint)?;
         if record.key_id != self.from_key_id {
             return Err(overtaken("the second factor was modified by a concurrent request").into());
@@ -380,7 +380,7 @@ impl Command for ResealSecondFactor {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     // ---- the cluster secret ----
 
     fn cluster_secret(&self, key_id: u64) -> Result<ClusterSecretRecord, Refusal> {

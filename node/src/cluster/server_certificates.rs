@@ -25,9 +25,9 @@ use rookery_proto::log::v1::{
 
 use crate::{
     authz::{Clearance, ServerOperation},
-    certificates::Parsed,
+    certificates::ParsedCertificate,
     cluster::{
-        Applying, Outcome, Registry, check, cluster_outcome, command::Command, done, records,
+        ApplyContext, Outcome, Registry, check, cluster_outcome, command::Command, done, records,
     },
     limits,
     names::{NodeId, Thumbprint, Timestamp},
@@ -92,7 +92,7 @@ impl Command for RenewNodeCertificate {
     }
 
     /// Registers a node's next certificate in addition to its current one.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let parsed = check::certificate("certificate", &self.certificate)?;
         let node = state.trust(node, &self.certificate, &parsed)?;
@@ -111,7 +111,7 @@ impl Command for RetireNodeCertificates {
 
     /// Revokes all certificates of a node except `keep`, which the node presents and all other nodes know. The new
     /// certificate of a running replacement is kept too.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let keep = check::thumbprint(&self.keep)?;
         if !state.registry.is_certificate_of(NodeId(node.id), &keep) {
@@ -172,7 +172,7 @@ impl Command for StartCertificateReplacement {
         false
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         if let Some(last) = state.registry.replacement() {
             if last.id == self.id {
                 return Ok(outcome(last)); // A retry: the client did not receive the response.
@@ -235,7 +235,7 @@ impl Command for ReportCertificateReplacement {
         true // The last node's report completes the replacement and revokes the old certificates.
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         state.the_node_itself(self.node_id)?;
         let Some(mut replacement) = state.running(&self.id) else { return Ok(done()) };
         let at = state.entry.at.0;
@@ -269,7 +269,7 @@ impl Command for ActivateCertificateReplacement {
         check::replacement_id(&self.id)
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         match state.running(&self.id) {
             Some(replacement) => state.go_on(replacement),
             None => Ok(done()),
@@ -286,7 +286,7 @@ impl Command for AbortCertificateReplacement {
         check::replacement_id(&self.id)
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let Some(mut replacement) = state.running(&self.id) else {
             let message = "this server certificate replacement is not in progress";
             return Err(refusal("NOT_FOUND", message).into());
@@ -306,12 +306,12 @@ impl Command for AbortCertificateReplacement {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Returns the new certificates by node ID. Refuses unless there is exactly one for each current member.
     fn one_for_each_member(
         &self,
         start: &StartCertificateReplacement,
-    ) -> Result<BTreeMap<u64, Parsed>, Stop> {
+    ) -> Result<BTreeMap<u64, ParsedCertificate>, Stop> {
         let mut certificates = BTreeMap::new();
         for (place, node) in start.nodes.iter().enumerate() {
             let field = format!("nodes[{place}]");
@@ -408,7 +408,7 @@ impl Applying<'_, '_> {
     }
 
     /// Refuses a certificate that a node cannot use, such as one that is registered for a client.
-    fn may_be_trusted(&self, id: NodeId, parsed: &Parsed) -> Result<(), Refusal> {
+    fn may_be_trusted(&self, id: NodeId, parsed: &ParsedCertificate) -> Result<(), Refusal> {
         let registered = self.registry.certificate(&parsed.thumbprint);
         if registered.is_some_and(|it| it.clearance != Clearance::ClusterNode) {
             let message = "this certificate is already registered as a client certificate; use a separate certificate for \
@@ -439,7 +439,12 @@ impl Applying<'_, '_> {
     }
 
     /// Registers an additional certificate for a node.
-    fn trust(&mut self, node: NodeRecord, der: &[u8], parsed: &Parsed) -> Result<NodeRecord, Stop> {
+    fn trust(
+        &mut self,
+        node: NodeRecord,
+        der: &[u8],
+        parsed: &ParsedCertificate,
+    ) -> Result<NodeRecord, Stop> {
         let id = NodeId(node.id);
         self.may_be_trusted(id, parsed)?;
         if self.registry.is_certificate_of(id, &parsed.thumbprint) {

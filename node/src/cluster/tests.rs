@@ -64,11 +64,11 @@ fn thumb(name: &str) -> Thumbprint {
 
 /// The author of an entry: a certificate by name, or the node.
 #[derive(Debug, Clone, Copy)]
-enum By {
+enum EntryAuthor {
     Cert(&'static str),
     Node,
 }
-use By::{Cert, Node};
+use EntryAuthor::{Cert, Node};
 
 mod entries;
 mod lists;
@@ -80,7 +80,7 @@ fn new_year(year: i32) -> i64 {
     rcgen::date_time_ymd(year, 1, 1).unix_timestamp() * 1000
 }
 
-fn envelope(request: u64, by: By, at: i64, inner: cluster_command::Command) -> Command {
+fn envelope(request: u64, by: EntryAuthor, at: i64, inner: cluster_command::Command) -> Command {
     let (author, internal_reason) = match by {
         Cert(name) => (thumb(name).as_bytes().to_vec(), String::new()),
         Node => (Vec::new(), "test".to_owned()),
@@ -277,22 +277,26 @@ impl Replica {
         assert_eq!(*loaded.registry(), *self.cluster.registry());
     }
 
-    fn run(&mut self, by: By, command: cluster_command::Command) -> Applied {
+    fn run(&mut self, by: EntryAuthor, command: cluster_command::Command) -> Applied {
         self.run_at(by, NOW, command)
     }
 
-    fn run_at(&mut self, by: By, at: i64, command: cluster_command::Command) -> Applied {
+    fn run_at(&mut self, by: EntryAuthor, at: i64, command: cluster_command::Command) -> Applied {
         let command = envelope(self.index, by, at, command);
         self.apply(&command)
     }
 
-    fn ok(&mut self, by: By, command: cluster_command::Command) -> cluster_outcome::Outcome {
+    fn ok(
+        &mut self,
+        by: EntryAuthor,
+        command: cluster_command::Command,
+    ) -> cluster_outcome::Outcome {
         self.ok_at(by, NOW, command)
     }
 
     fn ok_at(
         &mut self,
-        by: By,
+        by: EntryAuthor,
         at: i64,
         command: cluster_command::Command,
     ) -> cluster_outcome::Outcome {
@@ -309,7 +313,13 @@ impl Replica {
         }
     }
 
-    fn no(&mut self, by: By, command: cluster_command::Command, reason: &str, field: &str) {
+    fn no(
+        &mut self,
+        by: EntryAuthor,
+        command: cluster_command::Command,
+        reason: &str,
+        field: &str,
+    ) {
         let shown = format!("{by:?} {:?}", command.encoded_kind());
         let applied = self.run(by, command);
         assert_eq!(refused(&applied), Some((reason, field)), "{shown}");
@@ -413,7 +423,7 @@ fn an_invalid_formation_is_refused_with_the_field_name() {
 fn clearance_is_enforced_when_entries_are_applied() {
     const LOW: &str = "CLEARANCE_TOO_LOW";
     const MANAGE: &str = "MANAGE_FORBIDDEN";
-    let rows: Vec<(By, cluster_command::Command, Option<&str>)> = vec![
+    let rows: Vec<(EntryAuthor, cluster_command::Command, Option<&str>)> = vec![
         // Operators manage Users and Operators, but nothing above.
         (Cert("op"), put("carol", USER, &[]), None),
         (Cert("op"), put("carol", OPERATOR, &[]), None),

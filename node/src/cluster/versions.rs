@@ -7,7 +7,7 @@
 
 use rookery_proto::log::v1::{DeclareCommandVersion, NodeRecord, Refusal};
 
-use super::{Applying, Outcome, Registry, command::Command, done};
+use super::{ApplyContext, Outcome, Registry, command::Command, done};
 use crate::{
     authz::ServerOperation,
     results::{FIRST_COMMAND_VERSION, refusal, refusal_at, with},
@@ -66,7 +66,7 @@ impl Command for DeclareCommandVersion {
         false
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = NodeRecord {
             command_version: self.command_version,
             revision: state.entry.index,

@@ -27,7 +27,7 @@ use super::{Consensus, Error, Group};
 use crate::{
     audit::{
         Hash,
-        chain::{Chain, ChainError, Start, Walked},
+        chain::{Chain, ChainError, Start, WalkCounts},
         checkpoint,
     },
     cluster::{self, AuditChunk, Registry},
@@ -51,7 +51,7 @@ pub struct AuditView {
 /// The result of verifying this node's whole audit chain.
 pub struct AuditWalk {
     /// A summary of the verified records, or the first error.
-    pub outcome: Result<Walked, ChainError>,
+    pub outcome: Result<WalkCounts, ChainError>,
     /// Sequence number of the first record after the last pruned one (the anchor).
     pub first: u64,
     /// Sequence number of the last record.
@@ -164,7 +164,7 @@ impl AuditView {
         }
     }
 
-    fn try_walk(&self) -> Result<Walked, ChainError> {
+    fn try_walk(&self) -> Result<WalkCounts, ChainError> {
         let mut chain = Chain::new(self.cluster_id(), self.start()?)?;
         loop {
             let chunk = self.chunk(chain.position())?;
@@ -176,7 +176,7 @@ impl AuditView {
     }
 
     fn walk_chunk(&self, chain: &mut Chain, chunk: &AuditChunk) -> Result<(), ChainError> {
-        for item in in_order(chain.position(), chain.walked() == Walked::default(), chunk) {
+        for item in in_order(chain.position(), chain.walked() == WalkCounts::default(), chunk) {
             match item {
                 Item::Record(record) => chain.record(record)?,
                 Item::Checkpoint(checkpoint) => {
@@ -349,7 +349,7 @@ impl Consensus {
             })?;
             if let Some(checkpoint) = newest {
                 self.sentinel.note_audit(&checkpoint)?;
-                *noted = Some(Noted { checkpoint, checked: true });
+                *noted = Some(SavedCheckpoint { checkpoint, checked: true });
             }
         } else if let Some(noted) = noted.as_mut() {
             noted.checked = true;
@@ -359,7 +359,7 @@ impl Consensus {
 }
 
 /// The last checkpoint saved in the sentinel.
-pub(super) struct Noted {
+pub(super) struct SavedCheckpoint {
     /// The checkpoint.
     pub checkpoint: AuditCheckpoint,
     /// Whether the chain has been compared with the checkpoint since the node started.

@@ -44,7 +44,7 @@ use crate::{
         types::{Member, Types},
     },
     database,
-    jobs::AtEnd,
+    jobs::ShutdownPolicy,
     names::{DatabaseId, GroupId, NodeId},
     results,
     storage::{Batch, ControlFlow, Durability, Overlay, Read, Space},
@@ -247,7 +247,7 @@ impl Consensus {
             .map_err(|e| stopped(&e))?;
         let position = log.position();
         self.sentinel.check(id, position.last_log_id.as_ref(), position.vote.as_ref())?;
-        let sent = log_compaction::SnapshotsSent::default();
+        let sent = log_compaction::SnapshotTransfers::default();
         let network = GroupNetwork::new(self.channels()?, id, sent.clone());
         let notices = network.notices();
         let config = self.raft_config(id).map_err(|e| stopped(&e))?;
@@ -260,7 +260,7 @@ impl Consensus {
             hold: Duration::from_millis(times.hold_entries_ms),
         };
         let purging = log_compaction::keep_purged(raft.clone(), policy, sent, self.room.clone());
-        self.jobs.spawn("log compaction", AtEnd::Drop, purging);
+        self.jobs.spawn("log compaction", ShutdownPolicy::Drop, purging);
         let this = self.this.clone();
         let reads = ReadRounds::start(move || {
             let this = this.clone();

@@ -1,7 +1,7 @@
 //! A member's background jobs.
 
 use super::Consensus;
-use crate::jobs::{AtEnd, Job};
+use crate::jobs::{Job, ShutdownPolicy};
 
 macro_rules! jobs {
     ($($name:literal $when:literal $run:ident;)*) => {
@@ -9,7 +9,7 @@ macro_rules! jobs {
         pub const JOBS: &[Job<Consensus>] = &[$(Job {
             name: $name,
             when: $when,
-            at_end: AtEnd::Drop,
+            at_end: ShutdownPolicy::Drop,
             run: |consensus, _| Box::pin(async move { consensus.$run().await }),
         },)*];
     };

@@ -11,7 +11,7 @@ use crate::{
         membership::stopped,
         peers::folder_age::{self, Ages},
     },
-    jobs::{AtEnd, Jobs},
+    jobs::{Jobs, ShutdownPolicy},
 };
 
 /// How long a graceful shutdown waits for other nodes to take over the groups.
@@ -35,7 +35,8 @@ impl Consensus {
             .map_err(stopped)?;
         let member = identity.is_member();
         let noted = parts.expected.and_then(|expected| expected.audit_checkpoint);
-        let noted = noted.map(|checkpoint| super::audit::Noted { checkpoint, checked: false });
+        let noted =
+            noted.map(|checkpoint| super::audit::SavedCheckpoint { checkpoint, checked: false });
         let state = match member {
             true => State::Joining,
             false => State::Passive(passive_reason(parts.formation.is_some())),
@@ -81,7 +82,7 @@ impl Consensus {
         } else if consensus.formation.is_some() {
             let this = consensus.clone();
             let forming = async move { this.form().await };
-            consensus.jobs.spawn("cluster formation", AtEnd::Drop, forming);
+            consensus.jobs.spawn("cluster formation", ShutdownPolicy::Drop, forming);
         }
         Ok(consensus)
     }

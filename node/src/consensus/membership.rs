@@ -147,17 +147,17 @@ impl Consensus {
         let id = NodeId(me.id);
         loop {
             match self.probe_all(&formation).await {
-                Probed::Waiting(silent) => self.stay_passive(format!(
+                ProbeResult::Waiting(silent) => self.stay_passive(format!(
                     "waiting to form the cluster: no response yet from {}",
                     silent.join(", ")
                 )),
-                Probed::Wiped(by) => self.stay_passive(format!(
+                ProbeResult::Wiped(by) => self.stay_passive(format!(
                     "this data folder is empty, but {by} reports that the cluster already exists and has a different \
                      data folder registered for this node. This node cannot participate: remove it from the cluster \
                      (`rookery cluster remove`), remove the formation file from its configuration, and rejoin with a \
                      join token"
                 )),
-                Probed::Ready(members) => {
+                ProbeResult::Ready(members) => {
                     if let Err(error) = self.become_member(formation.cluster_id, id, members).await {
                         tracing::error!(%error, "failed to form the cluster");
                         (self.on_fatal)(format!("failed to form the cluster: {error}"));
@@ -199,7 +199,7 @@ impl Consensus {
         }
     }
 
-    async fn probe_all(&self, formation: &Formation) -> Probed {
+    async fn probe_all(&self, formation: &Formation) -> ProbeResult {
         let mine = self.identity().incarnation;
         let mut members = BTreeMap::new();
         let mut silent = Vec::new();
@@ -218,7 +218,7 @@ impl Consensus {
             }
             match self.probe(formation, NodeId(node.id), &member(Vec::new())).await {
                 Some(answer) if answer.formed && answer.known_incarnation != mine.as_bytes() => {
-                    return Probed::Wiped(node.name.clone());
+                    return ProbeResult::Wiped(node.name.clone());
                 }
                 Some(answer) if Incarnation::from_bytes(&answer.incarnation).is_ok() => {
                     members.insert(NodeId(node.id), member(answer.incarnation));
@@ -226,7 +226,7 @@ impl Consensus {
                 Some(_) | None => silent.push(node.name.clone()),
             }
         }
-        if silent.is_empty() { Probed::Ready(members) } else { Probed::Waiting(silent) }
+        if silent.is_empty() { ProbeResult::Ready(members) } else { ProbeResult::Waiting(silent) }
     }
 
     async fn probe(
@@ -323,7 +323,7 @@ impl Consensus {
 }
 
 /// The result of probing the nodes in a formation file.
-enum Probed {
+enum ProbeResult {
     /// These nodes did not respond.
     Waiting(Vec<String>),
     /// The named node already belongs to the cluster, which has a different data folder on record for this node.

@@ -140,7 +140,7 @@ pub struct Consensus {
     denials: audit::denials::Denials,
     ineffective: proposals::ineffective::IneffectiveCommands,
     /// The last audit log checkpoint that is stored in the sentinel.
-    noted_checkpoint: parking_lot::Mutex<Option<audit::Noted>>,
+    noted_checkpoint: parking_lot::Mutex<Option<audit::SavedCheckpoint>>,
     introductions: Introductions,
     /// Nodes that this leader added as learners and will promote to voters.
     taking_in: parking_lot::Mutex<std::collections::BTreeSet<NodeId>>,

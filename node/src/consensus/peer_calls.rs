@@ -14,7 +14,7 @@ use super::{
     Consensus, Denial, Error, Fresh,
     groups::{
         Raft,
-        peer_service::{PeerHandler, PeerRefused},
+        peer_service::{PeerHandler, PeerRefusal},
         snapshot::SnapshotSink,
     },
     peers::members::Members,
@@ -41,7 +41,7 @@ impl PeerHandler for Peers {
         self.0.is_any_member(thumbprint)
     }
 
-    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefused> {
+    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefusal> {
         self.0.admit(thumbprint, hello)
     }
 
@@ -88,7 +88,7 @@ impl PeerHandler for Peers {
         Ok(peer::ConfirmResponse { applied_index: group.state.applied().0 })
     }
 
-    fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefused) {
+    fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefusal) {
         tracing::debug!(%thumbprint, %why, "peer refused");
         self.0.note_denial(Denial {
             operation: ServerOperation::PeerCall.name().to_owned(),
@@ -187,27 +187,27 @@ impl Consensus {
     /// Checks a peer's certificate and Hello, and returns its node ID.
     ///
     /// Refuses removed nodes, nodes from other clusters, and data folders that were wiped or rolled back.
-    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefused> {
+    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefusal> {
         let identity = self.identity();
         if !identity.is_member() {
-            return Err(PeerRefused::NotFormed);
+            return Err(PeerRefusal::NotFormed);
         }
         if hello.cluster_id != identity.cluster_id {
-            return Err(PeerRefused::OtherCluster);
+            return Err(PeerRefusal::OtherCluster);
         }
         let id = NodeId(hello.node_id);
-        let member = self.known_member(id).ok_or(PeerRefused::NotAMember)?;
+        let member = self.known_member(id).ok_or(PeerRefusal::NotAMember)?;
         if !member.has(thumbprint.as_bytes()) {
             return Err(match self.is_any_member(thumbprint) {
-                true => PeerRefused::OtherNode,
-                false => PeerRefused::NotAMember,
+                true => PeerRefusal::OtherNode,
+                false => PeerRefusal::NotAMember,
             });
         }
         if member.incarnation != hello.incarnation {
-            return Err(PeerRefused::OtherIncarnation);
+            return Err(PeerRefusal::OtherIncarnation);
         }
         let heard = self.ages.hear(id, &hello.incarnation, hello.age.as_ref());
-        heard.map_err(PeerRefused::RolledBack)?;
+        heard.map_err(PeerRefusal::RolledBack)?;
         self.presence.note_process(id, hello.age.as_ref());
         Ok(id)
     }

@@ -48,9 +48,9 @@ use super::{
     groups::{
         Raft,
         applied::GroupState,
-        log_compaction::SnapshotsSent,
+        log_compaction::SnapshotTransfers,
         network::{GroupNetwork, Network},
-        peer_service::{self, PeerHandler, PeerRefused},
+        peer_service::{self, PeerHandler, PeerRefusal},
         snapshot::SnapshotSink,
     },
     peers::{
@@ -118,17 +118,17 @@ impl PeerHandler for Fake {
         self.members.lock().contains_key(thumbprint)
     }
 
-    fn admit(&self, thumbprint: &Thumbprint, hello: &Hello) -> Result<NodeId, PeerRefused> {
+    fn admit(&self, thumbprint: &Thumbprint, hello: &Hello) -> Result<NodeId, PeerRefusal> {
         let members = self.members.lock();
-        let node = *members.get(thumbprint).ok_or(PeerRefused::NotAMember)?;
+        let node = *members.get(thumbprint).ok_or(PeerRefusal::NotAMember)?;
         if hello.cluster_id != CLUSTER {
-            return Err(PeerRefused::OtherCluster);
+            return Err(PeerRefusal::OtherCluster);
         }
         if hello.node_id != node.0 {
-            return Err(PeerRefused::OtherNode);
+            return Err(PeerRefusal::OtherNode);
         }
         if hello.incarnation != incarnation(node.0).as_bytes() {
-            return Err(PeerRefused::OtherIncarnation);
+            return Err(PeerRefusal::OtherIncarnation);
         }
         Ok(node)
     }
@@ -137,7 +137,7 @@ impl PeerHandler for Fake {
         self.members.lock().get(thumbprint) == Some(&node)
     }
 
-    fn refused(&self, _: &Thumbprint, _: &PeerRefused) {}
+    fn refused(&self, _: &Thumbprint, _: &PeerRefusal) {}
 
     fn folder_age(&self, _: NodeId, _: &FolderAgeRequest) {}
 
@@ -883,7 +883,8 @@ async fn last_first(
 
 /// Returns the network to node 2. Each append response must arrive within `append_timeout` of the previous one.
 async fn network(pair: &Pair, append_timeout: Duration) -> Network {
-    let network = GroupNetwork::new(pair.channels.clone(), GroupId(5), SnapshotsSent::default());
+    let network =
+        GroupNetwork::new(pair.channels.clone(), GroupId(5), SnapshotTransfers::default());
     network.with_append_timeout(append_timeout).new_client(2, &Member::default()).await
 }
 
@@ -954,7 +955,7 @@ async fn an_unreachable_peer_grants_nothing() {
     let pair = Pair::new().await;
     let member = Member { peer_address: "127.0.0.1:1".into(), ..pair.two() };
     let mut network =
-        GroupNetwork::new(pair.channels.clone(), GroupId(5), SnapshotsSent::default());
+        GroupNetwork::new(pair.channels.clone(), GroupId(5), SnapshotTransfers::default());
     let vote = Vote { leader_id: LeaderId { term: 3, node_id: 1 }, committed: false };
     for known in [false, true] {
         if known {

@@ -20,7 +20,7 @@ use super::{
         Raft,
         applied::GroupState,
         committer::{Committer, Watermarks},
-        log_compaction::SnapshotsSent,
+        log_compaction::SnapshotTransfers,
         log_store::LogStore,
         network::GroupNetwork,
         peer_service,
@@ -41,9 +41,9 @@ use crate::{
 
 const GROUP: GroupId = GroupId(5);
 
-struct Unwatched;
+struct NoopWatermarks;
 
-impl Watermarks for Unwatched {
+impl Watermarks for NoopWatermarks {
     fn before_cut(&mut self, _: Vec<SentinelGroup>) -> storage::Result<()> {
         Ok(())
     }
@@ -54,9 +54,9 @@ impl Watermarks for Unwatched {
 }
 
 /// A state machine that stores the request ID of each command under its index.
-struct Keeping;
+struct RecordingMachine;
 
-impl Machine for Keeping {
+impl Machine for RecordingMachine {
     fn apply(
         &self,
         index: u64,
@@ -92,9 +92,10 @@ impl Node {
         let keyring = Keyring::open(&folder, &MasterKey::random().unwrap()).unwrap();
         let store: Arc<dyn Store> = Rocks::open(&folder, keyring).unwrap();
         store.create_key(GROUP).unwrap();
-        let committer = Committer::start(store.clone(), Unwatched, |why| panic!("{why}")).unwrap();
+        let committer =
+            Committer::start(store.clone(), NoopWatermarks, |why| panic!("{why}")).unwrap();
         let state = GroupState::open(store.clone(), GROUP).unwrap();
-        let machine = StateMachine::new(state.clone(), Arc::new(Keeping)).unwrap();
+        let machine = StateMachine::new(state.clone(), Arc::new(RecordingMachine)).unwrap();
         let peer_identity = peer_identity(id, identity(&format!("n{id}")));
         let fake = Fake::new(peer_identity.clone(), []);
         let service = peer_service::service(fake.clone());
@@ -108,7 +109,7 @@ impl Node {
             max_in_snapshot_log_to_keep: 0,
             ..Default::default()
         };
-        let network = GroupNetwork::new(channels.clone(), GROUP, SnapshotsSent::default());
+        let network = GroupNetwork::new(channels.clone(), GROUP, SnapshotTransfers::default());
         let log = LogStore::open(store, GROUP, committer).unwrap();
         let config = Arc::new(config.validate().unwrap());
         let raft = Raft::new(id, config, network, log, machine).await.unwrap();

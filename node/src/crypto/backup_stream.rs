@@ -23,7 +23,7 @@
 //! A chain consists of a full backup (sequence 0) and its incremental backups (sequence 1, 2, …). Each header contains
 //! the chain ID and the sequence number. Its `previous` field holds the preceding backup's `check` field (zeros in a
 //! full backup). The reader therefore refuses an incremental backup from a different chain or database, and one that
-//! follows a different attempt at the preceding backup. [`Expected::After`] requires a [`WholeBackup`], which exists
+//! follows a different attempt at the preceding backup. [`ExpectedBackup::After`] requires a [`WholeBackup`], which exists
 //! only for a backup that was completely written or read.
 //!
 //! The header is not encrypted, and the size of the stream reveals the length of the content.
@@ -195,7 +195,7 @@ impl fmt::Debug for ChainId {
 /// The backup that a reader expects. If the stream contains a different backup, the reader reports the mismatch before
 /// returning any content.
 #[derive(Debug, Clone, Copy)]
-pub enum Expected<'a> {
+pub enum ExpectedBackup<'a> {
     /// A full backup of this database, from any chain.
     Full(DatabaseId),
     /// The incremental backup that follows this backup.
@@ -308,7 +308,11 @@ impl BackupHeader {
     }
 
     /// Authenticates the header, compares it with the expected backup, and returns the key for the chunks.
-    fn prove(&self, key: &BackupKey, expected: Expected<'_>) -> Result<SecretKey, BackupError> {
+    fn prove(
+        &self,
+        key: &BackupKey,
+        expected: ExpectedBackup<'_>,
+    ) -> Result<SecretKey, BackupError> {
         if self.key != key.id {
             return Err(BackupError::WrongKey { expected: self.key, given: key.id });
         }
@@ -320,10 +324,10 @@ impl BackupHeader {
         Ok(self.derive(key, "rookery backup v1 chunks"))
     }
 
-    fn compare(&self, expected: Expected<'_>) -> Result<(), BackupError> {
+    fn compare(&self, expected: ExpectedBackup<'_>) -> Result<(), BackupError> {
         let (database, chain, sequence, previous) = match expected {
-            Expected::Full(database) => (database, self.chain, 0, [0; CHECK_BYTES]),
-            Expected::After(whole) => {
+            ExpectedBackup::Full(database) => (database, self.chain, 0, [0; CHECK_BYTES]),
+            ExpectedBackup::After(whole) => {
                 let before = whole.header();
                 (before.database, before.chain, before.following()?, before.check)
             }

@@ -39,7 +39,7 @@ use zeroize::Zeroize;
 
 pub use backup_stream::{
     BACKUP_HEADER_BYTES, BackupError, BackupHeader, BackupKey, BackupReader, BackupWriter, ChainId,
-    Expected, WholeBackup,
+    ExpectedBackup, WholeBackup,
 };
 pub use cluster_secret::ClusterSecret;
 pub use file::{FILE_HEADER_BYTES, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, FileCipher, FrameCipher};

@@ -35,7 +35,7 @@ pub(super) fn apply(
         let change = writes::known(entry.index, write)?
             .prepare(record.as_ref())
             .map_err(|refusal| writes::in_batch(place, refusal))?;
-        let old = bytes.zip(record).map(|(bytes, record)| Stored {
+        let old = bytes.zip(record).map(|(bytes, record)| PreviousDocument {
             collection: record.collection,
             json_bytes: record.json.len() as u64,
             bytes: memory.checked_sub(bytes.len()).map(|rest| {
@@ -70,7 +70,7 @@ pub(super) fn apply(
 }
 
 /// A document that was stored before the batch.
-struct Stored {
+struct PreviousDocument {
     collection: String,
     json_bytes: u64,
     /// The whole record; `None` if the batch's old documents use too much memory. In that case the record is read
@@ -81,13 +81,13 @@ struct Stored {
 /// Stores `record` as the document, or deletes the document if `record` is `None`.
 fn replace(
     id: &str,
-    old: Option<&Stored>,
+    old: Option<&PreviousDocument>,
     record: Option<Vec<u8>>,
     state: &mut Overlay<'_>,
 ) -> Result<(), Error> {
     let key = records::document_key(id);
     let read_again = match old {
-        Some(Stored { bytes: None, .. }) => state.get(&key)?,
+        Some(PreviousDocument { bytes: None, .. }) => state.get(&key)?,
         Some(_) | None => None,
     };
     let old_bytes = old.and_then(|old| old.bytes.as_deref()).or(read_again.as_deref());
@@ -125,7 +125,7 @@ fn put(
     ordinal: u32,
     id: &str,
     document: &PutDocument,
-    old: Option<&Stored>,
+    old: Option<&PreviousDocument>,
     state: &mut Overlay<'_>,
 ) -> Result<DocumentResult, Error> {
     let record = DocumentRecord {
@@ -149,7 +149,7 @@ fn put(
 
 fn delete(
     id: &str,
-    old: Option<&Stored>,
+    old: Option<&PreviousDocument>,
     state: &mut Overlay<'_>,
 ) -> Result<DocumentResult, Error> {
     let deleted = old.is_some();

@@ -24,7 +24,7 @@ const BINDING_BYTES: usize = 16;
 
 /// The reason why a page token was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum TokenError {
     /// The token is malformed or has an unsupported version.
     #[error(
         "the page token is malformed; pass `next_page_token` from the previous response unchanged"
@@ -82,19 +82,20 @@ impl Binding {
     /// Returns the position in a token.
     ///
     /// # Errors
-    /// [`Refused`].
-    pub fn decode(&self, token: &str) -> Result<Vec<u8>, Refused> {
+    /// [`TokenError`].
+    pub fn decode(&self, token: &str) -> Result<Vec<u8>, TokenError> {
         if token.len() > limits::PAGE_TOKEN_CHARS_MAX {
-            return Err(Refused::Malformed);
+            return Err(TokenError::Malformed);
         }
-        let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| Refused::Malformed)?;
-        let (&version, rest) = bytes.split_first().ok_or(Refused::Malformed)?;
-        let (binding, position) = rest.split_at_checked(BINDING_BYTES).ok_or(Refused::Malformed)?;
+        let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| TokenError::Malformed)?;
+        let (&version, rest) = bytes.split_first().ok_or(TokenError::Malformed)?;
+        let (binding, position) =
+            rest.split_at_checked(BINDING_BYTES).ok_or(TokenError::Malformed)?;
         if version != VERSION {
-            return Err(Refused::Malformed);
+            return Err(TokenError::Malformed);
         }
         if binding != self.short() {
-            return Err(Refused::OtherQuery);
+            return Err(TokenError::OtherQuery);
         }
         Ok(position.to_vec())
     }
@@ -131,17 +132,17 @@ pub fn encode(
 /// Returns the ID after which the next page starts. It always matches the prefix of the query.
 ///
 /// # Errors
-/// [`Refused`].
+/// [`TokenError`].
 pub fn decode(
     caller: Option<Thumbprint>,
     database: DatabaseId,
     query: &ListQuery,
     token: &str,
-) -> Result<DocumentId, Refused> {
+) -> Result<DocumentId, TokenError> {
     let position = documents(caller, database, query).decode(token)?;
-    let position = String::from_utf8(position).map_err(|_| Refused::Malformed)?;
-    let after = DocumentId::parse(&position).map_err(|_| Refused::Malformed)?;
-    if after.as_str().starts_with(&query.prefix) { Ok(after) } else { Err(Refused::Malformed) }
+    let position = String::from_utf8(position).map_err(|_| TokenError::Malformed)?;
+    let after = DocumentId::parse(&position).map_err(|_| TokenError::Malformed)?;
+    if after.as_str().starts_with(&query.prefix) { Ok(after) } else { Err(TokenError::Malformed) }
 }
 
 /// Returns the binding for a page of collections.
@@ -158,16 +159,16 @@ pub fn encode_collections(caller: Option<Thumbprint>, database: DatabaseId, afte
 /// Returns the collection after which the next page starts; `None` for an empty token, which means the first page.
 ///
 /// # Errors
-/// [`Refused`].
+/// [`TokenError`].
 pub fn decode_collections(
     caller: Option<Thumbprint>,
     database: DatabaseId,
     token: &str,
-) -> Result<Option<CollectionName>, Refused> {
+) -> Result<Option<CollectionName>, TokenError> {
     if token.is_empty() {
         return Ok(None);
     }
     let position = collections(caller, database).decode(token)?;
-    let position = String::from_utf8(position).map_err(|_| Refused::Malformed)?;
-    CollectionName::parse(&position).map(Some).map_err(|_| Refused::Malformed)
+    let position = String::from_utf8(position).map_err(|_| TokenError::Malformed)?;
+    CollectionName::parse(&position).map(Some).map_err(|_| TokenError::Malformed)
 }

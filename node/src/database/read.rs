@@ -119,7 +119,7 @@ pub struct Page {
 /// # Errors
 /// Same as for [`get`].
 pub fn list(read: &dyn Read, space: Space, query: &ListQuery) -> Result<Page, Error> {
-    let mut page = Filling { page: Page::default(), bytes: 0, query };
+    let mut page = PageBuilder { page: Page::default(), bytes: 0, query };
     match &query.collection {
         None => list_all(read, space, query, &mut page)?,
         Some(collection) => list_collection(read, space, query, collection, &mut page)?,
@@ -131,7 +131,7 @@ fn list_all(
     read: &dyn Read,
     space: Space,
     query: &ListQuery,
-    page: &mut Filling<'_>,
+    page: &mut PageBuilder<'_>,
 ) -> Result<(), Error> {
     let mut failed = None;
     let range = Range::new(&[records::DOCUMENT], query);
@@ -151,7 +151,7 @@ fn add_document(
     key: &[u8],
     value: &[u8],
     space: Space,
-    page: &mut Filling<'_>,
+    page: &mut PageBuilder<'_>,
 ) -> Result<ControlFlow<()>, Error> {
     let id = text(key.get(1..).unwrap_or_default())?;
     let record = records::decode(value)?;
@@ -165,7 +165,7 @@ fn list_collection(
     space: Space,
     query: &ListQuery,
     collection: &CollectionName,
-    page: &mut Filling<'_>,
+    page: &mut PageBuilder<'_>,
 ) -> Result<(), Error> {
     let prefix = records::collection_prefix(collection.as_str());
     let range = Range::new(&prefix, query);
@@ -198,13 +198,13 @@ fn text(id: &[u8]) -> Result<String, Error> {
 }
 
 /// A page that is being filled.
-struct Filling<'q> {
+struct PageBuilder<'q> {
     page: Page,
     bytes: usize,
     query: &'q ListQuery,
 }
 
-impl Filling<'_> {
+impl PageBuilder<'_> {
     /// Adds a document, or ends the page if the document does not fit.
     fn add(&mut self, mut document: Document) -> ControlFlow<()> {
         let bytes = document.id.len() + document.collection.len() + document.json.len();

@@ -412,7 +412,7 @@ fn a_page_is_bounded_in_bytes_and_always_makes_progress() {
 
 #[test]
 fn a_page_token_is_valid_only_for_its_query() {
-    use crate::{database::page_token::Refused, names::Thumbprint};
+    use crate::{database::page_token::TokenError, names::Thumbprint};
     let caller = Some(Thumbprint::of(b"caller"));
     let query = ListQuery { prefix: "a".into(), ..ListQuery::default() };
     let token = page_token::encode(caller, DatabaseId(7), &query, "a1");
@@ -436,13 +436,13 @@ fn a_page_token_is_valid_only_for_its_query() {
         (caller, 7, &moved),
         (caller, 7, &ids),
     ] {
-        assert_eq!(decode(caller, database, query, &token), Err(Refused::OtherQuery));
+        assert_eq!(decode(caller, database, query, &token), Err(TokenError::OtherQuery));
     }
     let outside = page_token::encode(caller, DatabaseId(7), &query, "b");
     let control = page_token::encode(caller, DatabaseId(7), &query, "a\0");
     let long = "A".repeat(limits::PAGE_TOKEN_CHARS_MAX + 1);
     for token in ["", "A", "====", "AAAA", &token[..20], &outside, &control, &long] {
-        assert_eq!(decode(caller, 7, &query, token), Err(Refused::Malformed), "{token}");
+        assert_eq!(decode(caller, 7, &query, token), Err(TokenError::Malformed), "{token}");
     }
 }
 
@@ -583,7 +583,7 @@ fn collections_are_counted_page_by_page() {
     }
     let token = page_token::encode_collections(caller, DatabaseId(GROUP), "a");
     let other = page_token::decode_collections(caller, DatabaseId(8), &token);
-    assert_eq!(other, Err(page_token::Refused::OtherQuery));
+    assert_eq!(other, Err(page_token::TokenError::OtherQuery));
 }
 
 #[test]

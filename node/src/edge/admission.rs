@@ -28,9 +28,9 @@ use crate::{
     edge::{
         Edge,
         allowance::Limit,
-        decision::{Arrived, CallContext, arrived},
+        decision::{CallContext, RequestExtensions, arrived},
         grpc,
-        request_body::{self, Bounds, Unread},
+        request_body::{self, Bounds, ReadError},
         rpcs::{self, Gate, Rpc},
     },
     limits,
@@ -88,7 +88,7 @@ impl Edge {
     /// Returns the maximum message size for this caller and RPC; `None` if the caller sends a stream of messages.
     async fn message_bytes_max(
         &self,
-        arrived: Arrived,
+        arrived: RequestExtensions,
         extensions: &Extensions,
         rpc: &Rpc,
     ) -> Result<Option<usize>, Status> {
@@ -101,10 +101,10 @@ impl Edge {
         }
     }
 
-    fn over(&self, why: Unread) -> Status {
+    fn over(&self, why: ReadError) -> Status {
         match why {
-            Unread::Refused(status) => status,
-            Unread::Exceeded(exceeded) => {
+            ReadError::Refused(status) => status,
+            ReadError::Exceeded(exceeded) => {
                 self.metrics.limited(exceeded.limit);
                 exceeded.into()
             }
@@ -119,12 +119,12 @@ impl Edge {
     /// immediately.
     async fn judge(
         &self,
-        arrived: Arrived,
+        arrived: RequestExtensions,
         extensions: &Extensions,
         rule: RpcRule,
         rpc: &Rpc,
     ) -> Result<usize, Status> {
-        let Arrived { connection, deadline, session } = arrived;
+        let RequestExtensions { connection, deadline, session } = arrived;
         let (at, registry) = (self.clock.wall(), self.engine.registry());
         let anonymous = connection.certificate.is_none();
         let context = CallContext { deadline, at, registry, connection, well_known: None, session };

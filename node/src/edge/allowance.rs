@@ -48,15 +48,15 @@ impl Limit {
 
 /// An exceeded limit and the time to wait before a retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Exceeded {
+pub struct ExceededLimit {
     /// The exceeded limit.
     pub limit: Limit,
     /// Time until the same request can succeed.
     pub retry_after: Duration,
 }
 
-impl From<Exceeded> for Status {
-    fn from(exceeded: Exceeded) -> Self {
+impl From<ExceededLimit> for Status {
+    fn from(exceeded: ExceededLimit) -> Self {
         let (reason, message) = match exceeded.limit {
             Limit::Calls => (
                 "RATE_LIMITED",
@@ -113,13 +113,13 @@ impl Bucket {
 pub struct Allowance {
     calls: Bucket,
     bytes: Bucket,
-    held: Held,
+    held: RequestMemory,
 }
 
 /// Memory held by in-flight requests, in bytes. Small and large requests are counted separately, so that uploads do not
 /// block small calls.
 #[derive(Debug, Default)]
-struct Held([AtomicUsize; 2]);
+struct RequestMemory([AtomicUsize; 2]);
 
 /// Node-wide limits and the current usage across all requests.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ pub struct Budget {
     began: Instant,
     call_cost: u64,
     kib_cost: u64,
-    held: Held,
+    held: RequestMemory,
     forms: Semaphore,
 }
 
@@ -147,7 +147,7 @@ impl Budget {
             began: Instant::now(),
             call_cost: cost(rates.calls_per_second.into()),
             kib_cost: cost(u64::from(rates.mib_per_second) * 1024),
-            held: Held::default(),
+            held: RequestMemory::default(),
             forms: Semaphore::new(limits::STUDIO_LARGE_FORMS_MAX),
         }
     }
@@ -160,8 +160,8 @@ impl Budget {
     ///
     /// # Errors
     /// The certificate has exceeded its call rate.
-    pub fn call(&self, of: &Allowance) -> Result<(), Exceeded> {
-        let exceeded = |retry_after| Exceeded { limit: Limit::Calls, retry_after };
+    pub fn call(&self, of: &Allowance) -> Result<(), ExceededLimit> {
+        let exceeded = |retry_after| ExceededLimit { limit: Limit::Calls, retry_after };
         of.calls.take(self.now(), self.call_cost).map_err(exceeded)
     }
 
@@ -194,23 +194,23 @@ impl Memory<'_> {
     ///
     /// # Errors
     /// There is not enough memory, or the certificate has exceeded its byte rate.
-    pub fn take(&mut self, bytes: usize) -> Result<(), Exceeded> {
+    pub fn take(&mut self, bytes: usize) -> Result<(), ExceededLimit> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes <= limits::TINY_REQUEST_BYTES {
             return Ok(()); // Not counted: smaller than the per-call overhead.
         }
         let cost = self.budget.kib_cost.saturating_mul(bytes.div_ceil(1024) as u64);
-        let exceeded = |retry_after| Exceeded { limit: Limit::Bytes, retry_after };
+        let exceeded = |retry_after| ExceededLimit { limit: Limit::Bytes, retry_after };
         self.of.bytes.take(self.budget.now(), cost).map_err(exceeded)?;
         let class = usize::from(self.bytes > limits::LARGE_REQUEST_BYTES);
         self.charged[class] += bytes;
-        let taken = |held: &Held, most| {
+        let taken = |held: &RequestMemory, most| {
             held.0[class].fetch_add(bytes, Relaxed).saturating_add(bytes) <= most
         };
         let of_certificate = taken(&self.of.held, limits::REQUESTS_BYTES_MAX / 2);
         let of_node = taken(&self.budget.held, limits::REQUESTS_BYTES_MAX);
         let retry_after = limits::REQUEST_MEMORY_RETRY;
-        let full = Exceeded { limit: Limit::Memory, retry_after };
+        let full = ExceededLimit { limit: Limit::Memory, retry_after };
         if of_certificate && of_node { Ok(()) } else { Err(full) }
     }
 }

@@ -29,7 +29,7 @@ use crate::{
         convert,
         metrics::Metrics,
         rpcs,
-        unread::Counted,
+        unread::MeteredBody,
     },
     limits, second_factor,
 };
@@ -75,7 +75,7 @@ pub async fn call(
         return response;
     }
     let unread = open_call.connection().unread.clone();
-    let response = Counted::response(response, unread, deadline, is_grpc);
+    let response = MeteredBody::response(response, unread, deadline, is_grpc);
     bounded(response, open_call, is_grpc, limits::STREAM_LIFE_MAX)
 }
 
@@ -176,11 +176,11 @@ fn bounded(response: Response, call: OpenCall, is_grpc: bool, life: Duration) ->
     let cut = Box::pin(ending.token().clone().cancelled_owned());
     let life = Box::pin(sleep(life));
     response.map(|body| {
-        Body::new(Bounded { body, _call: call, ending, cut, life, is_grpc, ended: false })
+        Body::new(BoundedBody { body, _call: call, ending, cut, life, is_grpc, ended: false })
     })
 }
 
-struct Bounded {
+struct BoundedBody {
     body: Body,
     _call: OpenCall,
     ending: Arc<Ending>,
@@ -190,7 +190,7 @@ struct Bounded {
     ended: bool,
 }
 
-impl Bounded {
+impl BoundedBody {
     /// Completes when the stream must end, and returns the reason.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<StreamEnd> {
         if self.cut.as_mut().poll(context).is_ready() {
@@ -204,7 +204,7 @@ impl Bounded {
     }
 }
 
-impl HttpBody for Bounded {
+impl HttpBody for BoundedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -281,8 +281,8 @@ impl Edge {
         }
     }
 
-    async fn fresh(&self, arrived: Arrived) -> Result<CallContext, Status> {
-        let Arrived { connection, deadline, session } = arrived;
+    async fn fresh(&self, arrived: RequestExtensions) -> Result<CallContext, Status> {
+        let RequestExtensions { connection, deadline, session } = arrived;
         let fresh = self.engine.fresh(deadline).await.map_err(convert::status)?;
         let (at, registry) = (fresh.at, fresh.registry);
         let context = CallContext { deadline, at, registry, connection, well_known: None, session };
@@ -309,13 +309,13 @@ impl Edge {
 }
 
 /// The extensions that [`listener`](super::listener) and [`call`](super::call) add to a request.
-pub(super) struct Arrived {
+pub(super) struct RequestExtensions {
     pub connection: Arc<Connection>,
     pub deadline: Instant,
     pub session: Option<SessionDigest>,
 }
 
-pub(super) fn arrived(extensions: &Extensions) -> Result<Arrived, Status> {
+pub(super) fn arrived(extensions: &Extensions) -> Result<RequestExtensions, Status> {
     let connection = extensions.get::<Arc<Connection>>().cloned().ok_or_else(|| {
         convert::internal(
             "Could not identify the client connection",
@@ -326,7 +326,7 @@ pub(super) fn arrived(extensions: &Extensions) -> Result<Arrived, Status> {
         .get::<Deadline>()
         .map_or_else(|| Instant::now() + limits::DEADLINE_DEFAULT, |deadline| deadline.0);
     let session = extensions.get::<SessionDigest>().copied();
-    Ok(Arrived { connection, deadline, session })
+    Ok(RequestExtensions { connection, deadline, session })
 }
 
 /// Returns whether an operation is allowed on a disabled database. Only viewing its properties is allowed.

@@ -20,7 +20,7 @@ use crate::{
     database::requests::AnyRead,
     edge::join_token_text::JoinToken,
     names::{CertificateName, GroupId, NodeId, RequestId, Thumbprint},
-    own_certificate::{self, Looked},
+    own_certificate::{self, PollResult},
 };
 
 /// The cluster that a node has joined, and the node's ID there.
@@ -127,7 +127,7 @@ pub trait Engine: Send + Sync + 'static {
     async fn reload_certificate(
         &self,
         permit: Permit,
-    ) -> Result<(Thumbprint, Looked), own_certificate::Error>;
+    ) -> Result<(Thumbprint, PollResult), own_certificate::Error>;
 
     /// Returns a member with its role in the cluster group.
     fn member(&self, id: NodeId) -> Option<Node>;

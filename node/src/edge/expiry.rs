@@ -36,14 +36,14 @@ pub struct Survey {
     /// Number of certificates in each state, in the order of [`STATES`].
     pub by_state: [u64; 5],
     /// The earliest expiry among the valid certificates of each clearance.
-    pub earliest: BTreeMap<ByTitle, Timestamp>,
+    pub earliest: BTreeMap<ClearanceKey, Timestamp>,
 }
 
 /// A clearance that is ordered by its title, because [`Clearance`] has no order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ByTitle(Clearance);
+pub struct ClearanceKey(Clearance);
 
-impl ByTitle {
+impl ClearanceKey {
     /// Returns the title of the clearance.
     #[must_use]
     pub fn title(self) -> &'static str {
@@ -51,13 +51,13 @@ impl ByTitle {
     }
 }
 
-impl Ord for ByTitle {
+impl Ord for ClearanceKey {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.title().cmp(other.title())
     }
 }
 
-impl PartialOrd for ByTitle {
+impl PartialOrd for ClearanceKey {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
@@ -71,7 +71,7 @@ pub fn survey(registry: &Registry, at: Timestamp) -> Survey {
         let registration = &certificate.registration;
         survey.by_state[place(registration, at)] += 1;
         if authz::state(registration, at) == authz::State::Valid {
-            let clearance = ByTitle(registration.clearance);
+            let clearance = ClearanceKey(registration.clearance);
             let earliest = survey.earliest.entry(clearance).or_insert(registration.not_after);
             *earliest = (*earliest).min(registration.not_after);
         }

@@ -73,7 +73,7 @@ impl Surface {
 pub type Admission = Arc<dyn Fn(Option<&PeerCertificate>) -> bool + Send + Sync>;
 
 /// Returns whether a certificate is registered, or can be registered as a renewal on its first call.
-pub type Registered = Arc<dyn Fn(&PeerCertificate) -> bool + Send + Sync>;
+pub type RegistrationCheck = Arc<dyn Fn(&PeerCertificate) -> bool + Send + Sync>;
 
 /// Called for connections that [`Admission`] refused, and for handshakes without a valid client certificate.
 pub type Refusals = Arc<dyn Fn(Option<&PeerCertificate>, SocketAddr) + Send + Sync>;
@@ -95,7 +95,7 @@ pub struct Listener {
     /// Decides which connections are kept. `None`: all of them, because each request is authorized.
     pub admission: Option<Admission>,
     /// Distinguishes registered from unregistered clients. `None`: all clients are treated as registered.
-    pub registered: Option<Registered>,
+    pub registered: Option<RegistrationCheck>,
     /// Called for connections that were refused because of their certificate.
     pub refusals: Option<Refusals>,
 }
@@ -193,7 +193,7 @@ struct Shared {
     stranger_http: auto::Builder<CallExecutor>,
     metrics: Arc<Metrics>,
     admission: Option<Admission>,
-    registered: Option<Registered>,
+    registered: Option<RegistrationCheck>,
     refusals: Option<Refusals>,
     handshake_timeout: Duration,
     shutdown: CancellationToken,
@@ -201,7 +201,8 @@ struct Shared {
 
 impl Shared {
     fn is_stranger(&self, certificate: Option<&PeerCertificate>) -> bool {
-        let is_registered = |registered: &Registered| certificate.is_some_and(|it| registered(it));
+        let is_registered =
+            |registered: &RegistrationCheck| certificate.is_some_and(|it| registered(it));
         !self.registered.as_ref().is_none_or(is_registered)
     }
 
@@ -253,7 +254,7 @@ async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remo
     };
     let stream = match shaken {
         Ok(Ok(stream)) => stream,
-        Ok(Err(failed @ Failed::Refused)) => {
+        Ok(Err(failed @ HandshakeError::Refused)) => {
             return shared.refuse_whom(failed.name(), None, remote);
         }
         Ok(Err(failed)) => return shared.refuse(failed.name()),
@@ -279,7 +280,7 @@ async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remo
 }
 
 /// Why a handshake failed.
-enum Failed {
+enum HandshakeError {
     NotTls,
     Closed,
     /// The client disconnected or aborted the handshake.
@@ -289,7 +290,7 @@ enum Failed {
     Refused,
 }
 
-impl Failed {
+impl HandshakeError {
     fn name(&self) -> &'static str {
         match self {
             Self::NotTls => "not-tls",
@@ -302,13 +303,13 @@ impl Failed {
 async fn handshake(
     acceptor: &TlsAcceptor,
     stream: TcpStream,
-) -> Result<TlsStream<TcpStream>, Failed> {
+) -> Result<TlsStream<TcpStream>, HandshakeError> {
     let mut first = [0_u8];
     match stream.peek(&mut first).await {
         // rustls would respond to plaintext with an alert. Clients without TLS get no reply at all.
         Ok(1) if first[0] == TLS_HANDSHAKE => {}
-        Ok(1) => return Err(Failed::NotTls),
-        Ok(_) | Err(_) => return Err(Failed::Closed),
+        Ok(1) => return Err(HandshakeError::NotTls),
+        Ok(_) | Err(_) => return Err(HandshakeError::Closed),
     }
     let _ = stream.set_nodelay(true); // Only affects latency, so errors can be ignored.
     acceptor.accept(stream).await.map_err(|error| {
@@ -316,9 +317,9 @@ async fn handshake(
         let cause = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>());
         match cause {
             Some(rustls::Error::NoCertificatesPresented | rustls::Error::InvalidCertificate(_)) => {
-                Failed::Refused
+                HandshakeError::Refused
             }
-            Some(_) | None => Failed::Tls,
+            Some(_) | None => HandshakeError::Tls,
         }
     })
 }

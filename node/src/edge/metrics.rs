@@ -41,7 +41,7 @@ struct Failure {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Limited {
+struct LimitLabels {
     limit: &'static str,
 }
 
@@ -79,7 +79,7 @@ pub struct Metrics {
     seconds: Histogram,
     connections: Family<Listener, Gauge>,
     refused: Family<Failure, Counter>,
-    limited: Family<Limited, Counter>,
+    limited: Family<LimitLabels, Counter>,
     decisions: Family<Decision, Counter>,
     applied: Family<Group, Gauge>,
     leader: Family<Group, Gauge>,
@@ -243,7 +243,7 @@ impl Metrics {
 
     /// Counts a request that was refused because of a limit.
     pub fn limited(&self, limit: Limit) {
-        self.limited.get_or_create(&Limited { limit: limit.name() }).inc();
+        self.limited.get_or_create(&LimitLabels { limit: limit.name() }).inc();
     }
 
     /// Counts an authorization decision. `result` is "allowed" or the reason for the denial.

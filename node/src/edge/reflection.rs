@@ -53,30 +53,30 @@ fn builder<'b>() -> Result<Builder<'b>, Error> {
 ///
 /// # Errors
 /// The descriptors cannot be decoded.
-pub fn v1(edge: &Arc<Edge>) -> Result<Registered<V1Server<impl V1>>, Error> {
-    Ok(Registered { edge: edge.clone(), inner: builder()?.build_v1()? })
+pub fn v1(edge: &Arc<Edge>) -> Result<RegistrationGuard<V1Server<impl V1>>, Error> {
+    Ok(RegistrationGuard { edge: edge.clone(), inner: builder()?.build_v1()? })
 }
 
 /// Returns the reflection service v1alpha, which some clients still try first.
 ///
 /// # Errors
 /// The descriptors cannot be decoded.
-pub fn v1alpha(edge: &Arc<Edge>) -> Result<Registered<V1AlphaServer<impl V1Alpha>>, Error> {
-    Ok(Registered { edge: edge.clone(), inner: builder()?.build_v1alpha()? })
+pub fn v1alpha(edge: &Arc<Edge>) -> Result<RegistrationGuard<V1AlphaServer<impl V1Alpha>>, Error> {
+    Ok(RegistrationGuard { edge: edge.clone(), inner: builder()?.build_v1alpha()? })
 }
 
 /// Wraps a service so that it requires a registered certificate.
 #[derive(Clone)]
-pub struct Registered<S> {
+pub struct RegistrationGuard<S> {
     edge: Arc<Edge>,
     inner: S,
 }
 
-impl<S: NamedService> NamedService for Registered<S> {
+impl<S: NamedService> NamedService for RegistrationGuard<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<axum::extract::Request> for Registered<S>
+impl<S> Service<axum::extract::Request> for RegistrationGuard<S>
 where
     S: Service<axum::extract::Request, Response = http::Response<Body>, Error = Infallible>
         + Clone

@@ -22,7 +22,7 @@ use tonic::Status;
 
 use crate::{
     edge::{
-        allowance::{Exceeded, Memory},
+        allowance::{ExceededLimit, Memory},
         convert,
     },
     limits,
@@ -47,21 +47,21 @@ pub struct Bounds {
 
 /// Why a message was not read completely.
 #[derive(Debug)]
-pub enum Unread {
+pub enum ReadError {
     /// The message is malformed or too large.
     Refused(Status),
     /// The node or the certificate has exceeded a limit.
-    Exceeded(Exceeded),
+    Exceeded(ExceededLimit),
 }
 
-impl From<Status> for Unread {
+impl From<Status> for ReadError {
     fn from(status: Status) -> Self {
         Self::Refused(status)
     }
 }
 
-impl From<Exceeded> for Unread {
-    fn from(exceeded: Exceeded) -> Self {
+impl From<ExceededLimit> for ReadError {
+    fn from(exceeded: ExceededLimit) -> Self {
         Self::Exceeded(exceeded)
     }
 }
@@ -74,7 +74,7 @@ pub async fn read(
     mut body: Body,
     bounds: Bounds,
     memory: &mut Memory<'_>,
-) -> Result<Message, Unread> {
+) -> Result<Message, ReadError> {
     let Some(mut first) = data(&mut body).await? else { return Ok(Message::default()) };
     while first.len() < HEADER_BYTES {
         let Some(more) = data(&mut body).await? else { return Err(convert::malformed().into()) };
@@ -159,7 +159,7 @@ async fn unpack(
     mut packed: Message,
     bounds: Bounds,
     memory: &mut Memory<'_>,
-) -> Result<Message, Unread> {
+) -> Result<Message, ReadError> {
     packed.skip(HEADER_BYTES);
     let mut unpacking = GzDecoder::new(packed);
     let mut message = Message::default();

@@ -43,14 +43,14 @@ impl Edge {
     }
 }
 
-struct Judged {
+struct AuthorizedBody {
     edge: Arc<Edge>,
     extensions: Extensions,
     operation: ServerOperation,
     body: Body,
 }
 
-impl Judged {
+impl AuthorizedBody {
     /// Returns the next frame and the remaining stream. Data is returned only if the caller is still authorized.
     async fn next(mut self) -> Option<(Result<Frame<Bytes>, Status>, Option<Self>)> {
         let frame = match self.body.frame().await? {
@@ -84,7 +84,7 @@ pub fn judged(
     operation: ServerOperation,
     body: Body,
 ) -> Body {
-    let judged = Judged { edge, extensions, operation, body };
+    let judged = AuthorizedBody { edge, extensions, operation, body };
     Body::new(StreamBody::new(stream::unfold(Some(judged), |judged| async move {
         match judged {
             Some(judged) => judged.next().await,

@@ -161,7 +161,7 @@ fn no_room() -> Status {
 
 /// A response body that sends large messages in chunks and counts them against the budget until the client has read
 /// them.
-pub struct Counted {
+pub struct MeteredBody {
     body: Body,
     /// The part of the current message that has not been sent yet.
     rest: Bytes,
@@ -173,7 +173,7 @@ pub struct Counted {
     ended: bool,
 }
 
-impl Counted {
+impl MeteredBody {
     /// Wraps the body of a response.
     #[must_use]
     pub fn response(
@@ -197,7 +197,7 @@ impl Counted {
     }
 }
 
-impl HttpBody for Counted {
+impl HttpBody for MeteredBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -220,7 +220,7 @@ impl HttpBody for Counted {
             };
             let since = Instant::now();
             let deadline = self.deadline.take().unwrap_or(since + limits::DEADLINE_DEFAULT);
-            set_unread(Some(Unread { since, deadline }));
+            set_unread(Some(UnreadMessage { since, deadline }));
             if data.len() <= limits::RESPONSE_PIECE_BYTES {
                 self.reservation = None;
                 return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -251,7 +251,7 @@ impl HttpBody for Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for MeteredBody {
     fn drop(&mut self) {
         set_unread(None);
     }
@@ -259,12 +259,12 @@ impl Drop for Counted {
 
 /// A message that the client has not read yet.
 #[derive(Clone, Copy)]
-struct Unread {
+struct UnreadMessage {
     since: Instant,
     deadline: Instant,
 }
 
-impl Unread {
+impl UnreadMessage {
     /// Returns the time at which the stream is reset.
     fn ends(&self, node: &NodeBudget) -> Instant {
         if node.is_low() {
@@ -276,10 +276,10 @@ impl Unread {
 
 tokio::task_local! {
     /// The message that this task is currently sending.
-    static UNREAD: Arc<Mutex<Option<Unread>>>;
+    static UNREAD: Arc<Mutex<Option<UnreadMessage>>>;
 }
 
-fn set_unread(unread: Option<Unread>) {
+fn set_unread(unread: Option<UnreadMessage>) {
     let _ = UNREAD.try_with(|it| *it.lock() = unread); // Other tasks, for example in tests, have no time limit.
 }
 

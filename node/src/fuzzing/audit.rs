@@ -6,7 +6,7 @@ use super::{cluster::audit_log, input::mutate};
 use crate::{
     audit::{chain::Start, checkpoint::Ending, lines},
     names::Thumbprint,
-    tls::Signed,
+    tls::SchemeSignature,
 };
 
 /// Checks that a verified export contains the stated number of records, and that a modified export is refused. The
@@ -54,7 +54,7 @@ fn valid() -> Vec<u8> {
         node_id: 1,
         thumbprint: Thumbprint::of(b"unknown"),
     };
-    lines::end(&ending, Signed { scheme: 0, signature: Vec::new() }, &mut export);
+    lines::end(&ending, SchemeSignature { scheme: 0, signature: Vec::new() }, &mut export);
     export
 }
 

@@ -88,7 +88,7 @@ fn check_certificate(der: &[u8]) {
     let _ = covers_host(der, "n1.example");
 }
 
-static AUTHORITY: LazyLock<certificates::Issued> = LazyLock::new(|| {
+static AUTHORITY: LazyLock<certificates::IssuedCertificate> = LazyLock::new(|| {
     let request = IssueRequest {
         common_name: "authority".to_owned(),
         not_before: Timestamp(1_700_000_000_000),
@@ -136,7 +136,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
 /// Returns a PKCS#12 file with a certificate and its key. It uses few key derivation iterations, so that many inputs
 /// can be tested.
 fn container(
-    issued: &certificates::Issued,
+    issued: &certificates::IssuedCertificate,
     encryption: EncryptionAlgorithm,
     mac: MacAlgorithm,
 ) -> Vec<u8> {

@@ -281,10 +281,10 @@ fn agree(replica: &Replica, entries: &[(u64, Command, Applied)]) {
     assert_eq!(restarted.hash, replica.hash, "a restarted node differs");
 }
 
-type Known<'a> = (&'a Registry, &'a Records);
+type StateView<'a> = (&'a Registry, &'a Records);
 
 /// Checks the effect of an applied or refused command, using only the states before and after it.
-fn judge(command: &Command, applied: &Applied, before: Known<'_>, after: Known<'_>) {
+fn judge(command: &Command, applied: &Applied, before: StateView<'_>, after: StateView<'_>) {
     let Some(command::Command::Cluster(cluster)) = &command.command else {
         panic!("a command of another group was applied")
     };

@@ -12,7 +12,7 @@ use super::input::{Input, mutate};
 use crate::{
     crypto::{
         self, BACKUP_HEADER_BYTES, BackupHeader, BackupKey, BackupReader, BackupWriter,
-        ClusterSecret, Expected, FILE_HEADER_BYTES, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES,
+        ClusterSecret, ExpectedBackup, FILE_HEADER_BYTES, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES,
         FileCipher, KEYRING_FILE, Keyring, MasterKey, Place, Purpose, SEAL_OVERHEAD_BYTES,
         SealingKey, SecretKey,
     },
@@ -233,7 +233,7 @@ fn changed_header(script: &[u8], bytes: &[u8]) -> Option<BackupHeader> {
 
 fn read_backup(stream: &[u8], key: &BackupKey) -> (Vec<u8>, std::io::Result<crypto::WholeBackup>) {
     let mut given = Vec::new();
-    let reader = BackupReader::open(Cursor::new(stream), key, Expected::Full(DatabaseId(1)));
+    let reader = BackupReader::open(Cursor::new(stream), key, ExpectedBackup::Full(DatabaseId(1)));
     let ended =
         reader.and_then(|mut reader| reader.read_to_end(&mut given).and_then(|_| reader.finish()));
     (given, ended)

@@ -8,11 +8,11 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 
 /// Wipes memory when it is freed, and delegates everything else to another allocator.
-pub struct Wiping<A = System>(pub A);
+pub struct WipingAllocator<A = System>(pub A);
 
 // SAFETY: all memory comes from the inner allocator, with the layouts that the caller vouches for. `realloc` uses the
 // trait's default implementation, which allocates, copies and frees, so the old block is wiped too.
-unsafe impl<A: GlobalAlloc> GlobalAlloc for Wiping<A> {
+unsafe impl<A: GlobalAlloc> GlobalAlloc for WipingAllocator<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `alloc`, and the inner allocator has the same contract.
         unsafe { self.0.alloc(layout) }
@@ -44,13 +44,13 @@ mod tests {
 
     /// Counts the bytes that are not zero when they are freed.
     #[derive(Default)]
-    struct Counting {
+    struct CountingAllocator {
         freed: AtomicUsize,
         legible: AtomicUsize,
     }
 
     // SAFETY: every call is delegated to the system allocator.
-    unsafe impl GlobalAlloc for Counting {
+    unsafe impl GlobalAlloc for CountingAllocator {
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
             // SAFETY: the caller upholds the same contract.
             unsafe { System.alloc(layout) }
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn freed_and_moved_memory_is_wiped() {
-        let allocator = Wiping(Counting::default());
+        let allocator = WipingAllocator(CountingAllocator::default());
         let (small, large) =
             (Layout::array::<u8>(100).unwrap(), Layout::array::<u8>(5_000).unwrap());
         // SAFETY: each block is accessed only within its bounds, and freed once with the layout it was allocated with.

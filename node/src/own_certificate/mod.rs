@@ -9,7 +9,7 @@
 //! | file | what it does |
 //! | --- | --- |
 //! | `source` | reads the source that the configuration names |
-//! | `kept` | stores certificates and keys in the data folder, encrypted |
+//! | `identity_store` | stores certificates and keys in the data folder, encrypted |
 //! | `steps` | decides and executes the next step, based on the log and the source |
 //! | `watch` | reacts to changed files and to SIGHUP |
 //!
@@ -24,7 +24,7 @@
 //! **Invariant:** a certificate and its key are deleted only after the cluster has removed the certificate from this
 //! node's record. Until then, a peer that was offline may know this node only by the old certificate.
 
-mod kept;
+mod identity_store;
 mod source;
 mod steps;
 mod watch;
@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::{
-    kept::{FILE as KEPT_FILE, Kept},
+    identity_store::{FILE as KEPT_FILE, IdentityStore},
     source::Source,
     steps::seal_key,
     watch::watch,
@@ -80,7 +80,7 @@ pub enum Error {
 
 /// Result of reading the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Looked {
+pub enum PollResult {
     /// The source contains the same certificate as before.
     Unchanged,
     /// The source contains a new certificate. This node presents it as soon as the other nodes know it.
@@ -89,7 +89,7 @@ pub enum Looked {
     Waiting,
 }
 
-impl Looked {
+impl PollResult {
     /// Returns the name used in API responses.
     #[must_use]
     pub fn word(self) -> &'static str {
@@ -105,7 +105,7 @@ impl Looked {
 pub struct OwnCertificate {
     consensus: Arc<Consensus>,
     source: Source,
-    kept: Mutex<Kept>,
+    kept: Mutex<IdentityStore>,
     current: Arc<CurrentIdentity>,
     sealing: Arc<SealingKey>,
     clock: Arc<dyn Clock>,
@@ -132,7 +132,7 @@ impl OwnCertificate {
     pub fn new(
         consensus: Arc<Consensus>,
         source: Source,
-        kept: Kept,
+        kept: IdentityStore,
         current: Arc<CurrentIdentity>,
         sealing: Arc<SealingKey>,
         clock: Arc<dyn Clock>,
@@ -180,7 +180,7 @@ impl OwnCertificate {
     ///
     /// # Errors
     /// The source cannot be read, or its certificate cannot be used for this node. The old certificate stays in use.
-    pub async fn look(&self) -> Result<(Thumbprint, Looked), Error> {
+    pub async fn look(&self) -> Result<(Thumbprint, PollResult), Error> {
         // One read at a time, so that an older result does not replace a newer one.
         let _alone = self.looking.lock().await;
         let source = self.source.clone();
@@ -189,14 +189,14 @@ impl OwnCertificate {
         let thumbprint = found.thumbprint();
         if self.kept.lock().holds_nothing_new(thumbprint)? {
             self.candidate.lock().take();
-            return Ok((thumbprint, Looked::Unchanged));
+            return Ok((thumbprint, PollResult::Unchanged));
         }
         self.fit(&found)?;
         tracing::info!(%thumbprint, "found a new server certificate in the configured source");
         *self.candidate.lock() = Some(Arc::new(found));
         self.wake.notify_one();
         let waits = self.consensus.registry().replacement().is_some_and(crate::cluster::is_running);
-        Ok((thumbprint, if waits { Looked::Waiting } else { Looked::Taken }))
+        Ok((thumbprint, if waits { PollResult::Waiting } else { PollResult::Taken }))
     }
 
     /// Re-encrypts the stored certificates and keys with the node's newest key.
@@ -242,7 +242,7 @@ impl OwnCertificate {
 /// # Errors
 /// The source contains no usable identity, and, if the node is a member, neither does the data folder.
 pub fn begin(
-    kept: &mut Kept,
+    kept: &mut IdentityStore,
     found: Result<TlsIdentity, IdentityError>,
     member: bool,
 ) -> Result<Arc<CurrentIdentity>, Error> {

@@ -257,7 +257,7 @@ impl OwnCertificate {
 
     /// Checks that a certificate can be used for this node now.
     pub(super) fn fit(&self, found: &TlsIdentity) -> Result<(), Error> {
-        let unfit = |why: certificates::Refused| Error::Unfit(why.to_string());
+        let unfit = |why: certificates::InputError| Error::Unfit(why.to_string());
         let parsed = certificates::parse(found.certificate_der()).map_err(unfit)?;
         let now = self.clock.wall();
         certificates::check_registrable(&parsed, Usage::Node, now).map_err(unfit)?;

@@ -12,7 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Looked, OwnCertificate};
+use super::{OwnCertificate, PollResult};
 
 /// Debounce delay after each change, because the certificate and key are updated separately.
 const SETTLE: Duration = Duration::from_millis(200);
@@ -71,7 +71,7 @@ async fn look(own: &Arc<OwnCertificate>) {
     match own.look().await {
         Ok((thumbprint, looked)) => {
             own.sound(true);
-            if looked == Looked::Waiting {
+            if looked == PollResult::Waiting {
                 tracing::info!(%thumbprint, "certificate reload deferred until the running replacement finishes");
             }
         }

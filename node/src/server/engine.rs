@@ -27,7 +27,7 @@ use crate::{
     },
     limits,
     names::{CertificateName, GroupId, NodeId, RequestId, Thumbprint},
-    own_certificate::{self, Looked, OwnCertificate},
+    own_certificate::{self, OwnCertificate, PollResult},
 };
 
 /// The consensus layer as an [`Engine`] for the services.
@@ -148,7 +148,7 @@ impl Engine for RaftEngine {
     async fn reload_certificate(
         &self,
         _permit: Permit,
-    ) -> Result<(Thumbprint, Looked), own_certificate::Error> {
+    ) -> Result<(Thumbprint, PollResult), own_certificate::Error> {
         self.own.look().await
     }
 

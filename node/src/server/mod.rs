@@ -41,7 +41,7 @@ use crate::{
         allowance::Budget,
         connections::{Bounds, Connections},
         grpc,
-        listener::{self, Admission, Listener, Refusals, Registered, Surface},
+        listener::{self, Admission, Listener, Refusals, RegistrationCheck, Surface},
         live::Live,
         metrics::Metrics,
         ops,
@@ -51,7 +51,7 @@ use crate::{
     jobs::Jobs,
     limits,
     os::{self, OpenFilesLimit},
-    own_certificate::{self, Kept, OwnCertificate, Source},
+    own_certificate::{self, IdentityStore, OwnCertificate, Source},
     services::{
         self, Services,
         node_keys::{self, NodeKeys},
@@ -79,7 +79,7 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
     let config = Arc::new(config);
     let sockets = Sockets::bind(&config)?;
     let (fatal, mut failed) = mpsc::channel(1);
-    let running = Running::start(config, open_files, sockets, fatal).await?;
+    let running = RunningNode::start(config, open_files, sockets, fatal).await?;
     tokio::select! {
         () = shutdown => {
             tracing::info!("stopping");
@@ -178,7 +178,7 @@ struct Storage {
     /// Whether the keyring was opened with the next master key.
     by_next: bool,
     sealing: Arc<SealingKey>,
-    kept: Kept,
+    kept: IdentityStore,
     sentinel: Sentinel,
     /// The sentinel's contents from the previous run.
     expected: Option<SentinelRecord>,
@@ -197,7 +197,7 @@ impl Storage {
         let named = |file: &str| format!("{} cannot be used", folder.join(file).display());
         let sealing = SealingKey::open_or_make(folder, &keyring);
         let sealing = Arc::new(sealing.with_context(|| named(crypto::SEALING_KEY_FILE))?);
-        let kept = Kept::open(folder, keyring.clone());
+        let kept = IdentityStore::open(folder, keyring.clone());
         let kept = kept.with_context(|| named(own_certificate::KEPT_FILE))?;
         let store = Rocks::open_within(folder, keyring.clone(), room.clone())?;
         Ok(Self { store, room, keyring, by_next, sealing, kept, sentinel, expected })
@@ -205,7 +205,7 @@ impl Storage {
 }
 
 /// A running node.
-struct Running {
+struct RunningNode {
     consensus: Arc<Consensus>,
     store: Arc<Rocks>,
     /// Stops the client listener, the ops listener and the admin socket.
@@ -217,7 +217,7 @@ struct Running {
     peer_tasks: Vec<JoinHandle<()>>,
 }
 
-impl Running {
+impl RunningNode {
     async fn start(
         config: Arc<Config>,
         open_files: u64,
@@ -453,7 +453,7 @@ fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admi
 
 /// Returns a predicate that checks whether a client's certificate is registered, or will be registered on its first
 /// call under the renewal policy.
-fn registered_clients(consensus: Arc<Consensus>) -> Registered {
+fn registered_clients(consensus: Arc<Consensus>) -> RegistrationCheck {
     Arc::new(move |certificate| {
         let registry = consensus.registry();
         match registry.identity(&certificate.thumbprint) {

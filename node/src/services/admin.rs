@@ -65,7 +65,7 @@ impl Service {
     pub async fn bootstrap(&self, asked: BootstrapRequest) -> Result<BootstrapResponse, Status> {
         let name = CertificateName::parse(&asked.admin_name)
             .map_err(|why| convert::invalid("admin_name", why))?;
-        let refused = |why: certificates::Refused| convert::invalid("admin_certificate", why);
+        let refused = |why: certificates::InputError| convert::invalid("admin_certificate", why);
         let given = zeroize::Zeroizing::new(asked.admin_certificate);
         if certificates::is_pkcs12(&given) {
             // Do not ask for the PKCS#12 password. The owner can extract the certificate and send only that.
@@ -114,7 +114,7 @@ impl Service {
         let clearance = parse::clearance(asked.clearance)?;
         let grants = parse::grants(&asked.grants, clearance)?;
         let given = zeroize::Zeroizing::new(asked.certificate);
-        let refused = |why: certificates::Refused| convert::invalid("certificate", why);
+        let refused = |why: certificates::InputError| convert::invalid("certificate", why);
         let upload = certificates::from_upload(&given, None).map_err(refused)?;
         let private_key_dropped = upload.private_key_dropped;
         let parsed = certificates::parse(&upload.single().map_err(refused)?).map_err(refused)?;

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::{
     authz::{Access, Registration},
-    certificates::{self, Parsed, Usage},
+    certificates::{self, ParsedCertificate, Usage},
     cluster::{self, Registry, list::State},
     edge::convert,
     names::{DatabaseId, Timestamp},
@@ -108,7 +108,7 @@ fn shown(all: &[&cluster::Certificate], registry: &Registry, at: Timestamp) -> O
 pub(in crate::services) fn inspected(
     der: &[u8],
     at: Timestamp,
-) -> Result<Certificate, certificates::Refused> {
+) -> Result<Certificate, certificates::InputError> {
     let parsed = certificates::parse(der)?;
     let refusal = refusal(&parsed, at);
     let state = match (parsed.not_before <= at, at <= parsed.not_after) {
@@ -134,7 +134,7 @@ pub(in crate::services) fn inspected(
 }
 
 /// Returns why a certificate cannot be registered with any clearance, or an empty string if it can.
-fn refusal(parsed: &Parsed, at: Timestamp) -> String {
+fn refusal(parsed: &ParsedCertificate, at: Timestamp) -> String {
     let check = |usage| certificates::check_registrable(parsed, usage, at);
     match (check(Usage::Client), check(Usage::Node)) {
         (Err(why), Err(_)) => why.to_string(),

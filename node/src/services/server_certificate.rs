@@ -141,13 +141,16 @@ impl Service {
 }
 
 /// A new node certificate with its key, already validated.
-struct Taken {
+struct ValidatedIdentity {
     /// The node name. If empty, the certificate applies to every node that is not given its own.
     node: String,
     identity: TlsIdentity,
 }
 
-fn take_all(given: Vec<NewServerCertificate>, at: Timestamp) -> Result<Vec<Taken>, Status> {
+fn take_all(
+    given: Vec<NewServerCertificate>,
+    at: Timestamp,
+) -> Result<Vec<ValidatedIdentity>, Status> {
     let none = given.is_empty();
     let many = given.len() > limits::NODES_MAX;
     let mut taken = Vec::with_capacity(given.len().min(limits::NODES_MAX));
@@ -171,7 +174,7 @@ fn take(
     password: &str,
     at: Timestamp,
     place: usize,
-) -> Result<Taken, Status> {
+) -> Result<ValidatedIdentity, Status> {
     let field = format!("certificates[{place}].content");
     if password.chars().count() > limits::PASSWORD_CHARS_MAX {
         return Err(convert::invalid(
@@ -182,19 +185,22 @@ fn take(
             ),
         ));
     }
-    let unfit = |why: certificates::Refused| convert::invalid(&field, why);
+    let unfit = |why: certificates::InputError| convert::invalid(&field, why);
     let found = certificates::server_identity(content, password).map_err(unfit)?;
     let chain = found.chain.into_iter().map(CertificateDer::from).collect();
     let identity = TlsIdentity::new(chain, found.key).map_err(|e| convert::invalid(&field, e))?;
     let parsed = certificates::parse(identity.certificate_der()).map_err(unfit)?;
     certificates::check_registrable(&parsed, Usage::Node, at).map_err(unfit)?;
-    Ok(Taken { node, identity })
+    Ok(ValidatedIdentity { node, identity })
 }
 
-type New<'a> = BTreeMap<NodeId, &'a Taken>;
+type New<'a> = BTreeMap<NodeId, &'a ValidatedIdentity>;
 
 /// Assigns the new certificates to the members.
-fn for_each_node<'a>(registry: &Registry, taken: &'a [Taken]) -> Result<New<'a>, Status> {
+fn for_each_node<'a>(
+    registry: &Registry,
+    taken: &'a [ValidatedIdentity],
+) -> Result<New<'a>, Status> {
     for (place, new) in taken.iter().enumerate() {
         let field = format!("certificates[{place}].node");
         if !new.node.is_empty() && registry.node_by_name(&new.node).is_none() {
@@ -248,7 +254,7 @@ fn host(address: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-fn is_in_force(registry: &Registry, node: NodeId, new: &Taken) -> bool {
+fn is_in_force(registry: &Registry, node: NodeId, new: &ValidatedIdentity) -> bool {
     let thumbprint = new.identity.thumbprint();
     registry.node(node).is_some_and(|record| {
         record.thumbprint == thumbprint.as_bytes() && record.other_thumbprints.is_empty()

@@ -16,7 +16,7 @@
 
 mod counts;
 mod env;
-mod failing;
+mod failure_latch;
 mod overlay;
 mod rocks;
 mod room;
@@ -27,7 +27,9 @@ use std::{ops::Bound, sync::Arc};
 
 pub use counts::operation_counts;
 pub use overlay::{Overlay, StateHash};
-pub use rocks::{Failure, FilesByKey, Named, Rocks, Step, Unused, Verified, Walk, verify};
+pub use rocks::{
+    Failure, FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Verification, Walk, verify,
+};
 pub use room::{Level, RESERVE_FILE, Room};
 pub use rotation::{Phase, Progress, Rotation, Subject};
 pub use sentinel::Sentinel;

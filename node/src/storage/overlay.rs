@@ -21,11 +21,11 @@ pub struct Overlay<'a> {
     pending: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     hash: StateHash,
     watched: Option<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
-    marked: Option<Marked>,
+    marked: Option<Savepoint>,
 }
 
 /// The data that [`Overlay::undo`] needs to restore the marked state.
-struct Marked {
+struct Savepoint {
     hash: StateHash,
     /// The undo log: each changed key with its previous pending change, if any, oldest first.
     before: Vec<(Vec<u8>, Option<Option<Vec<u8>>>)>,
@@ -155,7 +155,7 @@ impl<'a> Overlay<'a> {
 
     /// Marks the current state, so that [`Overlay::undo`] can restore it.
     pub fn mark(&mut self) {
-        self.marked = Some(Marked { hash: self.hash, before: Vec::new() });
+        self.marked = Some(Savepoint { hash: self.hash, before: Vec::new() });
     }
 
     /// Reverts all changes since the last [`Overlay::mark`], and stops the recording that [`Overlay::watch`] started.

@@ -42,7 +42,7 @@ use rocksdb::{
 use super::{
     Batch, Change, Durability, Error, Read, Result, Space, Store, Table, counts,
     env::{self, OwnedSnapshot},
-    failing::Failing,
+    failure_latch::FailureLatch,
     room::{Level, Room},
     sentinel,
 };
@@ -63,9 +63,9 @@ mod reseal;
 mod verify;
 
 pub use files::FilesByKey;
-use readers::{Readers, Reading};
-pub use reseal::{Named, Step, Unused, Walk};
-pub use verify::{Failure, Verified, verify};
+use readers::{ReaderGuard, Readers};
+pub use reseal::{OldKeyUsage, Step, UnusedKeys, Walk};
+pub use verify::{Failure, Verification, verify};
 
 /// Length of the key prefix: group and generation.
 const PREFIX_BYTES: usize = 8 + 4;
@@ -111,7 +111,7 @@ struct Inner {
     /// The RocksDB folder, for use in messages.
     path: PathBuf,
     room: Arc<Room>,
-    failing: Failing,
+    failing: FailureLatch,
     /// Writes take this lock in shared mode. Key rotations briefly take it exclusively (`reseal.rs`).
     gate: RwLock<()>,
     readers: Readers,
@@ -149,7 +149,7 @@ impl Rocks {
             keyring,
             path: store,
             room,
-            failing: Failing::default(),
+            failing: FailureLatch::default(),
             gate: RwLock::new(()),
             readers: Readers::default(),
         };
@@ -696,7 +696,7 @@ impl Source for View {
 fn get(source: &impl Source, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>> {
     counts::READS.add();
     let inner = source.inner();
-    let _reading = Reading::begin(&inner.readers);
+    let _reading = ReaderGuard::begin(&inner.readers);
     let handle = column_family(&inner.database, space.table.name())?;
     let full_key = full_key(space, key);
     let sealed = source.pinned(&handle, &full_key).map_err(|error| engine(&error))?;
@@ -711,7 +711,7 @@ fn scan(
     visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
 ) -> Result<()> {
     let inner = source.inner();
-    let _reading = Reading::begin(&inner.readers);
+    let _reading = ReaderGuard::begin(&inner.readers);
     let handle = column_family(&inner.database, space.table.name())?;
     let prefix = prefix(space);
     let mut options = ReadOptions::default();
@@ -744,7 +744,7 @@ fn scan(
 
 fn last(source: &impl Source, space: Space) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
     let inner = source.inner();
-    let _reading = Reading::begin(&inner.readers);
+    let _reading = ReaderGuard::begin(&inner.readers);
     let handle = column_family(&inner.database, space.table.name())?;
     let prefix = prefix(space);
     let mut options = ReadOptions::default();

@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use super::{Error, Named, Result, Rocks, Step, Store as _, Walk};
+use super::{Error, OldKeyUsage, Result, Rocks, Step, Store as _, Walk};
 use crate::names::GroupId;
 
 /// After each step, the thread sleeps for this multiple of the step's duration. This leaves most disk and CPU time for
@@ -63,7 +63,7 @@ pub struct Progress {
 }
 
 /// A callback that reseals the data that uses the node's own data key but is stored outside the tables.
-pub type Others = Box<dyn Fn() -> Result<()> + Send + Sync>;
+pub type ResealCallback = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// Rotates keys in the background. Dropping this value stops the background thread.
 pub struct Rotation {
@@ -74,7 +74,7 @@ pub struct Rotation {
 struct Shared {
     store: Arc<Rocks>,
     /// For the cluster group: reseals the sentinel, the sealing key and the node's certificates.
-    others: Others,
+    others: ResealCallback,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -93,7 +93,7 @@ impl Rotation {
     ///
     /// # Errors
     /// [`Error::Engine`] if the thread cannot be started.
-    pub fn start(store: Arc<Rocks>, others: Others) -> Result<Self> {
+    pub fn start(store: Arc<Rocks>, others: ResealCallback) -> Result<Self> {
         let mut state = State::default();
         for group in store.rotating() {
             tracing::info!(%group, "resuming a data key rotation");
@@ -180,12 +180,12 @@ impl State {
 }
 
 /// Why a rotation stopped early: shutdown or an error.
-enum Ended {
+enum Interruption {
     Closing,
     Failed(Error),
 }
 
-impl From<Error> for Ended {
+impl From<Error> for Interruption {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -200,10 +200,10 @@ impl Shared {
             };
             let phase = match ended {
                 Ok(phase) => phase,
-                Err(Ended::Closing) => return,
+                Err(Interruption::Closing) => return,
                 // The group and all its keys were deleted in the meantime.
-                Err(Ended::Failed(Error::NoKey(_))) => Phase::Done,
-                Err(Ended::Failed(error)) => {
+                Err(Interruption::Failed(Error::NoKey(_))) => Phase::Done,
+                Err(Interruption::Failed(error)) => {
                     tracing::error!(?subject, %error, "key rotation stopped; keeping the old key");
                     Phase::Stopped(error.to_string())
                 }
@@ -227,16 +227,16 @@ impl Shared {
         None
     }
 
-    fn reseal(&self, group: GroupId) -> std::result::Result<Phase, Ended> {
+    fn reseal(&self, group: GroupId) -> std::result::Result<Phase, Interruption> {
         let subject = Subject::Group(group);
         let mut first = true;
         let unused = loop {
             match self.store.older_records(group)? {
-                Named::ByNone(unused) => break unused,
-                Named::By(records) if first => self.tell(subject, |progress| {
+                OldKeyUsage::ByNone(unused) => break unused,
+                OldKeyUsage::By(records) if first => self.tell(subject, |progress| {
                     *progress = Progress { phase: Phase::Resealing, records, resealed: 0 };
                 }),
-                Named::By(_) => {}
+                OldKeyUsage::By(_) => {}
             }
             first = false;
             self.walk(group)?;
@@ -255,7 +255,7 @@ impl Shared {
     }
 
     /// Reads all records of a group once, and reseals those that use an older key.
-    fn walk(&self, group: GroupId) -> std::result::Result<(), Ended> {
+    fn walk(&self, group: GroupId) -> std::result::Result<(), Interruption> {
         let mut walk = Walk::default();
         loop {
             let began = Instant::now();
@@ -270,13 +270,13 @@ impl Shared {
         }
     }
 
-    fn rewrite_files(&self) -> std::result::Result<Phase, Ended> {
+    fn rewrite_files(&self) -> std::result::Result<Phase, Interruption> {
         self.tell(Subject::Files, |progress| progress.phase = Phase::Resealing);
         if self.store.retire_file_keys()? > 0 {
             {
                 let mut state = self.state.lock();
                 if state.closing {
-                    return Err(Ended::Closing);
+                    return Err(Interruption::Closing);
                 }
                 state.rewriting = true;
             }
@@ -284,7 +284,7 @@ impl Shared {
             let mut state = self.state.lock();
             state.rewriting = false;
             if state.closing {
-                return Err(Ended::Closing);
+                return Err(Interruption::Closing);
             }
             drop(state);
             rewritten?;
@@ -302,7 +302,7 @@ impl Shared {
     }
 
     /// Sleeps for `time`, but returns an error immediately if the thread must exit.
-    fn rest(&self, time: Duration) -> std::result::Result<(), Ended> {
+    fn rest(&self, time: Duration) -> std::result::Result<(), Interruption> {
         let until = Instant::now() + time;
         let mut state = self.state.lock();
         while !state.closing {
@@ -310,7 +310,7 @@ impl Shared {
                 return Ok(());
             }
         }
-        Err(Ended::Closing)
+        Err(Interruption::Closing)
     }
 }
 

@@ -11,7 +11,7 @@ use tonic_types::StatusExt as _;
 use super::{assets, outcome::FormError, visit::Frame};
 
 /// The result of a handler: a page, or an error page.
-pub type Answer = Result<Response, Box<Refused>>;
+pub type Answer = Result<Response, Box<ErrorPage>>;
 
 /// Renders a template as a page.
 pub fn page(template: &impl Template) -> Response {
@@ -38,12 +38,12 @@ pub fn see(path: &str) -> Response {
 /// Returns a standalone page with a short message, for requests from unidentified visitors.
 pub fn alone(status: StatusCode, title: &str, why: &str) -> Response {
     let (style, _, icon) = files();
-    page_with(status, &Alone { style, icon, title, why })
+    page_with(status, &StandalonePage { style, icon, title, why })
 }
 
 #[derive(Template)]
 #[template(path = "words.html")]
-struct Alone<'a> {
+struct StandalonePage<'a> {
     style: String,
     icon: String,
     title: &'a str,
@@ -53,13 +53,13 @@ struct Alone<'a> {
 /// Returns a bare error response with a short message, which `guard` later renders as a page.
 pub fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
     let mut response = status.into_response();
-    response.extensions_mut().insert(Why(why));
+    response.extensions_mut().insert(ErrorMessage(why));
     response
 }
 
 /// An error message that has not been rendered as a page yet.
 #[derive(Debug, Clone, Copy)]
-pub struct Why(pub &'static str);
+pub struct ErrorMessage(pub &'static str);
 
 /// Returns an error page with a short message, inside the page frame.
 pub fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Response {
@@ -68,13 +68,13 @@ pub fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Re
 }
 
 /// The error page for a rejected or failed call.
-pub struct Refused {
+pub struct ErrorPage {
     frame: Frame,
     code: Code,
     wrong: FormError,
 }
 
-impl Refused {
+impl ErrorPage {
     /// Returns a `map_err` adapter that turns an RPC error into an error page.
     pub fn on(frame: &Frame) -> impl Fn(Status) -> Box<Self> + '_ {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, ""))
@@ -106,10 +106,10 @@ struct RefusedPage<'a> {
     wrong: FormError,
 }
 
-impl IntoResponse for Box<Refused> {
+impl IntoResponse for Box<ErrorPage> {
     fn into_response(self) -> Response {
         let (status, title) = as_http(self.code);
-        let Refused { frame, wrong, .. } = *self;
+        let ErrorPage { frame, wrong, .. } = *self;
         let wrong = wrong.without_field(); // This page has no form.
         page_with(status, &RefusedPage { frame: &frame, title, wrong })
     }

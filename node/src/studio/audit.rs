@@ -26,7 +26,7 @@ use serde::Deserialize;
 use tonic::Status;
 
 use super::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     contract::Calls,
     form_body::FormBody,
     visit::{Frame, Visit},
@@ -307,7 +307,7 @@ pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
 
 async fn list(visit: Visit, asked: PageRequest, verified: Option<VerifyResponse>) -> Answer {
     let Visit { calls, frame } = visit;
-    let refused = Refused::before_change(&frame); // Listing and verifying change nothing.
+    let refused = ErrorPage::before_change(&frame); // Listing and verifying change nothing.
     // The newest sequence number is read before the list. Otherwise live updates would skip records that are added
     // between the two calls.
     let end = match asked.page.is_empty() {
@@ -342,7 +342,7 @@ async fn end(calls: &Calls) -> Result<u64, Status> {
 /// `POST /studio/audit/verify`: shows the result above the same list as before.
 pub async fn verify(visit: Visit, FormBody(asked): FormBody<PageRequest>) -> Answer {
     let verified = visit.calls.audit().verify(VerifyRequest {}).await;
-    let verified = verified.map_err(Refused::before_change(&visit.frame))?.into_inner();
+    let verified = verified.map_err(ErrorPage::before_change(&visit.frame))?.into_inner();
     list(visit, asked, Some(verified)).await
 }
 
@@ -360,10 +360,11 @@ pub async fn live(visit: Visit, headers: HeaderMap, Query(asked): Query<PageRequ
     let Visit { calls, frame } = visit;
     let after_sequence = match last_seen(&headers, &asked) {
         Some(sequence) => sequence,
-        None => end(&calls).await.map_err(Refused::on(&frame))?,
+        None => end(&calls).await.map_err(ErrorPage::on(&frame))?,
     };
     let request = TailRecordsRequest { filter: Some(asked.filter()), after_sequence };
-    let tail = calls.audit().tail_records(request).await.map_err(Refused::on(&frame))?.into_inner();
+    let tail =
+        calls.audit().tail_records(request).await.map_err(ErrorPage::on(&frame))?.into_inner();
     Ok(Sse::new(events(tail)).keep_alive(axum::response::sse::KeepAlive::default()).into_response())
 }
 
@@ -393,7 +394,7 @@ fn ended(why: &str) -> Event {
 pub async fn export(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let stream = calls.audit().export(ExportRequest { request_id: String::new() }).await;
-    let stream = stream.map_err(Refused::before_change(&frame))?.into_inner();
+    let stream = stream.map_err(ErrorPage::before_change(&frame))?.into_inner();
     let mut response =
         Response::new(Body::from_stream(stream.map(|part| part.map(|part| part.lines))));
     let headers = response.headers_mut();

@@ -52,7 +52,7 @@ pub struct Line {
 }
 
 /// The title, unit and summary of a chart.
-struct About {
+struct Caption {
     id: &'static str,
     title: &'static str,
     unit: &'static str,
@@ -60,8 +60,8 @@ struct About {
 }
 
 impl Chart {
-    fn new(about: About, lines: [(&'static str, &'static str, Values); 2]) -> Self {
-        let About { id, title, unit, summary } = about;
+    fn new(about: Caption, lines: [(&'static str, &'static str, Values); 2]) -> Self {
+        let Caption { id, title, unit, summary } = about;
         let highest = lines.iter().flat_map(|(_, _, values)| values.iter().flatten());
         let top = round_above(highest.copied().fold(0.0, f64::max));
         let lines = lines.map(|(name, class, values)| {
@@ -149,7 +149,7 @@ impl Hour {
             words::count(self.sum(nodes, |it| it.denied)),
             words::count(self.sum(nodes, |it| it.failed)),
         );
-        let about = About { id: "rates", title: "Calls per second", unit: "", summary };
+        let about = Caption { id: "rates", title: "Calls per second", unit: "", summary };
         Chart::new(about, [("calls", "line-a", calls), ("denied or failed", "line-b", wrong)])
     }
 
@@ -168,7 +168,7 @@ impl Hour {
             ),
             _ => "No calls in the last hour.".to_owned(),
         };
-        let about = About { id: "latencies", title: "Latency", unit: "ms", summary };
+        let about = Caption { id: "latencies", title: "Latency", unit: "ms", summary };
         Chart::new(about, [("median", "line-a", half), ("p99", "line-b", most)])
     }
 
@@ -255,12 +255,12 @@ mod tests {
 
     #[derive(askama::Template)]
     #[template(path = "chart.html")]
-    struct Alone<'a> {
+    struct StandaloneChart<'a> {
         chart: &'a Chart,
     }
 
     fn rendered(chart: &Chart) -> String {
-        Alone { chart }.render().unwrap()
+        StandaloneChart { chart }.render().unwrap()
     }
 
     const NOW: i64 = 1_795_334_405_000;

@@ -14,10 +14,10 @@ use serde::Deserialize;
 use tonic::Status;
 
 use super::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     contract::Calls,
     form_body::FormBody,
-    members::{CLUSTER, Members, Same},
+    members::{Agreement, CLUSTER, Members},
     notice::{self, Notice},
     outcome::{FormError, is_reused},
     visit::{Frame, Visit},
@@ -67,9 +67,9 @@ impl Page {
     /// Compares a node's state hash with those of its peers. Returns the badge text and CSS class.
     fn same(&self, node: &NodeStatus) -> (&'static str, &'static str) {
         match self.members.same(node, CLUSTER) {
-            Same::Equal => ("equal", "good"),
-            Same::Different => ("differs", "bad"),
-            Same::Alone => ("", ""),
+            Agreement::Equal => ("equal", "good"),
+            Agreement::Different => ("differs", "bad"),
+            Agreement::Alone => ("", ""),
         }
     }
 
@@ -117,7 +117,7 @@ pub(super) async fn members(calls: &Calls, frame: &Frame) -> Result<(String, Mem
 /// `GET /studio/cluster`.
 pub async fn page(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
-    let refused = Refused::on(&frame);
+    let refused = ErrorPage::on(&frame);
     let (cluster_id, members) = members(&calls, &frame).await.map_err(&refused)?;
     let tokens = match frame.may("list-join-tokens") {
         true => {
@@ -152,7 +152,7 @@ pub struct NewToken {
 pub async fn create_token(visit: Visit, FormBody(form): FormBody<NewToken>) -> Answer {
     let Visit { calls, frame } = visit;
     let topology = calls.cluster().get_topology(GetTopologyRequest {}).await;
-    let topology = topology.map_err(Refused::before_change(&frame))?.into_inner();
+    let topology = topology.map_err(ErrorPage::before_change(&frame))?.into_inner();
     let here = topology.nodes.into_iter().find(|node| node.id == topology.answering_node_id);
     let asked = CreateJoinTokenRequest {
         lifetime_seconds: form.minutes.saturating_mul(60),
@@ -170,7 +170,7 @@ pub async fn create_token(visit: Visit, FormBody(form): FormBody<NewToken>) -> A
 
 /// Returns the error page if there is no token to show. A token is shown only once, so submitting the form again cannot
 /// return it.
-fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<Refused> {
+fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<ErrorPage> {
     let wrong = FormError::of(frame, status, request_id);
     let why: &str = match (is_reused(status), wrong.is_unknown()) {
         (true, _) => {
@@ -184,22 +184,22 @@ fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<Refused> {
         (false, false) => &wrong.why,
     };
     let why = why.to_owned(); // Sending the same form again would not show the token.
-    Refused::told(frame, status, wrong.in_words(why))
+    ErrorPage::told(frame, status, wrong.in_words(why))
 }
 
 /// The token to revoke.
 #[derive(Debug, Deserialize)]
-pub struct WhichToken {
+pub struct RevokeTokenForm {
     id: String,
     #[serde(default)]
     request_id: String,
 }
 
 /// `POST /studio/cluster/token/revoke`.
-pub async fn revoke_token(visit: Visit, FormBody(which): FormBody<WhichToken>) -> Answer {
+pub async fn revoke_token(visit: Visit, FormBody(which): FormBody<RevokeTokenForm>) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = RevokeJoinTokenRequest { id: which.id, request_id: which.request_id.clone() };
     let revoked = calls.cluster().revoke_join_token(asked).await;
-    revoked.map_err(Refused::of_form(&frame, &which.request_id))?;
+    revoked.map_err(ErrorPage::of_form(&frame, &which.request_id))?;
     Ok(notice::done("/studio/cluster", Notice::TokenRevoked, ""))
 }

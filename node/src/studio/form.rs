@@ -43,12 +43,12 @@ impl FromRequest<Contract> for WithFiles {
         let (head, body) = request.into_parts();
         let content = match form_body::whole(body).await {
             Ok(content) => content,
-            Err(form_body::Unread::TooLarge) => return Err(Broken::Large.into_response()),
-            Err(form_body::Unread::Broken) => return Err(Broken::Cut.into_response()),
+            Err(form_body::ReadError::TooLarge) => return Err(ParseError::Large.into_response()),
+            Err(form_body::ReadError::Broken) => return Err(ParseError::Cut.into_response()),
         };
         let request = Request::from_parts(head, Body::from(content));
         let parts = Multipart::from_request(request, contract).await;
-        let mut parts = parts.map_err(|_| Broken::NoForm.into_response())?;
+        let mut parts = parts.map_err(|_| ParseError::NoForm.into_response())?;
         let mut form = Self::default();
         while let Some(part) = parts.next_field().await.map_err(|error| broken(&error))? {
             form.add(part).await?;
@@ -60,14 +60,14 @@ impl FromRequest<Contract> for WithFiles {
 impl WithFiles {
     async fn add(&mut self, part: Field<'_>) -> Result<(), Response> {
         if self.fields.len() + self.files.len() >= FIELDS_MAX {
-            return Err(Broken::Fields.into_response());
+            return Err(ParseError::Fields.into_response());
         }
         let name = part.name().unwrap_or_default().to_owned();
         let is_file = part.file_name().is_some();
         let content = part.bytes().await.map_err(|error| broken(&error))?;
         let content = Zeroizing::new(content.to_vec());
         if content.len() > limits::UPLOAD_BYTES_MAX {
-            return Err(Broken::Large.into_response());
+            return Err(ParseError::Large.into_response());
         }
         if is_file {
             if !content.is_empty() {
@@ -75,7 +75,7 @@ impl WithFiles {
             }
             return Ok(());
         }
-        let text = std::str::from_utf8(&content).map_err(|_| Broken::Text.into_response())?;
+        let text = std::str::from_utf8(&content).map_err(|_| ParseError::Text.into_response())?;
         self.fields.insert(name, text.to_owned());
         Ok(())
     }
@@ -83,7 +83,7 @@ impl WithFiles {
 
 /// An error reading a form.
 #[derive(Debug, Clone, Copy)]
-enum Broken {
+enum ParseError {
     NoForm,
     Cut,
     Fields,
@@ -93,12 +93,12 @@ enum Broken {
 
 fn broken(error: &MultipartError) -> Response {
     match error.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => Broken::Large.into_response(),
-        _ => Broken::Cut.into_response(),
+        StatusCode::PAYLOAD_TOO_LARGE => ParseError::Large.into_response(),
+        _ => ParseError::Cut.into_response(),
     }
 }
 
-impl IntoResponse for Broken {
+impl IntoResponse for ParseError {
     fn into_response(self) -> Response {
         const { assert!(FIELDS_MAX == 1000, "update the message") };
         let (status, why) = match self {

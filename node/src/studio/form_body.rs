@@ -45,8 +45,8 @@ impl<T: DeserializeOwned> FromRequest<Contract> for FormBody<T> {
                 return Err(answer::plain_refusal(StatusCode::BAD_REQUEST, why));
             }
             Ok(content) => content,
-            Err(Unread::TooLarge) => return Err(too_large()),
-            Err(Unread::Broken) => {
+            Err(ReadError::TooLarge) => return Err(too_large()),
+            Err(ReadError::Broken) => {
                 let why = "The form data is incomplete.";
                 return Err(answer::plain_refusal(StatusCode::BAD_REQUEST, why));
             }
@@ -80,7 +80,7 @@ fn too_large() -> Response {
 
 /// An error reading a request body.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Unread {
+pub enum ReadError {
     /// The body exceeds the size limit.
     TooLarge,
     /// The body was truncated or timed out.
@@ -91,22 +91,22 @@ pub enum Unread {
 ///
 /// # Errors
 /// The body is too large or did not arrive.
-pub async fn whole(body: Body) -> Result<Vec<u8>, Unread> {
+pub async fn whole(body: Body) -> Result<Vec<u8>, ReadError> {
     let reading = read(body, limits::STUDIO_FORM_BYTES_MAX, limits::STUDIO_FORM_BYTES_DRAINED);
     let read = tokio::time::timeout(limits::STUDIO_FORM_TIME_MAX, reading).await;
-    read.unwrap_or(Err(Unread::Broken))
+    read.unwrap_or(Err(ReadError::Broken))
 }
 
 /// Reads a body of at most `bytes_max` bytes. A larger body is read up to `drained_max` bytes and discarded.
-async fn read(body: Body, bytes_max: usize, drained_max: usize) -> Result<Vec<u8>, Unread> {
+async fn read(body: Body, bytes_max: usize, drained_max: usize) -> Result<Vec<u8>, ReadError> {
     let mut kept = Vec::new();
     let mut seen = 0usize;
     let mut pieces = body.into_data_stream();
     while let Some(piece) = pieces.next().await {
-        let Ok(piece): Result<Bytes, _> = piece else { return Err(Unread::Broken) };
+        let Ok(piece): Result<Bytes, _> = piece else { return Err(ReadError::Broken) };
         seen = seen.saturating_add(piece.len());
         if seen > drained_max {
-            return Err(Unread::TooLarge);
+            return Err(ReadError::TooLarge);
         }
         if seen <= bytes_max {
             kept.extend_from_slice(&piece);
@@ -114,7 +114,7 @@ async fn read(body: Body, bytes_max: usize, drained_max: usize) -> Result<Vec<u8
             kept = Vec::new();
         }
     }
-    if seen <= bytes_max { Ok(kept) } else { Err(Unread::TooLarge) }
+    if seen <= bytes_max { Ok(kept) } else { Err(ReadError::TooLarge) }
 }
 
 #[cfg(test)]
@@ -131,10 +131,10 @@ mod tests {
         for (sizes, expected) in [
             (&[][..], Ok(Vec::new())),
             (&[4, 6], Ok(vec![b'a'; 10])),
-            (&[4, 7], Err(Unread::TooLarge)),
-            (&[11], Err(Unread::TooLarge)),
-            (&[4, 7, 9], Err(Unread::TooLarge)),
-            (&[4, 7, 90, 4_000_000], Err(Unread::TooLarge)),
+            (&[4, 7], Err(ReadError::TooLarge)),
+            (&[11], Err(ReadError::TooLarge)),
+            (&[4, 7, 9], Err(ReadError::TooLarge)),
+            (&[4, 7, 90, 4_000_000], Err(ReadError::TooLarge)),
         ] {
             assert_eq!(read(body(sizes), 10, 100).await, expected, "{sizes:?}");
         }
@@ -142,6 +142,6 @@ mod tests {
             Ok(Bytes::from_static(b"a=")),
             Err(std::io::Error::other("reset")),
         ]);
-        assert_eq!(read(Body::from_stream(broken), 10, 100).await, Err(Unread::Broken));
+        assert_eq!(read(Body::from_stream(broken), 10, 100).await, Err(ReadError::Broken));
     }
 }

@@ -66,7 +66,7 @@ pub async fn guard(State(contract): State<Contract>, request: Request, next: Nex
     let (parts, body) = request.into_parts();
     let asked = parts.clone();
     let response = next.run(Request::from_parts(parts, body)).await;
-    let mut response = match Bare::of(&response) {
+    let mut response = match BareError::of(&response) {
         Some(bare) => bare.page(asked.clone(), &contract).await,
         None => response,
     };
@@ -83,19 +83,19 @@ fn is_embedded_elsewhere(headers: &HeaderMap) -> bool {
 }
 
 /// An error response without a page, for example from `answer::plain_refusal` or from axum itself.
-struct Bare {
+struct BareError {
     status: StatusCode,
     why: Option<&'static str>,
     allow: Option<HeaderValue>,
 }
 
-impl Bare {
+impl BareError {
     fn of(response: &Response) -> Option<Self> {
         let status = response.status();
         let is_error = status.is_client_error() || status.is_server_error();
         let kind = response.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
         let has_page = kind.is_some_and(|kind| kind.starts_with(b"text/html"));
-        let why = response.extensions().get::<answer::Why>().map(|why| why.0);
+        let why = response.extensions().get::<answer::ErrorMessage>().map(|why| why.0);
         let allow = response.headers().get(header::ALLOW).cloned();
         (is_error && !has_page).then_some(Self { status, why, allow })
     }

@@ -54,7 +54,7 @@ pub fn plain(text: &str, chars_max: usize) -> String {
 
 /// The position of an invisible character.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Hidden {
+pub struct InvisibleCharacter {
     /// The line, starting at 1.
     pub line: usize,
     /// The column in characters, starting at 1.
@@ -65,7 +65,7 @@ pub struct Hidden {
 
 /// Returns up to `most` invisible characters from the text, and whether there are more.
 #[must_use]
-pub fn hidden(text: &str, most: usize) -> (Vec<Hidden>, bool) {
+pub fn hidden(text: &str, most: usize) -> (Vec<InvisibleCharacter>, bool) {
     let mut found = Vec::new();
     for (line, content) in (1..).zip(text.split('\n')) {
         for (column, c) in (1..).zip(content.chars()) {
@@ -75,7 +75,7 @@ pub fn hidden(text: &str, most: usize) -> (Vec<Hidden>, bool) {
             if found.len() == most {
                 return (found, true);
             }
-            found.push(Hidden { line, column, code: code(c) });
+            found.push(InvisibleCharacter { line, column, code: code(c) });
         }
     }
     (found, false)

@@ -82,7 +82,7 @@ pub fn ask(parts: &Parts) -> Response {
         let (style, _, icon) = answer::files();
         return answer::page_with(
             StatusCode::OK,
-            &Again { style, icon, title: "Loading", to: back(here).to_owned() },
+            &ReloadPage { style, icon, title: "Loading", to: back(here).to_owned() },
         );
     }
     answer::see(&format!("{PATH}{}", words::query(&[("to", here)])))
@@ -90,7 +90,7 @@ pub fn ask(parts: &Parts) -> Response {
 
 #[derive(Template)]
 #[template(path = "again.html")]
-struct Again {
+struct ReloadPage {
     style: String,
     icon: String,
     title: &'static str,
@@ -175,14 +175,14 @@ fn failed(status: &Status) -> Response {
 /// The form fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Entered {
+pub struct LogInForm {
     code: String,
     recovery: String,
     minutes: String,
     to: String,
 }
 
-impl Entered {
+impl LogInForm {
     fn request(self) -> LogInRequest {
         let proof = match self.recovery.trim() {
             "" => Proof::Code(digits(&self.code)),
@@ -208,7 +208,7 @@ pub fn seconds(minutes: &str) -> u64 {
 }
 
 /// `POST /studio/log-in`.
-pub async fn submit(arrival: Arrival, FormBody(entered): FormBody<Entered>) -> Response {
+pub async fn submit(arrival: Arrival, FormBody(entered): FormBody<LogInForm>) -> Response {
     let asked = LogInQuery { to: entered.to.clone(), why: String::new() };
     let by_recovery = !entered.recovery.trim().is_empty();
     match arrival.calls.second_factor().log_in(entered.request()).await {
@@ -237,12 +237,12 @@ fn codes_left(left: u32) -> String {
 fn used_up(to: &str, left: u32) -> Response {
     let (style, _, icon) = answer::files();
     let (title, to) = ("You are logged in", to.to_owned());
-    answer::page_with(StatusCode::OK, &UsedUp { style, icon, title, to, left })
+    answer::page_with(StatusCode::OK, &RecoveryCodeUsedPage { style, icon, title, to, left })
 }
 
 #[derive(Template)]
 #[template(path = "logged-in.html")]
-struct UsedUp {
+struct RecoveryCodeUsedPage {
     style: String,
     icon: String,
     title: &'static str,
@@ -250,7 +250,7 @@ struct UsedUp {
     left: u32,
 }
 
-impl UsedUp {
+impl RecoveryCodeUsedPage {
     fn codes_left(&self) -> String {
         codes_left(self.left)
     }
@@ -356,9 +356,9 @@ mod tests {
         assert_eq!(seconds("30"), 1800);
         assert_eq!(seconds("x"), 0);
         assert_eq!(seconds("18446744073709551615"), u64::MAX);
-        let request = Entered { recovery: " ABCD ".into(), ..Entered::default() }.request();
+        let request = LogInForm { recovery: " ABCD ".into(), ..LogInForm::default() }.request();
         assert_eq!(request.proof, Some(Proof::RecoveryCode("ABCD".into())));
-        let request = Entered { code: "123 456".into(), ..Entered::default() }.request();
+        let request = LogInForm { code: "123 456".into(), ..LogInForm::default() }.request();
         assert_eq!(request.proof, Some(Proof::Code("123456".into())));
     }
 }

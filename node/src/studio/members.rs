@@ -19,7 +19,7 @@ pub struct Members {
 
 /// How a node's state compares with its peers'.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Same {
+pub enum Agreement {
     /// Another node has the same state at the same index.
     Equal,
     /// Another node has a different state at the same index. This must never happen.
@@ -43,7 +43,7 @@ pub struct Group {
     /// Entries that the slowest replica has not applied yet.
     pub lag: u64,
     /// The result of comparing the replicas' state hashes.
-    pub same: Same,
+    pub same: Agreement,
 }
 
 impl Group {
@@ -74,17 +74,17 @@ impl Members {
 
     /// Compares a node's state with that of its peers.
     #[must_use]
-    pub fn same(&self, node: &NodeStatus, name: &str) -> Same {
-        let Some(own) = Self::group(node, name) else { return Same::Alone };
+    pub fn same(&self, node: &NodeStatus, name: &str) -> Agreement {
+        let Some(own) = Self::group(node, name) else { return Agreement::Alone };
         let comparable = |other: &&GroupStatus| {
             other.applied_index == own.applied_index && !other.state_hash.is_empty()
         };
         let others = self.all(name).filter(|other| !std::ptr::eq(*other, own)).filter(comparable);
         let hashes: Vec<bool> = others.map(|other| other.state_hash == own.state_hash).collect();
         match (hashes.is_empty() || own.state_hash.is_empty(), hashes.iter().all(|equal| *equal)) {
-            (true, _) => Same::Alone,
-            (false, true) => Same::Equal,
-            (false, false) => Same::Different,
+            (true, _) => Agreement::Alone,
+            (false, true) => Agreement::Equal,
+            (false, false) => Agreement::Different,
         }
     }
 
@@ -101,7 +101,7 @@ impl Members {
     fn summary(&self, name: &str) -> Group {
         let newest = self.all(name).max_by_key(|group| (group.term, group.leader_id != 0));
         let states = self.nodes.iter().filter(|node| Self::group(node, name).is_some());
-        let states: Vec<Same> = states.map(|node| self.same(node, name)).collect();
+        let states: Vec<Agreement> = states.map(|node| self.same(node, name)).collect();
         let has = |same| states.contains(&same);
         Group {
             name: name.to_owned(),
@@ -110,10 +110,10 @@ impl Members {
             voters: newest.map_or(0, |group| group.voters.len()),
             learners: newest.map_or(0, |group| group.learners.len()),
             lag: self.nodes.iter().filter_map(|node| self.lag(node, name)).max().unwrap_or(0),
-            same: match (has(Same::Different), has(Same::Equal)) {
-                (true, _) => Same::Different,
-                (false, true) => Same::Equal,
-                (false, false) => Same::Alone,
+            same: match (has(Agreement::Different), has(Agreement::Equal)) {
+                (true, _) => Agreement::Different,
+                (false, true) => Agreement::Equal,
+                (false, false) => Agreement::Alone,
             },
         }
     }
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn states_are_compared_only_at_the_same_index() {
-        let check = |states: &[(u64, &str)], expected: &[Same]| {
+        let check = |states: &[(u64, &str)], expected: &[Agreement]| {
             let nodes = (1..).zip(states).map(|(id, (applied, hash))| {
                 node(id, "voter", true, &[("cluster", *applied, hash)])
             });
@@ -280,7 +280,7 @@ mod tests {
                 members.nodes.iter().map(|node| members.same(node, "cluster")).collect();
             assert_eq!(found, expected, "{states:?}");
         };
-        use Same::{Alone, Different, Equal};
+        use Agreement::{Alone, Different, Equal};
         check(&[(7, "a"), (7, "a"), (7, "a")], &[Equal, Equal, Equal]);
         check(&[(7, "a"), (7, "b"), (6, "c")], &[Different, Different, Alone]);
         check(&[(7, "a"), (8, "a")], &[Alone, Alone]);
@@ -302,7 +302,7 @@ mod tests {
             groups.iter().map(|it| (&*it.name, &*it.leader, it.term, it.lag, it.same)).collect();
         assert_eq!(
             told,
-            [("cluster", "n1", 3, 0, Same::Equal), ("sales", "n1", 3, 2, Same::Alone)]
+            [("cluster", "n1", 3, 0, Agreement::Equal), ("sales", "n1", 3, 2, Agreement::Alone)]
         );
         assert!(members.leads(&members.nodes[0]) && !members.leads(&members.nodes[1]));
         assert_eq!(members.votes(), Votes { all: 2, answering: 2 });

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use tonic::Status;
 
 use super::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     cluster::members,
     confirm::Confirm,
     contract::Calls,
@@ -237,7 +237,7 @@ pub struct Change {
 /// `GET /studio/cluster/node?node=&action=`: shows the consequences.
 pub async fn form(visit: Visit, Query(change): Query<Change>) -> Answer {
     let Visit { calls, frame } = visit;
-    let (_, members) = members(&calls, &frame).await.map_err(Refused::on(&frame))?;
+    let (_, members) = members(&calls, &frame).await.map_err(ErrorPage::on(&frame))?;
     Ok(match shown(&frame, &members, &change, None) {
         Some(page) => answer::page(&page),
         None => answer::in_frame(&frame, StatusCode::NOT_FOUND, "Not found", NO_NODE),
@@ -298,7 +298,7 @@ pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer 
     };
     match page {
         Some(page) => Ok(answer::page_with(answer::as_http(status.code()).0, &page)),
-        None => Err(Refused::told(&frame, &status, wrong)),
+        None => Err(ErrorPage::told(&frame, &status, wrong)),
     }
 }
 

@@ -10,7 +10,7 @@ use rookery_proto::{
 use tonic::Status;
 
 use super::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     charts::{Chart, Hour},
     contract::Calls,
     databases::is_enabled,
@@ -38,22 +38,22 @@ struct Overview {
     quorum: Quorum,
     troubles: Vec<Trouble>,
     notices: Vec<Notification>,
-    noticed: Counted,
-    databases: Vec<Shown>,
-    counted: Counted,
+    noticed: PartialCount,
+    databases: Vec<DatabaseRow>,
+    counted: PartialCount,
     disabled: usize,
     activity: Option<Activity>,
 }
 
 /// A count that may be incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Counted {
+struct PartialCount {
     number: usize,
     /// Whether the number is only a lower bound.
     more: bool,
 }
 
-impl Counted {
+impl PartialCount {
     fn words(&self) -> String {
         format!("{}{}", words::count(self.number as u64), if self.more { "+" } else { "" })
     }
@@ -116,12 +116,12 @@ impl Row {
 }
 
 /// A row in the database table.
-struct Shown {
+struct DatabaseRow {
     it: Database,
     path: String,
 }
 
-impl Shown {
+impl DatabaseRow {
     fn of(it: Database, frame: &Frame) -> Self {
         // Visitors below Operator get a link to the database's documents.
         let page = match frame.may("view-database-record") {
@@ -176,7 +176,7 @@ impl Overview {
 /// `GET /studio`.
 pub async fn page(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
-    let refused = Refused::on(&frame);
+    let refused = ErrorPage::on(&frame);
     let (nodes, metrics, databases, notices) = tokio::join!(
         nodes(&calls, &frame),
         metrics(&calls, &frame),
@@ -193,8 +193,8 @@ pub async fn page(visit: Visit) -> Answer {
         true => health::troubles(&nodes, now),
         false => Vec::new(), // This visitor may not see problems.
     };
-    let noticed = Counted { number: notices.len(), more: more_notices };
-    let counted = Counted { number: databases.len(), more: more_databases };
+    let noticed = PartialCount { number: notices.len(), more: more_notices };
+    let counted = PartialCount { number: databases.len(), more: more_databases };
     notices.sort_by_key(|notice| urgency(notice, now));
     notices.truncate(NOTICES_SHOWN);
     let page = Overview {
@@ -207,7 +207,7 @@ pub async fn page(visit: Visit) -> Answer {
         databases: databases
             .into_iter()
             .take(DATABASES_SHOWN)
-            .map(|it| Shown::of(it, &frame))
+            .map(|it| DatabaseRow::of(it, &frame))
             .collect(),
         activity: metrics.as_deref().map(|metrics| activity(metrics, hour)),
         nodes: nodes
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn capped_count_has_a_plus_sign() {
         let told = [(0, false), (1, false), (2, false), (10_000, true)].map(|(number, more)| {
-            let counted = Counted { number, more };
+            let counted = PartialCount { number, more };
             format!("{} {}", counted.words(), counted.called("database"))
         });
         let expected = ["0 databases", "1 database", "2 databases", "10\u{202f}000+ databases"];

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use rookery_proto::security::v1::ExplainRequest;
 
-use super::{answer::Refused, contract::Calls, visit::Frame};
+use super::{answer::ErrorPage, contract::Calls, visit::Frame};
 
 /// The operations on one database, and whether the visitor may perform them.
 pub struct Rights(BTreeMap<String, Option<String>>);
 
 impl Rights {
     /// Loads the permissions for a database. If the visitor has no access, the result is the same as for a missing database.
-    pub async fn on(calls: &Calls, frame: &Frame, database: &str) -> Result<Self, Box<Refused>> {
+    pub async fn on(calls: &Calls, frame: &Frame, database: &str) -> Result<Self, Box<ErrorPage>> {
         let asked = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
-        let told = calls.trust().explain(asked).await.map_err(Refused::before_change(frame))?;
+        let told = calls.trust().explain(asked).await.map_err(ErrorPage::before_change(frame))?;
         let of_database =
             told.into_inner().explanations.into_iter().filter(|it| it.scope == "database");
         Ok(Self::of(of_database.map(|it| {

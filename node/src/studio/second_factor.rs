@@ -13,12 +13,12 @@ use rookery_proto::security::v1::{
 use serde::Deserialize;
 
 use super::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     contract::Calls,
     form_body::FormBody,
     log_in::{self, digits, seconds},
     notice::{self, Notice},
-    visit::{Enrolling, Frame, Visit},
+    visit::{EnrolmentVisit, Frame, Visit},
     words,
 };
 
@@ -31,13 +31,13 @@ const QUIET_MODULES: usize = 4;
 /// Selects a second factor.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Which {
+pub struct FactorQuery {
     /// The thumbprint; empty for the visitor's own certificate.
     t: String,
 }
 
 /// The view model for a second factor.
-struct Whose {
+struct FactorView {
     /// Empty for the visitor's own certificate.
     thumbprint: String,
     name: String,
@@ -47,8 +47,8 @@ struct Whose {
     operation: &'static str,
 }
 
-impl Whose {
-    async fn of(which: &Which, calls: &Calls, frame: &Frame) -> Result<Self, Box<Refused>> {
+impl FactorView {
+    async fn of(which: &FactorQuery, calls: &Calls, frame: &Frame) -> Result<Self, Box<ErrorPage>> {
         let own = frame.second_factor();
         if which.t.is_empty() || which.t == frame.who().thumbprint {
             return Ok(Self {
@@ -61,7 +61,7 @@ impl Whose {
         }
         let asked = GetCertificateRequest { thumbprint: which.t.clone() };
         let found = calls.security().get_certificate(asked).await;
-        let found = found.map_err(Refused::before_change(frame))?;
+        let found = found.map_err(ErrorPage::before_change(frame))?;
         let certificate = found.into_inner().certificate.unwrap_or_default();
         let high = [Clearance::ClusterAdmin, Clearance::ClusterNode].map(i32::from);
         let operation = match high.contains(&certificate.clearance) {
@@ -95,19 +95,22 @@ impl Whose {
 #[template(path = "second-factor/show.html")]
 struct Page {
     frame: Frame,
-    whose: Whose,
+    whose: FactorView,
     wrong: Option<String>,
 }
 
 /// `GET /studio/second-factor?t=`.
-pub async fn page(Enrolling(visit): Enrolling, Query(which): Query<Which>) -> Answer {
+pub async fn page(
+    EnrolmentVisit(visit): EnrolmentVisit,
+    Query(which): Query<FactorQuery>,
+) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = Whose::of(&which, &calls, &frame).await?;
+    let whose = FactorView::of(&which, &calls, &frame).await?;
     Ok(answer::page(&Page { frame, whose, wrong: None }))
 }
 
 /// A new second factor, which is shown once.
-pub struct Made {
+pub struct NewFactor {
     /// The secret in base32, in groups of four.
     pub secret: String,
     /// The URI for authenticator apps.
@@ -118,7 +121,7 @@ pub struct Made {
     pub recovery_codes: Vec<String>,
 }
 
-impl Made {
+impl NewFactor {
     /// Converts the RPC response.
     #[must_use]
     pub fn new(made: EnrolResponse) -> Self {
@@ -164,15 +167,18 @@ impl Qr {
 #[template(path = "second-factor/secret.html")]
 struct Secret {
     frame: Frame,
-    whose: Whose,
-    made: Made,
+    whose: FactorView,
+    made: NewFactor,
 }
 
 /// `POST /studio/second-factor/enrol`: creates a secret and recovery codes, and shows them once.
-pub async fn enrol(Enrolling(visit): Enrolling, FormBody(which): FormBody<Which>) -> Answer {
+pub async fn enrol(
+    EnrolmentVisit(visit): EnrolmentVisit,
+    FormBody(which): FormBody<FactorQuery>,
+) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = Whose::of(&which, &calls, &frame).await?;
-    let made = ask(&calls, &whose.thumbprint).await.map_err(Refused::on(&frame))?;
+    let whose = FactorView::of(&which, &calls, &frame).await?;
+    let made = ask(&calls, &whose.thumbprint).await.map_err(ErrorPage::on(&frame))?;
     Ok(answer::page(&Secret { frame, whose, made }))
 }
 
@@ -180,9 +186,9 @@ pub async fn enrol(Enrolling(visit): Enrolling, FormBody(which): FormBody<Which>
 ///
 /// # Errors
 /// Returns the gRPC status if the call fails.
-pub async fn ask(calls: &Calls, thumbprint: &str) -> Result<Made, tonic::Status> {
+pub async fn ask(calls: &Calls, thumbprint: &str) -> Result<NewFactor, tonic::Status> {
     let asked = EnrolRequest { thumbprint: thumbprint.to_owned(), request_id: String::new() };
-    Ok(Made::new(calls.second_factor().enrol(asked).await?.into_inner()))
+    Ok(NewFactor::new(calls.second_factor().enrol(asked).await?.into_inner()))
 }
 
 /// The form for entering the first code.
@@ -194,7 +200,10 @@ pub struct First {
 }
 
 /// `POST /studio/second-factor/confirm`: opens the first session. From then on, every call needs a session.
-pub async fn confirm(Enrolling(visit): Enrolling, FormBody(first): FormBody<First>) -> Answer {
+pub async fn confirm(
+    EnrolmentVisit(visit): EnrolmentVisit,
+    FormBody(first): FormBody<First>,
+) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = ConfirmRequest {
         code: digits(&first.code),
@@ -212,7 +221,7 @@ pub async fn confirm(Enrolling(visit): Enrolling, FormBody(first): FormBody<Firs
             ))
         }
         Err(status) => {
-            let whose = Whose::of(&Which::default(), &calls, &frame).await?;
+            let whose = FactorView::of(&FactorQuery::default(), &calls, &frame).await?;
             let (code, _) = answer::as_http(status.code());
             let wrong = Some(answer::field(&status).1);
             Ok(answer::page_with(code, &Page { frame, whose, wrong }))
@@ -224,22 +233,25 @@ pub async fn confirm(Enrolling(visit): Enrolling, FormBody(first): FormBody<Firs
 #[template(path = "second-factor/remove.html")]
 struct RemovePage {
     frame: Frame,
-    whose: Whose,
+    whose: FactorView,
 }
 
 /// `GET /studio/second-factor/remove?t=`: shows the consequences.
-pub async fn remove_form(Enrolling(visit): Enrolling, Query(which): Query<Which>) -> Answer {
+pub async fn remove_form(
+    EnrolmentVisit(visit): EnrolmentVisit,
+    Query(which): Query<FactorQuery>,
+) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = Whose::of(&which, &calls, &frame).await?;
+    let whose = FactorView::of(&which, &calls, &frame).await?;
     Ok(answer::page_with(StatusCode::OK, &RemovePage { frame, whose }))
 }
 
 /// `POST /studio/second-factor/remove`.
-pub async fn remove(visit: Visit, FormBody(which): FormBody<Which>) -> Answer {
+pub async fn remove(visit: Visit, FormBody(which): FormBody<FactorQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = Whose::of(&which, &calls, &frame).await?;
+    let whose = FactorView::of(&which, &calls, &frame).await?;
     let asked = RemoveRequest { thumbprint: whose.thumbprint.clone(), request_id: String::new() };
-    calls.second_factor().remove(asked).await.map_err(Refused::on(&frame))?;
+    calls.second_factor().remove(asked).await.map_err(ErrorPage::on(&frame))?;
     let gone: Response = notice::done(&whose.path(""), Notice::SecondFactorRemoved, &whose.name);
     Ok(if whose.is_own() { log_in::without_session(gone) } else { gone })
 }
@@ -274,8 +286,10 @@ mod tests {
 
     #[test]
     fn the_secret_is_shown_in_groups() {
-        let made =
-            Made::new(EnrolResponse { secret_base32: "AAAABBBBCC".into(), ..Default::default() });
+        let made = NewFactor::new(EnrolResponse {
+            secret_base32: "AAAABBBBCC".into(),
+            ..Default::default()
+        });
         assert_eq!(made.secret, "AAAA BBBB CC");
     }
 }

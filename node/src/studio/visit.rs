@@ -3,7 +3,7 @@
 //! | extractor | requires |
 //! | --- | --- |
 //! | [`Visit`] | a registered and valid certificate, and a session if it has a second factor |
-//! | [`Enrolling`] | the same, or a certificate that must first enrol a second factor |
+//! | [`EnrolmentVisit`] | the same, or a certificate that must first enrol a second factor |
 //! | [`Arrival`] | a registered and valid certificate; the second factor is not checked |
 //!
 //! Visitors without access get a page with the reason, or are redirected to the login page. Every call that a handler
@@ -27,9 +27,9 @@ use super::{
     answer,
     areas::{self, Area, HOME},
     contract::{Calls, Contract},
-    log_in,
-    not_let_in::{Refusal, is_known},
-    notice, second_factor, words,
+    log_in, notice,
+    refusal_page::{Refusal, is_known},
+    second_factor, words,
 };
 
 /// Every page shows a warning when the visitor's certificate expires in fewer than this many days. The next constant is
@@ -55,7 +55,7 @@ pub struct Visit {
 }
 
 /// A visitor with access, or one who must create a second factor first. The latter has no permissions yet.
-pub struct Enrolling(pub Visit);
+pub struct EnrolmentVisit(pub Visit);
 
 /// The layout shared by all pages: menu, visitor and notice.
 #[derive(Clone)]
@@ -289,7 +289,7 @@ impl FromRequestParts<Contract> for Visit {
     }
 }
 
-impl FromRequestParts<Contract> for Enrolling {
+impl FromRequestParts<Contract> for EnrolmentVisit {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, contract: &Contract) -> Result<Self, Response> {

@@ -30,7 +30,7 @@ use rustls::{
 pub use self::{
     command::run_for_identity,
     identity::{CurrentIdentity, IdentityError, TlsIdentity, expected_name, read_private_file},
-    signature::{Signed, is_signed},
+    signature::{SchemeSignature, is_signed},
     verifier::{AnyCertificate, PinnedCertificate},
 };
 use crate::names::Thumbprint;

@@ -7,7 +7,7 @@ use super::{TlsIdentity, provider};
 
 /// A signature and its scheme.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Signed {
+pub struct SchemeSignature {
     /// TLS SignatureScheme (RFC 8446, section 4.2.3).
     pub scheme: u32,
     /// The signature in TLS encoding.
@@ -29,7 +29,7 @@ impl TlsIdentity {
     ///
     /// # Errors
     /// The key supports none of the schemes.
-    pub fn sign(&self, message: &[u8]) -> Result<Signed, rustls::Error> {
+    pub fn sign(&self, message: &[u8]) -> Result<SchemeSignature, rustls::Error> {
         let unfit = || {
             rustls::Error::General(
                 "the key does not support any of the accepted signature schemes".to_owned(),
@@ -37,13 +37,13 @@ impl TlsIdentity {
         };
         let signer = self.signing_key().choose_scheme(SCHEMES).ok_or_else(unfit)?;
         let signature = signer.sign(message)?;
-        Ok(Signed { scheme: u32::from(u16::from(signer.scheme())), signature })
+        Ok(SchemeSignature { scheme: u32::from(u16::from(signer.scheme())), signature })
     }
 }
 
 /// Returns whether the holder of the certificate's key signed the message. Ignores the certificate's dates and names.
 #[must_use]
-pub fn is_signed(certificate: &[u8], message: &[u8], signed: &Signed) -> bool {
+pub fn is_signed(certificate: &[u8], message: &[u8], signed: &SchemeSignature) -> bool {
     let Ok(scheme) = u16::try_from(signed.scheme) else { return false };
     let scheme = SignatureScheme::from(scheme);
     if !SCHEMES.contains(&scheme) {

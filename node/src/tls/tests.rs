@@ -18,14 +18,14 @@ use super::{
 };
 use crate::limits;
 
-type Connected = (ClientConnection, ServerConnection);
+type ConnectionPair = (ClientConnection, ServerConnection);
 
 /// Runs a complete handshake. Returns the server's error first: in TLS 1.3, the client finishes before the server has
 /// checked the client certificate.
 fn handshake(
     client: &Arc<ClientConfig>,
     server: &Arc<ServerConfig>,
-) -> Result<Connected, rustls::Error> {
+) -> Result<ConnectionPair, rustls::Error> {
     let name = ServerName::try_from("anything.example").unwrap();
     let mut client = ClientConnection::new(client.clone(), name)?;
     let mut server = ServerConnection::new(server.clone())?;

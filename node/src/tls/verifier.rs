@@ -19,7 +19,7 @@ use crate::{limits, names::Thumbprint};
 
 /// Why a certificate was refused.
 #[derive(thiserror::Error)]
-enum Refused {
+enum CertificateFault {
     #[error("the certificate is {0} bytes; at most {max} are accepted", max = limits::CERTIFICATE_BYTES_MAX)]
     TooLarge(usize),
     #[error("the chain has {0} certificates; at most {max} are accepted", max = limits::CERTIFICATE_CHAIN_MAX)]
@@ -29,13 +29,13 @@ enum Refused {
 }
 
 /// rustls prints the cause of an error with `Debug`. This implementation prints a readable sentence instead.
-impl fmt::Debug for Refused {
+impl fmt::Debug for CertificateFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-fn refused(why: Refused) -> Error {
+fn refused(why: CertificateFault) -> Error {
     let source: Arc<dyn StdError + Send + Sync> = Arc::new(why);
     Error::InvalidCertificate(CertificateError::Other(OtherError(source)))
 }
@@ -43,11 +43,11 @@ fn refused(why: Refused) -> Error {
 /// Checks the number, size and encoding of the certificates before anything is hashed or parsed further.
 fn well_formed(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>]) -> Result<(), Error> {
     if rest.len() + 1 > limits::CERTIFICATE_CHAIN_MAX {
-        return Err(refused(Refused::ChainTooLong(rest.len() + 1)));
+        return Err(refused(CertificateFault::ChainTooLong(rest.len() + 1)));
     }
     for certificate in std::iter::once(leaf).chain(rest) {
         if certificate.len() > limits::CERTIFICATE_BYTES_MAX {
-            return Err(refused(Refused::TooLarge(certificate.len())));
+            return Err(refused(CertificateFault::TooLarge(certificate.len())));
         }
     }
     ParsedCertificate::try_from(leaf)?;
@@ -142,7 +142,10 @@ impl ServerCertVerifier for PinnedCertificate {
             return Ok(ServerCertVerified::assertion());
         }
         let expected: Vec<_> = self.expected.iter().map(Thumbprint::short).collect();
-        Err(refused(Refused::NotPinned { have: have.short(), expected: expected.join(" or ") }))
+        Err(refused(CertificateFault::NotPinned {
+            have: have.short(),
+            expected: expected.join(" or "),
+        }))
     }
 
     fn verify_tls12_signature(

@@ -9,7 +9,7 @@ use clap::Args;
 use rookery_client::proto::security::v1 as proto;
 
 use super::{generate::password, read_bounded};
-use crate::cli::{Failed, Result, Row, Session, contexts::Place, message};
+use crate::cli::{CommandError, Result, Row, Session, contexts::Place, message};
 
 /// Maximum length of a password from standard input, in bytes.
 const PASSWORD_BYTES_MAX: u64 = 1_024;
@@ -30,7 +30,7 @@ impl KeyArgs {
     pub(in crate::cli) fn csr(&self) -> Result<Vec<u8>> {
         let csr = self.csr.as_deref().map(read_bounded).transpose()?;
         if csr.as_ref().is_some_and(|csr| csr.is_empty()) {
-            return Err(Failed::usage("the certificate signing request file is empty"));
+            return Err(CommandError::usage("the certificate signing request file is empty"));
         }
         Ok(csr.map_or_else(Vec::new, |csr| csr.to_vec()))
     }
@@ -49,7 +49,11 @@ pub(in crate::cli) struct PasswordArgs {
 
 impl PasswordArgs {
     /// Converts an error from uploading `file`. If the file needs a password, the message lists the password options.
-    pub(in crate::cli) fn explain(&self, file: &Path, error: rookery_client::Error) -> Failed {
+    pub(in crate::cli) fn explain(
+        &self,
+        file: &Path,
+        error: rookery_client::Error,
+    ) -> CommandError {
         let about_it = |failure: &rookery_client::Failure| {
             failure.violations.iter().any(|violation| violation.field == "password")
         };
@@ -58,7 +62,7 @@ impl PasswordArgs {
             return error.into();
         }
         let file = file.display();
-        Failed::usage(format!(
+        CommandError::usage(format!(
             "{file} is password-protected: use --password-file or --password-stdin"
         ))
     }
@@ -72,13 +76,13 @@ impl PasswordArgs {
             return Ok(String::new());
         }
         if file == Path::new("-") {
-            return Err(Failed::usage(
+            return Err(CommandError::usage(
                 "cannot read both the certificate and the password from standard input; use --password-file",
             ));
         }
         let mut line = String::new();
         let mut input = std::io::stdin().lock().take(PASSWORD_BYTES_MAX);
-        input.read_line(&mut line).map_err(|e| Failed::file(Path::new("-"), &e))?;
+        input.read_line(&mut line).map_err(|e| CommandError::file(Path::new("-"), &e))?;
         line.truncate(line.trim_end_matches(['\r', '\n']).len());
         Ok(line)
     }

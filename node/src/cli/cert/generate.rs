@@ -12,7 +12,7 @@ use super::{Remarks, Rights, files::KeyArgs, read_bounded, row};
 use crate::{
     certificates::file_stem,
     cli::{
-        Failed, Result, Session, certificate_ref::CertificateRef, contexts::Place, duration,
+        CommandError, Result, Session, certificate_ref::CertificateRef, contexts::Place, duration,
         message,
     },
 };
@@ -140,7 +140,7 @@ fn free_path(stem: &str) -> PathBuf {
 pub(super) fn password(path: &Path) -> Result<String> {
     let bytes = read_bounded(path)?;
     let text = std::str::from_utf8(&bytes)
-        .map_err(|_| Failed::usage("the password is not valid UTF-8"))?;
+        .map_err(|_| CommandError::usage("the password is not valid UTF-8"))?;
     let text = text.trim_end_matches(['\r', '\n']).to_owned();
-    if text.is_empty() { Err(Failed::usage("the password file is empty")) } else { Ok(text) }
+    if text.is_empty() { Err(CommandError::usage("the password file is empty")) } else { Ok(text) }
 }

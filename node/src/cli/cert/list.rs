@@ -7,7 +7,7 @@ use rookery_client::{Client, proto::security::v1 as proto};
 
 use super::row;
 use crate::cli::{
-    ClearanceArg, Column, Failed, Result, Session, duration,
+    ClearanceArg, Column, CommandError, Result, Session, duration,
     output::{column, wide},
 };
 
@@ -97,7 +97,7 @@ impl List {
                 1 => "1 certificate expires".to_owned(),
                 several => format!("{several} certificates expire"),
             };
-            return Err(Failed::check(format!("{found} within the given time")));
+            return Err(CommandError::check(format!("{found} within the given time")));
         }
         Ok(())
     }

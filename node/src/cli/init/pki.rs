@@ -7,10 +7,10 @@ use zeroize::Zeroizing;
 
 use crate::{
     certificates::{
-        self, Error, HolderKey, IssueRequest, Issued, PackageContents, Protection, Secret,
-        certificate_pem,
+        self, Error, HolderKey, IssueRequest, IssuedCertificate, PackageContents, Protection,
+        Secret, certificate_pem,
     },
-    cli::{Failed, Result},
+    cli::{CommandError, Result},
     names::{Thumbprint, Timestamp},
 };
 
@@ -23,32 +23,32 @@ const NODE_LIFE_MS: i64 = 10 * 365 * DAY_MS;
 const ADMIN_LIFE_MS: i64 = 5 * 365 * DAY_MS;
 
 /// A certificate and its private key.
-pub(in crate::cli) struct Made {
+pub(in crate::cli) struct Credential {
     /// The certificate.
     pub(in crate::cli) der: Vec<u8>,
     /// The private key in PEM (PKCS#8).
     pub(in crate::cli) key_pem: Secret,
 }
 
-impl Made {
+impl Credential {
     /// Returns the certificate in PEM.
     pub(in crate::cli) fn certificate_pem(&self) -> String {
         certificate_pem(&self.der)
     }
 }
 
-impl From<Issued> for Made {
-    fn from(issued: Issued) -> Self {
+impl From<IssuedCertificate> for Credential {
+    fn from(issued: IssuedCertificate) -> Self {
         Self { der: issued.der, key_pem: issued.key_pem }
     }
 }
 
-fn failed(error: Error) -> Failed {
+fn failed(error: Error) -> CommandError {
     let message = format!("cannot generate certificates: {error}");
     if matches!(error, Error::Request(_) | Error::Issuer(_) | Error::Address(_)) {
-        Failed::usage(message)
+        CommandError::usage(message)
     } else {
-        Failed::unexpected(message)
+        CommandError::unexpected(message)
     }
 }
 
@@ -62,43 +62,43 @@ fn request(name: &str, life_ms: i64) -> IssueRequest {
 }
 
 /// Creates a CA.
-pub(in crate::cli) fn authority() -> Result<Made> {
+pub(in crate::cli) fn authority() -> Result<Credential> {
     let ca = certificates::issue_ca(&request("Rookery CA", NODE_LIFE_MS));
-    ca.map(Made::from).map_err(failed)
+    ca.map(Credential::from).map_err(failed)
 }
 
 /// Creates a node certificate that is valid for these hosts.
-pub(in crate::cli) fn node(name: &str, hosts: &[String], ca: &Made) -> Result<Made> {
+pub(in crate::cli) fn node(name: &str, hosts: &[String], ca: &Credential) -> Result<Credential> {
     let request = request(name, NODE_LIFE_MS);
     let node = certificates::issue_node(&request, hosts, &ca.der, ca.key_pem.expose());
-    node.map(Made::from).map_err(failed)
+    node.map(Credential::from).map_err(failed)
 }
 
 /// Creates a client certificate, signed by the CA. Its permissions come from its registration, not from the signature.
-pub(in crate::cli) fn client(name: &str, ca: &Made) -> Result<Made> {
+pub(in crate::cli) fn client(name: &str, ca: &Credential) -> Result<Credential> {
     let request = request(name, ADMIN_LIFE_MS);
     let client = certificates::issue_client(&request, &ca.der, ca.key_pem.expose());
-    client.map(Made::from).map_err(failed)
+    client.map(Credential::from).map_err(failed)
 }
 
 /// Creates a Cluster Admin certificate when no CA is available. It is signed by a temporary CA whose key is then
 /// discarded.
-pub(in crate::cli) fn administrator(name: &str) -> Result<Made> {
+pub(in crate::cli) fn administrator(name: &str) -> Result<Credential> {
     client(name, &authority()?)
 }
 
 /// Reads a certificate and its key from PEM files.
-pub(in crate::cli) fn load(certificate: &Path, key: &Path) -> Result<Made> {
+pub(in crate::cli) fn load(certificate: &Path, key: &Path) -> Result<Credential> {
     let der = self::certificate(certificate)?;
-    let key_pem = std::fs::read_to_string(key).map_err(|e| Failed::file(key, &e))?;
-    Ok(Made { der, key_pem: Secret::new(key_pem) })
+    let key_pem = std::fs::read_to_string(key).map_err(|e| CommandError::file(key, &e))?;
+    Ok(Credential { der, key_pem: Secret::new(key_pem) })
 }
 
 /// Reads the first certificate of a PEM file and returns its DER.
 pub(in crate::cli) fn certificate(path: &Path) -> Result<Vec<u8>> {
-    let pem = std::fs::read(path).map_err(|e| Failed::file(path, &e))?;
+    let pem = std::fs::read(path).map_err(|e| CommandError::file(path, &e))?;
     let der = CertificateDer::from_pem_slice(&pem)
-        .map_err(|e| Failed::usage(format!("{}: {e}", path.display())))?;
+        .map_err(|e| CommandError::usage(format!("{}: {e}", path.display())))?;
     Ok(der.to_vec())
 }
 
@@ -111,7 +111,7 @@ pub(in crate::cli) struct Package {
 }
 
 /// Cluster information to include in a package.
-pub(in crate::cli) struct About<'a> {
+pub(in crate::cli) struct PackageInfo<'a> {
     /// The CA used to verify servers, in PEM format.
     pub(in crate::cli) ca_pem: &'a str,
     /// host:port of the client listeners.
@@ -123,7 +123,11 @@ pub(in crate::cli) struct About<'a> {
 }
 
 /// Creates a package with a client's certificate and key, generating a new PFX password.
-pub(in crate::cli) fn package(name: &str, made: &Made, about: &About<'_>) -> Result<Package> {
+pub(in crate::cli) fn package(
+    name: &str,
+    made: &Credential,
+    about: &PackageInfo<'_>,
+) -> Result<Package> {
     let password = certificates::password().map_err(failed)?;
     let contents = PackageContents {
         name,

@@ -35,7 +35,7 @@ use crate::{
     audit::{Hash, checkpoint, record, text::escaped},
     authz::ServerOperation,
     cluster::{
-        Applying, Outcome, Registry, check,
+        ApplyContext, Outcome, Registry, check,
         command::{Command, Trace, typed},
         done, is_self_service, operation, records,
     },
@@ -351,7 +351,7 @@ impl Command for RecordDenials {
     }
 
     /// Appends one record for each denial, in the order in which the node sent them.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node_id = state.author_node();
         let new: Vec<AuditRecord> =
             self.denials.iter().map(|denial| state.denied(node_id, denial)).collect();
@@ -374,7 +374,7 @@ impl Command for CheckpointAudit {
     }
 
     /// Stores a signed checkpoint if it matches the chain and is newer than the last one.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let stale =
             || refusal(STALE_CHECKPOINT, "a newer checkpoint exists, or the record does not exist");
         let signed = self.checkpoint.as_ref().ok_or_else(stale)?;
@@ -423,12 +423,12 @@ impl Command for RecordAction {
     }
 
     /// Changes nothing: the audit record of the command is its only effect.
-    fn apply(&self, _: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, _: &mut ApplyContext<'_, '_>) -> Outcome {
         Ok(done())
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     fn denied(&self, node_id: u64, denial: &Denial) -> AuditRecord {
         let actor = Thumbprint::from_bytes(&denial.actor).ok();
         let target = match denial.database.is_empty() {

@@ -201,7 +201,7 @@ fn self_demotion_requires_confirmation() {
 #[test]
 fn certificates_are_disabled_and_enabled_by_the_rules() {
     let (manage, own, last) = ("MANAGE_FORBIDDEN", "OWN_CERTIFICATE", "LAST_CLUSTER_ADMIN");
-    type Row = (By, &'static str, Option<&'static str>);
+    type Row = (EntryAuthor, &'static str, Option<&'static str>);
     let rows: [Row; 14] = [
         (Cert("op"), "alice", None),
         (Cert("op"), "op2", None),
@@ -229,7 +229,7 @@ fn certificates_are_disabled_and_enabled_by_the_rules() {
         let disabled = replica.registry().certificate(&thumb(name)).unwrap().disabled;
         assert!(disabled);
         // A disabled certificate has no access, and cannot enable itself.
-        let author = By::Cert(name);
+        let author = EntryAuthor::Cert(name);
         replica.no(author, create("a", &[], 0), "CERTIFICATE_DISABLED", "");
         replica.no(author, switch(name, false), "CERTIFICATE_DISABLED", "");
         let revision = replica.registry().revision;

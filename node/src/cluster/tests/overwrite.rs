@@ -9,7 +9,7 @@ fn over(names: &[&str], clearance: u32) -> cluster_command::Command {
 #[test]
 fn an_overwrite_follows_the_same_rules_as_an_edit() {
     let (manage, own, last) = ("MANAGE_FORBIDDEN", "OWN_CERTIFICATE", "LAST_CLUSTER_ADMIN");
-    let rows: Vec<(By, cluster_command::Command, Option<&str>)> = vec![
+    let rows: Vec<(EntryAuthor, cluster_command::Command, Option<&str>)> = vec![
         (Cert("op"), over(&["alice"], USER), None),
         (Cert("op"), over(&["alice"], OPERATOR), None),
         (Cert("op"), over(&["alice"], ADMIN), Some(manage)),

@@ -10,7 +10,7 @@ fn purge(limit: u32) -> cluster_command::Command {
 
 /// Runs a purge. Returns the names of the deleted certificates, whether a further purge would delete more, and the
 /// number of expired certificates that the author may not delete.
-fn purged(replica: &mut Replica, by: By, limit: u32) -> (Vec<&'static str>, bool, u64) {
+fn purged(replica: &mut Replica, by: EntryAuthor, limit: u32) -> (Vec<&'static str>, bool, u64) {
     let outcome = replica.ok(by, purge(limit));
     let cluster_outcome::Outcome::PurgedCertificates(PurgedCertificates {
         thumbprints,

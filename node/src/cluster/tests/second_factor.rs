@@ -87,7 +87,7 @@ impl Replica {
         (**self.registry().second_factor(&thumb(name)).unwrap()).clone()
     }
 
-    fn reason_at(&mut self, by: By, at: i64, command: cluster_command::Command) -> String {
+    fn reason_at(&mut self, by: EntryAuthor, at: i64, command: cluster_command::Command) -> String {
         let applied = self.run_at(by, at, command);
         refused(&applied).map_or_else(String::new, |(reason, _)| reason.to_owned())
     }

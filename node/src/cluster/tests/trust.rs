@@ -175,7 +175,7 @@ fn a_registered_certificate_overrides_a_declaration() {
 #[test]
 fn any_registry_record_takes_precedence_over_a_declaration() {
     let disable = |name| (Cert("root"), switch(name, true));
-    type Steps<'a> = Vec<(By, Command)>;
+    type Steps<'a> = Vec<(EntryAuthor, Command)>;
     let rows: [(&str, &str, Steps<'_>, Option<&str>); 6] = [
         ("not registered", "x", vec![], None),
         ("a User", "alice", vec![], Some("CLEARANCE_TOO_LOW")),
@@ -204,7 +204,7 @@ fn any_registry_record_takes_precedence_over_a_declaration() {
             if !declared_first || registers {
                 replica.ok(Cert("n1"), declare(1, &[name]));
             }
-            let by = By::Cert(name);
+            let by = EntryAuthor::Cert(name);
             let applied = replica.run(by, token("t", 60_000));
             assert_eq!(refused(&applied).map(|(reason, _)| reason), expected, "{what}");
             let registry = replica.registry();

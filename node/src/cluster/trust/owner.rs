@@ -13,7 +13,7 @@ use crate::{
         certificates_rules::{Action, Target},
     },
     cluster::{
-        Applying, Outcome, Registry, certificates::decide, check, command::Command, done,
+        ApplyContext, Outcome, Registry, certificates::decide, check, command::Command, done,
         is_primary,
     },
     limits,
@@ -52,7 +52,7 @@ impl Command for OwnerCommand {
         !matches!(&self.command, Some(owner_command::Command::Put(put)) if !put.overwrite)
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let author = &*state.actor()?;
         match &self.command {
             Some(owner_command::Command::Put(put)) => put.apply(state),
@@ -62,7 +62,7 @@ impl Command for OwnerCommand {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Deletes an entry. `force` only overrides the check that protects the last Cluster Admin.
     fn owner_delete(&mut self, author: &Registration, delete: &OwnerDelete) -> Outcome {
         let (named, target) = self.target(author, &delete.thumbprint)?;

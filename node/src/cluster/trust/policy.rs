@@ -8,7 +8,8 @@ use rookery_proto::log::v1::{
 use crate::{
     authz::{Clearance, Registration, ServerOperation},
     cluster::{
-        Applying, Error, Outcome, Registry, check, command::Command, done, records, trust::Renewal,
+        ApplyContext, Error, Outcome, Registry, check, command::Command, done, records,
+        trust::Renewal,
     },
     limits,
     names::{NodeId, Thumbprint},
@@ -46,7 +47,7 @@ impl Command for SetSecurityPolicy {
     }
 
     /// Replaces the whole policy.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let policy = self.policy.as_ref().ok_or_else(|| check::invalid("policy", "is missing"))?;
         let current = state.registry.trust.policy.revision;
         if self.expected_revision != 0 && self.expected_revision != current {
@@ -86,7 +87,7 @@ impl Command for DeclareWellKnownAdmins {
     }
 
     /// Replaces the well-known admins that a member declares with those in its current configuration.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let author = &*state.actor()?;
         let node = own_node(author, self.node_id)?;
         let thumbprints = self.thumbprints.iter().map(|bytes| check::thumbprint(bytes));
@@ -105,7 +106,7 @@ impl Command for DeclareWellKnownAdmins {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     fn store_trust(&mut self, record: TrustRecord) -> Result<(), Error> {
         self.changed = true;
         records::put(self.overlay, &record)?;

@@ -28,9 +28,9 @@ use rookery_proto::log::v1::{CertificateRecord, Refusal, RenewCertificate, Tombs
 use super::{Renewal, hands_on};
 use crate::{
     authz::{Clearance, Registration, SKEW_MS, ServerOperation, State, state},
-    certificates::{self, KeyDigest, Parsed},
+    certificates::{self, KeyDigest, ParsedCertificate},
     cluster::{
-        Applying, Certificate, Error, Outcome, Registry,
+        ApplyContext, Certificate, Error, Outcome, Registry,
         certificates::secondary_record,
         check,
         command::{Command, Trace},
@@ -45,7 +45,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct Renewable {
     /// The new certificate.
-    pub parsed: Parsed,
+    pub parsed: ParsedCertificate,
     /// The registered certificate whose permissions the new one inherits.
     pub sibling: Arc<Certificate>,
     /// Digest of the public key, which both certificates share.
@@ -127,7 +127,7 @@ fn accepted_life_ms(registry: &Registry, sibling: &Certificate) -> i64 {
 fn room(
     registry: &Registry,
     sibling: &Certificate,
-    parsed: &Parsed,
+    parsed: &ParsedCertificate,
     key: &KeyDigest,
 ) -> Result<Option<Thumbprint>, Refusal> {
     let of_key = registry.entry(sibling).filter(|it| it.is_secondary() && it.key == *key);
@@ -187,7 +187,7 @@ impl Command for RenewCertificate {
         Trace::Routine
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let Renewable { parsed, sibling, key: _, leaves } =
             renewable(state.registry, &self.der, state.entry.at)?;
         let old = state.record(&sibling.primary)?;
@@ -201,7 +201,7 @@ impl Command for RenewCertificate {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     /// Refuses to delete the registration of a declared well-known admin: without it, the certificate would be a
     /// Cluster Admin again.
     pub(in crate::cluster) fn not_declared(&self, gone: &Certificate) -> Result<(), Refusal> {

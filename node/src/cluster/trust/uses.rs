@@ -7,7 +7,7 @@ use super::{LastUse, policy::own_node};
 use crate::{
     authz::ServerOperation,
     cluster::{
-        Applying, Error, Outcome, Registry, check,
+        ApplyContext, Error, Outcome, Registry, check,
         command::{Command, Trace},
         done, records,
     },
@@ -53,7 +53,7 @@ impl Command for RecordUse {
 
     /// Stores the latest use of each certificate. A node's clock may be ahead, so later times are clamped to the log
     /// entry's timestamp.
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let author = &*state.actor()?;
         let node = own_node(author, self.node_id)?;
         for used in &self.uses {
@@ -100,7 +100,7 @@ impl Command for NoteExpiry {
         Trace::None
     }
 
-    fn apply(&self, state: &mut Applying<'_, '_>) -> Outcome {
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         for notice in &self.notices {
             let thumbprint = check::thumbprint(&notice.thumbprint)?;
             if state.registry.certificate(&thumbprint).is_none() {
@@ -115,7 +115,7 @@ impl Command for NoteExpiry {
     }
 }
 
-impl Applying<'_, '_> {
+impl ApplyContext<'_, '_> {
     fn store_use(&mut self, thumbprint: &Thumbprint, last: LastUse) -> Result<(), Error> {
         let record = last.record(thumbprint);
         records::put(self.overlay, &record)?;

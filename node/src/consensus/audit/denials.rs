@@ -70,8 +70,8 @@ struct Table {
     /// The audit record budget shared by all registered callers.
     shared: Budget,
     /// Denials of registered callers that did not fit into `registered`.
-    overflow: Option<Counted>,
-    others: Noted,
+    overflow: Option<Occurrences>,
+    others: DenialCounts,
     others_budget: Budget,
 }
 
@@ -82,7 +82,7 @@ impl Default for Table {
             registered: BTreeMap::new(),
             shared: Budget::new(Rate { burst: limits::DENIALS_SHARED_BURST, refill }),
             overflow: None,
-            others: Noted::new(limits::DENIALS_KEPT_MAX),
+            others: DenialCounts::new(limits::DENIALS_KEPT_MAX),
             others_budget: Budget::new(Rate { burst: limits::DENIALS_BURST, refill }),
         }
     }
@@ -90,7 +90,7 @@ impl Default for Table {
 
 /// A registered caller that was denied recently.
 struct Actor {
-    noted: Noted,
+    noted: DenialCounts,
     budget: Budget,
     /// When the last record for this actor was written, on the boot clock.
     itemised: Option<Duration>,
@@ -101,7 +101,7 @@ impl Default for Actor {
         let rate =
             Rate { burst: limits::DENIALS_ACTOR_BURST, refill: limits::DENIALS_ACTOR_REFILL };
         Self {
-            noted: Noted::new(limits::DENIALS_KEPT_PER_ACTOR_MAX),
+            noted: DenialCounts::new(limits::DENIALS_KEPT_PER_ACTOR_MAX),
             budget: Budget::new(rate),
             itemised: None,
         }
@@ -121,20 +121,20 @@ impl Actor {
 }
 
 /// Distinct denials, each with its count.
-struct Noted {
+struct DenialCounts {
     most: usize,
-    denials: BTreeMap<Denial, Counted>,
-    not_itemised: Option<Counted>,
+    denials: BTreeMap<Denial, Occurrences>,
+    not_itemised: Option<Occurrences>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Counted {
+struct Occurrences {
     count: u64,
     first: Timestamp,
     last: Timestamp,
 }
 
-impl Counted {
+impl Occurrences {
     fn add(&mut self, at: Timestamp) {
         self.count += 1;
         self.last = at;
@@ -226,7 +226,7 @@ impl Table {
     }
 }
 
-impl Noted {
+impl DenialCounts {
     fn new(most: usize) -> Self {
         Self { most, denials: BTreeMap::new(), not_itemised: None }
     }
@@ -235,7 +235,7 @@ impl Noted {
         if let Some(counted) = self.denials.get_mut(&denial) {
             counted.add(at);
         } else if self.denials.len() < self.most {
-            self.denials.insert(denial, Counted::once(at));
+            self.denials.insert(denial, Occurrences::once(at));
         } else {
             count(&mut self.not_itemised, at);
         }
@@ -266,8 +266,8 @@ impl Noted {
     }
 }
 
-fn count(counter: &mut Option<Counted>, at: Timestamp) {
-    counter.get_or_insert(Counted { count: 0, ..Counted::once(at) }).add(at);
+fn count(counter: &mut Option<Occurrences>, at: Timestamp) {
+    counter.get_or_insert(Occurrences { count: 0, ..Occurrences::once(at) }).add(at);
 }
 
 /// Returns the placeholder for denials that were counted but not itemised.
@@ -281,7 +281,7 @@ fn not_itemised(actor: Option<Thumbprint>) -> Denial {
     }
 }
 
-fn message(denial: Denial, counted: Counted) -> log::Denial {
+fn message(denial: Denial, counted: Occurrences) -> log::Denial {
     // Database names are cluster data, so they appear in the audit log but not in the process log.
     tracing::info!(
         operation = denial.operation,
@@ -333,7 +333,7 @@ impl Consensus {
     }
 
     /// Writes one batch. Returns it if it must be retried.
-    async fn write_noted(&self, under_way: Option<UnderWay>) -> Option<UnderWay> {
+    async fn write_noted(&self, under_way: Option<InFlightBatch>) -> Option<InFlightBatch> {
         let batch = match under_way {
             Some(batch) => batch,
             None => {
@@ -341,7 +341,7 @@ impl Consensus {
                 if denials.is_empty() {
                     return None;
                 }
-                UnderWay { id: RequestId::random(), denials }
+                InFlightBatch { id: RequestId::random(), denials }
             }
         };
         let denials = RecordDenials { denials: batch.denials.clone() };
@@ -389,7 +389,7 @@ fn is_of_removed_node(error: &Error) -> bool {
 }
 
 /// A batch that may already be in the log.
-struct UnderWay {
+struct InFlightBatch {
     id: RequestId,
     denials: Vec<log::Denial>,
 }

@@ -33,13 +33,13 @@ use crate::{
 /// The leader's view of the other members' clocks.
 #[derive(Debug)]
 pub(in crate::consensus) struct ClusterTime {
-    heard: Mutex<BTreeMap<NodeId, Heard>>,
+    heard: Mutex<BTreeMap<NodeId, ClockSample>>,
     /// The time announced by the last leader that this node followed.
-    followed: Mutex<Option<Heard>>,
+    followed: Mutex<Option<ClockSample>>,
     floor: AtomicI64,
     /// Whether this node is the leader and its time is agreed ([`Moment::agreed`]).
     in_force: AtomicBool,
-    telling: Mutex<Telling>,
+    telling: Mutex<Announcement>,
 }
 
 /// A time that was computed from the known clocks.
@@ -53,7 +53,7 @@ pub(in crate::consensus) struct Moment {
 
 /// Whether this node, as leader, announces the time.
 #[derive(Debug, Clone, Copy)]
-enum Telling {
+enum Announcement {
     /// This node is not the leader, or no node has requested the time yet.
     No,
     /// The leader has been waiting for more clocks since this moment on its boot clock.
@@ -69,21 +69,21 @@ impl Default for ClusterTime {
             followed: Mutex::default(),
             floor: AtomicI64::new(i64::MIN),
             in_force: AtomicBool::new(false),
-            telling: Mutex::new(Telling::No),
+            telling: Mutex::new(Announcement::No),
         }
     }
 }
 
 /// The last clock reading of a member.
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct ClockSample {
     /// The member's wall clock minus this node's boot clock, in milliseconds.
     ahead: i64,
     /// When the reading was received, on this node's boot clock.
     at: Duration,
 }
 
-impl Heard {
+impl ClockSample {
     fn now(wall: Timestamp, boot: Duration) -> Self {
         Self { ahead: wall.0.saturating_sub(millis(boot)), at: boot }
     }
@@ -105,15 +105,15 @@ fn millis(boot: Duration) -> i64 {
 impl ClusterTime {
     /// Records the wall clock that a member has just sent.
     pub(in crate::consensus) fn hear(&self, node: NodeId, wall: Timestamp, boot: Duration) {
-        self.heard.lock().insert(node, Heard::now(wall, boot));
+        self.heard.lock().insert(node, ClockSample::now(wall, boot));
     }
 
     /// Records the time announced by the leader while this node is a follower. If this node becomes the next leader, it
     /// has no other clock readings at first. Therefore the previous leader's time counts as two clocks for
     /// [`limits::CLOCK_HEARD_FOR`].
     pub(in crate::consensus) fn follow(&self, time: Timestamp, boot: Duration) {
-        *self.followed.lock() = Some(Heard::now(time, boot));
-        *self.telling.lock() = Telling::No;
+        *self.followed.lock() = Some(ClockSample::now(time, boot));
+        *self.telling.lock() = Announcement::No;
     }
 
     /// Sets the earliest time that may be announced. It never decreases.
@@ -135,15 +135,17 @@ impl ClusterTime {
     pub(in crate::consensus) fn may_be_told(&self, moment: Moment, boot: Duration) -> bool {
         let mut telling = self.telling.lock();
         *telling = match *telling {
-            Telling::Yes => Telling::Yes,
-            Telling::No | Telling::Waits(_) if moment.agreed => Telling::Yes,
-            Telling::Waits(since) if boot.saturating_sub(since) >= limits::CLOCKS_WAITED_FOR => {
-                Telling::Yes
+            Announcement::Yes => Announcement::Yes,
+            Announcement::No | Announcement::Waits(_) if moment.agreed => Announcement::Yes,
+            Announcement::Waits(since)
+                if boot.saturating_sub(since) >= limits::CLOCKS_WAITED_FOR =>
+            {
+                Announcement::Yes
             }
-            Telling::Waits(since) => Telling::Waits(since),
-            Telling::No => Telling::Waits(boot),
+            Announcement::Waits(since) => Announcement::Waits(since),
+            Announcement::No => Announcement::Waits(boot),
         };
-        matches!(*telling, Telling::Yes)
+        matches!(*telling, Announcement::Yes)
     }
 
     /// Computes the time for a cluster of `members` nodes. `own` is this node's wall clock.

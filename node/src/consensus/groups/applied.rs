@@ -50,13 +50,13 @@ pub struct AppliedState {
 
 /// The contents of the `applied` record, without the generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::consensus) struct Applied {
+pub(in crate::consensus) struct AppliedRecord {
     pub(in crate::consensus) log_id: Option<LogId>,
     pub(in crate::consensus) membership: StoredMembership,
     pub(in crate::consensus) hash: StateHash,
 }
 
-impl Applied {
+impl AppliedRecord {
     pub(in crate::consensus) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.log_id, last_membership: self.membership.clone() }
     }
@@ -167,7 +167,7 @@ impl GroupState {
     /// Returns a view of the state, along with its keyspace and `applied` record.
     pub(in crate::consensus) fn view_with_record(
         &self,
-    ) -> Result<(Arc<dyn Read>, Space, Applied), MachineError> {
+    ) -> Result<(Arc<dyn Read>, Space, AppliedRecord), MachineError> {
         let view = self.store.view();
         let (generation, applied) = read_record(&*view, self.group)?;
         Ok((view, self.space_of(generation), applied))
@@ -196,7 +196,7 @@ impl GroupState {
         &self.store
     }
 
-    pub(in crate::consensus) fn record(&self) -> Result<Applied, MachineError> {
+    pub(in crate::consensus) fn record(&self) -> Result<AppliedRecord, MachineError> {
         read_record(&*self.store, self.group).map(|(_, applied)| applied)
     }
 
@@ -206,14 +206,14 @@ impl GroupState {
     pub(in crate::consensus) fn advance(
         &self,
         mut batch: Batch,
-        applied: &Applied,
+        applied: &AppliedRecord,
     ) -> Result<(), storage::Error> {
         let generation = *self.generation.read();
         batch.put(record_space(self.group), APPLIED, applied.encode(generation));
         where_it_may_block(|| self.store.write(batch, Durability::Buffered))
     }
 
-    pub(in crate::consensus) fn publish(&self, applied: &Applied) {
+    pub(in crate::consensus) fn publish(&self, applied: &AppliedRecord) {
         self.applied.send_replace(applied.state());
     }
 
@@ -278,7 +278,7 @@ impl GroupState {
     pub(in crate::consensus) fn switch(
         &self,
         generation: u32,
-        applied: &Applied,
+        applied: &AppliedRecord,
     ) -> Result<(), snapshot::Error> {
         let mut current = self.generation.write();
         let mut slot = self.staging.lock();
@@ -312,11 +312,11 @@ fn record_space(group: GroupId) -> Space {
     Space { table: Table::Node, group, generation: 0 }
 }
 
-fn read_record(read: &dyn Read, group: GroupId) -> Result<(u32, Applied), MachineError> {
+fn read_record(read: &dyn Read, group: GroupId) -> Result<(u32, AppliedRecord), MachineError> {
     let Some(bytes) = read.get(record_space(group), APPLIED)? else {
         return Ok(Default::default());
     };
-    Applied::decode(&bytes).map_err(|why| MachineError::Record { group, why })
+    AppliedRecord::decode(&bytes).map_err(|why| MachineError::Record { group, why })
 }
 
 fn staged_generation(read: &dyn Read, group: GroupId) -> Result<Option<u32>, MachineError> {

@@ -79,7 +79,7 @@ pub(in crate::consensus) enum Mark {
     Cut(SentinelGroup),
 }
 
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Changes to the log of one group.
 pub(in crate::consensus) struct Job {
@@ -87,7 +87,7 @@ pub(in crate::consensus) struct Job {
     pub(in crate::consensus) durability: Durability,
     pub(in crate::consensus) mark: Mark,
     /// Called from the committer's thread once the changes are as durable as requested, or have failed.
-    pub(in crate::consensus) done: Done,
+    pub(in crate::consensus) done: Completion,
     /// Skips `done` if a later append to the same log succeeds in the same write. openraft treats the last position as
     /// covering all earlier ones, and a second notification within a microsecond delays both by a millisecond.
     pub(in crate::consensus) implied_by_later: bool,
@@ -103,7 +103,7 @@ impl Job {
     }
 }
 
-struct Queued {
+struct QueuedJob {
     job: Job,
     bytes: usize,
     room: OwnedSemaphorePermit,
@@ -111,7 +111,7 @@ struct Queued {
 
 /// The only log writer on this node. Its thread exits when the last handle is dropped.
 pub struct Committer {
-    queue: Option<mpsc::Sender<Queued>>,
+    queue: Option<mpsc::Sender<QueuedJob>>,
     /// Free space in the queue, in KiB.
     room: Arc<Semaphore>,
     failure: Arc<OnceLock<String>>,
@@ -182,13 +182,13 @@ impl Committer {
         let stopped = || io::Error::other(self.failure().unwrap_or("the committer has stopped"));
         let room = Arc::clone(&self.room).acquire_many_owned(kib).await.map_err(|_| stopped())?;
         let queue = self.queue.as_ref().ok_or_else(stopped)?;
-        queue.send(Queued { job, bytes, room }).await.map_err(|_| stopped())
+        queue.send(QueuedJob { job, bytes, room }).await.map_err(|_| stopped())
     }
 
     /// Waits until everything that was queued before this call is written.
     pub(in crate::consensus) async fn drained(&self) -> io::Result<()> {
         let (written, heard) = tokio::sync::oneshot::channel();
-        let done: Done = Box::new(move |result| drop(written.send(result))); // The caller may have given up.
+        let done: Completion = Box::new(move |result| drop(written.send(result))); // The caller may have given up.
         let (changes, mark) = (Vec::new(), Mark::None);
         let durability = Durability::Buffered;
         self.submit(Job { changes, durability, mark, done, implied_by_later: false }).await?;
@@ -258,7 +258,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(&mut self, mut jobs: mpsc::Receiver<Queued>) {
+    fn run(&mut self, mut jobs: mpsc::Receiver<QueuedJob>) {
         while let Some(first) = jobs.blocking_recv() {
             let mut run = vec![first];
             drain(&mut jobs, &mut run);
@@ -353,7 +353,7 @@ fn implied(jobs: &[Job]) -> Vec<bool> {
 }
 
 /// Adds jobs that are already queued, up to the limits for one write.
-fn drain(jobs: &mut mpsc::Receiver<Queued>, run: &mut Vec<Queued>) {
+fn drain(jobs: &mut mpsc::Receiver<QueuedJob>, run: &mut Vec<QueuedJob>) {
     let mut bytes = run.iter().map(|queued| queued.bytes).sum::<usize>();
     while run.len() < limits::COMMIT_QUEUE_JOBS_MAX && bytes < limits::COMMIT_BYTES_MAX {
         match jobs.try_recv() {

@@ -30,7 +30,7 @@ use crate::{
         Consensus, Error, Group,
         types::{self, Metrics},
     },
-    jobs::AtEnd,
+    jobs::ShutdownPolicy,
     names::{GroupId, NodeId},
 };
 
@@ -232,7 +232,7 @@ impl Consensus {
                         this.presence.note_answer(node);
                     }
                 };
-                self.jobs.spawn("presence", AtEnd::Drop, telling);
+                self.jobs.spawn("presence", ShutdownPolicy::Drop, telling);
             }
         }
     }

@@ -54,7 +54,7 @@ pub(in crate::consensus) struct Policy {
 
 /// The followers of a group that are receiving a snapshot, or received one recently.
 #[derive(Debug, Clone, Default)]
-pub(in crate::consensus) struct SnapshotsSent {
+pub(in crate::consensus) struct SnapshotTransfers {
     /// When a node received its last snapshot; `None` while one is being sent.
     taken: Arc<Mutex<BTreeMap<u64, Option<Instant>>>>,
 }
@@ -63,12 +63,12 @@ pub(in crate::consensus) struct SnapshotsSent {
 /// has failed, and no more entries are kept for the node.
 #[derive(Debug)]
 pub(in crate::consensus) struct Transfer<'a> {
-    all: &'a SnapshotsSent,
+    all: &'a SnapshotTransfers,
     node: u64,
     taken: Option<Instant>,
 }
 
-impl SnapshotsSent {
+impl SnapshotTransfers {
     /// Records that a snapshot is being sent to the connected node `node`. openraft sends a node one snapshot at a
     /// time.
     pub(in crate::consensus) fn begin(&self, node: u64) -> Transfer<'_> {
@@ -156,7 +156,7 @@ impl Log {
 pub(in crate::consensus) async fn keep_purged(
     raft: Raft,
     policy: Policy,
-    sent: SnapshotsSent,
+    sent: SnapshotTransfers,
     room: Arc<Room>,
 ) {
     let mut changes = raft.metrics();
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn entries_are_retained_while_a_snapshot_recipient_catches_up() {
-        let sent = SnapshotsSent::default();
+        let sent = SnapshotTransfers::default();
         let later = |time| Instant::now() + time;
         let needs = |node, now| sent.needs_entries(node, now);
         assert!(!needs(2, Instant::now()));

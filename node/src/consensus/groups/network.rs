@@ -44,7 +44,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    log_compaction::SnapshotsSent,
+    log_compaction::SnapshotTransfers,
     snapshot::{self, SnapshotData, SnapshotSource},
 };
 use crate::{
@@ -65,7 +65,7 @@ use crate::{
 pub struct GroupNetwork {
     channels: Arc<Channels>,
     group: GroupId,
-    snapshots: SnapshotsSent,
+    snapshots: SnapshotTransfers,
     append_timeout: Duration,
     notices: CommitNotices,
 }
@@ -88,7 +88,7 @@ impl GroupNetwork {
     pub(in crate::consensus) fn new(
         channels: Arc<Channels>,
         group: GroupId,
-        snapshots: SnapshotsSent,
+        snapshots: SnapshotTransfers,
     ) -> Self {
         let append_timeout = limits::PEER_APPEND_TIMEOUT;
         Self { channels, group, snapshots, append_timeout, notices: CommitNotices::default() }
@@ -129,7 +129,7 @@ pub struct Network {
     channels: Arc<Channels>,
     group: GroupId,
     target: NodeId,
-    snapshots: SnapshotsSent,
+    snapshots: SnapshotTransfers,
     append_timeout: Duration,
     notices: CommitNotices,
 }
@@ -297,7 +297,7 @@ impl RaftNetworkV2<Types> for Network {
 }
 
 /// An in-flight append.
-struct Sent {
+struct InFlightAppend {
     previous: Option<LogId>,
     last: Option<LogId>,
     at: Instant,
@@ -374,7 +374,7 @@ where
 struct Pipeline<'s, S> {
     network: &'s Network,
     input: Requests<S>,
-    sent: VecDeque<Sent>,
+    sent: VecDeque<InFlightAppend>,
     sent_bytes: usize,
     last_answer: Option<Instant>,
 }
@@ -445,7 +445,7 @@ where
         let begun = channel.begin(channel_request::Body::Append(body));
         let begun = timeout(self.network.append_timeout, begun).await;
         let answer = begun.unwrap_or(Err(CallError::Timeout))?;
-        self.sent.push_back(Sent { previous, last, at: Instant::now(), bytes, answer });
+        self.sent.push_back(InFlightAppend { previous, last, at: Instant::now(), bytes, answer });
         self.sent_bytes += bytes;
         Ok(())
     }
@@ -454,7 +454,7 @@ where
         &mut self,
         answer: Result<channel_response::Body, CallError>,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
-        let Some(Sent { previous, last, bytes, .. }) = self.sent.pop_front() else {
+        let Some(InFlightAppend { previous, last, bytes, .. }) = self.sent.pop_front() else {
             return Err(malformed("the response does not match any request"));
         };
         self.sent_bytes -= bytes;

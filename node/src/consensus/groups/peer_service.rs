@@ -63,7 +63,7 @@ use crate::{
 
 /// Why a peer was refused. The reason is logged locally, and sent to the peer only if its data folder was rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PeerRefused {
+pub enum PeerRefusal {
     /// No member has this certificate.
     #[error("its certificate does not belong to a cluster member")]
     NotAMember,
@@ -96,11 +96,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason for the refusal, which is logged.
-    fn admit(&self, thumbprint: &Thumbprint, hello: &Hello) -> Result<NodeId, PeerRefused>;
+    fn admit(&self, thumbprint: &Thumbprint, hello: &Hello) -> Result<NodeId, PeerRefusal>;
     /// Returns whether the node is still a member with this certificate. Called for every frame, so it must be cheap.
     fn still_member(&self, node: NodeId, thumbprint: &Thumbprint) -> bool;
     /// Called for every peer that is refused.
-    fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefused);
+    fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefusal);
     /// Returns this node's own Hello.
     fn hello(&self) -> Hello;
     /// Returns the index that must be applied before a linearizable read. Called on the group's leader.
@@ -229,7 +229,7 @@ impl<H: PeerHandler> PeerService<H> {
         if self.handler.is_member(&certificate.thumbprint) {
             return Ok(certificate);
         }
-        self.handler.refused(&certificate.thumbprint, &PeerRefused::NotAMember);
+        self.handler.refused(&certificate.thumbprint, &PeerRefusal::NotAMember);
         Err(Status::permission_denied("the caller is not a member of this cluster"))
     }
 
@@ -243,7 +243,7 @@ impl<H: PeerHandler> PeerService<H> {
             let mut status =
                 Status::permission_denied("the caller is not a member of this cluster");
             // The reason is shown only to a peer that has a member's certificate.
-            if let PeerRefused::RolledBack(seen) = &why {
+            if let PeerRefusal::RolledBack(seen) = &why {
                 let proof = MetadataValue::from_bytes(&Ages::proof(seen));
                 status.metadata_mut().insert_bin(SEEN_FOLDER, proof);
             }
@@ -527,7 +527,7 @@ struct Append {
 /// Passes a group's appends to openraft in arrival order, and responds in the same order. Does not wait for one append
 /// to be durable before passing on the next. Runs until the stream closes or the group stops.
 async fn feed_appends(raft: Raft, mut queue: mpsc::Receiver<Append>, answers: Answers) {
-    while feed_until_rejected(&raft, &mut queue, &answers).await == Feeding::GoesOn {}
+    while feed_until_rejected(&raft, &mut queue, &answers).await == FeedState::GoesOn {}
     // Respond to the remaining appends, or the leader would wait for them until it times out.
     queue.close();
     while let Some(Append { call, .. }) = queue.recv().await {
@@ -536,7 +536,7 @@ async fn feed_appends(raft: Raft, mut queue: mpsc::Receiver<Append>, answers: An
 }
 
 #[derive(PartialEq, Eq)]
-enum Feeding {
+enum FeedState {
     GoesOn,
     Ended,
 }
@@ -547,7 +547,7 @@ async fn feed_until_rejected(
     raft: &Raft,
     queue: &mut mpsc::Receiver<Append>,
     answers: &Answers,
-) -> Feeding {
+) -> FeedState {
     let (feed, fed) = mpsc::channel(limits::PEER_APPENDS_PER_GROUP_MAX);
     let mut results = pin!(raft.stream_append(ReceiverStream::new(fed)));
     let mut calls = VecDeque::new();
@@ -561,7 +561,7 @@ async fn feed_until_rejected(
                 let _ = feed.send(request).await; // There is room. If the group has stopped, the results show it.
                 continue;
             }
-            else => return Feeding::Ended,
+            else => return FeedState::Ended,
         };
         let accepted = matches!(result, Some(Ok(Ok(_))));
         let rejected = matches!(result, Some(Ok(Err(_))));
@@ -573,7 +573,7 @@ async fn feed_until_rejected(
                 let error = peer_error(ErrorKind::Unspecified, "an earlier append was rejected");
                 answer(answers, call, Err(error)).await;
             }
-            return if rejected { Feeding::GoesOn } else { Feeding::Ended };
+            return if rejected { FeedState::GoesOn } else { FeedState::Ended };
         }
     }
 }
@@ -646,7 +646,8 @@ async fn vote<H: PeerHandler>(
     round: Round,
 ) -> Result<peer::VoteResponse, peer::PeerError> {
     let group = GroupId(request.group);
-    let vote = check_vote(request.vote.as_ref(), node, Committed::No).map_err(|e| malformed(&e))?;
+    let vote =
+        check_vote(request.vote.as_ref(), node, CommitStatus::No).map_err(|e| malformed(&e))?;
     let request = openraft::raft::VoteRequest {
         vote,
         last_log_id: request.last_log_id.as_ref().map(log_id_from),
@@ -675,7 +676,7 @@ async fn transfer<H: PeerHandler>(
     request: peer::TransferLeaderRequest,
 ) -> Result<peer::TransferLeaderResponse, peer::PeerError> {
     let group = GroupId(request.group);
-    let from = check_vote(request.from_leader.as_ref(), node, Committed::Yes)
+    let from = check_vote(request.from_leader.as_ref(), node, CommitStatus::Yes)
         .map_err(|error| malformed(&error))?;
     let last_log_id = request.last_log_id.as_ref().map(log_id_from);
     let request = openraft::raft::TransferLeaderRequest::new(from, request.to_node, last_log_id);
@@ -685,7 +686,7 @@ async fn transfer<H: PeerHandler>(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Committed {
+enum CommitStatus {
     Yes,
     No,
 }
@@ -695,13 +696,13 @@ enum Committed {
 fn check_vote(
     vote: Option<&rookery_proto::log::v1::Vote>,
     sender: NodeId,
-    committed: Committed,
+    committed: CommitStatus,
 ) -> Result<Vote, Malformed> {
     let vote = vote.ok_or(Malformed("the vote is missing"))?;
     if vote.node_id != sender.0 {
         return Err(Malformed("the vote does not belong to the sender"));
     }
-    if vote.committed != (committed == Committed::Yes) {
+    if vote.committed != (committed == CommitStatus::Yes) {
         return Err(Malformed("expected a leader's vote but got a candidate's, or vice versa"));
     }
     Ok(vote_from(vote))
@@ -711,7 +712,7 @@ pub(crate) fn check_append(
     sender: NodeId,
     request: peer::AppendRequest,
 ) -> Result<AppendEntriesRequest<Types>, Malformed> {
-    check_vote(request.vote.as_ref(), sender, Committed::Yes)?;
+    check_vote(request.vote.as_ref(), sender, CommitStatus::Yes)?;
     let append = append_from(request)?;
     let mut previous = append.prev_log_id;
     for entry in &append.entries {
@@ -738,7 +739,7 @@ struct SnapshotHeader {
 
 impl SnapshotHeader {
     fn parse(header: &peer::SnapshotHeader, sender: NodeId) -> Result<Self, Malformed> {
-        let vote = check_vote(header.vote.as_ref(), sender, Committed::Yes)?;
+        let vote = check_vote(header.vote.as_ref(), sender, CommitStatus::Yes)?;
         let meta = header.meta.as_ref().ok_or(Malformed("the snapshot has no metadata"))?;
         let meta = snapshot_meta_from(meta)?;
         snapshot::check_meta(&meta, &vote, None)

@@ -101,14 +101,14 @@ mod tests {
     use super::*;
     use crate::{
         consensus::groups::{
-            applied::Applied,
+            applied::AppliedRecord,
             storage_tests::{Data, GROUP},
         },
         storage::{Batch, Durability, Overlay, Store},
     };
 
     /// Writes a record and the resulting hash, like the state machine.
-    fn apply(state: &GroupState, applied: &mut Applied, key: &[u8], value: &[u8]) {
+    fn apply(state: &GroupState, applied: &mut AppliedRecord, key: &[u8], value: &[u8]) {
         let store = Arc::clone(state.store());
         let mut overlay = Overlay::new(&*store, state.space(), applied.hash);
         overlay.put(key, value.to_vec()).unwrap();
@@ -121,7 +121,7 @@ mod tests {
         let data = Data::new();
         let store: Arc<dyn Store> = data.open();
         let state = GroupState::open(store.clone(), GROUP).unwrap();
-        let mut applied = Applied::default();
+        let mut applied = AppliedRecord::default();
         apply(&state, &mut applied, b"key", b"value");
         assert_eq!(fatal(&look(&state)), None);
         // Without the group's key, none of its records decrypts.
@@ -135,7 +135,7 @@ mod tests {
         let data = Data::new();
         let store: Arc<dyn Store> = data.open();
         let state = GroupState::open(store.clone(), GROUP).unwrap();
-        let mut applied = Applied::default();
+        let mut applied = AppliedRecord::default();
         assert_eq!(look(&state).unwrap(), Finding::Whole(0));
         for (key, value) in [(b"right", b"admin"), (b"other", b"value"), (b"right", b"nobdy")] {
             apply(&state, &mut applied, key, value);

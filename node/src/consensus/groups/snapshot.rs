@@ -26,7 +26,7 @@ use prost::Message;
 use rookery_proto::log::v1 as log;
 use sha2::{Digest, Sha256};
 
-use super::applied::{Applied, GroupState};
+use super::applied::{AppliedRecord, GroupState};
 use crate::{
     consensus::types::{LogId, SnapshotMeta, Vote, snapshot_meta_from, snapshot_meta_to},
     limits,
@@ -63,7 +63,7 @@ pub enum SnapshotData {
     /// A view of this node's state, to be sent.
     Outgoing(SnapshotSource),
     /// Received and verified, to be installed.
-    Incoming(Staged),
+    Incoming(StagedSnapshot),
 }
 
 /// A snapshot with its metadata.
@@ -106,7 +106,7 @@ pub fn check_meta(
 pub struct SnapshotSource {
     view: Arc<dyn Read>,
     space: Space,
-    applied: Applied,
+    applied: AppliedRecord,
     next: Next,
     chunks: u64,
     digest: Sha256,
@@ -121,7 +121,11 @@ enum Next {
 }
 
 impl SnapshotSource {
-    pub(in crate::consensus) fn new(view: Arc<dyn Read>, space: Space, applied: Applied) -> Self {
+    pub(in crate::consensus) fn new(
+        view: Arc<dyn Read>,
+        space: Space,
+        applied: AppliedRecord,
+    ) -> Self {
         Self { view, space, applied, next: Next::Header, chunks: 0, digest: Sha256::new() }
     }
 
@@ -257,12 +261,12 @@ impl Drop for Staging {
 }
 
 /// A snapshot that was received and verified completely, but is not installed yet.
-pub struct Staged {
+pub struct StagedSnapshot {
     staging: Staging,
-    applied: Applied,
+    applied: AppliedRecord,
 }
 
-impl Staged {
+impl StagedSnapshot {
     /// Returns the position and membership that the snapshot covers.
     #[must_use]
     pub fn meta(&self) -> SnapshotMeta {
@@ -270,7 +274,10 @@ impl Staged {
     }
 
     /// Makes the snapshot the state of the group.
-    pub(in crate::consensus) fn install(self, state: &Arc<GroupState>) -> Result<Applied, Error> {
+    pub(in crate::consensus) fn install(
+        self,
+        state: &Arc<GroupState>,
+    ) -> Result<AppliedRecord, Error> {
         if !Arc::ptr_eq(&self.staging.state, state) {
             return Err(Error::Refused("was received for another group"));
         }
@@ -279,7 +286,7 @@ impl Staged {
     }
 }
 
-impl std::fmt::Debug for Staged {
+impl std::fmt::Debug for StagedSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -295,7 +302,7 @@ impl std::fmt::Debug for Staged {
 /// Dropping it discards the snapshot.
 pub struct SnapshotSink {
     staging: Staging,
-    expected: Option<Applied>,
+    expected: Option<AppliedRecord>,
     /// Hash of the stored records.
     hash: StateHash,
     last_key: Option<Vec<u8>>,
@@ -374,7 +381,7 @@ impl SnapshotSink {
         if self.hash != applied.hash {
             return Err(Error::Refused("does not match the sender's state hash"));
         }
-        Ok(SnapshotData::Incoming(Staged { staging: self.staging, applied }))
+        Ok(SnapshotData::Incoming(StagedSnapshot { staging: self.staging, applied }))
     }
 }
 
@@ -382,7 +389,7 @@ impl SnapshotSink {
 pub(in crate::consensus) fn copy(
     mut source: SnapshotSource,
     state: &Arc<GroupState>,
-) -> Result<Staged, Error> {
+) -> Result<StagedSnapshot, Error> {
     let mut sink = SnapshotSink::begin(state)?;
     while let Some(chunk) = source.next_chunk()? {
         sink.write(&chunk)?;
@@ -394,7 +401,7 @@ pub(in crate::consensus) fn copy(
     }
 }
 
-fn take_header(rest: &mut &[u8], group: GroupId) -> Result<Applied, Error> {
+fn take_header(rest: &mut &[u8], group: GroupId) -> Result<AppliedRecord, Error> {
     const SHORT: Error = Error::Refused("has a header that is too short");
     if take(rest, MAGIC.len()) != Some(MAGIC) {
         return Err(Error::Refused("has an unsupported header"));
@@ -409,7 +416,7 @@ fn take_header(rest: &mut &[u8], group: GroupId) -> Result<Applied, Error> {
     let meta = take(rest, meta_bytes).ok_or(SHORT)?;
     let meta = log::SnapshotMeta::decode(meta).map_err(|_| Error::Refused("has no metadata"))?;
     let meta = snapshot_meta_from(&meta).map_err(|_| Error::Refused("has malformed metadata"))?;
-    Ok(Applied {
+    Ok(AppliedRecord {
         log_id: meta.last_log_id,
         membership: meta.last_membership,
         hash: StateHash::from_bytes(hash),

@@ -28,7 +28,7 @@ use prost::Message;
 use rookery_proto::log::v1 as log;
 
 use super::{
-    applied::{Applied, GroupState},
+    applied::{AppliedRecord, GroupState},
     snapshot::{self, Snapshot, SnapshotData, SnapshotSource},
 };
 use crate::{
@@ -104,7 +104,7 @@ pub trait Machine: Send + Sync + 'static {
 pub struct StateMachine {
     machine: Arc<dyn Machine>,
     state: Arc<GroupState>,
-    applied: Applied,
+    applied: AppliedRecord,
 }
 
 impl StateMachine {

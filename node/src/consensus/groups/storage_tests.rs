@@ -105,7 +105,7 @@ fn open_log(store: &Arc<dyn Store>) -> LogStore {
 }
 
 /// A store that counts its writes. It can delay them, or simulate a crash by failing all writes after a given point.
-struct Watched {
+struct SpyStore {
     inner: Arc<dyn Store>,
     writes: Mutex<Vec<(Batch, Durability)>>,
     /// The number of writes that will still succeed.
@@ -114,7 +114,7 @@ struct Watched {
     released: Condvar,
 }
 
-impl Watched {
+impl SpyStore {
     fn new(inner: Arc<dyn Store>) -> Arc<Self> {
         Arc::new(Self {
             inner,
@@ -143,7 +143,7 @@ impl Watched {
     }
 }
 
-impl Read for Watched {
+impl Read for SpyStore {
     fn get(&self, space: Space, key: &[u8]) -> storage::Result<Option<Vec<u8>>> {
         self.inner.get(space, key)
     }
@@ -163,7 +163,7 @@ impl Read for Watched {
     }
 }
 
-impl Store for Watched {
+impl Store for SpyStore {
     fn write(&self, batch: Batch, durability: Durability) -> storage::Result<()> {
         self.writes.lock().push((batch.clone(), durability));
         let mut held = self.held.lock();
@@ -347,7 +347,7 @@ async fn openraft_suite_passes_on_the_encrypted_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_during_a_write_are_batched_into_the_next() {
     let data = Data::new();
-    let watched = Watched::new(data.open());
+    let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
     let committer = committer(&store);
     let mut logs: Vec<_> = (1..=9)
@@ -381,7 +381,7 @@ async fn appends_during_a_write_are_batched_into_the_next() {
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_complete_in_order_and_only_some_need_a_sync() {
     let data = Data::new();
-    let watched = Watched::new(data.open());
+    let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
     let committer = committer(&store);
     let order = Arc::new(Mutex::new(Vec::new()));
@@ -407,7 +407,7 @@ async fn jobs_complete_in_order_and_only_some_need_a_sync() {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_of_a_drained_group_can_be_destroyed_safely() {
     let data = Data::new();
-    let watched = Watched::new(data.open());
+    let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
     let committer = committer(&store);
     let mut log = LogStore::open(Arc::clone(&store), GROUP, Arc::clone(&committer)).unwrap();
@@ -430,7 +430,7 @@ async fn key_of_a_drained_group_can_be_destroyed_safely() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_failed_write_is_final() {
     let data = Data::new();
-    let watched = Watched::new(data.open());
+    let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
     let told = Arc::new(Mutex::new(Vec::new()));
     let committer = {
@@ -453,7 +453,7 @@ async fn the_first_failed_write_is_final() {
 }
 
 /// Records each call, with the number of store writes that preceded it.
-struct Notes(Arc<Watched>, Arc<Mutex<Vec<String>>>);
+struct Notes(Arc<SpyStore>, Arc<Mutex<Vec<String>>>);
 
 impl Notes {
     fn note(&self, what: &str, groups: &[SentinelGroup]) {
@@ -478,7 +478,7 @@ impl Watermarks for Notes {
 #[tokio::test(flavor = "multi_thread")]
 async fn sentinel_is_updated_after_retained_entries_and_before_truncation() {
     let data = Data::new();
-    let watched = Watched::new(data.open());
+    let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
     let notes = Arc::new(Mutex::new(Vec::new()));
     let watermarks = Notes(Arc::clone(&watched), Arc::clone(&notes));
@@ -777,7 +777,7 @@ async fn restarted_state_machine_resumes_where_it_stopped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn runs_are_bounded_and_written_once_each() {
     let data = Data::new();
-    let watched = Watched::new(data.open());
+    let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
     let (state, mut machine) = open_state(&store);
     let large = vec![b'1'; limits::APPLY_BYTES_MAX / 2];
@@ -959,7 +959,7 @@ async fn an_interrupted_snapshot_leaves_the_old_state_and_nothing_else() {
     for writes in 0..whole + 2 {
         let to = Data::new();
         let (before, staged) = {
-            let watched = Watched::new(to.open());
+            let watched = SpyStore::new(to.open());
             let target: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
             let (receiver, mut follower) = open_state(&target);
             apply(&mut follower, vec![put(1, "old", b"1")]).await.unwrap();

@@ -176,25 +176,28 @@ fn not_changed(
         u64,
     >,
 ) -> Error {
-    use openraft::errors::ChangeMembershipError as Why;
+    use openraft::errors::ChangeMembershipError;
     match error {
         // `UncommittedLeaderLog` means that the leader has only just been elected.
-        Why::InProgress(_) | Why::UncommittedLeaderLog(_) => Error::refused(
-            "CHANGE_UNDER_WAY",
-            "a membership change is already in progress, or the leader was just elected; try again in a moment",
-        ),
-        Why::EmptyMembership(_) => Error::refused(
+        ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
+            Error::refused(
+                "CHANGE_UNDER_WAY",
+                "a membership change is already in progress, or the leader was just elected; try again in a moment",
+            )
+        }
+        ChangeMembershipError::EmptyMembership(_) => Error::refused(
             "LAST_VOTER",
             "cannot demote the only voter in the group; promote another node first",
         ),
-        Why::LearnerNotFound(missing) => Error::refused(
+        ChangeMembershipError::LearnerNotFound(missing) => Error::refused(
             "NOT_A_FOLLOWER",
             format!(
                 "node {} is not replicating the group yet; try again in a moment",
                 missing.node_id
             ),
         ),
-        Why::UnsupportedMembershipTransition(_) | Why::NodeMetadataChanged(_) => Error::refused(
+        ChangeMembershipError::UnsupportedMembershipTransition(_)
+        | ChangeMembershipError::NodeMetadataChanged(_) => Error::refused(
             "CHANGE_REFUSED",
             format!("the group rejected the membership change: {error}"),
         ),

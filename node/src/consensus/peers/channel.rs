@@ -383,7 +383,7 @@ struct Dialler {
 impl Dialler {
     /// Opens a stream. A peer that was offline may only know an older certificate of this node, so each attempt tries a
     /// different certificate.
-    async fn open(&self, attempt: usize, renews: bool) -> Result<Opened, Arc<str>> {
+    async fn open(&self, attempt: usize, renews: bool) -> Result<OpenStream, Arc<str>> {
         let shown = self.identity.tls.for_attempt(attempt);
         match timeout(limits::PEER_CONNECT_TIMEOUT, Link::open(self, shown, renews)).await {
             Ok(Ok(opened)) => Ok(opened),
@@ -402,7 +402,7 @@ impl Dialler {
     /// stream ended.
     async fn serve(
         &self,
-        (mut link, mut answers): Opened,
+        (mut link, mut answers): OpenStream,
         state: &watch::Sender<State>,
     ) -> &'static str {
         loop {
@@ -421,12 +421,12 @@ impl Dialler {
             // its log.
             state.send_replace(State::Connecting);
             match link.settle(&mut answers).await {
-                Settled::Yes => {}
-                Settled::NotYet => {
+                DrainState::Yes => {}
+                DrainState::NotYet => {
                     state.send_replace(State::Up(link.clone()));
                     continue;
                 }
-                Settled::Ended(why) => {
+                DrainState::Ended(why) => {
                     link.close();
                     return why;
                 }
@@ -439,7 +439,7 @@ impl Dialler {
     }
 
     /// Waits until a certificate has changed, then opens a stream with the current ones, which replaces `link`.
-    async fn successor(&self, link: &Link) -> Opened {
+    async fn successor(&self, link: &Link) -> OpenStream {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
             if !self.is_current(link)
@@ -452,7 +452,7 @@ impl Dialler {
 }
 
 /// Whether all appends have completed on a stream that is being replaced.
-enum Settled {
+enum DrainState {
     Yes,
     NotYet,
     Ended(&'static str),
@@ -461,7 +461,7 @@ enum Settled {
 /// How often to check whether a stream uses the current certificates.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 
-type Opened = (Arc<Link>, tonic::Streaming<ChannelResponse>);
+type OpenStream = (Arc<Link>, tonic::Streaming<ChannelResponse>);
 
 /// Keeps a stream open until `closed` is cancelled. Only this task changes the state of a channel.
 async fn keep_open(dialler: Dialler, state: watch::Sender<State>, closed: CancellationToken) {
@@ -523,7 +523,7 @@ struct Frame {
 type Answer = Result<channel_response::Body, peer::PeerError>;
 
 #[derive(Default)]
-struct Waiting {
+struct Waiters {
     last_call: u64,
     calls: BTreeMap<u64, oneshot::Sender<Answer>>,
     /// In-flight appends, including those whose callers have stopped waiting.
@@ -535,7 +535,7 @@ struct Waiting {
 struct Link {
     frames: mpsc::Sender<Frame>,
     bytes: Arc<Semaphore>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Waiters>,
     closed: CancellationToken,
     /// The identity that this node presented, and the certificate that the peer presented.
     shown: Arc<TlsIdentity>,
@@ -543,7 +543,11 @@ struct Link {
 }
 
 impl Link {
-    async fn open(dialler: &Dialler, shown: Arc<TlsIdentity>, renews: bool) -> io::Result<Opened> {
+    async fn open(
+        dialler: &Dialler,
+        shown: Arc<TlsIdentity>,
+        renews: bool,
+    ) -> io::Result<OpenStream> {
         let Dialler { identity, target, certificates, .. } = dialler;
         let expected = certificates.load_full();
         let (connection, seen) = connect_seen(&target.address, shown.clone(), &expected).await?;
@@ -648,19 +652,19 @@ impl Link {
     }
 
     /// Stops accepting calls, and waits for all appends to complete.
-    async fn settle(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> Settled {
+    async fn settle(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> DrainState {
         self.waiting.lock().closed = true;
         let until = Instant::now() + limits::PEER_SETTLE_TIMEOUT;
         while !self.waiting.lock().appends.is_empty() {
             if Instant::now() >= until {
                 self.waiting.lock().closed = false;
-                return Settled::NotYet;
+                return DrainState::NotYet;
             }
             if let Ok(why) = timeout(Duration::from_millis(5), self.read(answers)).await {
-                return Settled::Ended(why);
+                return DrainState::Ended(why);
             }
         }
-        Settled::Yes
+        DrainState::Yes
     }
 
     /// Stops accepting calls, and closes the stream once the pending ones complete.

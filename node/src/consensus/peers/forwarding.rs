@@ -22,7 +22,7 @@ use crate::{
 
 /// Why a forwarded call failed.
 #[derive(Debug)]
-pub(in crate::consensus) enum Unserved {
+pub(in crate::consensus) enum ForwardError {
     /// The other node refused the call.
     Refused(Box<Refusal>),
     /// The other node could not serve the call, or its response did not arrive.
@@ -31,18 +31,18 @@ pub(in crate::consensus) enum Unserved {
     Unexpected,
 }
 
-impl From<CallError> for Unserved {
+impl From<CallError> for ForwardError {
     fn from(error: CallError) -> Self {
         Self::Call(error)
     }
 }
 
-impl From<Unserved> for Error {
-    fn from(error: Unserved) -> Self {
+impl From<ForwardError> for Error {
+    fn from(error: ForwardError) -> Self {
         match error {
-            Unserved::Refused(refusal) => Self::Refused(refusal),
-            Unserved::Call(error) => error.into(),
-            Unserved::Unexpected => Self::unexpected_answer(),
+            ForwardError::Refused(refusal) => Self::Refused(refusal),
+            ForwardError::Call(error) => error.into(),
+            ForwardError::Unexpected => Self::unexpected_answer(),
         }
     }
 }
@@ -73,7 +73,7 @@ impl Consensus {
         author: Thumbprint,
         call: Call,
         deadline: Instant,
-    ) -> Result<Given, Unserved> {
+    ) -> Result<Given, ForwardError> {
         let left = deadline.saturating_duration_since(Instant::now());
         let body = channel_request::Body::Forward(ForwardRequest {
             author: author.as_bytes().to_vec(),
@@ -85,10 +85,10 @@ impl Consensus {
             .ok_or_else(|| CallError::Unreachable("the node is not a cluster member".into()))?;
         let answer = channel.call(body, deadline.into()).await?;
         let channel_response::Body::Forward(response) = answer else {
-            return Err(Unserved::Unexpected);
+            return Err(ForwardError::Unexpected);
         };
-        match response.result.ok_or(Unserved::Unexpected)? {
-            Given::Refused(refusal) => Err(Unserved::Refused(Box::new(refusal))),
+        match response.result.ok_or(ForwardError::Unexpected)? {
+            Given::Refused(refusal) => Err(ForwardError::Refused(Box::new(refusal))),
             Given::Error(error) => Err(CallError::Refused(error).into()),
             given @ (Given::Applied(_) | Given::Read(_) | Given::Local(_) | Given::Led(_)) => {
                 Ok(given)
@@ -105,7 +105,7 @@ impl Consensus {
         author: Thumbprint,
         call: Call,
         deadline: Instant,
-    ) -> Result<Given, Unserved> {
+    ) -> Result<Given, ForwardError> {
         let leader_now = || self.groups.find(group).and_then(|group| group.leader());
         let answer = pin!(self.forward(leader, author, call, deadline));
         unless_replaced(leader, leader_now, answer)

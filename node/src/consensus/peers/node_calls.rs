@@ -23,7 +23,7 @@ use rookery_proto::{
 
 use super::{
     channel::CallError,
-    forwarding::{self, Unserved},
+    forwarding::{self, ForwardError},
 };
 use crate::{
     authz::{
@@ -76,12 +76,12 @@ impl From<CallError> for Silence {
     }
 }
 
-impl From<Unserved> for Silence {
-    fn from(error: Unserved) -> Self {
+impl From<ForwardError> for Silence {
+    fn from(error: ForwardError) -> Self {
         match error {
-            Unserved::Refused(refusal) => Self::Refused(refusal.message),
-            Unserved::Call(error) => error.into(),
-            Unserved::Unexpected => Self::Failed,
+            ForwardError::Refused(refusal) => Self::Refused(refusal.message),
+            ForwardError::Call(error) => error.into(),
+            ForwardError::Unexpected => Self::Failed,
         }
     }
 }

@@ -377,7 +377,7 @@ impl Consensus {
                 && now <= token.expires_unix_ms
         });
         if valid {
-            let unfit = |e: certificates::Refused| {
+            let unfit = |e: certificates::InputError| {
                 Error::refused("INVALID_ARGUMENT", format!("the node's certificate {e}"))
             };
             let parsed = certificates::parse(&join.certificate).map_err(unfit)?;

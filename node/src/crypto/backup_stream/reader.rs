@@ -5,8 +5,8 @@ use std::io::{self, Read};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::{
-    BACKUP_HEADER_BYTES, BackupError, BackupHeader, BackupKey, Expected, NONCE_BYTES, TAG_BYTES,
-    nonce,
+    BACKUP_HEADER_BYTES, BackupError, BackupHeader, BackupKey, ExpectedBackup, NONCE_BYTES,
+    TAG_BYTES, nonce,
 };
 use crate::crypto::{SecretKey, seal};
 
@@ -58,7 +58,7 @@ impl<R: Read> BackupReader<R> {
     ///
     /// # Errors
     /// [`BackupError`] inside an [`io::Error`]; errors from `input`.
-    pub fn open(mut input: R, key: &BackupKey, expected: Expected<'_>) -> io::Result<Self> {
+    pub fn open(mut input: R, key: &BackupKey, expected: ExpectedBackup<'_>) -> io::Result<Self> {
         let mut bytes = [0; BACKUP_HEADER_BYTES];
         input.read_exact(&mut bytes).map_err(|error| {
             let short = error.kind() == io::ErrorKind::UnexpectedEof;

@@ -35,7 +35,7 @@ fn full(content: &[u8]) -> (Vec<u8>, WholeBackup) {
 fn read(
     stream: &[u8],
     key: &BackupKey,
-    expected: Expected<'_>,
+    expected: ExpectedBackup<'_>,
 ) -> (Vec<u8>, Result<WholeBackup, BackupError>) {
     let mut given = Vec::new();
     let ended = BackupReader::open(Cursor::new(stream), key, expected)
@@ -45,7 +45,7 @@ fn read(
 }
 
 fn read_full(stream: &[u8]) -> (Vec<u8>, Result<WholeBackup, BackupError>) {
-    read(stream, &key(), Expected::Full(DATABASE))
+    read(stream, &key(), ExpectedBackup::Full(DATABASE))
 }
 
 /// Reads a stream that must fail and returns the error. Checks that the content read so far is a prefix of `written`.
@@ -187,24 +187,24 @@ fn unexpected_backup_is_refused_with_the_mismatching_field() {
     let again = again.finish().unwrap().1;
 
     let other_key = BackupKey::given(SecretKey::take(&mut [8; 32]));
-    let full = Expected::Full(DATABASE);
+    let full = ExpectedBackup::Full(DATABASE);
     for (stream, key, expected, why) in [
         (&stream, &other_key, full, "encrypted with key"),
         (&other_database, &key(), full, "its database is 8, expected 7"),
         (&second_stream, &key(), full, "its sequence is 1, expected 0"),
-        (&third_stream, &key(), Expected::After(&whole), "its sequence is 2, expected 1"),
-        (&second_stream, &key(), Expected::After(&second), "its sequence is 1, expected 2"),
-        (&second_stream, &key(), Expected::After(&other), "its chain is 0303"),
-        (&third_stream, &key(), Expected::After(&again), "its predecessor is"),
-        (&stream, &key(), Expected::After(&whole), "its sequence is 0, expected 1"),
+        (&third_stream, &key(), ExpectedBackup::After(&whole), "its sequence is 2, expected 1"),
+        (&second_stream, &key(), ExpectedBackup::After(&second), "its sequence is 1, expected 2"),
+        (&second_stream, &key(), ExpectedBackup::After(&other), "its chain is 0303"),
+        (&third_stream, &key(), ExpectedBackup::After(&again), "its predecessor is"),
+        (&stream, &key(), ExpectedBackup::After(&whole), "its sequence is 0, expected 1"),
     ] {
         let (given, ended) = read(stream, key, expected);
         let error = ended.expect_err(why).to_string();
         assert!(error.contains(why), "{error}: expected {why}");
         assert_eq!(given, b"", "{why}");
     }
-    assert_eq!(read(&second_stream, &key(), Expected::After(&whole)).1, Ok(second.clone()));
-    assert_eq!(read(&third_stream, &key(), Expected::After(&second)).1, Ok(third));
+    assert_eq!(read(&second_stream, &key(), ExpectedBackup::After(&whole)).1, Ok(second.clone()));
+    assert_eq!(read(&third_stream, &key(), ExpectedBackup::After(&second)).1, Ok(third));
     assert_eq!(read(&other_chain, &key(), full).1, Ok(other));
     let BackupError::WrongKey { expected, given } = read(&stream, &other_key, full).1.unwrap_err()
     else {
@@ -218,7 +218,7 @@ fn key_id_is_authenticated_with_the_header() {
     // The key ID in the header matches the given key, but the stream was written with a different key.
     let (stream, _) = full(b"content");
     let other = BackupKey { key: SecretKey::take(&mut [8; 32]), id: key().id() };
-    assert_eq!(read(&stream, &other, Expected::Full(DATABASE)).1, Err(BackupError::Header));
+    assert_eq!(read(&stream, &other, ExpectedBackup::Full(DATABASE)).1, Err(BackupError::Header));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn data_keys_encrypt_backups_and_old_ones_still_open_them() {
     assert_ne!(new.id(), old.id());
     let header = BackupHeader::parse(stream.first_chunk().unwrap()).unwrap();
     let found = BackupKey::find(&keyring.keys(), group, header.key).unwrap();
-    let (given, ended) = read(&stream, &found, Expected::Full(DATABASE));
+    let (given, ended) = read(&stream, &found, ExpectedBackup::Full(DATABASE));
     assert_eq!((given.as_slice(), ended), (&b"content"[..], Ok(whole)));
     keyring.destroy(group).unwrap();
     let gone = BackupKey::find(&keyring.keys(), group, header.key).unwrap_err().to_string();
@@ -259,12 +259,12 @@ fn invalid_chunk_sizes_are_refused_before_allocation() {
 }
 
 /// A file that fails after `left` bytes. Each read returns at most 3 bytes, and each write accepts at most 100.
-struct Limited<T> {
+struct FaultyFile<T> {
     inner: T,
     left: usize,
 }
 
-impl<W: Write> Write for Limited<W> {
+impl<W: Write> Write for FaultyFile<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let now = bytes.len().min(self.left).min(100);
         self.left -= now;
@@ -276,7 +276,7 @@ impl<W: Write> Write for Limited<W> {
     }
 }
 
-impl<R: Read> Read for Limited<R> {
+impl<R: Read> Read for FaultyFile<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         let now = to.len().min(self.left).min(3);
         self.left -= now;
@@ -290,7 +290,7 @@ fn io_error_permanently_fails_the_writer_and_reader() {
     for left in [BACKUP_HEADER_BYTES, BACKUP_HEADER_BYTES + 10, BACKUP_HEADER_BYTES + SEALED_CHUNK]
     {
         let mut out = Vec::new();
-        let limited = Limited { inner: &mut out, left };
+        let limited = FaultyFile { inner: &mut out, left };
         let mut writer = BackupWriter::full(limited, &key(), DATABASE, CHUNK).unwrap();
         writer.write_all(&written).unwrap_err();
         assert!(writer.write(b"x").unwrap_err().to_string().contains("no space"));
@@ -300,8 +300,8 @@ fn io_error_permanently_fails_the_writer_and_reader() {
         assert!(ended.is_err() && written.starts_with(&given), "{left}");
     }
     let (stream, _) = full(&written);
-    let limited = Limited { inner: Cursor::new(&stream), left: BACKUP_HEADER_BYTES + 2_500 };
-    let mut reader = BackupReader::open(limited, &key(), Expected::Full(DATABASE)).unwrap();
+    let limited = FaultyFile { inner: Cursor::new(&stream), left: BACKUP_HEADER_BYTES + 2_500 };
+    let mut reader = BackupReader::open(limited, &key(), ExpectedBackup::Full(DATABASE)).unwrap();
     let mut given = Vec::new();
     assert!(reader.read_to_end(&mut given).is_err());
     assert_eq!(given, written[..2 * CHUNK]);
@@ -316,7 +316,8 @@ fn backup_is_complete_only_after_it_is_fully_read() {
     let (stream, _) = full(&content(2 * CHUNK));
     for read in [0, 1, CHUNK, CHUNK + 1, 2 * CHUNK - 1] {
         let mut reader =
-            BackupReader::open(Cursor::new(&stream), &key(), Expected::Full(DATABASE)).unwrap();
+            BackupReader::open(Cursor::new(&stream), &key(), ExpectedBackup::Full(DATABASE))
+                .unwrap();
         let mut buffer = vec![0; read];
         reader.read_exact(&mut buffer).unwrap();
         assert!(reader.finish().unwrap_err().to_string().contains("not read completely"), "{read}");
@@ -350,7 +351,7 @@ proptest! {
         let (stream, whole) = writer.finish().unwrap();
         prop_assert_eq!(&stream, &full(&written).0, "the stream depends on how the writes were split");
         let mut reader =
-            BackupReader::open(Cursor::new(&stream), &key(), Expected::Full(DATABASE)).unwrap();
+            BackupReader::open(Cursor::new(&stream), &key(), ExpectedBackup::Full(DATABASE)).unwrap();
         let mut given = Vec::new();
         for bytes in reads.into_iter().cycle() {
             let mut buffer = vec![0; bytes];

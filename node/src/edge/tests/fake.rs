@@ -32,7 +32,7 @@ use crate::{
         join_token_text::JoinToken,
     },
     names::{CertificateName, GroupId, NodeId, RequestId, Thumbprint},
-    own_certificate::{self, Looked},
+    own_certificate::{self, PollResult},
     results::testing::{Memory, space},
 };
 
@@ -298,8 +298,8 @@ impl Engine for Fake {
     async fn reload_certificate(
         &self,
         _: Permit,
-    ) -> Result<(Thumbprint, Looked), own_certificate::Error> {
-        Ok((Thumbprint::of(b"n1"), Looked::Unchanged))
+    ) -> Result<(Thumbprint, PollResult), own_certificate::Error> {
+        Ok((Thumbprint::of(b"n1"), PollResult::Unchanged))
     }
 
     fn member(&self, id: NodeId) -> Option<Node> {

@@ -21,14 +21,14 @@ struct Browser {
 }
 
 /// The response to a request.
-struct Shown {
+struct Reply {
     what: String,
     status: u16,
     headers: http::HeaderMap,
     body: Bytes,
 }
 
-impl Shown {
+impl Reply {
     fn text(&self) -> String {
         String::from_utf8(self.body.to_vec()).unwrap()
     }
@@ -58,12 +58,12 @@ impl Browser {
         Self { client: fixture.connect(who).await, cookie: None, notice: None }
     }
 
-    async fn get(&mut self, path: &str) -> Shown {
+    async fn get(&mut self, path: &str) -> Reply {
         self.ask("GET", path, &[("sec-fetch-site", "same-origin")], "").await
     }
 
     /// Submits a form from a same-origin page.
-    async fn post(&mut self, path: &str, form: &str) -> Shown {
+    async fn post(&mut self, path: &str, form: &str) -> Reply {
         let origin = format!("https://{}", self.client.address);
         let headers = [
             ("origin", origin.as_str()),
@@ -73,7 +73,7 @@ impl Browser {
         self.ask("POST", path, &headers, form).await
     }
 
-    async fn ask(&mut self, method: &str, path: &str, with: &[(&str, &str)], body: &str) -> Shown {
+    async fn ask(&mut self, method: &str, path: &str, with: &[(&str, &str)], body: &str) -> Reply {
         let uri = format!("https://{}{path}", self.client.address);
         let mut request = http::Request::builder().method(method).uri(uri);
         for (name, value) in with {
@@ -96,13 +96,13 @@ impl Browser {
         }
         let body = body.collect().await.unwrap().to_bytes();
         let what = format!("{method} {path} {with:?}");
-        Shown { what, status: head.status.as_u16(), headers: head.headers, body }
+        Reply { what, status: head.status.as_u16(), headers: head.headers, body }
     }
 }
 
 /// Checks that the response has the headers that protect it from other websites.
 #[track_caller]
-fn is_guarded(shown: &Shown, is_asset: bool) {
+fn is_guarded(shown: &Reply, is_asset: bool) {
     let what = &shown.what;
     let policy = shown.header("content-security-policy");
     for part in

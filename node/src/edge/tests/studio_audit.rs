@@ -1,7 +1,7 @@
 //! The audit page and its live updates. No record is lost between loading the page, pausing, and reconnecting.
 
 use super::{
-    studio_data::{Browser, Shown, started, unescaped},
+    studio_data::{Browser, PageReply, started, unescaped},
     *,
 };
 
@@ -21,7 +21,7 @@ async fn events(root: &Browser, path: &str, last: Option<&str>) -> String {
 }
 
 /// Returns a page's live update URL.
-fn live(page: &Shown) -> String {
+fn live(page: &PageReply) -> String {
     let found = page.text.split_once("data-live=\"").and_then(|(_, rest)| rest.split_once('"'));
     unescaped(found.unwrap_or_else(|| panic!("nothing to follow in {}", page.text)).0)
 }

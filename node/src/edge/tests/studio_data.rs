@@ -11,14 +11,14 @@ pub(super) struct Browser {
 
 /// The response to a request.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct PageReply {
     http: u16,
     /// Target of a redirect.
     pub(super) location: String,
     pub(super) text: String,
 }
 
-impl Shown {
+impl PageReply {
     /// Checks the status and which strings the page must and must not contain.
     #[track_caller]
     pub(super) fn check(&self, http: u16, says: &[&str], never: &[&str]) {
@@ -70,7 +70,7 @@ impl Browser {
         Self { client: fixture.connect(Some(who)).await }
     }
 
-    pub(super) async fn send(&self, method: &str, path: &str, body: Vec<u8>) -> Shown {
+    pub(super) async fn send(&self, method: &str, path: &str, body: Vec<u8>) -> PageReply {
         let origin = format!("https://{}", self.client.address);
         let request = http::Request::builder()
             .method(method)
@@ -85,18 +85,18 @@ impl Browser {
         let location = response.headers().get("location");
         let location = location.map_or_else(String::new, |it| it.to_str().unwrap().to_owned());
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
-        Shown { http, location, text: String::from_utf8(bytes.to_vec()).unwrap() }
+        PageReply { http, location, text: String::from_utf8(bytes.to_vec()).unwrap() }
     }
 
-    pub(super) async fn get(&self, path: &str) -> Shown {
+    pub(super) async fn get(&self, path: &str) -> PageReply {
         self.send("GET", path, Vec::new()).await
     }
 
-    pub(super) async fn post(&self, path: &str, fields: &[(&str, &str)]) -> Shown {
+    pub(super) async fn post(&self, path: &str, fields: &[(&str, &str)]) -> PageReply {
         self.send("POST", path, encoded(fields.iter().copied()).into_bytes()).await
     }
 
-    async fn put(&self, id: &str, json: &str, etag: &str) -> Shown {
+    async fn put(&self, id: &str, json: &str, etag: &str) -> PageReply {
         let fields = [("db", "sales"), ("id", id), ("collection", "C"), ("json", json)];
         self.post("/studio/document", &[&fields[..], &[("etag", etag)]].concat()).await
     }

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::{
     audit::{
-        chain::{Chain, ChainError, Walked},
+        chain::{Chain, ChainError, WalkCounts},
         checkpoint::Ending,
         lines,
     },
@@ -90,7 +90,7 @@ impl Export {
         loop {
             let after = chain.position();
             let chunk = self.view.chunk(after).map_err(broken)?;
-            for item in in_order(after, chain.walked() == Walked::default(), &chunk) {
+            for item in in_order(after, chain.walked() == WalkCounts::default(), &chunk) {
                 match item {
                     Item::Record(record) => {
                         chain.record(record).map_err(broken)?;

@@ -237,14 +237,18 @@ struct SessionRequest {
 }
 
 /// An open session with its token.
-struct Opened {
+struct NewSession {
     token: Zeroizing<String>,
     session: log::OpenedSession,
 }
 
 impl Service {
     /// Checks the code and opens a session. Continues if the caller disconnects, because every wrong code must be counted.
-    async fn open(&self, context: &CallContext, wish: SessionRequest) -> Result<Opened, Status> {
+    async fn open(
+        &self,
+        context: &CallContext,
+        wish: SessionRequest,
+    ) -> Result<NewSession, Status> {
         let holder = context.thumbprint().ok_or_else(unexpected_outcome)?;
         let holder = context.registry.primary(&holder); // The whole entry shares one second factor.
         let (services, deadline) = (Arc::clone(&self.0), context.deadline);
@@ -259,7 +263,7 @@ async fn open_session(
     holder: Thumbprint,
     wish: SessionRequest,
     deadline: Instant,
-) -> Result<Opened, Status> {
+) -> Result<NewSession, Status> {
     let _one_at_a_time = services.code_checks.begin(holder).ok_or_else(busy)?;
     // The registry must not be read any earlier, because it must include the result of the previous check.
     let fresh = services.engine.fresh(deadline).await.map_err(convert::status)?;
@@ -287,7 +291,7 @@ async fn open_session(
     };
     let outcome = as_member(services, Command::OpenSession(open), deadline).await?;
     let Outcome::OpenedSession(session) = outcome else { return Err(unexpected_outcome()) };
-    Ok(Opened { token, session })
+    Ok(NewSession { token, session })
 }
 
 fn busy() -> Status {

@@ -32,7 +32,7 @@ use crate::{
         self, Caller, Clearance, Permit,
         certificates_rules::{self, Action, Target},
     },
-    certificates::{self, Parsed, Usage},
+    certificates::{self, ParsedCertificate, Usage},
     cluster,
     edge::{
         convert,
@@ -354,7 +354,7 @@ impl Service {
         id: RequestId,
         put: log::PutCertificate,
         wish: package::PackageRequest,
-    ) -> Result<(Certificate, package::Made), Status> {
+    ) -> Result<(Certificate, package::CertificatePackage), Status> {
         let target =
             Target { requested: Clearance::try_from(put.clearance).ok(), ..Target::default() };
         self.0.allowed(context, Action::Generate, &target)?;
@@ -404,7 +404,12 @@ impl Service {
     }
 
     /// Returns the target of an upload: a new entry, or the one that it overwrites.
-    fn upload_target(&self, parsed: &[Parsed], overwrite: bool, context: &CallContext) -> Target {
+    fn upload_target(
+        &self,
+        parsed: &[ParsedCertificate],
+        overwrite: bool,
+        context: &CallContext,
+    ) -> Target {
         let registered = parsed
             .first()
             .filter(|_| overwrite)

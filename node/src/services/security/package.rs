@@ -47,7 +47,7 @@ pub enum Key {
 }
 
 /// A new certificate with its package.
-pub struct Made {
+pub struct CertificatePackage {
     /// The certificate in DER.
     pub der: Vec<u8>,
     /// The package as a zip file. Contains the private key if it was created here.
@@ -149,7 +149,7 @@ pub async fn make(
     edge: &Edge,
     context: &CallContext,
     wish: PackageRequest,
-) -> Result<Made, Status> {
+) -> Result<CertificatePackage, Status> {
     let registry = context.registry.clone();
     let addresses = registry.nodes().map(|node| node.client_address.clone()).collect();
     let node_thumbprints =
@@ -186,7 +186,7 @@ fn made(
     wish: PackageRequest,
     cluster: Cluster,
     now: Timestamp,
-) -> Result<Made, certificates::Error> {
+) -> Result<CertificatePackage, certificates::Error> {
     let request = IssueRequest {
         common_name: wish.name.as_str().to_owned(),
         not_before: Timestamp(now.0 - BACKDATED_MS),
@@ -221,7 +221,7 @@ fn packed(
     key: HolderKey<'_>,
     cluster: &Cluster,
     password: Option<Secret>,
-) -> Result<Made, certificates::Error> {
+) -> Result<CertificatePackage, certificates::Error> {
     let archive = certificates::package(&PackageContents {
         name: name.as_str(),
         der: &der,
@@ -232,7 +232,7 @@ fn packed(
         cluster_id: &cluster.cluster_id,
     })?;
     let file_name = format!("{}.zip", certificates::file_stem(name.as_str()));
-    Ok(Made { der, archive, password, file_name })
+    Ok(CertificatePackage { der, archive, password, file_name })
 }
 
 /// Signs with the node's own certificate as the issuer. The signature itself grants nothing, because only the

@@ -4,7 +4,7 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use crate::{
-    certificates::{self, Parsed, Refused, Upload, Usage},
+    certificates::{self, InputError, ParsedCertificate, Upload, Usage},
     edge::{Edge, convert},
     limits,
     names::Timestamp,
@@ -31,7 +31,11 @@ pub async fn read(edge: &Edge, certificate: Vec<u8>, password: String) -> Result
 ///
 /// # Errors
 /// INVALID_ARGUMENT for `certificate`. If the upload has several certificates, the message names the invalid one.
-pub fn judge(upload: &Upload, usage: Usage, at: Timestamp) -> Result<Vec<Parsed>, Status> {
+pub fn judge(
+    upload: &Upload,
+    usage: Usage,
+    at: Timestamp,
+) -> Result<Vec<ParsedCertificate>, Status> {
     let several = upload.certificates.len() > 1;
     let judged = upload.certificates.iter().map(|der| {
         let parsed = certificates::parse(der).map_err(refused)?;
@@ -49,7 +53,7 @@ pub fn judge(upload: &Upload, usage: Usage, at: Timestamp) -> Result<Vec<Parsed>
 
 /// Converts a refusal to an error for the field that caused it.
 #[must_use]
-pub fn refused(why: Refused) -> Status {
-    let password = matches!(why, Refused::PasswordRequired | Refused::WrongPassword);
+pub fn refused(why: InputError) -> Status {
+    let password = matches!(why, InputError::PasswordRequired | InputError::WrongPassword);
     convert::invalid(if password { "password" } else { "certificate" }, why)
 }

@@ -48,18 +48,18 @@ impl Readers {
 }
 
 /// An active reader. It is removed from the list when this value is dropped.
-pub(super) struct Reading<'a> {
+pub(super) struct ReaderGuard<'a> {
     readers: &'a Readers,
     number: u64,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> ReaderGuard<'a> {
     pub(super) fn begin(readers: &'a Readers) -> Self {
         Self { readers, number: readers.enter() }
     }
 }
 
-impl Drop for Reading<'_> {
+impl Drop for ReaderGuard<'_> {
     fn drop(&mut self) {
         self.readers.leave(self.number);
     }
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn waits_only_for_earlier_readers() {
         let readers = Readers::default();
-        let first = Reading::begin(&readers);
+        let first = ReaderGuard::begin(&readers);
         let line = readers.next();
         let second = readers.enter();
         assert_eq!(readers.before(line), 1);

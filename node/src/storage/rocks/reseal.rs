@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use rocksdb::{BoundColumnFamily, WriteBatch, WriteOptions};
 
 use super::{
-    Inner, Rocks, TABLES, column_family, engine, generation_of, place, readers::Reading,
+    Inner, Rocks, TABLES, column_family, engine, generation_of, place, readers::ReaderGuard,
     total_order,
 };
 use crate::{
@@ -53,24 +53,24 @@ pub enum Step {
 
 /// Whether records of a group still use its older keys.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Named {
+pub enum OldKeyUsage {
     /// This many records still use an older key.
     By(u64),
     /// No record uses an older key. Only readers that began earlier can still see such records.
-    ByNone(Unused),
+    ByNone(UnusedKeys),
 }
 
 /// Proof that no record of a group uses an older key. Only readers that began before the check can still see such
 /// records.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Unused {
+pub struct UnusedKeys {
     group: GroupId,
     /// The number of the first reader that began after the check.
     line: u64,
 }
 
 /// A record that uses an older key, and the same record resealed with the newest.
-struct Resealed {
+struct ResealedRecord {
     key: Vec<u8>,
     old: Vec<u8>,
     new: Vec<u8>,
@@ -108,7 +108,7 @@ impl Rocks {
     ///
     /// # Errors
     /// [`Error::Corrupt`] if a record contains no key version; [`Error::NoKey`], [`Error::Engine`].
-    pub fn older_records(&self, group: GroupId) -> Result<Named> {
+    pub fn older_records(&self, group: GroupId) -> Result<OldKeyUsage> {
         let newest = self.inner.newest(group)?;
         let line = self.inner.readers.next();
         let mut older = 0;
@@ -124,7 +124,11 @@ impl Rocks {
             }
             records.status().map_err(|error| engine(&error))?;
         }
-        Ok(if older == 0 { Named::ByNone(Unused { group, line }) } else { Named::By(older) })
+        Ok(if older == 0 {
+            OldKeyUsage::ByNone(UnusedKeys { group, line })
+        } else {
+            OldKeyUsage::By(older)
+        })
     }
 
     /// Destroys a group's older keys, unless there are active readers that may need them. Returns the number of such
@@ -132,7 +136,7 @@ impl Rocks {
     ///
     /// # Errors
     /// [`Error::Engine`], after which all further writes fail.
-    pub fn destroy_older_keys(&self, unused: &Unused) -> Result<usize> {
+    pub fn destroy_older_keys(&self, unused: &UnusedKeys) -> Result<usize> {
         let readers = self.inner.readers.before(unused.line);
         if readers == 0 {
             // Otherwise a power cut could restore records that are sealed with an older key.
@@ -168,8 +172,8 @@ impl Inner {
         table: Table,
         group: GroupId,
         walk: &Walk,
-    ) -> Result<(Vec<Resealed>, Walk, bool)> {
-        let _reading = Reading::begin(&self.readers);
+    ) -> Result<(Vec<ResealedRecord>, Walk, bool)> {
+        let _reading = ReaderGuard::begin(&self.readers);
         let newest = self.newest(group)?;
         let (mut found, mut bytes, mut looks) = (Vec::new(), 0, 0);
         let mut after = walk.after.clone();
@@ -187,7 +191,7 @@ impl Inner {
                 let content = zeroize::Zeroizing::new(self.open(space, key, sealed)?);
                 let new = self.keyring.keys().seal(&place(space, key), &content)?;
                 bytes += new.len();
-                found.push(Resealed { key: key.to_vec(), old: sealed.to_vec(), new });
+                found.push(ResealedRecord { key: key.to_vec(), old: sealed.to_vec(), new });
             }
             looks += 1;
             after = key.to_vec();
@@ -208,7 +212,7 @@ impl Inner {
     fn put_unchanged(
         &self,
         handle: &Arc<BoundColumnFamily<'_>>,
-        records: &[Resealed],
+        records: &[ResealedRecord],
     ) -> Result<bool> {
         let Some(_alone) = self.gate.try_write_for(GATE_WAIT) else { return Ok(false) };
         self.check_working()?;

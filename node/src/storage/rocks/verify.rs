@@ -37,7 +37,7 @@ pub struct Failure {
 
 /// The result of a verification.
 #[derive(Debug, Clone, Default)]
-pub struct Verified {
+pub struct Verification {
     /// Number of store files whose headers were checked.
     pub files: u64,
     /// Number of records that could be opened, by table and group.
@@ -48,7 +48,7 @@ pub struct Verified {
     pub listed: Vec<Failure>,
 }
 
-impl Verified {
+impl Verification {
     /// Adds a failure.
     pub fn fail(&mut self, place: impl Into<String>, why: impl Into<String>) {
         self.failures += 1;
@@ -63,8 +63,8 @@ impl Verified {
 /// # Errors
 /// [`Error::Engine`] if the folder cannot be read at all. Errors in the data are not returned here, but listed in the
 /// report.
-pub fn verify(folder: &Path, keyring: &Arc<Keyring>) -> Result<Verified> {
-    let mut found = Verified::default();
+pub fn verify(folder: &Path, keyring: &Arc<Keyring>) -> Result<Verification> {
+    let mut found = Verification::default();
     if let Err(error) = sentinel::verify(folder, keyring) {
         found.fail("sentinel", error.to_string());
     }
@@ -97,7 +97,7 @@ fn open(store: &Path, cipher: FileCipher) -> Result<DB> {
 
 /// Authenticates the header of every file. Skips files that have no header yet, because they are empty or were never
 /// written.
-fn verify_headers(store: &Path, cipher: &FileCipher, found: &mut Verified) -> Result<()> {
+fn verify_headers(store: &Path, cipher: &FileCipher, found: &mut Verification) -> Result<()> {
     let failed = |error: std::io::Error| file_error("cannot be listed", store, &error);
     for entry in fs::read_dir(store).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
@@ -124,7 +124,7 @@ fn verify_table(
     database: &DB,
     table: Table,
     keyring: &Keyring,
-    found: &mut Verified,
+    found: &mut Verification,
 ) -> Result<()> {
     let handle = column_family(database, table.name())?;
     let begins = beginnings(database, table, found);
@@ -149,7 +149,7 @@ fn verify_table(
 }
 
 /// Returns the first key of each of the table's SST files, in ascending order.
-fn beginnings(database: &DB, table: Table, found: &mut Verified) -> Vec<Vec<u8>> {
+fn beginnings(database: &DB, table: Table, found: &mut Verification) -> Vec<Vec<u8>> {
     match database.live_files() {
         Ok(files) => {
             let of = files.into_iter().filter(|file| file.column_family_name == table.name());
@@ -170,7 +170,7 @@ fn verify_filters(
     handle: &Arc<BoundColumnFamily<'_>>,
     table: Table,
     begins: &[Vec<u8>],
-    found: &mut Verified,
+    found: &mut Verification,
 ) {
     for begin in begins {
         if let Err(error) = database.get_pinned_cf(handle, begin) {
@@ -179,7 +179,13 @@ fn verify_filters(
     }
 }
 
-fn verify_record(table: Table, key: &[u8], sealed: &[u8], keyring: &Keyring, found: &mut Verified) {
+fn verify_record(
+    table: Table,
+    key: &[u8],
+    sealed: &[u8],
+    keyring: &Keyring,
+    found: &mut Verification,
+) {
     let Some((group, generation)) = prefix_of(key) else {
         return found.fail(format!("table {}", table.name()), "a record key is too short");
     };
@@ -226,7 +232,7 @@ mod tests {
         data
     }
 
-    fn verified(data: &Data) -> Verified {
+    fn verified(data: &Data) -> Verification {
         verify(&data.folder, &data.keyring()).unwrap()
     }
 

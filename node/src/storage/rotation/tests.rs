@@ -11,7 +11,7 @@ use crate::{
 
 const A: GroupId = GroupId(1);
 
-fn none() -> Others {
+fn none() -> ResealCallback {
     Box::new(|| Ok(()))
 }
 

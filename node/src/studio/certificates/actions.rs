@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rookery_proto::security::v1::{Clearance, ListServerCertificatesRequest};
 use tonic::Status;
 
-use super::Shown;
+use super::CertificateView;
 use crate::studio::{contract::Calls, visit::Frame};
 
 /// An action on a certificate.
@@ -106,7 +106,7 @@ pub fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
     missing.map_or_else(String::new, |it| frame.why_not(it).to_owned())
 }
 
-impl Shown {
+impl CertificateView {
     /// Returns why the visitor may not perform the action on this certificate, including the rule ID; empty if no rule
     /// checked here forbids it.
     #[must_use]
@@ -170,7 +170,7 @@ mod tests {
     const ALL: [Act; 6] = [Act::Edit, Act::Clone, Act::Disable, Act::Enable, Act::Delete, Act::Cut];
 
     /// Returns the rule that forbids each action, in the order of `ALL`; a dot if the action is allowed.
-    fn rules(c: &Shown) -> String {
+    fn rules(c: &CertificateView) -> String {
         let rule = |act: Act| {
             let why = c.why_not(act);
             let named = why.rsplit_once("(rule ").and_then(|(_, it)| it.strip_suffix(")."));
@@ -197,7 +197,7 @@ mod tests {
                     secondaries: vec![secondary],
                     ..Certificate::default()
                 };
-                let c = Shown::new(it, frame).among(&BTreeSet::from(["n1".to_owned()]));
+                let c = CertificateView::new(it, frame).among(&BTreeSet::from(["n1".to_owned()]));
                 assert_eq!(rules(&c), expected, "{thumbprints:?} {clearance:?}");
             };
         // The columns are edit, clone, disable, enable, delete, cut.
@@ -224,7 +224,7 @@ mod tests {
         check(&operator, ["a", "b"], Clearance::Operator, ". . . . . .");
         let unknown = "This node does not support the operation.";
         let it = Certificate { clearance: Clearance::ClusterAdmin.into(), ..Default::default() };
-        let c = Shown::new(it, &operator);
+        let c = CertificateView::new(it, &operator);
         assert!(ALL.iter().all(|act| c.why_not(*act) == unknown));
     }
 }

@@ -7,9 +7,9 @@ use rookery_proto::security::v1::{
 };
 use serde::Deserialize;
 
-use super::{Shown, actions::Act, found, show::Which};
+use super::{CertificateView, actions::Act, found, show::CertificateQuery};
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     confirm::Confirm,
     form_body::To,
     notice::{self, Notice},
@@ -26,7 +26,7 @@ pub struct State {
 }
 
 /// `GET /studio/certificate/disable?t=`.
-pub async fn disable_form(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let mut consequences = vec![
@@ -76,7 +76,7 @@ pub async fn set_state(visit: Visit, Form(form): Form<State>) -> Answer {
             (Notice::CertificateDisabled, done.map(|it| it.into_inner().certificate))
         }
     };
-    let changed = changed.map_err(Refused::on(&frame))?.unwrap_or_default();
+    let changed = changed.map_err(ErrorPage::on(&frame))?.unwrap_or_default();
     Ok(notice::done(&path, notice, &changed.name))
 }
 
@@ -84,11 +84,11 @@ pub async fn set_state(visit: Visit, Form(form): Form<State>) -> Answer {
 #[template(path = "certificates/delete.html")]
 struct DeletePage {
     frame: Frame,
-    c: Shown,
+    c: CertificateView,
 }
 
 /// `GET /studio/certificate/delete?t=`.
-pub async fn delete_form(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn delete_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     Ok(answer::page(&DeletePage { frame, c }))
@@ -107,6 +107,6 @@ pub struct Delete {
 pub async fn delete(visit: Visit, Form(form): Form<Delete>) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = DeleteCertificateRequest { thumbprint: form.t, request_id: String::new() };
-    calls.security().delete_certificate(asked).await.map_err(Refused::on(&frame))?;
+    calls.security().delete_certificate(asked).await.map_err(ErrorPage::on(&frame))?;
     Ok(notice::done("/studio/certificates", Notice::CertificateDeleted, &form.name))
 }

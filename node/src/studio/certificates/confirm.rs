@@ -13,7 +13,7 @@ use axum::{http::StatusCode, response::Response};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Shown,
+    CertificateView,
     actions::{Act, forbids},
     fields::{Difference, Fields},
 };
@@ -33,7 +33,7 @@ const CONTROL: [&str; 5] = [CONFIRMED, CHANGE, FROM, ETAG, super::once::FIELD];
 
 /// Why a change needs confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum ConfirmReason {
     /// The holder gains permissions.
     Widens,
     /// Someone else changed the certificate in the meantime.
@@ -46,7 +46,7 @@ pub enum Why {
 
 /// The confirmation in a submitted form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answered {
+pub enum Consent {
     /// This change has not been confirmed.
     Nothing,
     /// The visitor confirmed the change shown.
@@ -55,7 +55,7 @@ pub enum Answered {
     YesToOwnLoss,
 }
 
-impl Answered {
+impl Consent {
     /// Checks a form's confirmation against the current version.
     pub fn of(frame: &Frame, version: &str, fields: &Fields) -> Self {
         let given = fields.other(CONFIRMED);
@@ -118,11 +118,11 @@ fn digest(visitor: &str, version: &str, fields: &Fields, own_loss: bool) -> Stri
 #[template(path = "certificates/confirm.html")]
 struct ConfirmPage<'a> {
     frame: &'a Frame,
-    c: &'a Shown,
+    c: &'a CertificateView,
     action: &'a str,
     /// The heading, which describes the change.
     title: &'a str,
-    why: Why,
+    why: ConfirmReason,
     differences: &'a [Difference],
     hidden: Vec<(&'a str, &'a str)>,
     confirmed: String,
@@ -135,13 +135,13 @@ struct ConfirmPage<'a> {
 /// A change that needs confirmation.
 pub struct Question<'a> {
     /// The current entry.
-    pub c: &'a Shown,
+    pub c: &'a CertificateView,
     /// The form's action URL.
     pub action: &'a str,
     /// The heading, which describes the change.
     pub title: &'a str,
     /// Why it needs confirmation.
-    pub why: Why,
+    pub why: ConfirmReason,
     /// What changes.
     pub differences: &'a [Difference],
     /// The form as it was submitted.
@@ -163,12 +163,13 @@ impl Question<'_> {
             why: self.why,
             differences: self.differences,
             hidden: entered(fields),
-            confirmed: digest(visitor, &c.it.etag, fields, self.why == Why::OwnLoss),
+            confirmed: digest(visitor, &c.it.etag, fields, self.why == ConfirmReason::OwnLoss),
             from: opened_with(fields),
             request_id: super::once::fresh(),
             why_not: if of_target.is_empty() { of_request } else { of_target },
         };
-        let code = if self.why == Why::Stale { StatusCode::CONFLICT } else { StatusCode::OK };
+        let code =
+            if self.why == ConfirmReason::Stale { StatusCode::CONFLICT } else { StatusCode::OK };
         answer::page_with(code, &page)
     }
 }
@@ -206,18 +207,18 @@ mod tests {
         };
         let (root, own_loss) = (frame("root"), true);
         let of = |own| ("confirmed", digest("root", "7", &fields(&SHOWN), own));
-        let check = |who: &Frame, version: &str, changed: &[(&str, &str)], expected: Answered| {
+        let check = |who: &Frame, version: &str, changed: &[(&str, &str)], expected: Consent| {
             let (field, given) = of(false);
             let mut pairs = [&SHOWN[..], changed].concat();
             pairs.push((field, &given));
-            assert_eq!(Answered::of(who, version, &fields(&pairs)), expected, "{changed:?}");
+            assert_eq!(Consent::of(who, version, &fields(&pairs)), expected, "{changed:?}");
         };
-        check(&root, "7", &[], Answered::Yes);
+        check(&root, "7", &[], Consent::Yes);
         // Control fields and line endings make no difference.
-        check(&root, "7", &[("etag", "7"), ("from", "6"), ("grant:stock", "")], Answered::Yes);
-        check(&root, "7", &[("request_id", "x"), ("note", "a\nb")], Answered::Yes);
-        check(&root, "8", &[], Answered::Nothing);
-        check(&frame("other"), "7", &[], Answered::Nothing);
+        check(&root, "7", &[("etag", "7"), ("from", "6"), ("grant:stock", "")], Consent::Yes);
+        check(&root, "7", &[("request_id", "x"), ("note", "a\nb")], Consent::Yes);
+        check(&root, "8", &[], Consent::Nothing);
+        check(&frame("other"), "7", &[], Consent::Nothing);
         for changed in [
             ("t", "cd"),
             ("name", "alicf"),
@@ -228,14 +229,14 @@ mod tests {
             ("grant:stock", "read"),
             ("pem", "x"),
         ] {
-            check(&root, "7", &[changed], Answered::Nothing);
+            check(&root, "7", &[changed], Consent::Nothing);
         }
         let (_, given) = of(own_loss);
         let pairs = [&SHOWN[..], &[("confirmed", given.as_str())]].concat();
-        assert_eq!(Answered::of(&root, "7", &fields(&pairs)), Answered::YesToOwnLoss);
+        assert_eq!(Consent::of(&root, "7", &fields(&pairs)), Consent::YesToOwnLoss);
         for given in ["", "7", "yes"] {
             let pairs = [&SHOWN[..], &[("confirmed", given)]].concat();
-            assert_eq!(Answered::of(&root, "7", &fields(&pairs)), Answered::Nothing);
+            assert_eq!(Consent::of(&root, "7", &fields(&pairs)), Consent::Nothing);
         }
     }
 

@@ -6,7 +6,7 @@ use rookery_proto::monitoring::v1::{
 use serde::Deserialize;
 use tonic::Status;
 
-use super::{Shown, actions::Act};
+use super::{CertificateView, actions::Act};
 use crate::studio::{contract::Calls, visit::Frame, words};
 
 /// Maximum number of connections on the page. The oldest ones on each node come first.
@@ -27,7 +27,11 @@ pub struct Open {
 
 impl Open {
     /// Loads the connections. Returns `None` if the visitor may not see them.
-    pub async fn of(calls: &Calls, frame: &Frame, c: &Shown) -> Result<Option<Self>, Status> {
+    pub async fn of(
+        calls: &Calls,
+        frame: &Frame,
+        c: &CertificateView,
+    ) -> Result<Option<Self>, Status> {
         if !frame.may("view-connections") {
             return Ok(None);
         }
@@ -84,7 +88,7 @@ pub struct Cut {
 
 impl Cut {
     /// Closes the connections.
-    pub async fn done(self, calls: &Calls) -> Result<Done, Status> {
+    pub async fn done(self, calls: &Calls) -> Result<ClosedConnections, Status> {
         let asked = CloseConnectionsRequest {
             thumbprint: self.t,
             node: self.node,
@@ -93,7 +97,7 @@ impl Cut {
         };
         let told = calls.monitoring().close_connections(asked).await?.into_inner();
         let cut = told.nodes.iter().filter(|node| node.connections > 0);
-        Ok(Done {
+        Ok(ClosedConnections {
             count: told.nodes.iter().map(|node| node.connections).sum(),
             by_node: cut.map(|node| format!("{} on {}", node.connections, node.node)).collect(),
             silent: told.nodes.iter().filter(|node| !node.answered).map(named).collect(),
@@ -103,7 +107,7 @@ impl Cut {
 }
 
 /// The closed connections.
-pub struct Done {
+pub struct ClosedConnections {
     /// The number of closed connections on all nodes.
     pub count: u64,
     /// Per-node counts, for nodes that closed at least one connection.

@@ -13,7 +13,7 @@ const ROWS_MAX: usize = 5;
 const COUNTED_MAX: u32 = 100;
 
 /// Certificates in one state.
-pub struct Due {
+pub struct ExpiryGroup {
     /// The CSS class for the note.
     pub class: &'static str,
     /// The first certificates in this state.
@@ -66,7 +66,7 @@ const KINDS: [Kind; 2] = [
 ];
 
 /// Returns the certificates that need renewal, grouped by state. Empty groups are omitted.
-pub async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<Due>, Status> {
+pub async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<ExpiryGroup>, Status> {
     let mut found = Vec::new();
     for kind in &KINDS {
         let asked = ListCertificatesRequest {
@@ -85,7 +85,7 @@ pub async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<Due>, Status> {
 }
 
 impl Kind {
-    fn due(&self, certificates: &[Certificate], unfinished: bool, now: i64) -> Due {
+    fn due(&self, certificates: &[Certificate], unfinished: bool, now: i64) -> ExpiryGroup {
         let left = certificates.len().saturating_sub(ROWS_MAX);
         let more = match (left, unfinished) {
             (0, _) => String::new(),
@@ -93,7 +93,7 @@ impl Kind {
             (left, true) => format!("and {left}+ more"),
         };
         let rows = certificates.iter().take(ROWS_MAX).map(|it| self.row(it, now)).collect();
-        Due { class: self.class, rows, more, path: self.path }
+        ExpiryGroup { class: self.class, rows, more, path: self.path }
     }
 
     fn row(&self, it: &Certificate, now: i64) -> Row {

@@ -9,16 +9,16 @@ use axum::{extract::Query, http::StatusCode, response::Response};
 use rookery_proto::security::v1::{Certificate, Clearance, EditCertificateRequest};
 
 use super::{
-    Shown,
+    CertificateView,
     actions::Act,
-    confirm::{self, Answered, Question, Why},
+    confirm::{self, ConfirmReason, Consent, Question},
     field_error::{self, FieldError},
     fields::{ACCESSES, Difference, Fields, Sheet, accesses, differences},
     found,
-    show::Which,
+    show::CertificateQuery,
 };
 use crate::studio::{
-    answer::{self, Answer, Refused, reason},
+    answer::{self, Answer, ErrorPage, reason},
     contract::Calls,
     form_body::FormBody,
     notice::{self, Notice},
@@ -32,7 +32,7 @@ const PATH: &str = "/studio/certificate/edit";
 #[template(path = "certificates/edit.html")]
 struct EditPage {
     frame: Frame,
-    c: Shown,
+    c: CertificateView,
     sheet: Sheet,
     /// The version that the form is based on.
     etag: String,
@@ -44,10 +44,10 @@ impl EditPage {
     async fn of(
         calls: &Calls,
         frame: Frame,
-        c: Shown,
+        c: CertificateView,
         fields: Fields,
         etag: String,
-    ) -> Result<Self, Box<Refused>> {
+    ) -> Result<Self, Box<ErrorPage>> {
         let mut sheet = Sheet::new(calls, &frame, fields).await?;
         // The form offers Cluster Node clearance only if the certificate already has it.
         sheet.nodes_too = c.it.clearance == i32::from(Clearance::ClusterNode);
@@ -61,7 +61,7 @@ impl EditPage {
 }
 
 /// `GET /studio/certificate/edit?t=`.
-pub async fn form(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let (fields, etag) = (Fields::of(&c.it), c.it.etag.clone());
@@ -82,7 +82,7 @@ pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer 
         return Ok(page.refused(StatusCode::BAD_REQUEST, wrong));
     }
     let changed = differences(&c.it, &fields);
-    let confirmed = Answered::of(&frame, &c.it.etag, &fields);
+    let confirmed = Consent::of(&frame, &c.it.etag, &fields);
     if let Some(why) = doubt(&c.it, &fields, &changed, confirmed) {
         if changed.is_empty() {
             let etag = c.it.etag.clone();
@@ -92,15 +92,15 @@ pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer 
         }
         return Ok(asked(&c, &fields, &changed, why, &frame));
     }
-    let request = request(&c.it, &fields, confirmed == Answered::YesToOwnLoss);
+    let request = request(&c.it, &fields, confirmed == Consent::YesToOwnLoss);
     let Err(status) = calls.security().edit_certificate(request).await else {
         return Ok(notice::done(&c.path(""), Notice::CertificateSaved, &fields.name));
     };
     if reason(&status) == "CONFIRMATION_REQUIRED" {
-        return Ok(asked(&c, &fields, &changed, Why::OwnLoss, &frame));
+        return Ok(asked(&c, &fields, &changed, ConfirmReason::OwnLoss, &frame));
     }
     let wrong = FieldError::of(&status, &fields);
-    let told = Refused::told(&frame, &status, outcome::FormError::of(&frame, &status, ""));
+    let told = ErrorPage::told(&frame, &status, outcome::FormError::of(&frame, &status, ""));
     // Show the original error even if the form cannot be loaded.
     let page = EditPage::of(&calls, frame, c, fields, opened).await.map_err(|_| told)?;
     Ok(page.refused(field_error::code(&status), wrong))
@@ -111,23 +111,23 @@ fn doubt(
     before: &Certificate,
     fields: &Fields,
     changed: &[Difference],
-    confirmed: Answered,
-) -> Option<Why> {
-    if confirmed != Answered::Nothing {
+    confirmed: Consent,
+) -> Option<ConfirmReason> {
+    if confirmed != Consent::Nothing {
         return None;
     }
     // Without this check, the form would undo what someone else changed in the meantime.
     if fields.other("etag") != before.etag {
-        return Some(Why::Stale);
+        return Some(ConfirmReason::Stale);
     }
-    changed.iter().any(|it| it.widens).then_some(Why::Widens)
+    changed.iter().any(|it| it.widens).then_some(ConfirmReason::Widens)
 }
 
 fn asked(
-    c: &Shown,
+    c: &CertificateView,
     fields: &Fields,
     differences: &[Difference],
-    why: Why,
+    why: ConfirmReason,
     frame: &Frame,
 ) -> Response {
     let title = format!("Confirm changes to {}", c.it.name);

@@ -10,7 +10,7 @@ use rookery_proto::security::v1::ExportServerCertificatesRequest;
 use serde::Deserialize;
 
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     visit::{Frame, Visit},
 };
 
@@ -40,7 +40,7 @@ pub async fn file(visit: Visit, Form(asked): Form<ExportForm>) -> Answer {
         .security()
         .export_server_certificates(request)
         .await
-        .map_err(Refused::on(&frame))?
+        .map_err(ErrorPage::on(&frame))?
         .into_inner();
     let (content, kind, ending) = match asked.format.as_str() {
         "pem" => (exported.pem.into_bytes(), "application/x-pem-file", "pem"),

@@ -9,7 +9,7 @@ use rookery_proto::{
 use serde::Deserialize;
 
 use super::field_error::FieldError;
-use crate::studio::{answer::Refused, contract::Calls, visit::Frame, words};
+use crate::studio::{answer::ErrorPage, contract::Calls, visit::Frame, words};
 
 /// Maximum number of databases in the access grid. Access to the rest is granted from each database's page.
 const GRID_MAX: u32 = 200;
@@ -138,9 +138,9 @@ pub struct Sheet {
 
 impl Sheet {
     /// Loads the databases for the access grid.
-    pub async fn new(calls: &Calls, frame: &Frame, fields: Fields) -> Result<Self, Box<Refused>> {
+    pub async fn new(calls: &Calls, frame: &Frame, fields: Fields) -> Result<Self, Box<ErrorPage>> {
         let asked = ListDatabasesRequest { page_size: GRID_MAX, page_token: String::new() };
-        let listed = calls.databases().list_databases(asked).await.map_err(Refused::on(frame))?;
+        let listed = calls.databases().list_databases(asked).await.map_err(ErrorPage::on(frame))?;
         let listed = listed.into_inner();
         Ok(Self {
             fields,

@@ -11,17 +11,17 @@ use rookery_proto::security::v1::{
 use serde::Deserialize;
 
 use super::{
-    Shown,
+    CertificateView,
     actions::Act,
     field_error::{self, FieldError},
     fields::{ACCESSES, Fields, Sheet},
     found, once,
-    show::Which,
+    show::CertificateQuery,
 };
 use crate::{
     limits,
     studio::{
-        answer::{self, Answer, Refused},
+        answer::{self, Answer, ErrorPage},
         contract::Calls,
         form_body::FormBody,
         outcome, second_factor,
@@ -52,7 +52,7 @@ struct FormPage {
 /// A package and its password, shown once.
 #[derive(Template)]
 #[template(path = "certificates/generated.html")]
-struct Generated {
+struct PackagePage {
     frame: Frame,
     certificate: Certificate,
     file_name: String,
@@ -62,10 +62,10 @@ struct Generated {
     /// Whether the key was generated here and is in the package. Otherwise only the creator of the signing request has the key.
     with_key: bool,
     /// The requested second factor, or why it could not be created.
-    second_factor: Option<Result<second_factor::Made, String>>,
+    second_factor: Option<Result<second_factor::NewFactor, String>>,
 }
 
-impl Generated {
+impl PackagePage {
     fn new(frame: Frame, made: GenerateCertificateResponse, with_key: bool) -> Self {
         Self {
             frame,
@@ -126,7 +126,7 @@ pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer 
     let with_key = request.csr.is_empty();
     match calls.security().generate_certificate(request).await {
         Ok(made) => {
-            let mut page = Generated::new(frame, made.into_inner(), with_key);
+            let mut page = PackagePage::new(frame, made.into_inner(), with_key);
             if !fields.other("second-factor").is_empty() {
                 page = page.with_second_factor(&calls).await;
             }
@@ -137,7 +137,8 @@ pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer 
                 return Ok(page);
             }
             let wrong = Some((field_error::code(&status), FieldError::of(&status, &fields)));
-            let told = Refused::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
+            let told =
+                ErrorPage::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
             // Show the original error even if the form cannot be loaded.
             let id = once::again(&id, &status);
             form_page(&calls, frame, fields, &days, id, wrong).await.map_err(|_| told)
@@ -174,7 +175,7 @@ fn lifetime(days: &str) -> Result<u64, FieldError> {
 #[template(path = "certificates/clone.html")]
 struct ClonePage {
     frame: Frame,
-    c: Shown,
+    c: CertificateView,
     name: String,
     days: String,
     request_id: String,
@@ -188,7 +189,7 @@ impl ClonePage {
 }
 
 /// `GET /studio/certificate/clone?t=`.
-pub async fn clone_form(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn clone_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let (name, days) = (format!("{}, copy", c.it.name), DAYS.to_owned());
@@ -222,7 +223,7 @@ pub async fn clone_submit(visit: Visit, FormBody(fields): FormBody<CloneFields>)
             match calls.security().clone_certificate(asked).await {
                 Ok(made) => {
                     let made = generated(made.into_inner());
-                    return Ok(answer::page(&Generated::new(frame, made, true)));
+                    return Ok(answer::page(&PackagePage::new(frame, made, true)));
                 }
                 Err(status) => {
                     let form = format!("/studio/certificate/clone?t={}", fields.t);

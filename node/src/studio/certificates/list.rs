@@ -10,13 +10,13 @@ use rookery_proto::security::v1::{
 use serde::Deserialize;
 
 use super::{
-    Shown,
+    CertificateView,
     actions::Act,
-    due::{self, Due},
+    due::{self, ExpiryGroup},
     state_class,
 };
 use crate::studio::{
-    answer::{Answer, Refused, page as answer_page},
+    answer::{Answer, ErrorPage, page as answer_page},
     visit::{Frame, Visit},
     words,
 };
@@ -122,11 +122,11 @@ impl ListRequest {
 struct List {
     frame: Frame,
     asked: ListRequest,
-    certificates: Vec<Shown>,
+    certificates: Vec<CertificateView>,
     next: String,
     servers: Vec<Server>,
     well_known: Vec<WellKnown>,
-    due: Vec<Due>,
+    due: Vec<ExpiryGroup>,
 }
 
 /// The operation for viewing the nodes' own certificates.
@@ -202,7 +202,7 @@ const STATES: [(&str, &str); 6] = [
 /// `GET /studio/certificates`.
 pub async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answer {
     let Visit { calls, frame } = visit;
-    let refused = Refused::on(&frame);
+    let refused = ErrorPage::on(&frame);
     let found =
         calls.security().list_certificates(asked.request()).await.map_err(&refused)?.into_inner();
     let servers = match frame.may(SEE_SERVERS) {
@@ -231,7 +231,9 @@ pub async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answer {
     let members = servers.iter().map(|it| it.thumbprint.clone()).collect();
     let certificates = found.certificates.into_iter();
     Ok(answer_page(&List {
-        certificates: certificates.map(|it| Shown::new(it, &frame).among(&members)).collect(),
+        certificates: certificates
+            .map(|it| CertificateView::new(it, &frame).among(&members))
+            .collect(),
         well_known: well_known.admins.into_iter().map(|it| WellKnown { it, now }).collect(),
         servers: servers.into_iter().map(|it| Server { it, now }).collect(),
         next,

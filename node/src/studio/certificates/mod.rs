@@ -35,7 +35,7 @@ use axum::{
 };
 use rookery_proto::security::v1::{Certificate, Clearance, GetCertificateRequest, Grant};
 
-use super::{answer::Refused, contract::Calls, visit::Frame, words};
+use super::{answer::ErrorPage, contract::Calls, visit::Frame, words};
 
 /// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
@@ -62,7 +62,7 @@ pub fn routes() -> Router<Contract> {
 const GRANTS_SHOWN: usize = 4;
 
 /// The view model for a certificate.
-pub struct Shown {
+pub struct CertificateView {
     /// The certificate.
     pub it: Certificate,
     /// The page frame, which provides the visitor and the current time.
@@ -72,18 +72,22 @@ pub struct Shown {
 }
 
 /// Loads the certificate with this thumbprint. For a secondary certificate, returns the entry of its primary.
-async fn found(calls: &Calls, frame: &Frame, thumbprint: &str) -> Result<Shown, Box<Refused>> {
+async fn found(
+    calls: &Calls,
+    frame: &Frame,
+    thumbprint: &str,
+) -> Result<CertificateView, Box<ErrorPage>> {
     let asked = GetCertificateRequest { thumbprint: thumbprint.to_owned() };
     let found =
-        calls.security().get_certificate(asked).await.map_err(Refused::before_change(frame))?;
+        calls.security().get_certificate(asked).await.map_err(ErrorPage::before_change(frame))?;
     let certificate = found.into_inner().certificate.unwrap_or_default();
-    Shown::new(certificate, frame)
+    CertificateView::new(certificate, frame)
         .asked_of_nodes(calls)
         .await
-        .map_err(Refused::before_change(frame))
+        .map_err(ErrorPage::before_change(frame))
 }
 
-impl Shown {
+impl CertificateView {
     fn new(it: Certificate, frame: &Frame) -> Self {
         Self { it, frame: frame.clone(), is_a_members: false }
     }

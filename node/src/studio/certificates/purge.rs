@@ -5,9 +5,9 @@ use rookery_proto::security::v1::{
     CertificateState, ListCertificatesRequest, PurgeCertificatesRequest, PurgeCertificatesResponse,
 };
 
-use super::Shown;
+use super::CertificateView;
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     visit::{Frame, Visit},
 };
 
@@ -18,7 +18,7 @@ const SHOWN_MAX: u32 = 200;
 #[template(path = "certificates/purge.html")]
 struct PurgePage {
     frame: Frame,
-    expired: Vec<Shown>,
+    expired: Vec<CertificateView>,
     more: bool,
     done: Option<PurgeCertificatesResponse>,
 }
@@ -36,7 +36,7 @@ pub async fn purge(visit: Visit) -> Answer {
         .security()
         .purge_certificates(asked)
         .await
-        .map_err(Refused::on(&visit.frame))?;
+        .map_err(ErrorPage::on(&visit.frame))?;
     let told = page(visit, Some(done.into_inner())).await;
     // The certificates were deleted, even if the list below cannot be loaded.
     told.or_else(|_| Ok(answer::see("/studio/certificates")))
@@ -49,9 +49,14 @@ async fn page(visit: Visit, done: Option<PurgeCertificatesResponse>) -> Answer {
         state: CertificateState::Expired.into(),
         ..ListCertificatesRequest::default()
     };
-    let found =
-        calls.security().list_certificates(asked).await.map_err(Refused::on(&frame))?.into_inner();
+    let found = calls
+        .security()
+        .list_certificates(asked)
+        .await
+        .map_err(ErrorPage::on(&frame))?
+        .into_inner();
     let more = !found.next_page_token.is_empty();
-    let expired = found.certificates.into_iter().map(|it| Shown::new(it, &frame)).collect();
+    let expired =
+        found.certificates.into_iter().map(|it| CertificateView::new(it, &frame)).collect();
     Ok(answer::page(&PurgePage { frame, expired, more, done }))
 }

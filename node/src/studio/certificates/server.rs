@@ -29,7 +29,7 @@ use super::{
 use crate::{
     limits,
     studio::{
-        answer::{self, Answer, Refused},
+        answer::{self, Answer, ErrorPage},
         contract::Calls,
         form::WithFiles,
         notice::{self, Notice},
@@ -220,8 +220,8 @@ async fn shown(
     let found = state(&calls, &frame).await;
     let (certificates, progress) = found.map_err(|error| match &wrong {
         // If the page also fails to load, show the original error.
-        Some(status) => Refused::told(&frame, status, outcome::FormError::of(&frame, status, "")),
-        None => Refused::before_change(&frame)(error),
+        Some(status) => ErrorPage::told(&frame, status, outcome::FormError::of(&frame, status, "")),
+        None => ErrorPage::before_change(&frame)(error),
     })?;
     let code = wrong.as_ref().map_or(StatusCode::OK, field_error::code);
     let wrong = wrong.map(|status| FieldError::of_files(&status, files));
@@ -283,7 +283,7 @@ pub async fn abort(visit: Visit) -> Answer {
 /// [`limits::STUDIO_STREAM_LIFE`]. The `ended` event tells the page to reload.
 pub async fn live(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
-    state(&calls, &frame).await.map_err(Refused::on(&frame))?;
+    state(&calls, &frame).await.map_err(ErrorPage::on(&frame))?;
     let watch = Watch {
         calls,
         frame,

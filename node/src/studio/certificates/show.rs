@@ -12,13 +12,13 @@ use serde::Deserialize;
 use tonic::Status;
 
 use super::{
-    Shown,
+    CertificateView,
     actions::Act,
-    connections::{Cut, Done, Open},
+    connections::{ClosedConnections, Cut, Open},
     found,
 };
 use crate::studio::{
-    answer::{self, Answer, Refused, page as answer_page},
+    answer::{self, Answer, ErrorPage, page as answer_page},
     audit::Row,
     contract::Calls,
     visit::{Frame, Visit},
@@ -32,7 +32,7 @@ const EXPLAINED_MAX: usize = 20;
 
 /// Selects a certificate.
 #[derive(Debug, Deserialize)]
-pub struct Which {
+pub struct CertificateQuery {
     /// The thumbprint.
     pub t: String,
 }
@@ -41,7 +41,7 @@ pub struct Which {
 #[template(path = "certificates/show.html")]
 struct Show {
     frame: Frame,
-    c: Shown,
+    c: CertificateView,
     pem: String,
     server: Vec<Explanation>,
     databases: Vec<(String, Vec<Explanation>)>,
@@ -49,7 +49,7 @@ struct Show {
     databases_left_out: usize,
     audit: Vec<Row>,
     open: Option<Open>,
-    cut: Option<Done>,
+    cut: Option<ClosedConnections>,
     /// The name of the certificate that registered this one, if it still exists.
     author: Option<String>,
 }
@@ -95,24 +95,24 @@ async fn records(calls: &Calls, frame: &Frame, thumbprint: &str) -> Result<Vec<R
 }
 
 /// `GET /studio/certificate?t=`.
-pub async fn page(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn page(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     show(visit, which, None).await
 }
 
 /// `POST /studio/certificate/cut`: closes connections, and shows the remaining ones.
 pub async fn cut(visit: Visit, Form(cut): Form<Cut>) -> Answer {
-    let which = Which { t: cut.t.clone() };
-    let done = cut.done(&visit.calls).await.map_err(Refused::on(&visit.frame))?;
+    let which = CertificateQuery { t: cut.t.clone() };
+    let done = cut.done(&visit.calls).await.map_err(ErrorPage::on(&visit.frame))?;
     let path = format!("/studio/certificate{}", words::query(&[("t", &which.t)]));
     // The connections were closed, even if the page cannot be loaded.
     show(visit, which, Some(done)).await.or_else(|_| Ok(answer::see(&path)))
 }
 
-async fn show(visit: Visit, which: Which, cut: Option<Done>) -> Answer {
+async fn show(visit: Visit, which: CertificateQuery, cut: Option<ClosedConnections>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let certificate = &c.it;
-    let refused = Refused::on(&frame);
+    let refused = ErrorPage::on(&frame);
     let explain = |database: &str| ExplainRequest {
         thumbprint: certificate.thumbprint.clone(),
         operation: String::new(),

@@ -14,14 +14,14 @@ use rookery_proto::security::v1::{
 use tonic::Code;
 
 use super::{
-    Shown,
-    confirm::{self, Answered, Question, Why},
+    CertificateView,
+    confirm::{self, ConfirmReason, Consent, Question},
     field_error::{self, FieldError},
     fields::{ACCESSES, Difference, Fields, Sheet, differences},
     found, once, pem,
 };
 use crate::studio::{
-    answer::{self, Answer, Refused, reason},
+    answer::{self, Answer, ErrorPage, reason},
     contract::Calls,
     form::WithFiles,
     form_body::FormBody,
@@ -56,16 +56,16 @@ struct RightsPage {
 
 /// An uploaded certificate, and whether it is registered.
 struct UploadedCertificate {
-    c: Shown,
-    registered: Registered,
+    c: CertificateView,
+    registered: RegistrationStatus,
 }
 
 /// The registration status of an uploaded certificate.
-enum Registered {
+enum RegistrationStatus {
     /// It is not registered.
     No,
     /// It is registered in this entry.
-    In(Box<Shown>),
+    In(Box<CertificateView>),
     /// The status is unknown, or the certificate is declared in a node's configuration. Holds an explanation.
     Untold(String),
 }
@@ -76,12 +76,12 @@ impl UploadedCertificate {
         let registered = match calls.security().get_certificate(asked).await {
             Ok(found) => {
                 let entry = found.into_inner().certificate.unwrap_or_default();
-                Registered::In(Box::new(Shown::new(entry, frame)))
+                RegistrationStatus::In(Box::new(CertificateView::new(entry, frame)))
             }
-            Err(status) if status.code() == Code::NotFound => Registered::No,
-            Err(status) => Registered::Untold(status.message().to_owned()),
+            Err(status) if status.code() == Code::NotFound => RegistrationStatus::No,
+            Err(status) => RegistrationStatus::Untold(status.message().to_owned()),
         };
-        Self { c: Shown::new(it, frame), registered }
+        Self { c: CertificateView::new(it, frame), registered }
     }
 
     /// Returns why the certificate cannot be registered or used yet; empty if it can.
@@ -123,9 +123,9 @@ impl RightsPage {
 
 #[derive(Template)]
 #[template(path = "certificates/uploaded.html")]
-struct Uploaded {
+struct UploadResultPage {
     frame: Frame,
-    c: Shown,
+    c: CertificateView,
     /// The formatted number of secondary certificates in the entry; empty if zero.
     others: String,
 }
@@ -203,7 +203,7 @@ pub async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answe
         password: String::new(),
     };
     let inspected = calls.security().inspect_certificate(asked).await;
-    let certificates = inspected.map_err(Refused::on(&frame))?.into_inner().certificates;
+    let certificates = inspected.map_err(ErrorPage::on(&frame))?.into_inner().certificates;
     if confirm::is_to_change(&fields) {
         return rights(&calls, frame, fields, certificates, once::fresh(), None).await;
     }
@@ -214,14 +214,14 @@ pub async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answe
     let changed = entry.as_ref().map(|c| changes(&c.it, &fields, &certificates));
     let overwrite = entry.as_ref().zip(changed.as_deref());
     let confirmed =
-        overwrite.map_or(Answered::Nothing, |(c, _)| Answered::of(&frame, &c.it.etag, &fields));
+        overwrite.map_or(Consent::Nothing, |(c, _)| Consent::of(&frame, &c.it.etag, &fields));
     if let Some((c, changed)) = overwrite
-        && confirmed == Answered::Nothing
+        && confirmed == Consent::Nothing
         && !changed.is_empty()
     {
-        return Ok(asked_about(c, &fields, changed, Why::Overwrites, &frame));
+        return Ok(asked_about(c, &fields, changed, ConfirmReason::Overwrites, &frame));
     }
-    let own_loss = confirmed == Answered::YesToOwnLoss;
+    let own_loss = confirmed == Consent::YesToOwnLoss;
     let request = request(&fields, entry.as_ref().map(|c| &c.it), own_loss);
     let status = match calls.security().upload_certificate(request).await {
         Ok(registered) => return Ok(shown(frame, registered.into_inner())),
@@ -230,14 +230,14 @@ pub async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answe
     if let Some((c, changed)) = overwrite
         && reason(&status) == "CONFIRMATION_REQUIRED"
     {
-        return Ok(asked_about(c, &fields, changed, Why::OwnLoss, &frame));
+        return Ok(asked_about(c, &fields, changed, ConfirmReason::OwnLoss, &frame));
     }
     let form = "/studio/certificates/upload";
     if let Some(page) = once::sent_before(&frame, &status, &fields.name, form, false) {
         return Ok(page);
     }
     let wrong = Some((field_error::code(&status), FieldError::of(&status, &fields)));
-    let told = Refused::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
+    let told = ErrorPage::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
     // Show the original error even if the form cannot be loaded.
     let page = rights(&calls, frame, fields, certificates, once::again(&id, &status), wrong).await;
     page.map_err(|_| told)
@@ -248,7 +248,7 @@ async fn overwritten(
     calls: &Calls,
     frame: &Frame,
     certificates: &[Certificate],
-) -> Result<Option<Shown>, Box<Refused>> {
+) -> Result<Option<CertificateView>, Box<ErrorPage>> {
     let Some(first) = certificates.first() else { return Ok(None) };
     let asked = GetCertificateRequest { thumbprint: first.thumbprint.clone() };
     match calls.security().get_certificate(asked).await {
@@ -257,7 +257,7 @@ async fn overwritten(
         Err(status) if [Code::NotFound, Code::FailedPrecondition].contains(&status.code()) => {
             Ok(None)
         }
-        Err(status) => Err(Refused::on(frame)(status)),
+        Err(status) => Err(ErrorPage::on(frame)(status)),
     }
 }
 
@@ -286,10 +286,10 @@ fn listed(thumbprints: &[&str]) -> String {
 }
 
 fn asked_about(
-    c: &Shown,
+    c: &CertificateView,
     fields: &Fields,
     differences: &[Difference],
-    why: Why,
+    why: ConfirmReason,
     frame: &Frame,
 ) -> Response {
     let title = format!("Overwrite {}?", c.it.name);
@@ -320,12 +320,12 @@ fn request(
 
 fn shown(frame: Frame, registered: UploadCertificateResponse) -> Response {
     let certificate: Certificate = registered.certificate.unwrap_or_default();
-    let c = Shown::new(certificate, &frame);
+    let c = CertificateView::new(certificate, &frame);
     let others = match c.it.secondaries.len() {
         0 => String::new(),
         _ => c.further(),
     };
-    answer::page(&Uploaded { frame, c, others })
+    answer::page(&UploadResultPage { frame, c, others })
 }
 
 #[cfg(test)]

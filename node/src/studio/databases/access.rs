@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::{path, show};
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     form_body::FormBody,
     notice::{self, Notice},
     outcome::FormError,
@@ -110,7 +110,7 @@ fn access(certificate: &Certificate, database: &str) -> i32 {
 pub async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
     let Visit { calls, frame } = visit;
     let found = calls.security().list_certificates(search.request()).await;
-    let found = found.map_err(Refused::on(&frame))?.into_inner();
+    let found = found.map_err(ErrorPage::on(&frame))?.into_inner();
     let users = found.certificates.into_iter().map(|it| User::of(it, &search.db)).collect();
     let more = !found.next_page_token.is_empty();
     Ok(answer::page(&GrantPage { frame, search, users, more }))
@@ -181,11 +181,11 @@ impl ConfirmPage {
 /// `POST /studio/database/access`.
 pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
     let (status, wrong) = match wanted(&visit, &change).await {
-        Ok(Wanted::Confirmation(user, after)) => {
+        Ok(NextStep::Confirmation(user, after)) => {
             let page = ConfirmPage { frame: visit.frame, change, user: *user, after };
             return Ok(answer::page(&page));
         }
-        Ok(Wanted::Edit(edit)) => match visit.calls.security().edit_certificate(*edit).await {
+        Ok(NextStep::Edit(edit)) => match visit.calls.security().edit_certificate(*edit).await {
             Ok(edited) => {
                 let name = edited.into_inner().certificate.unwrap_or_default().name;
                 return Ok(notice::done(&path(&change.db), Notice::AccessSaved, &name));
@@ -202,19 +202,19 @@ pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer 
     };
     // Show the permission error even to visitors who may not view the database.
     if status.code() == Code::PermissionDenied {
-        return Err(Refused::told(&visit.frame, &status, wrong));
+        return Err(ErrorPage::told(&visit.frame, &status, wrong));
     }
     show::after_change(visit, &change.db, &status, wrong).await
 }
 
 /// The next step: either confirm the new access level or apply the edit.
-enum Wanted {
+enum NextStep {
     Confirmation(Box<User>, i32),
     Edit(Box<EditCertificateRequest>),
 }
 
 /// Loads the certificate and returns the next step. A change that has an effect must be confirmed first.
-async fn wanted(visit: &Visit, change: &Change) -> Result<Wanted, Status> {
+async fn wanted(visit: &Visit, change: &Change) -> Result<NextStep, Status> {
     let after = change.access()?;
     let asked = GetCertificateRequest { thumbprint: change.t.trim().to_owned() };
     let found = visit.calls.security().get_certificate(asked).await?.into_inner();
@@ -222,7 +222,7 @@ async fn wanted(visit: &Visit, change: &Change) -> Result<Wanted, Status> {
 }
 
 impl Change {
-    fn on(&self, certificate: Certificate, after: i32) -> Result<Wanted, Status> {
+    fn on(&self, certificate: Certificate, after: i32) -> Result<NextStep, Status> {
         if certificate.clearance != i32::from(Clearance::User) {
             let why = "Per-database access applies only to Users. All other clearances have access to all databases.";
             return Err(Status::failed_precondition(why));
@@ -236,9 +236,9 @@ impl Change {
             return Err(Status::aborted(why));
         }
         if !is_so && !self.is_confirmed(&certificate) {
-            return Ok(Wanted::Confirmation(Box::new(User::of(certificate, &self.db)), after));
+            return Ok(NextStep::Confirmation(Box::new(User::of(certificate, &self.db)), after));
         }
-        Ok(Wanted::Edit(Box::new(edit(certificate, self, after))))
+        Ok(NextStep::Edit(Box::new(edit(certificate, self, after))))
     }
 }
 
@@ -337,8 +337,8 @@ mod tests {
         let check = |change: Change, expected: Result<&str, Code>| {
             let wanted = change.access().and_then(|after| change.on(alice(), after));
             let wanted = wanted.map(|it| match it {
-                Wanted::Confirmation(..) => "confirm",
-                Wanted::Edit(_) => "edit",
+                NextStep::Confirmation(..) => "confirm",
+                NextStep::Edit(_) => "edit",
             });
             assert_eq!(wanted.map_err(|status| status.code()), expected, "{change:?}");
         };

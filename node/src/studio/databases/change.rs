@@ -12,9 +12,9 @@ use rookery_proto::{
 use serde::Deserialize;
 use tonic::Status;
 
-use super::{counted, path, several, show::Which};
+use super::{counted, path, several, show::DatabaseQuery};
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     confirm::Confirm,
     contract::Calls,
     form_body::{FormBody, To},
@@ -36,10 +36,10 @@ pub struct State {
 }
 
 /// `GET /studio/database/disable?db=`.
-pub async fn disable_form(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = GetDatabaseRequest { name: which.db };
-    let found = calls.databases().get_database(asked).await.map_err(Refused::on(&frame))?;
+    let found = calls.databases().get_database(asked).await.map_err(ErrorPage::on(&frame))?;
     let name = found.into_inner().database.unwrap_or_default().name;
     let mut consequences = vec![
         "All document reads and writes will be rejected until the database is enabled again."
@@ -84,7 +84,7 @@ pub async fn set_state(visit: Visit, FormBody(form): FormBody<State>) -> Answer 
             calls.databases().disable_database(asked).await.map(|_| Notice::DatabaseDisabled)
         }
     };
-    let done = done.map_err(Refused::of_form(&frame, &form.request_id))?;
+    let done = done.map_err(ErrorPage::of_form(&frame, &form.request_id))?;
     Ok(notice::done(&path(&form.db), done, &form.db))
 }
 
@@ -93,7 +93,7 @@ pub async fn set_state(visit: Visit, FormBody(form): FormBody<State>) -> Answer 
 struct DeletePage {
     frame: Frame,
     name: String,
-    lost: Lost,
+    lost: DeletionImpact,
     wrong: bool,
 }
 
@@ -105,14 +105,14 @@ impl DeletePage {
 
 /// What a deletion removes. Unavailable figures are left out.
 #[derive(Default)]
-struct Lost {
+struct DeletionImpact {
     documents: Option<String>,
     bytes: String,
     nodes: Vec<String>,
     grants: Option<String>,
 }
 
-impl Lost {
+impl DeletionImpact {
     async fn with(calls: &Calls, frame: &Frame, name: &str) -> Result<Self, Status> {
         let asked = GetDatabaseRequest { name: name.to_owned() };
         let found = calls.databases().get_database(asked).await?.into_inner();
@@ -148,9 +148,10 @@ async fn grants(calls: &Calls, frame: &Frame, name: &str) -> Option<String> {
 }
 
 /// `GET /studio/database/delete?db=`.
-pub async fn delete_form(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let lost = Lost::with(&calls, &frame, &which.db).await.map_err(Refused::on(&frame))?;
+    let lost =
+        DeletionImpact::with(&calls, &frame, &which.db).await.map_err(ErrorPage::on(&frame))?;
     Ok(answer::page(&DeletePage { frame, name: which.db, lost, wrong: false }))
 }
 
@@ -168,14 +169,14 @@ pub struct Delete {
 pub async fn delete(visit: Visit, FormBody(form): FormBody<Delete>) -> Answer {
     let Visit { calls, frame } = visit;
     if form.typed != form.db {
-        let lost = Lost::with(&calls, &frame, &form.db).await;
-        let lost = lost.map_err(Refused::before_change(&frame))?;
+        let lost = DeletionImpact::with(&calls, &frame, &form.db).await;
+        let lost = lost.map_err(ErrorPage::before_change(&frame))?;
         let page = DeletePage { frame, name: form.db, lost, wrong: true };
         return Ok(answer::page_with(StatusCode::BAD_REQUEST, &page));
     }
     let asked =
         DeleteDatabaseRequest { name: form.db.clone(), request_id: form.request_id.clone() };
     let deleted = calls.databases().delete_database(asked).await;
-    deleted.map_err(Refused::of_form(&frame, &form.request_id))?;
+    deleted.map_err(ErrorPage::of_form(&frame, &form.request_id))?;
     Ok(notice::done("/studio/databases", Notice::DatabaseDeleted, &form.db))
 }

@@ -24,7 +24,7 @@ const NODE: &str = "node:";
 struct Page {
     frame: Frame,
     nodes: Vec<String>,
-    entered: Entered,
+    entered: DatabaseForm,
     wrong: Option<FormError>,
     request_id: String,
 }
@@ -32,7 +32,7 @@ struct Page {
 /// The form as it was submitted.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct Entered {
+pub struct DatabaseForm {
     name: String,
     replicas: String,
     request_id: String,
@@ -41,7 +41,7 @@ pub struct Entered {
     others: BTreeMap<String, String>,
 }
 
-impl Entered {
+impl DatabaseForm {
     fn nodes(&self) -> Vec<String> {
         self.others.keys().filter_map(|field| field.strip_prefix(NODE)).map(str::to_owned).collect()
     }
@@ -70,13 +70,14 @@ impl Entered {
 pub async fn form(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let nodes: Vec<String> = nodes(&calls, &frame).await.iter().map(name).collect();
-    let entered = Entered { replicas: nodes.len().clamp(1, 3).to_string(), ..Entered::default() };
+    let entered =
+        DatabaseForm { replicas: nodes.len().clamp(1, 3).to_string(), ..DatabaseForm::default() };
     let request_id = frame.request_id();
     Ok(answer::page(&Page { frame, nodes, entered, wrong: None, request_id }))
 }
 
 /// `POST /studio/databases/create`.
-pub async fn submit(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
+pub async fn submit(visit: Visit, FormBody(entered): FormBody<DatabaseForm>) -> Answer {
     let Visit { calls, frame } = visit;
     let made = match entered.request() {
         Ok(request) => calls.databases().create_database(request).await,
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn selected_nodes_override_the_replica_count() {
-        let entered = |replicas: &str, nodes: &[&str]| Entered {
+        let entered = |replicas: &str, nodes: &[&str]| DatabaseForm {
             name: " sales ".to_owned(),
             replicas: replicas.to_owned(),
             request_id: String::new(),

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::{Replica, counted, is_enabled, nodes, replicas};
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     contract::Calls,
     visit::{Frame, Visit},
     words,
@@ -86,8 +86,12 @@ pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let first = asked.page.is_empty();
     let request = ListDatabasesRequest { page_size: PAGE_SIZE, page_token: asked.page };
-    let found =
-        calls.databases().list_databases(request).await.map_err(Refused::on(&frame))?.into_inner();
+    let found = calls
+        .databases()
+        .list_databases(request)
+        .await
+        .map_err(ErrorPage::on(&frame))?
+        .into_inner();
     let next = match found.next_page_token.as_str() {
         "" => String::new(),
         token => format!("/studio/databases{}", words::query(&[("page", token)])),

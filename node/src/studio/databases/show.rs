@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::{Replica, counted, is_enabled, nodes, replicas};
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     contract::Calls,
     invisible_characters::{self, Piece},
     outcome::FormError,
@@ -31,7 +31,7 @@ const COLLECTIONS_MAX: u32 = 50;
 /// Selects a database and a page of its collections.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Which {
+pub struct DatabaseQuery {
     /// The database name.
     pub db: String,
     /// The page token for the collection list.
@@ -48,7 +48,7 @@ struct Show {
     rights: Rights,
     enabled: bool,
     created: String,
-    counted: Option<Result<Counted, String>>,
+    counted: Option<Result<Totals, String>>,
     replicas: Vec<Replica>,
     /// `None` if the visitor may not see certificates.
     holders: Option<Vec<Holder>>,
@@ -71,7 +71,7 @@ impl Show {
 }
 
 /// The number of documents, the size, and the collections.
-struct Counted {
+struct Totals {
     documents: String,
     /// The singular or plural of "document".
     called: String,
@@ -93,8 +93,8 @@ struct Collection {
     bytes: String,
 }
 
-impl Counted {
-    fn of(answer: GetDatabaseStatisticsResponse, which: &Which) -> Self {
+impl Totals {
+    fn of(answer: GetDatabaseStatisticsResponse, which: &DatabaseQuery) -> Self {
         let collection = |it: CollectionStatistics| {
             let pairs = [("db", which.db.as_str()), ("collection", &it.name)];
             let path = format!("/studio/documents{}", words::query(&pairs));
@@ -159,9 +159,9 @@ impl Holder {
 }
 
 /// `GET /studio/database?db=`.
-pub async fn page(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let it = found(&calls, &which).await.map_err(Refused::on(&frame))?;
+    let it = found(&calls, &which).await.map_err(ErrorPage::on(&frame))?;
     shown(&calls, frame, which, it, None).await
 }
 
@@ -174,17 +174,17 @@ pub(super) async fn after_change(
     wrong: FormError,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let which = Which { db: db.to_owned(), page: String::new() };
+    let which = DatabaseQuery { db: db.to_owned(), page: String::new() };
     if let Ok(it) = found(&calls, &which).await {
         let told = (wrong.clone(), answer::as_http(status.code()).0);
         if let Ok(page) = shown(&calls, frame.clone(), which, it, Some(told)).await {
             return Ok(page);
         }
     }
-    Err(Refused::told(&frame, status, wrong))
+    Err(ErrorPage::told(&frame, status, wrong))
 }
 
-async fn found(calls: &Calls, which: &Which) -> Result<Database, Status> {
+async fn found(calls: &Calls, which: &DatabaseQuery) -> Result<Database, Status> {
     let asked = GetDatabaseRequest { name: which.db.clone() };
     let found = calls.databases().get_database(asked).await?;
     Ok(found.into_inner().database.unwrap_or_default())
@@ -193,7 +193,7 @@ async fn found(calls: &Calls, which: &Which) -> Result<Database, Status> {
 async fn shown(
     calls: &Calls,
     frame: Frame,
-    which: Which,
+    which: DatabaseQuery,
     it: Database,
     wrong: Option<(FormError, StatusCode)>,
 ) -> Answer {
@@ -231,8 +231,8 @@ async fn count(
     calls: &Calls,
     rights: &Rights,
     enabled: bool,
-    which: &Which,
-) -> Option<Result<Counted, String>> {
+    which: &DatabaseQuery,
+) -> Option<Result<Totals, String>> {
     if !rights.may("view-statistics") {
         return None;
     }
@@ -246,7 +246,7 @@ async fn count(
         stale_ok: false,
     };
     let counted = counted(calls, asked).await;
-    Some(counted.map(|it| Counted::of(it, which)).map_err(|status| answer::field(&status).1))
+    Some(counted.map(|it| Totals::of(it, which)).map_err(|status| answer::field(&status).1))
 }
 
 async fn record(calls: &Calls, frame: &Frame, name: &str) -> Option<DatabaseRecord> {
@@ -262,7 +262,7 @@ async fn holders(
     calls: &Calls,
     frame: &Frame,
     database: &str,
-) -> Result<(Option<Vec<Holder>>, bool), Box<Refused>> {
+) -> Result<(Option<Vec<Holder>>, bool), Box<ErrorPage>> {
     if !frame.may("list-certificates") {
         return Ok((None, false));
     }
@@ -272,7 +272,7 @@ async fn holders(
         clearance: Clearance::User.into(),
         ..ListCertificatesRequest::default()
     };
-    let found = calls.security().list_certificates(asked).await.map_err(Refused::on(frame))?;
+    let found = calls.security().list_certificates(asked).await.map_err(ErrorPage::on(frame))?;
     let found = found.into_inner();
     let more = !found.next_page_token.is_empty();
     let holders = found.certificates.into_iter().filter_map(|it| Holder::of(it, database));

@@ -10,12 +10,12 @@ use tonic::{Code, Status};
 use super::{
     compare, layout,
     pages::PageRequest,
-    show::{self, Conflict, Show, Shown, Which},
+    show::{self, Conflict, DifferenceView, DocumentQuery, Show},
 };
 use crate::{
     limits,
     studio::{
-        answer::{self, Answer, Refused, reason},
+        answer::{self, Answer, ErrorPage, reason},
         contract::Calls,
         form_body::FormBody,
         notice::{self, Notice},
@@ -27,7 +27,7 @@ use crate::{
 
 /// The form as it was submitted.
 #[derive(Debug, Deserialize)]
-pub struct Entered {
+pub struct DocumentForm {
     db: String,
     id: String,
     #[serde(default)]
@@ -44,7 +44,7 @@ pub struct Entered {
     request_id: String,
 }
 
-impl Entered {
+impl DocumentForm {
     fn is_one_line(&self) -> bool {
         !self.one_line.is_empty()
     }
@@ -72,7 +72,7 @@ impl Entered {
 }
 
 /// `POST /studio/document`: creates the document, or updates the version that was read.
-pub async fn put(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
+pub async fn put(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
     let document = entered.document();
     let request = PutDocumentRequest {
         database: entered.db.clone(),
@@ -94,7 +94,7 @@ pub async fn put(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
 /// Redisplays the form with the submitted values and the error. After a conflict, it also contains the stored version.
 async fn refused(
     visit: Visit,
-    entered: &Entered,
+    entered: &DocumentForm,
     mut document: Document,
     status: &Status,
 ) -> Answer {
@@ -102,7 +102,7 @@ async fn refused(
     let db = entered.db.clone();
     let wrong = FormError::of(&frame, status, &entered.request_id);
     // Show the original error even if the page cannot be loaded.
-    let alone = || Refused::told(&frame, status, wrong.clone());
+    let alone = || ErrorPage::told(&frame, status, wrong.clone());
     let rights = Rights::on(&calls, &frame, &db).await.map_err(|_| alone())?;
     let conflict = match is_conflict(status) {
         true => Some(conflict(&calls, &db, &document).await.map_err(|_| alone())?),
@@ -144,7 +144,7 @@ async fn conflict(calls: &Calls, db: &str, ours: &Document) -> Result<Conflict, 
         Err(status) => return Err(status),
     };
     let (differences, more) = now.as_ref().map_or_else(Default::default, |now| compared(ours, now));
-    let differences = differences.into_iter().map(Shown::of).collect();
+    let differences = differences.into_iter().map(DifferenceView::of).collect();
     Ok(Conflict { now, differences, more })
 }
 
@@ -169,8 +169,8 @@ fn is_conflict(status: &Status) -> bool {
 }
 
 /// `POST /studio/document/delete`.
-pub async fn delete(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answer {
-    let which = Which { db: entered.db.clone(), id: entered.id.clone() };
+pub async fn delete(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
+    let which = DocumentQuery { db: entered.db.clone(), id: entered.id.clone() };
     if entered.etag.is_empty() {
         let why = "The form is missing the document version.";
         return show::stored(visit, which, Some(Status::invalid_argument(why))).await;
@@ -190,7 +190,7 @@ pub async fn delete(visit: Visit, FormBody(entered): FormBody<Entered>) -> Answe
             let why = "Someone else changed this document after you opened it. This is the current version.";
             show::stored(visit, which, Some(Status::aborted(why))).await
         }
-        Err(status) => Err(Refused::of_form(&visit.frame, &entered.request_id)(status)),
+        Err(status) => Err(ErrorPage::of_form(&visit.frame, &entered.request_id)(status)),
     }
 }
 
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn line_ends_of_a_form_are_stored_as_lf_and_nothing_else_changes() {
-        let entered = |json: &str, etag: &str| Entered {
+        let entered = |json: &str, etag: &str| DocumentForm {
             db: "sales".to_owned(),
             id: "a".to_owned(),
             collection: "C".to_owned(),
@@ -216,7 +216,7 @@ mod tests {
         check("{\r\n  \"a\": 1.10\r\n}", "{\n  \"a\": 1.10\n}");
         check("{\"a\":\"\\r\\n\"}", "{\"a\":\"\\r\\n\"}");
         let spread = "{\r\n  \"a\": \"\\r x\"\r\n}";
-        let one_line = Entered { one_line: "yes".to_owned(), ..entered(spread, "") };
+        let one_line = DocumentForm { one_line: "yes".to_owned(), ..entered(spread, "") };
         assert_eq!(String::from_utf8_lossy(&one_line.document().json), r#"{"a":"\r x"}"#);
         assert_eq!(entered("{}", "").condition(), Condition::MustNotExist(true));
         assert_eq!(entered("{}", "7-1-0").condition(), Condition::Etag("7-1-0".to_owned()));

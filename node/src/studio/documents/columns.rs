@@ -57,7 +57,9 @@ const NAMES_OF_ONE_MAX: usize = 64;
 
 /// Returns the names of a document's scalar fields, in order.
 fn scalars(document: &[u8]) -> Vec<String> {
-    let Ok(fields) = serde_json::from_slice::<Ordered<'_>>(document) else { return Vec::new() };
+    let Ok(fields) = serde_json::from_slice::<OrderedFields<'_>>(document) else {
+        return Vec::new();
+    };
     let fits = |name: &str| !name.is_empty() && name.len() <= 64 && !name.contains([',', '.']);
     let plain = |value: &RawValue| !value.get().starts_with(['{', '[']);
     let named = fields.0.into_iter().filter(|(name, value)| fits(name) && plain(value));
@@ -65,9 +67,9 @@ fn scalars(document: &[u8]) -> Vec<String> {
 }
 
 /// The fields of an object in their original order.
-struct Ordered<'a>(Vec<(String, &'a RawValue)>);
+struct OrderedFields<'a>(Vec<(String, &'a RawValue)>);
 
-impl<'de: 'a, 'a> serde::Deserialize<'de> for Ordered<'a> {
+impl<'de: 'a, 'a> serde::Deserialize<'de> for OrderedFields<'a> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Visitor;
         impl<'de> serde::de::Visitor<'de> for Visitor {

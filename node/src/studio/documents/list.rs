@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 
 use super::{columns, pages::PageRequest};
 use crate::studio::{
-    answer::{self, Answer, Refused},
+    answer::{self, Answer, ErrorPage},
     contract::Calls,
     databases::{PATIENCE, is_enabled},
     invisible_characters::{self, Piece},
@@ -42,7 +42,7 @@ struct List {
     rights: Rights,
     asked: PageRequest,
     databases: Vec<String>,
-    counted: Option<Counted>,
+    counted: Option<Totals>,
     columns: Vec<Column>,
     rows: Vec<Row>,
     next: String,
@@ -73,7 +73,7 @@ struct Row {
 }
 
 /// The number of documents, the size, and the collections.
-struct Counted {
+struct Totals {
     documents: String,
     bytes: String,
     collections: Vec<Collection>,
@@ -95,7 +95,7 @@ pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let mut asked = asked.of_one_database();
     let request = ListDatabasesRequest { page_size: DATABASES_MAX, page_token: String::new() };
-    let found = calls.databases().list_databases(request).await.map_err(Refused::on(&frame))?;
+    let found = calls.databases().list_databases(request).await.map_err(ErrorPage::on(&frame))?;
     let databases = found.into_inner().databases;
     if asked.db.is_empty() {
         asked.db = first(&databases).unwrap_or_default();
@@ -164,7 +164,7 @@ fn first(databases: &[Database]) -> Option<String> {
 
 /// Returns the statistics, or `None` if the visitor may not see them or the call fails or takes too long. The page
 /// works without them.
-async fn counted(calls: &Calls, rights: &Rights, asked: &PageRequest) -> Option<Counted> {
+async fn counted(calls: &Calls, rights: &Rights, asked: &PageRequest) -> Option<Totals> {
     if !rights.may("view-statistics") {
         return None;
     }
@@ -176,10 +176,10 @@ async fn counted(calls: &Calls, rights: &Rights, asked: &PageRequest) -> Option<
     });
     request.set_timeout(PATIENCE);
     let answer = calls.databases().get_database_statistics(request).await.ok()?.into_inner();
-    Some(Counted::of(answer, asked))
+    Some(Totals::of(answer, asked))
 }
 
-impl Counted {
+impl Totals {
     fn of(answer: GetDatabaseStatisticsResponse, asked: &PageRequest) -> Self {
         let collection = |it: rookery_proto::database::v1::CollectionStatistics| Collection {
             current: !it.name.is_empty() && it.name == asked.collection,
@@ -233,7 +233,7 @@ fn digest(documents: &[Document]) -> String {
 /// `GET /studio/documents/export`: the displayed rows as JSON lines, in the format that `rookery doc bulk` reads.
 pub async fn export(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
-    let refused = Refused::on(&frame);
+    let refused = ErrorPage::on(&frame);
     let listed = calls.documents().list_documents(asked.request()).await.map_err(&refused)?;
     let documents = listed.into_inner().documents;
     if !asked.rows.is_empty() && asked.rows != digest(&documents) {

@@ -14,9 +14,9 @@ use super::{compare::Difference, layout, pages::PageRequest};
 use crate::{
     limits,
     studio::{
-        answer::{self, Answer, Refused},
+        answer::{self, Answer, ErrorPage},
         contract::Calls,
-        invisible_characters::{self, Hidden, Piece},
+        invisible_characters::{self, InvisibleCharacter, Piece},
         outcome::FormError,
         rights::Rights,
         visit::{Frame, Visit},
@@ -35,7 +35,7 @@ const ID_CHARS_MAX: usize = limits::DOCUMENT_ID_BYTES_MAX;
 
 /// Selects a document.
 #[derive(Debug, Deserialize)]
-pub struct Which {
+pub struct DocumentQuery {
     /// The database.
     pub db: String,
     /// The document ID.
@@ -64,18 +64,18 @@ pub(super) struct Show {
 pub(super) struct Conflict {
     /// The currently stored document; `None` if it was deleted.
     pub now: Option<Document>,
-    pub differences: Vec<Shown>,
+    pub differences: Vec<DifferenceView>,
     pub more: bool,
 }
 
 /// A difference formatted for display.
-pub(super) struct Shown {
+pub(super) struct DifferenceView {
     path: Vec<Piece>,
     ours: Vec<Piece>,
     theirs: Vec<Piece>,
 }
 
-impl Shown {
+impl DifferenceView {
     pub(super) fn of(it: Difference) -> Self {
         let value = |it: Option<String>| {
             invisible_characters::pieces(it.as_deref().unwrap_or(words::NONE), 120)
@@ -173,7 +173,7 @@ impl Show {
         invisible_characters::pieces(&self.document.collection, ID_CHARS_MAX)
     }
 
-    fn hidden(&self) -> Vec<Hidden> {
+    fn hidden(&self) -> Vec<InvisibleCharacter> {
         invisible_characters::hidden(&self.text(), HIDDEN_MAX).0
     }
 
@@ -215,15 +215,15 @@ pub(super) async fn found(calls: &Calls, database: &str, id: &str) -> Result<Doc
 }
 
 /// `GET /studio/document?db=&id=`.
-pub async fn page(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     stored(visit, which, None).await
 }
 
 /// Renders the page for a stored document, including the error if a change was rejected.
-pub(super) async fn stored(visit: Visit, which: Which, wrong: Option<Status>) -> Answer {
+pub(super) async fn stored(visit: Visit, which: DocumentQuery, wrong: Option<Status>) -> Answer {
     let Visit { calls, frame } = visit;
     let document = found(&calls, &which.db, &which.id).await;
-    let document = document.map_err(Refused::before_change(&frame))?;
+    let document = document.map_err(ErrorPage::before_change(&frame))?;
     let rights = Rights::on(&calls, &frame, &which.db).await?;
     let code = wrong.as_ref().map_or(StatusCode::OK, |it| answer::as_http(it.code()).0);
     let page = Show {
@@ -240,9 +240,9 @@ pub(super) async fn stored(visit: Visit, which: Which, wrong: Option<Status>) ->
 }
 
 /// `GET /studio/document/download?db=&id=`: the document's bytes as a file.
-pub async fn download(visit: Visit, Query(which): Query<Which>) -> Answer {
+pub async fn download(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let document = found(&calls, &which.db, &which.id).await.map_err(Refused::on(&frame))?;
+    let document = found(&calls, &which.db, &which.id).await.map_err(ErrorPage::on(&frame))?;
     let mut response = document.json.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

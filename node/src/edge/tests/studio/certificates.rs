@@ -18,7 +18,7 @@ fn fields(pairs: &[(&str, &str)]) -> Fields {
     pairs.iter().map(|(field, value)| ((*field).to_owned(), (*value).to_owned())).collect()
 }
 
-impl Shown {
+impl Reply {
     /// Returns the hidden fields of the form.
     fn hidden(&self) -> Fields {
         let text = self.text();
@@ -34,13 +34,13 @@ impl Shown {
 }
 
 impl Browser {
-    async fn send(&mut self, path: &str, fields: &Fields) -> Shown {
+    async fn send(&mut self, path: &str, fields: &Fields) -> Reply {
         let fields = fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         self.post(path, &encoded(fields)).await
     }
 
     /// Submits a form with a file.
-    async fn upload(&mut self, path: &str, file: &str, with: &[(&str, &str)]) -> Shown {
+    async fn upload(&mut self, path: &str, file: &str, with: &[(&str, &str)]) -> Reply {
         let origin = format!("https://{}", self.client.address);
         let mut body = String::new();
         for (name, value) in with {

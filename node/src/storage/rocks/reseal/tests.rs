@@ -26,10 +26,10 @@ fn reseal(rocks: &Rocks, group: GroupId) -> usize {
     }
 }
 
-fn unused(rocks: &Rocks, group: GroupId) -> Unused {
+fn unused(rocks: &Rocks, group: GroupId) -> UnusedKeys {
     match rocks.older_records(group).unwrap() {
-        Named::ByNone(unused) => unused,
-        Named::By(records) => panic!("{records} records"),
+        OldKeyUsage::ByNone(unused) => unused,
+        OldKeyUsage::By(records) => panic!("{records} records"),
     }
 }
 
@@ -48,12 +48,12 @@ fn every_record_of_the_group_and_no_other_gets_the_new_key() {
         }
     }
     put(&rocks, state(B), b"other", b"group");
-    assert_eq!(rocks.older_records(A).unwrap(), Named::ByNone(unused(&rocks, A)));
+    assert_eq!(rocks.older_records(A).unwrap(), OldKeyUsage::ByNone(unused(&rocks, A)));
     let old = versions(&rocks, A);
     rocks.rotate_key(A).unwrap();
     assert_eq!(rocks.rotating(), [A]);
     put(&rocks, state(A), b"new", b"sealed with the new key");
-    assert_eq!(rocks.older_records(A).unwrap(), Named::By(903));
+    assert_eq!(rocks.older_records(A).unwrap(), OldKeyUsage::By(903));
     assert_eq!(reseal(&rocks, A), 903);
     assert_eq!(reseal(&rocks, A), 0, "a second pass skips resealed records");
     assert_eq!(rocks.destroy_older_keys(&unused(&rocks, A)).unwrap(), 0);
@@ -177,7 +177,7 @@ fn a_damaged_record_stops_a_rotation_and_the_older_key_stays() {
         }
     };
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-    assert_eq!(rocks.older_records(A).unwrap(), Named::By(1));
+    assert_eq!(rocks.older_records(A).unwrap(), OldKeyUsage::By(1));
     assert_eq!(versions(&rocks, A).len(), 2);
 }
 

@@ -28,7 +28,7 @@ const PLACE: Place<'static> = Place {
 };
 
 /// The certificates and keys that are stored in the data folder.
-pub struct Kept {
+pub struct IdentityStore {
     path: PathBuf,
     keyring: Arc<Keyring>,
     identities: Vec<Arc<TlsIdentity>>,
@@ -36,7 +36,7 @@ pub struct Kept {
     source: Option<Thumbprint>,
 }
 
-impl Kept {
+impl IdentityStore {
     /// Opens the file in a data folder. A missing file counts as empty.
     ///
     /// # Errors
@@ -207,7 +207,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
         let keyring = Keyring::open(&data, &MasterKey::random().unwrap()).unwrap();
-        let mut kept = Kept::open(&data, keyring.clone()).unwrap();
+        let mut kept = IdentityStore::open(&data, keyring.clone()).unwrap();
         let [own, first, second] = ["own", "first", "second"].map(identity);
         for identity in [&own, &first, &second] {
             kept.add(identity.clone()).unwrap();
@@ -221,7 +221,7 @@ mod tests {
         assert!(kept.holds_nothing_new(first).unwrap());
         kept.present(second).unwrap();
         // After a restart, the node still knows the last certificate from the source.
-        let mut kept = Kept::open(&data, keyring.clone()).unwrap();
+        let mut kept = IdentityStore::open(&data, keyring.clone()).unwrap();
         assert_eq!(kept.current().unwrap().thumbprint(), second);
         assert!(
             kept.holds_nothing_new(first).unwrap(),
@@ -229,7 +229,7 @@ mod tests {
         );
         assert!(!kept.holds_nothing_new(own).unwrap(), "new for this source by now");
         kept.present_from_source(own).unwrap();
-        let kept = Kept::open(&data, keyring).unwrap();
+        let kept = IdentityStore::open(&data, keyring).unwrap();
         let now = (kept.current().unwrap().thumbprint(), kept.source());
         assert_eq!(now, (own, Some(own)));
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::output::Format;
 
 /// The result of a command.
-pub(super) type Result<T> = std::result::Result<T, Failed>;
+pub(super) type Result<T> = std::result::Result<T, CommandError>;
 
 /// Exit codes. They are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl From<Exit> for ExitCode {
 
 /// A command error.
 #[derive(Debug)]
-pub(super) struct Failed {
+pub(super) struct CommandError {
     /// The exit code.
     pub(super) exit: Exit,
     message: String,
@@ -42,7 +42,7 @@ pub(super) struct Failed {
     broken_pipe: bool,
 }
 
-impl Failed {
+impl CommandError {
     pub(super) fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Self {
         Self {
             exit,
@@ -143,13 +143,13 @@ impl Failed {
     }
 }
 
-impl std::fmt::Display for Failed {
+impl std::fmt::Display for CommandError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl From<rookery_client::Error> for Failed {
+impl From<rookery_client::Error> for CommandError {
     fn from(error: rookery_client::Error) -> Self {
         use rookery_client::Error;
         let exit = match &error {
@@ -197,13 +197,13 @@ impl From<rookery_client::Error> for Failed {
     }
 }
 
-impl From<rookery_client::context::Error> for Failed {
+impl From<rookery_client::context::Error> for CommandError {
     fn from(error: rookery_client::context::Error) -> Self {
         rookery_client::Error::from(error).into()
     }
 }
 
-impl From<crate::config::Error> for Failed {
+impl From<crate::config::Error> for CommandError {
     fn from(error: crate::config::Error) -> Self {
         Self::new(Exit::Usage, "config", error.to_string())
     }

@@ -4,16 +4,16 @@ use std::{sync::OnceLock, thread};
 
 use parking_lot::Mutex;
 
-type Told = Box<dyn FnOnce(&str) + Send>;
+type FailureCallback = Box<dyn FnOnce(&str) + Send>;
 
 /// The first failure, if any, and the callback to notify.
 #[derive(Default)]
-pub struct Failing {
+pub struct FailureLatch {
     why: OnceLock<String>,
-    told: Mutex<Option<Told>>,
+    told: Mutex<Option<FailureCallback>>,
 }
 
-impl Failing {
+impl FailureLatch {
     /// Returns the reason for the first failure, or `None` if there was no failure. After a failure, nothing may be
     /// written.
     #[must_use]
