@@ -259,7 +259,7 @@ fn camel(name: &str) -> String {
     name.split('-').filter(|it| !it.is_empty()).map(word).collect()
 }
 
-/// Converts `WhoAmI` to `who_am_i`, as tonic names methods.
+/// Converts `WhoAmI` to `who_am_i`, matching tonic's method names.
 fn snake(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {
@@ -271,7 +271,7 @@ fn snake(name: &str) -> String {
     snake
 }
 
-/// Generates the shapes of all requests, which `codec.rs` needs to count their elements, and the list of all requests.
+/// Generates a `Shape` for each request type, and a list of all requests. `codec.rs` uses the shapes to count elements.
 fn shapes(contract: &Contract, descriptors: &FileDescriptorSet) -> Result<String> {
     let mut messages = BTreeMap::new();
     for file in &descriptors.file {

@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns test data that depends on the position and on `salt`.
+    /// Returns `len` bytes of deterministic test data, varied by `salt`.
     fn bytes(len: usize, salt: usize) -> Vec<u8> {
         (0..len).map(|at| (at * 31 + salt * 7 + at / 256) as u8).collect()
     }

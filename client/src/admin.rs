@@ -1,4 +1,4 @@
-//! A client for a local node's admin socket, for administration without a certificate.
+//! A client for administering a local node through its admin socket. No certificate is needed.
 
 use std::{path::Path, time::Duration};
 

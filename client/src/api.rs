@@ -1,4 +1,4 @@
-//! One method for each client-facing RPC.
+//! The client methods, one for each client-facing RPC.
 
 use rookery_proto::{
     Page, PageRequest, Request, audit::v1 as audit, cluster::v1 as cluster,
@@ -11,8 +11,8 @@ use crate::{
     client::{Kind, message_bytes_max},
 };
 
-/// Classifies a request for retries, first generating a request ID if that field is empty. A request whose ID is not a
-/// UUID is treated as a read, because nodes reject it without applying it.
+/// Determines how a request can be retried, and generates its request ID if that field is empty. A request whose ID is
+/// not a UUID is treated as a read, because nodes reject it without applying it.
 fn kind(request: &mut impl Request, secret: bool, next: impl FnOnce() -> Uuid) -> Kind {
     let Some(field) = request.request_id() else { return Kind::Read };
     if field.is_empty() {
@@ -46,7 +46,7 @@ macro_rules! methods {
             $(#[$doc])*
             ///
             /// # Errors
-            /// Returns an [`Error`] if the call fails, with one variant for each case that callers handle differently.
+            /// Returns an [`Error`] if the call fails.
             pub async fn $method(
                 &self,
                 mut request: rookery_proto::$area::v1::$request,
@@ -158,7 +158,7 @@ impl Client {
         .await
     }
 
-    /// Reads a document with a linearizable read. Returns `None` if the document does not exist.
+    /// Reads a document with linearizable consistency. Returns `None` if the document does not exist.
     ///
     /// # Errors
     /// Returns an [`Error`] if the call fails.

@@ -74,7 +74,7 @@ struct Shared {
 
 /// The known addresses and their state.
 struct Nodes {
-    /// Addresses from the context first, then those from the topology.
+    /// Node addresses: first those configured in the context, then those discovered from the cluster topology.
     addresses: Vec<Arc<str>>,
     channels: BTreeMap<Arc<str>, Channel>,
     /// When an address last failed. Failed addresses are tried after the others.
@@ -98,8 +98,8 @@ pub(crate) enum Kind {
     Read,
     /// Applied once per request ID: a retry with the same ID is safe.
     Write(Uuid),
-    /// Same as `Write`, but the response contains a secret that is returned only once. Not retried if the request may
-    /// have been applied.
+    /// Same as `Write`, but the response contains a secret that is returned only once. The call is not retried if it
+    /// may already have been applied.
     Secret(Uuid),
 }
 
@@ -132,13 +132,13 @@ impl Client {
         Ok(Self { shared: Arc::new(shared), options, pinned: None, preferred: None, session })
     }
 
-    /// Returns a copy of this client, restricted to this address.
+    /// Returns a copy of this client that connects only to `address`.
     #[must_use]
     pub fn pinned(&self, address: &str) -> Self {
         Self { pinned: Some(Arc::from(address)), ..self.clone() }
     }
 
-    /// Returns a client that prefers this address as long as it is reachable.
+    /// Returns a copy of this client that prefers `address` as long as it is reachable.
     #[must_use]
     pub fn preferring(&self, address: &str) -> Self {
         Self { preferred: Some(Arc::from(address)), ..self.clone() }

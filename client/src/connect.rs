@@ -26,7 +26,7 @@ const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub(crate) struct Trust {
     /// TLS configuration with the trust anchors and the client's certificate.
     pub(crate) tls: Arc<ClientConfig>,
-    /// Name in the servers' certificates, if it differs from the host in the address.
+    /// The name expected in server certificates, if it differs from the host in the address.
     pub(crate) server_name: Option<String>,
     /// Description of the expected CA, for error messages.
     pub(crate) ca: Arc<str>,
@@ -41,7 +41,7 @@ pub(crate) enum Error {
     /// The TCP connection failed.
     #[error("cannot connect to {address}: {source}")]
     Tcp {
-        /// `host:port`.
+        /// The node address, as `host:port`.
         address: String,
         /// The cause.
         #[source]
@@ -53,9 +53,9 @@ pub(crate) enum Error {
     /// The connection timed out.
     #[error("connection to {address} timed out after {seconds} s ({step})")]
     Timeout {
-        /// `host:port`.
+        /// The node address, as `host:port`.
         address: String,
-        /// "TCP" or "TLS".
+        /// The step that timed out: "TCP" or "TLS".
         step: &'static str,
         /// The timeout in seconds.
         seconds: u64,

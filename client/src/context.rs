@@ -41,7 +41,7 @@ pub enum Error {
     /// A certificate or key cannot be used.
     #[error("{what}: {problem}")]
     Credential {
-        /// Which one: "certificate", "key" or "ca".
+        /// The unusable item: "certificate", "key" or "ca".
         what: &'static str,
         /// What is wrong with it.
         problem: String,
@@ -57,15 +57,15 @@ pub enum Error {
 pub struct ContextFile {
     /// Name of the certificate.
     pub name: String,
-    /// `host:port` of the client listeners.
+    /// The nodes' client addresses, as `host:port`.
     pub addresses: Vec<String>,
-    /// PEM file of the certificate, relative to this file.
+    /// Path to the PEM certificate, relative to `context.toml`.
     pub certificate: PathBuf,
-    /// PEM file of the private key, relative to this file.
+    /// Path to the PEM private key, relative to `context.toml`.
     pub key: PathBuf,
-    /// PEM bundle used to verify servers, relative to this file.
+    /// Path to the PEM CA bundle used to verify servers, relative to `context.toml`.
     pub ca: PathBuf,
-    /// SHA-256 of the certificate, for information only.
+    /// The certificate's SHA-256 thumbprint, for information only.
     #[serde(default)]
     pub thumbprint: String,
     /// The cluster ID, for information only.
@@ -78,11 +78,11 @@ pub struct ContextFile {
 pub struct Context {
     /// Name of the certificate.
     pub name: String,
-    /// `host:port` of the client listeners, in the order they are tried.
+    /// The nodes' client addresses, as `host:port`, in the order they are tried.
     pub addresses: Vec<String>,
     /// The cluster ID, if the context contains it.
     pub cluster_id: String,
-    /// Name in the servers' certificates, if it differs from the host in the address.
+    /// The name expected in server certificates, if it differs from the host in the address.
     pub server_name: Option<String>,
     /// The second-factor session that is sent with each call.
     pub session: Option<Session>,
@@ -107,7 +107,7 @@ impl Context {
     /// Loads `context.toml` and the files it references.
     ///
     /// # Errors
-    /// [`Error`], which names the affected file.
+    /// Returns an [`Error`] if a file is unreadable or malformed.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text = Zeroizing::new(read(path)?);
         let folder = path.parent().unwrap_or(Path::new("."));
@@ -202,16 +202,16 @@ impl Context {
         &self.ca
     }
 
-    /// Returns the private key of the certificate.
+    /// Returns the certificate's private key.
     ///
     /// # Errors
-    /// [`Error::Credential`] if it is not a PEM key.
+    /// [`Error::Credential`] if the key is not valid PEM.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, Error> {
         PrivateKeyDer::from_pem_slice(&self.key_pem)
             .map_err(|e| Error::Credential { what: "key", problem: e.to_string() })
     }
 
-    /// Returns the SHA-256 of the certificate as 64 hex digits; empty without a certificate.
+    /// Returns the certificate's SHA-256 thumbprint as 64 hex digits; empty if there is no certificate.
     #[must_use]
     pub fn thumbprint(&self) -> String {
         self.certificate.first().map(|der| hex::encode(Sha256::digest(der))).unwrap_or_default()

@@ -42,7 +42,7 @@ pub struct FieldViolation {
 }
 
 impl Failure {
-    /// Reads the details of a status.
+    /// Decodes the error details from a gRPC status.
     #[must_use]
     pub fn from_status(status: &Status) -> Self {
         let details = status.get_error_details();
@@ -210,7 +210,7 @@ impl Error {
         self.failure().map_or(Code::Unknown, |f| f.code)
     }
 
-    /// Returns the error kind as a stable, machine-readable word.
+    /// Returns the error kind as a stable, machine-readable string.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -250,7 +250,7 @@ pub(crate) enum Attempt {
 }
 
 impl Attempt {
-    /// Classifies a status by its origin and its content.
+    /// Classifies a gRPC status, distinguishing transport failures from errors returned by a node.
     pub(crate) fn of(status: &Status) -> Self {
         let failure = Failure::from_status(status);
         match transport(status) {
@@ -334,9 +334,9 @@ impl Attempt {
         }
     }
 
-    /// Returns whether the error came from applying a log entry. Such an error is final, even if an earlier attempt was
-    /// ambiguous. A rejection before the request reaches the log (permissions, limits) says nothing about earlier
-    /// attempts.
+    /// Returns whether the error came from applying a Raft log entry. Such an error is final, even if the outcome of an
+    /// earlier attempt was unknown. Permission and limit checks that run before the request reaches the log reveal
+    /// nothing about earlier attempts.
     pub(crate) fn settles(&self) -> bool {
         match self {
             Self::Answered(failure) => matches!(

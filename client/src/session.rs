@@ -75,7 +75,7 @@ impl Session {
     /// Stores the session in a context folder, readable by its owner only.
     ///
     /// # Errors
-    /// [`Error::Read`] with the path of the file if it cannot be written.
+    /// [`Error::Read`] if the session file cannot be written.
     pub fn keep(&self, folder: &Path) -> Result<(), Error> {
         let path = folder.join(SESSION_FILE);
         let part = folder.join(format!("{SESSION_FILE}.part"));
@@ -97,7 +97,7 @@ impl Session {
     /// Deletes the session that is stored in a folder, if there is one.
     ///
     /// # Errors
-    /// [`Error::Read`] with the path of the file if it cannot be deleted.
+    /// [`Error::Read`] if the session file cannot be deleted.
     pub fn forget(folder: &Path) -> Result<(), Error> {
         let path = folder.join(SESSION_FILE);
         match fs::remove_file(&path) {
@@ -108,7 +108,7 @@ impl Session {
         }
     }
 
-    /// Returns the metadata for a call; `None` if the token is empty or cannot be sent as metadata.
+    /// Returns the token as a gRPC metadata value; `None` if it is empty or contains invalid characters.
     pub(crate) fn metadata(&self) -> Option<MetadataValue<Ascii>> {
         let mut value: MetadataValue<Ascii> = self.token.parse().ok()?;
         value.set_sensitive(true);

@@ -1,4 +1,4 @@
-//! TLS 1.3 to a node: the client presents its certificate and verifies the server with the context's trust anchors.
+//! TLS 1.3 configuration: the client presents its certificate and verifies the server with the context's trust anchors.
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 /// Length of a time step in seconds. Each step has its own code.
 const STEP: i64 = 30;
 
-/// Returns the code for a base32 secret at the current time step plus `offset`. Spaces in the secret are ignored.
+/// Returns the code for a base32 secret, `offset` time steps from now. Spaces in the secret are ignored.
 ///
 /// # Errors
 /// The secret is not valid base32.
@@ -17,7 +17,7 @@ pub fn code(secret: &str, offset: i64) -> Result<String> {
 /// Same as [`code`], but takes the decoded secret.
 ///
 /// # Errors
-/// Never: HMAC accepts keys of any length.
+/// Does not fail in practice, because HMAC accepts keys of any length.
 pub fn code_of(secret: &[u8], offset: i64) -> Result<String> {
     at(secret, time::OffsetDateTime::now_utc().unix_timestamp() / STEP + offset)
 }

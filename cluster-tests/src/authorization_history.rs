@@ -24,16 +24,15 @@ pub type Moment = Duration;
 /// A request counts as close to a revocation if it starts within this time after the acknowledgement.
 pub const NEAR: Duration = Duration::from_millis(100);
 
-/// Time after the acknowledgement of a grant during which nodes may still deny requests. The leader waits only briefly
-/// for the other nodes before acknowledging a grant. A node that did not respond may deny requests until its registry
-/// is no longer fresh (after one second by default) and it asks the leader for a new one. Only later denials are
-/// violations.
+/// Grace period after a grant is acknowledged, during which a denial is not a violation. The leader waits only briefly
+/// for the other nodes before acknowledging a grant. A node that missed the grant may deny requests until its registry
+/// becomes stale (after one second by default) and it catches up with the leader.
 pub const GRANT_LAG: Duration = Duration::from_millis(1_500);
 
 /// One version of the permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Version {
-    /// Time of the invocation.
+    /// Time at which the administrator requested this version.
     pub invoked: Moment,
     /// Time of the acknowledgement, or `None` if there was none.
     pub acknowledged: Option<Moment>,
@@ -54,14 +53,14 @@ pub struct Request {
     pub allowed: bool,
 }
 
-/// Statistics that show how much a valid history has tested.
+/// Coverage statistics for a history that passed the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Coverage {
-    /// Number of requests with a decision.
+    /// Number of requests that were allowed or denied.
     pub requests: usize,
     /// Number of acknowledged versions that revoked the permission.
     pub revocations: usize,
-    /// Number of requests that started within [`NEAR`] after such an acknowledgement.
+    /// Number of requests that started within [`NEAR`] after a revocation was acknowledged.
     pub near: usize,
 }
 
@@ -77,14 +76,14 @@ impl Coverage {
     }
 }
 
-/// A request that no version explains.
+/// A request whose outcome is not consistent with any version of the permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Violation {
     /// The request.
     pub request: Request,
-    /// Index of the first version that rules 2 and 4 permit.
+    /// Index of the oldest version that the request may have seen (rules 2 and 4).
     pub from: usize,
-    /// Index of the last version that rule 1 permits.
+    /// Index of the newest version that the request may have seen (rule 1).
     pub to: usize,
     /// Acknowledgement time of the version `from`, if rule 2 excludes the versions before it.
     pub acknowledged: Option<Moment>,
@@ -146,7 +145,7 @@ enum Event {
 /// Checks one history. The first version is the initial permission: it is invoked and acknowledged at time 0.
 ///
 /// # Errors
-/// The first request, by start time, that no version explains.
+/// Returns a [`Violation`] if no version explains a request. It names the earliest such request by start time.
 pub fn check(versions: &[Version], requests: &[Request]) -> Result<Coverage, Violation> {
     let versions = Versions::new(versions);
     let mut of_node: BTreeMap<usize, Vec<Request>> = BTreeMap::new();
@@ -163,7 +162,7 @@ pub fn check(versions: &[Version], requests: &[Request]) -> Result<Coverage, Vio
 /// leader checks again, and forwarded reads, because each read may go to a different node.
 ///
 /// # Errors
-/// The first request that no version explains.
+/// Returns a [`Violation`] if no version explains a request. It names the first such request.
 pub fn check_apart(versions: &[Version], requests: &[Request]) -> Result<Coverage, Violation> {
     let known = Versions::new(versions);
     let mut acknowledged: Vec<(Moment, usize)> = (0..)

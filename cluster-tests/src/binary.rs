@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use tokio::process::Command;
 
-/// Maximum duration of a command in a test.
+/// Timeout for a command run by a test.
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns the path of the binary: `ROOKERY_BIN`, or `rookery` in the target folder of this program.

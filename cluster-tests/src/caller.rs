@@ -24,7 +24,7 @@ const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A gRPC client for one node with one identity.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// The gRPC channel, for calls without a method in [`Caller`].
+    /// The gRPC channel, for calls that [`Caller`] does not wrap.
     pub channel: Channel,
 }
 
@@ -80,7 +80,7 @@ impl Caller {
     /// Stores a document and returns its etag.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn put(&self, database: &str, id: &str, json: &str) -> Result<String, Status> {
         let answer = self.documents().put_document(put_request(database, id, json)).await?;
         Ok(answer.into_inner().etag)
@@ -89,7 +89,7 @@ impl Caller {
     /// Returns the bytes of a document. The read is linearizable.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn get(&self, database: &str, id: &str) -> Result<Vec<u8>, Status> {
         Ok(self.document(database, id).await?.json)
     }
@@ -97,7 +97,7 @@ impl Caller {
     /// Returns a document. The read is linearizable.
     ///
     /// # Errors
-    /// The status of the call, or NOT_FOUND if the response contains no document.
+    /// Returns the gRPC status if the call fails, or NOT_FOUND if the response contains no document.
     pub async fn document(&self, database: &str, id: &str) -> Result<document::Document, Status> {
         let request = document::GetDocumentRequest {
             database: database.to_owned(),
@@ -111,7 +111,7 @@ impl Caller {
     /// Creates a database on `replicas` nodes.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn create_database(&self, name: &str, replicas: u32) -> Result<(), Status> {
         let request = rookery_proto::database::v1::CreateDatabaseRequest {
             size_bytes_max: None,
@@ -126,7 +126,7 @@ impl Caller {
     /// Registers the certificate of `identity`.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn register(
         &self,
         identity: &Identity,
@@ -147,7 +147,7 @@ impl Caller {
     /// Deletes the registration of a certificate.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn revoke(&self, thumbprint: &str) -> Result<(), Status> {
         let request = rookery_proto::security::v1::DeleteCertificateRequest {
             thumbprint: thumbprint.to_owned(),
@@ -159,7 +159,7 @@ impl Caller {
     /// Replaces the grants of a certificate.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn set_grants(
         &self,
         thumbprint: &str,
@@ -212,9 +212,9 @@ pub fn request_id() -> String {
 pub enum Decision {
     /// The caller was authorized: the status is OK, or an error that only authorized callers get, such as NOT_FOUND.
     Allowed(Code),
-    /// The certificate of the caller was rejected, with the reason.
+    /// The caller's certificate was rejected. Contains the error reason.
     Unauthenticated(String),
-    /// The certificate is registered but lacks the permission, with the reason.
+    /// The certificate is registered but lacks the permission. Contains the error reason.
     Denied(String),
     /// No decision: the node was unavailable, or does not implement this method.
     None(Code),

@@ -366,7 +366,7 @@ impl Cluster {
     /// Runs `rookery join` on the passive node at `position`, through the client listener of node `via`.
     ///
     /// # Errors
-    /// The command cannot be started. If it fails, the output contains the error.
+    /// The command cannot be started. A failed join is reported in the returned output instead.
     pub async fn join(&self, position: usize, via: usize, token: &str) -> Result<binary::Output> {
         let address = self.nodes[via].addresses.client.to_string();
         self.nodes[position].run(&["join", &address, token]).await

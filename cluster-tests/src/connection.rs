@@ -75,8 +75,8 @@ impl ServerCertVerifier for PinnedVerifier {
     }
 }
 
-/// A resolver that always presents this client certificate and key, even if they do not match or the server asks for
-/// other issuers or signature schemes.
+/// A resolver that always presents the given client certificate, even if the key does not match it or the server asks
+/// for different issuers or signature schemes.
 #[derive(Debug)]
 struct FixedResolver(Arc<CertifiedKey>);
 
@@ -183,7 +183,7 @@ pub fn channel(
 /// Returns a gRPC channel over the Unix socket `path`.
 ///
 /// # Errors
-/// Never: the placeholder address is valid.
+/// Does not fail in practice, because the placeholder address is valid.
 pub fn unix_channel(path: &std::path::Path) -> Result<Channel> {
     let path = path.to_owned();
     let connector = tower::service_fn(move |_: http::Uri| {

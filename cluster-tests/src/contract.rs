@@ -61,7 +61,7 @@ pub fn rpcs() -> Result<Vec<Rpc>> {
 /// the wire, a unary call is a stream with one message.
 ///
 /// # Errors
-/// The status from the server, or a status that represents a broken connection.
+/// Returns a gRPC status if the server rejects the call or the connection breaks.
 pub async fn call(
     channel: &Channel,
     path: &str,

@@ -200,7 +200,7 @@ pub fn client_params(name: &str) -> CertificateParams {
 /// Returns the parameters for a node certificate for 127.0.0.1.
 ///
 /// # Errors
-/// Never: 127.0.0.1 is a valid address.
+/// Does not fail in practice, because 127.0.0.1 is a valid address.
 pub fn node_params(name: &str) -> Result<CertificateParams> {
     let mut params = client_params(name);
     params.subject_alt_names =

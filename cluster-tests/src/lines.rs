@@ -1,4 +1,4 @@
-//! Clients that keep sending requests to a node in different ways, and the outcome of each request.
+//! Clients that keep sending requests to a node over different transports and record each outcome.
 //!
 //! A [`Line`] is a call and its transport. A [`Session`] is one client that uses a line to one node. A [`Watch`] runs
 //! many sessions and records every decision, for `authorization_history` to check.
@@ -41,12 +41,12 @@ use crate::{
     probes::{Call, Target},
 };
 
-/// Timeout for one request. A request that times out has no decision.
+/// Timeout for one request. A request that times out counts as neither allowed nor denied.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum size of an HTTP/1.1 response.
 const HTTP1_BYTES_MAX: usize = 64 * 1024;
 
-/// A call and its transport.
+/// A kind of call, and the way it is sent to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
     /// Reuses one HTTP/2 connection.
@@ -93,7 +93,7 @@ impl Entrance {
 type Reflection =
     (mpsc::UnboundedSender<ServerReflectionRequest>, Streaming<ServerReflectionResponse>);
 
-/// One client that uses one line to one node.
+/// A client that sends requests to one node, in the way that its [`Line`] specifies.
 pub struct Session {
     line: Line,
     entrance: Entrance,
@@ -122,7 +122,7 @@ impl Session {
     /// Sends one request.
     ///
     /// # Errors
-    /// The status of the response, or UNAVAILABLE if there was none.
+    /// Returns the gRPC status if the request fails, or UNAVAILABLE if there is no response.
     pub async fn make(&mut self, target: Target<'_>) -> Result<(), Status> {
         match self.line {
             Line::Kept(call) => call.make(&self.caller, target).await,
@@ -256,9 +256,9 @@ fn parse_headers(bytes: &[u8]) -> Result<HeaderMap> {
 /// The outcome of one session.
 #[derive(Debug)]
 pub struct SessionResult {
-    /// The line that the session used.
+    /// The call and transport that the session used.
     pub line: Line,
-    /// Requests that got a decision.
+    /// Requests that were allowed or denied.
     pub requests: Vec<Request>,
     /// Status of the last request that was refused or got no decision.
     pub last: Option<Status>,
@@ -272,8 +272,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Opens a session for each of `lines` to each of the nodes at `places`, as `identity`. The sessions keep sending
-    /// requests, waiting for `pause` between requests.
+    /// Opens one session as `identity` for each combination of a line in `lines` and a node index in `places`. The
+    /// sessions keep sending requests, with a delay of `pause` between them.
     ///
     /// # Errors
     /// The first request of a session is refused.
@@ -353,7 +353,7 @@ async fn repeat(
     told
 }
 
-/// Groups the requests of all sessions by line.
+/// Groups the requests of all sessions by [`Line`].
 #[must_use]
 pub fn by_line(told: Vec<SessionResult>) -> BTreeMap<Line, Vec<Request>> {
     let mut lines: BTreeMap<Line, Vec<Request>> = BTreeMap::new();

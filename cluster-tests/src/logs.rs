@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-/// Warnings that every test accepts, because they are about the machine: its disk is shared with other tests and
-/// programs.
+/// Warnings that every test accepts, because they are caused by the test machine, whose disk is shared with other tests
+/// and programs.
 const OF_THE_MACHINE: [&str; 1] = ["this node's disk is stalled"];
 
 /// Maximum number of lines reported per log.

@@ -20,8 +20,8 @@ pub fn not_run(fault: &str, why: &str) {
     }
 }
 
-/// Returns a number from the environment, such as `POWER_CUT_ROUNDS`, or the default `otherwise`, which `./dev test`
-/// uses.
+/// Parses the environment variable `name`, such as `POWER_CUT_ROUNDS`. Returns `otherwise` if it is not set, as in
+/// `./dev test`.
 ///
 /// # Errors
 /// The value of the variable cannot be parsed.

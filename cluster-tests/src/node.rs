@@ -226,8 +226,8 @@ impl Node {
         self.process.as_mut().and_then(|child| child.try_wait().ok().flatten())
     }
 
-    /// Returns a description of every unexpected exit since the last call. If a process was expected to exit, its exit
-    /// is included only if the node was not started again.
+    /// Returns a description of every unexpected exit since the last call. An expected exit is also reported if the
+    /// node was never restarted.
     #[must_use]
     pub fn take_deaths(&mut self) -> Vec<String> {
         let mut deaths = std::mem::take(&mut self.deaths);
@@ -373,7 +373,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(child) = &mut self.process {
-            // Fails if the process has already exited, which is fine.
+            // Ignore the error: the process may have already exited.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -25,7 +25,7 @@ use crate::{
 
 /// How long calls are made before the revocation.
 const BEFORE: Duration = Duration::from_millis(100);
-/// How long calls are made after the acknowledgement.
+/// How long requests continue after the change is acknowledged.
 const AFTER: Duration = Duration::from_millis(400);
 
 /// A call that a prober repeats. A prober is a task that makes calls over one connection.
@@ -71,7 +71,7 @@ impl Call {
     /// Makes the call once.
     ///
     /// # Errors
-    /// The status of the call.
+    /// Returns the gRPC status if the call fails.
     pub async fn make(self, caller: &Caller, target: Target<'_>) -> Result<(), Status> {
         let read = |stale_ok| GetDocumentRequest {
             database: target.database.to_owned(),
@@ -193,7 +193,7 @@ fn judge(
         };
         let expected = reasons.contains(&reason(status).as_str());
         told |= expected;
-        // The node may close the connection during a call. In this case, the call was not allowed either.
+        // The node may close the connection during a call. That also counts as a refusal.
         let cut = matches!(Decision::of(&probe.outcome), Decision::None(_));
         anyhow::ensure!(expected || cut, "{who}: answered {status:?}");
     }

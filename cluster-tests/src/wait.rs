@@ -10,7 +10,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Repeats `attempt` until it succeeds or `limit` has passed.
 ///
 /// # Errors
-/// The last error of `attempt`, with `what` and the time waited.
+/// If no attempt succeeds within `limit`, returns the last error, annotated with `what` and the time waited.
 pub async fn eventually<T>(
     what: &str,
     limit: Duration,

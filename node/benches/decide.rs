@@ -84,7 +84,8 @@ fn decide(c: &mut Criterion) {
         });
     });
     c.bench_function("allowed: the same, with last-use tracking", |b| {
-        // Same as in `edge::connections`: a single atomic load if a use is already recorded for this minute.
+        // Same as in `edge::connections`: a single atomic load if the certificate's last-used time was already updated
+        // this minute.
         let noted = AtomicI64::new(i64::MIN);
         let mut next = 0;
         b.iter(|| {

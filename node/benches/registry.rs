@@ -136,7 +136,7 @@ fn lists(c: &mut Criterion, registry: &Registry) {
     }
 }
 
-/// Changes the registry: copy, change, compare and publish. Then makes an access decision with the new registry.
+/// Measures a registry update (copy, modify, compare and publish), followed by an access decision on the new registry.
 fn changes(c: &mut Criterion, registry: &Registry) {
     c.bench_function("copy of the registry", |b| b.iter(|| black_box(registry.clone())));
     c.bench_function("edit one certificate and find revoked permissions", |b| {

@@ -62,7 +62,7 @@ impl Database {
         }
     }
 
-    /// Appends, syncs and applies a batch of entries, like the log and the state machine.
+    /// Appends, syncs and applies a batch of entries, as the Raft log and state machine would.
     fn write(&mut self, entries: u64, more: impl Fn(u64) -> usize, durability: Durability) {
         let log = Space { table: Table::Raft, group: GROUP, generation: 0 };
         let state = Space { table: Table::State, group: GROUP, generation: 1 };

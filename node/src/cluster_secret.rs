@@ -77,7 +77,7 @@ pub struct Secrets<'a> {
 }
 
 impl<'a> Secrets<'a> {
-    /// Creates a handle to the secrets that were encrypted for the key `sealing`.
+    /// Creates a handle that decrypts secrets with this node's sealing key.
     #[must_use]
     pub fn new(engine: &'a dyn Engine, sealing: &'a SealingKey) -> Self {
         Self { engine, sealing }
@@ -141,7 +141,8 @@ impl<'a> Secrets<'a> {
         Err(Error::NotSealedHere(record.key_id))
     }
 
-    /// Creates and proposes a successor to the secret `replaces`. Losing the race to another node is not an error.
+    /// Creates and proposes a new secret to replace the one with ID `replaces`. Losing the race to another node is not
+    /// an error.
     async fn make(
         &self,
         registry: &Registry,
@@ -166,7 +167,7 @@ impl<'a> Secrets<'a> {
         }
     }
 
-    /// Performs one round of steps 2 and 3 from the module documentation.
+    /// Runs one maintenance round: shares the secret with new members, and rotates it after a member has been removed.
     ///
     /// # Errors
     /// Returns an [`Error`] if a step failed. The next round retries it.
@@ -180,7 +181,7 @@ impl<'a> Secrets<'a> {
         for record in registry.cluster_secrets() {
             self.share(&registry, record, deadline).await?;
         }
-        // If too many secrets are in use, re-encrypt their data before a new secret is created.
+        // If the maximum number of secrets is reached, postpone the rotation until re-encryption has freed an old one.
         let room = registry.cluster_secrets().count() < limits::CLUSTER_SECRETS_MAX;
         if current.leaver_knew && room {
             tracing::info!(
@@ -202,7 +203,8 @@ impl<'a> Secrets<'a> {
         Ok(())
     }
 
-    /// Returns whether this node has to act: the leader if it has the secret, otherwise any member that has it.
+    /// Returns whether this node is responsible for maintaining the secret. The leader is responsible if it has the
+    /// secret. Otherwise, any member that has the secret is.
     async fn is_responsible(&self, current: &ClusterSecretRecord) -> bool {
         let status = self.engine.status_local().await;
         let me = status.node.as_ref().map_or(0, |node| node.id);

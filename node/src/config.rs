@@ -1,4 +1,5 @@
-//! The configuration of a node: `rookery.toml`, then `ROOKERY_SECTION__KEY`, then `--set`, validated as a whole.
+//! Node configuration. Values are read from three layers: `rookery.toml`, `ROOKERY_SECTION__KEY` environment variables,
+//! and `--set` options. The merged result is then validated.
 //!
 //! A later layer overrides an earlier one, and [`LoadedConfig::origin`] returns the layer that each value came from. Relative
 //! paths in all layers are resolved against the configuration file's folder. [`Config`] never contains a secret, only
@@ -35,7 +36,7 @@ const ENV_PREFIX: &str = "ROOKERY_";
 const ENV_SEPARATOR: &str = "__";
 /// Maximum size of a configuration or formation file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// Keys that select the master key. Exactly one of them must be set.
+/// Configuration keys that specify the master key source. Exactly one of them must be set.
 const MASTER_KEY_KEYS: [&str; 6] = [
     "master_key_file",
     "master_key_env",
@@ -49,7 +50,7 @@ const MASTER_KEY_KEYS: [&str; 6] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The file and overrides for reloading. `None`: the configuration was not loaded with [`load`].
+    /// The file and overrides to use when reloading. `None` if the configuration did not come from [`load`].
     #[serde(skip)]
     pub loaded_from: Option<Arc<ConfigSource>>,
     /// Name and data folder of the node.
@@ -92,11 +93,11 @@ pub struct Node {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Listen {
-    /// gRPC, JSON and the Studio, for clients.
+    /// Listen address for clients (gRPC, JSON and the Studio).
     pub client: SocketAddr,
-    /// Raft and forwarded calls, for members only.
+    /// Listen address for other members (Raft and forwarded calls).
     pub peer: SocketAddr,
-    /// `/livez`, `/readyz`, `/metrics` over plain HTTP.
+    /// Listen address for `/livez`, `/readyz` and `/metrics` (plain HTTP).
     pub ops: SocketAddr,
 }
 
@@ -141,7 +142,7 @@ pub struct Tls {
     pub tls12: bool,
 }
 
-/// Section `[encryption]`. Exactly one of the first six keys must be set.
+/// Section `[encryption]`. Exactly one of the `master_*` settings must be set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Encryption {
@@ -167,7 +168,7 @@ pub struct Encryption {
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
     /// Disk space in MiB that is reserved for revocations when the disk is full. Writes are refused when the free disk
-    /// space is less than half of this.
+    /// space falls below half of this amount.
     pub reserve_mib: u64,
 }
 
@@ -178,7 +179,7 @@ impl Default for Storage {
 }
 
 impl Storage {
-    /// Returns the reserve in bytes.
+    /// Returns the reserved disk space in bytes.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve_mib.saturating_mul(1024 * 1024)
@@ -211,13 +212,13 @@ pub struct Raft {
     pub election_timeout_min_ms: u64,
     /// Maximum time without a heartbeat before a follower starts an election.
     pub election_timeout_max_ms: u64,
-    /// Number of entries since the last snapshot at which a new snapshot is taken.
+    /// Number of new log entries that triggers a snapshot.
     pub snapshot_after_entries: u64,
     /// How long a node keeps log entries that a snapshot already contains. A leader also keeps entries for a follower
     /// for this long after the follower's last response. A follower that returns within this time catches up from the
     /// log; otherwise it receives a snapshot.
     pub hold_entries_ms: u64,
-    /// Time without write attempts after which a database stops its heartbeats. 0: never.
+    /// How long a database must go without write attempts before it stops sending heartbeats. 0 means never.
     pub idle_ms: u64,
 }
 
@@ -247,7 +248,8 @@ impl Default for Raft {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Authorization {
-    /// How long a node may authorize calls with its registry after the leader has confirmed it, in milliseconds.
+    /// How long a node may keep authorizing calls after the leader last confirmed that the node's registry is current,
+    /// in milliseconds.
     pub freshness_ms: u64,
     /// SHA-256 thumbprints of certificates that are Cluster Admins while they are listed here. For emergencies.
     pub well_known_admins: Vec<String>,
@@ -358,7 +360,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// The layer that a value comes from.
+/// The configuration layer that set a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     /// The value was not set.
@@ -416,11 +418,11 @@ impl LoadedConfig {
 /// A problem in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The layer that set the value, or the file in which it is missing.
+    /// The layer that set the value. For a missing value, the configuration file.
     pub origin: Origin,
     /// The dotted key.
     pub key: String,
-    /// What is wrong, worded to follow the key in the message.
+    /// What is wrong. The error message prints this text directly after the key.
     pub problem: String,
     /// How to fix it.
     pub advice: String,
@@ -476,7 +478,7 @@ pub struct Overrides {
 }
 
 impl Overrides {
-    /// Returns the environment of this process and the given options.
+    /// Collects overrides from the process environment and the given `--set` options.
     #[must_use]
     pub fn from_process(set: &[String]) -> Self {
         let env = std::env::vars_os()
@@ -495,7 +497,7 @@ impl Overrides {
     }
 }
 
-/// The file and its overrides, for reloading.
+/// The file path and overrides needed to reload the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigSource {
     path: PathBuf,
@@ -515,7 +517,8 @@ impl ConfigSource {
 /// Loads the configuration of a node from the file, the environment and the options, and validates it.
 ///
 /// # Errors
-/// [`Error::Read`] and [`Error::Parse`] for the file, and [`Error::Invalid`] with all problems.
+/// [`Error::Read`] or [`Error::Parse`] if the file cannot be read or parsed. [`Error::Invalid`], listing all problems,
+/// if any value is invalid.
 pub fn load(path: &Path, overrides: &Overrides) -> Result<LoadedConfig, Error> {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let text = read_bounded(&path).map_err(|source| Error::Read { path: path.clone(), source })?;
@@ -595,7 +598,7 @@ fn layer(overrides: &Overrides, problems: &mut Vec<Problem>) -> Vec<(String, Str
     values
 }
 
-/// Returns the value with the type that the key requires: a string, or the text parsed as TOML.
+/// Converts `text` to the type that the key expects, either by keeping it as a string or by parsing it as TOML.
 fn typed(key: &str, text: &str) -> Result<toml::Value, String> {
     let fits = |value: &toml::Value| {
         let mut table = toml::Table::new();
@@ -689,10 +692,10 @@ impl Config {
         Some(&peer.dial)
     }
 
-    /// Checks that the configured files exist and that others cannot read the keys.
+    /// Checks that the configured files exist and that other users cannot read the key files.
     ///
     /// # Errors
-    /// [`Error::Invalid`] with all problems.
+    /// [`Error::Invalid`], listing all problems, if any check fails.
     pub fn check_files(&self, loaded_from: &Path) -> Result<(), Error> {
         let mut problems = Vec::new();
         let mut look = |key: &str, path: &Path, secret: bool| {
@@ -719,8 +722,8 @@ impl Config {
         if let Some(ca) = &self.tls.ca {
             look("tls.ca", ca, false);
         }
-        // If a next source is configured, the data folder may already use the next key. Which key is needed is only
-        // known at startup, so the current key file is allowed to be missing.
+        // If `[encryption.next]` is set, the data folder may already use the next master key. This is not known until
+        // startup, so the current key file is allowed to be missing.
         let current = self.encryption.files().filter(|_| self.encryption.next.is_none());
         for (key, file) in current {
             look(key, file, true);
@@ -921,7 +924,7 @@ fn file_problem(path: &Path, secret: bool) -> Option<(String, String)> {
 /// Splits `host:port`. An IPv6 address must be in brackets, which are removed.
 ///
 /// # Errors
-/// The problem, worded to follow the key in the message.
+/// If the address is malformed, returns a description to print after the configuration key.
 pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let (host, port) = address.rsplit_once(':').ok_or("has no port")?;
     let port = match port.parse::<u16>() {
@@ -999,7 +1002,7 @@ impl Encryption {
         }
     }
 
-    /// Checks the source in this section.
+    /// Validates the master key source in this section, and passes each problem to `refuse`.
     fn problems_of(&self, section: &str, refuse: &mut dyn FnMut(&str, String, &str)) {
         const ADVICE: &str = "set exactly one of master_key_file, master_key_env, master_key_exec, \
                               master_passphrase_file, master_passphrase_exec and master_passphrase_prompt";

@@ -26,7 +26,7 @@ pub const NAMES: &[&str] = &[
     // Appending entries: before they are queued, and after they are synced but before the sentinel records them.
     "log-append-before",
     "log-append-after",
-    // Entries are synced and recorded in the sentinel. Before and after openraft is notified.
+    // Before and after notifying openraft that entries are synced and recorded in the sentinel.
     "flush-callback-before",
     "flush-callback-after",
     // Applying a batch of committed entries: before anything is written, and after the results are written, visible and
@@ -41,7 +41,7 @@ pub const NAMES: &[&str] = &[
     // Before and after a received chunk is stored.
     "snapshot-receive-before",
     "snapshot-receive-after",
-    // Writing the batch that activates the received state.
+    // Writing the batch that activates a received snapshot.
     "snapshot-install-before",
     "snapshot-install-after",
     "purge-before",
@@ -97,7 +97,7 @@ pub(crate) use fault_point;
 /// Performs the action that `FAILPOINTS` sets for this fault point.
 ///
 /// # Errors
-/// The error that `FAILPOINTS` requests.
+/// Returns the injected error if `FAILPOINTS` configures one.
 #[cfg(not(feature = "fault-points"))]
 #[inline(always)]
 pub const fn reached(_name: &'static str) -> io::Result<()> {
@@ -107,7 +107,7 @@ pub const fn reached(_name: &'static str) -> io::Result<()> {
 /// Performs the action that `FAILPOINTS` sets for this fault point.
 ///
 /// # Errors
-/// The error that `FAILPOINTS` requests.
+/// Returns the injected error if `FAILPOINTS` configures one.
 #[cfg(feature = "fault-points")]
 pub fn reached(name: &'static str) -> io::Result<()> {
     fail::fail_point!(name, |action| armed::act(name, action.as_deref()));
@@ -117,7 +117,7 @@ pub fn reached(name: &'static str) -> io::Result<()> {
 /// Activates the fault points in `FAILPOINTS` and logs a warning.
 ///
 /// # Errors
-/// A fault point is unknown, or an action is invalid.
+/// Fails if a fault point is unknown, or an action is invalid.
 pub fn arm() -> Result<(), String> {
     let Ok(asked) = std::env::var("FAILPOINTS") else { return Ok(()) };
     if cfg!(not(feature = "fault-points")) {

@@ -13,7 +13,7 @@ use crate::limits;
 pub struct Invalid {
     /// The kind of value, such as "database name".
     pub what: &'static str,
-    /// The violated rule, worded to follow `what` in the message.
+    /// The violated rule. The error message prints this text directly after `what`.
     pub why: String,
 }
 
@@ -84,7 +84,7 @@ impl Thumbprint {
     /// Creates a thumbprint from its 32 bytes.
     ///
     /// # Errors
-    /// The length is not 32 bytes.
+    /// Fails if the length is not 32 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
         let bytes = bytes.try_into().map_err(|_| {
             Invalid::new("thumbprint", format!("must be 32 bytes, not {}", bytes.len()))
@@ -213,7 +213,7 @@ macro_rules! sixteen_bytes {
             /// Creates an ID from its 16 bytes.
             ///
             /// # Errors
-            /// The length is not 16 bytes.
+            /// Fails if the length is not 16 bytes.
             pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
                 let bytes = bytes.try_into().map_err(|_| {
                     Invalid::new($what, format!("must be 16 bytes, not {}", bytes.len()))
@@ -272,13 +272,13 @@ pub struct DatabaseName {
 }
 
 impl DatabaseName {
-    /// Reserved names. All other names can also be used as file names.
+    /// Names that are rejected, so that every valid database name is also a valid file name.
     const RESERVED: [&str; 6] = ["con", "nul", "aux", "prn", "system", "cluster"];
 
     /// Parses a name: 1 to 128 bytes of `[A-Za-z0-9_.-]`, starting with a letter or digit.
     ///
     /// # Errors
-    /// The first rule that the name violates.
+    /// [`Invalid`] if the name violates a rule. Only the first violation is reported.
     pub fn parse(given: &str) -> Result<Self, Invalid> {
         const WHAT: &str = "database name";
         let invalid = |why: &str| Err(Invalid::new(WHAT, why));
@@ -387,7 +387,7 @@ impl DocumentId {
     /// Parses an ID.
     ///
     /// # Errors
-    /// The first rule that the ID violates.
+    /// [`Invalid`] if the ID violates a rule. Only the first violation is reported.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         const WHAT: &str = "document ID";
         if text.is_empty() {
@@ -402,7 +402,7 @@ impl CollectionName {
     /// Parses a collection name.
     ///
     /// # Errors
-    /// The first rule that the name violates.
+    /// [`Invalid`] if the name violates a rule. Only the first violation is reported.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         plain_text("collection", text, limits::COLLECTION_BYTES_MAX)?;
         Ok(Self(text.to_owned()))
@@ -413,7 +413,7 @@ impl CertificateName {
     /// Parses a display name: not blank, at most 128 characters, no control characters.
     ///
     /// # Errors
-    /// The first rule that the name violates.
+    /// [`Invalid`] if the name violates a rule. Only the first violation is reported.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         const WHAT: &str = "certificate name";
         if text.trim().is_empty() {
@@ -430,15 +430,15 @@ impl CertificateName {
 /// Checks a note on a certificate: may be empty, at most 1,024 characters, no control characters.
 ///
 /// # Errors
-/// The first rule that the text violates.
+/// [`Invalid`] if the text violates a rule. Only the first violation is reported.
 pub fn check_note(text: &str) -> Result<(), Invalid> {
     remark("note", text, limits::NOTE_CHARS_MAX)
 }
 
-/// Checks the owner of a certificate: may be empty, at most 128 characters, no control characters.
+/// Checks a certificate's owner field: may be empty, at most 128 characters, no control characters.
 ///
 /// # Errors
-/// The first rule that the text violates.
+/// [`Invalid`] if the text violates a rule. Only the first violation is reported.
 pub fn check_owner(text: &str) -> Result<(), Invalid> {
     remark("owner", text, limits::OWNER_CHARS_MAX)
 }
@@ -454,7 +454,7 @@ impl NodeName {
     /// Parses a node name: 1 to 63 characters of `[A-Za-z0-9.-]`, starting and ending with a letter or digit.
     ///
     /// # Errors
-    /// The first rule that the name violates.
+    /// [`Invalid`] if the name violates a rule. Only the first violation is reported.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         const WHAT: &str = "node name";
         if text.is_empty() || text.len() > 63 {

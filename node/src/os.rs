@@ -1,4 +1,4 @@
-//! System calls that the standard library does not offer: the user, the open file limit, commands and terminals.
+//! System calls that the standard library does not wrap: user IDs, the open file limit, child processes and terminals.
 
 use std::io;
 
@@ -26,7 +26,7 @@ pub struct OpenFilesLimit {
 /// Returns the open file limit (`RLIMIT_NOFILE`). Sockets count as files.
 ///
 /// # Errors
-/// The system call failed.
+/// Fails if `getrlimit` fails.
 #[allow(unsafe_code)]
 pub fn open_files_limit() -> io::Result<OpenFilesLimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
@@ -40,7 +40,7 @@ pub fn open_files_limit() -> io::Result<OpenFilesLimit> {
 /// Raises the soft open file limit to `wanted`, or to the hard limit if that is lower. Never lowers it.
 ///
 /// # Errors
-/// A system call failed; the limit is unchanged.
+/// Returns the OS error if the limit cannot be read or set. The limit is then unchanged.
 #[allow(unsafe_code)]
 pub fn raise_open_files_limit(wanted: u64) -> io::Result<OpenFilesLimit> {
     let before = open_files_limit()?;

@@ -2,12 +2,12 @@
 //! share: author, time, refusals.
 //!
 //! A client that receives no response retries with the same request ID. Only the first entry with this ID is applied.
-//! Its result, even a refusal, is kept and returned for all later entries with the same ID. It is stored with a digest
-//! of the author and the command: if a request ID is reused for a different command, that command is refused instead of
-//! getting the wrong result.
+//! Its result, even a refusal, is kept and returned for all later entries with the same ID. The result is stored with a
+//! digest of the author and the command: if a request ID is reused for a different command, that command is refused
+//! instead of getting the wrong result.
 //!
-//! A result is kept for an hour if the command wrote one document, and for 24 hours otherwise. This is measured by the
-//! leaders' wall clocks, which may jump, so every result is also kept for a minimum number of entries. Otherwise a
+//! A result is kept for an hour if the command wrote one document, and for 24 hours otherwise. Retention is measured by
+//! the leaders' wall clocks, which may jump, so every result is also kept for a minimum number of entries. Otherwise a
 //! delayed duplicate of a request could be applied again and restore a permission that was revoked in the meantime.
 //!
 //! | key | value |
@@ -90,7 +90,7 @@ impl Error {
     }
 }
 
-/// Why a command ended without an outcome.
+/// Why a command was not applied.
 #[derive(Debug)]
 pub enum Stop {
     /// The command was refused; the refusal is the reply.
@@ -136,7 +136,7 @@ pub(crate) fn with(mut refusal: Refusal, key: &str, value: impl ToString) -> Ref
 pub(crate) enum Author<'a> {
     /// The holder of a certificate.
     Certificate(Thumbprint),
-    /// The node itself, for the given reason.
+    /// The node itself. The string says why it issued the command.
     Node(&'a str),
 }
 
@@ -161,8 +161,8 @@ pub(crate) struct Entry<'a> {
 /// 5. The result is stored.
 /// 6. Old results are pruned.
 ///
-/// `revision` is the registry revision that refusals return. If `apply` succeeds, it returns the revision after the
-/// command.
+/// `revision` is the registry revision to report if the command is refused. On success, `apply` returns the new
+/// revision.
 pub(crate) fn once(
     index: u64,
     command: &Command,
@@ -248,7 +248,7 @@ fn digest(index: u64, command: &Command) -> Result<[u8; 32], Error> {
 /// Returns whether a result is stored for a request ID. The next command with this ID would receive that result.
 ///
 /// # Errors
-/// [`Error::Storage`].
+/// [`Error::Storage`] if the store cannot be read.
 pub(crate) fn is_kept(read: &dyn Read, space: Space, id: RequestId) -> Result<bool, Error> {
     Ok(read.get(space, &result_key(id.as_bytes()))?.is_some())
 }
@@ -270,7 +270,7 @@ fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Resu
     kept.applied
         .clone()
         .map(|applied| Lookup::Kept(Box::new(applied)))
-        .ok_or_else(|| Error::corrupt("request result", "it is empty"))
+        .ok_or_else(|| Error::corrupt("request result", "the record is empty"))
 }
 
 /// Returns whether a result can be discarded: it has expired, and enough entries have followed it.

@@ -34,7 +34,7 @@ static OUTPUT: OnceLock<Output> = OnceLock::new();
 /// Starts logging to standard error. `RUST_LOG` is ignored; only the configuration applies.
 ///
 /// # Errors
-/// The log level is invalid, another subscriber is already installed, or the log thread cannot be started.
+/// Fails if the log level is invalid, another subscriber is already installed, or the log thread cannot be started.
 pub fn init(log: &Log) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(directives(&log.level))?;
     let repeats = Repeats::default();

@@ -57,7 +57,7 @@ const ONE_DEAD: &str = "a revocation is acknowledged while a node is dead";
 /// A mistake that is deliberately added to the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// Step 6: a new leader assumes no promises and does not wait for any.
+    /// Step 6: a new leader does not wait for leases granted by its predecessor to expire.
     NewLeaderDoesNotWait,
     /// Step 4: the lease starts when the response arrives, instead of when the freshness request is sent.
     LeaseFromAnswer,
@@ -65,13 +65,13 @@ enum Fault {
     PromiseAfterIndex,
     /// Step 5: promises expire according to the leader's clock, without a safety margin.
     NoMargin,
-    /// Step 5: the leader does not wait for nodes that do not confirm.
+    /// Step 5: the leader does not wait for nodes that do not confirm the revocation.
     SilentNodeIgnored,
     /// Requests read the registry before they check freshness.
     RegistryBeforeCheck,
     /// Step 3: the leader responds without confirmation by a quorum.
     LeaderNotConfirmed,
-    /// Step 4: the node is fresh before it has applied the index.
+    /// Step 4: the node considers its registry fresh before it has applied the leader's commit index.
     FreshBeforeApplied,
     /// Step 5: a node confirms an entry in its log before it has applied it.
     ConfirmedBeforeApplied,
@@ -149,7 +149,7 @@ struct Pending {
     index: u8,
 }
 
-/// The state of step 5: when the promise to each node expires, and which nodes have confirmed the revocation.
+/// The state of step 5: when the lease promised to each node expires, and which nodes have confirmed the revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Waiting {
     over: [u8; NODES],
@@ -169,8 +169,7 @@ struct Node {
     since: u8,
     promised: [u8; NODES],
     pending: [Option<Pending>; NODES],
-    /// The term in which this node, as the leader, received the revocation from a client. 0: it did not receive the
-    /// revocation.
+    /// The term in which this node, as the leader, received the revocation from a client. 0 if it did not receive one.
     revoking: u8,
     waiting: Option<Waiting>,
 }
@@ -216,7 +215,7 @@ struct State {
     /// Used only by [`Fault::RegistryBeforeCheck`]: the node that is handling a request started after the
     /// acknowledgement. The request has read a registry that lacks the revocation, but has not checked freshness yet.
     took: Option<usize>,
-    /// Whether a request after the acknowledgement was allowed.
+    /// Whether a request that started after the acknowledgement was allowed.
     allowed_late: bool,
 }
 
@@ -325,7 +324,7 @@ impl Protocol {
         2 * (self.bounds.elections + 1)
     }
 
-    /// Step 5: returns the time by which all promises to `node` will have expired, as far as the leader knows.
+    /// Step 5: returns the time by which all leases promised to `node` will have expired, as far as the leader knows.
     fn over(&self, leader: &Node, node: usize) -> u8 {
         let inherited =
             if self.has(Fault::NewLeaderDoesNotWait) { 0 } else { leader.since + LEASE };
@@ -439,7 +438,7 @@ impl Protocol {
         }
     }
 
-    /// Steps 2 and 3: the leader records its promise and its commit index.
+    /// Steps 2 and 3: the leader records the promised lease and its commit index.
     fn receive(&self, next: &mut State, from: usize, to: usize, asked: u8) -> Option<()> {
         let now = next.clock(to);
         let leader = &mut next.nodes[to];
@@ -464,7 +463,7 @@ impl Protocol {
         Some(())
     }
 
-    /// Step 4: the node receives the response. The node is fresh if it has applied the index.
+    /// Step 4: the node receives the response. Its registry is fresh if it has applied the log up to `index`.
     fn hear(&self, next: &mut State, to: usize, asked: u8, index: u8) -> Option<()> {
         let now = next.clock(to);
         let node = &mut next.nodes[to];
@@ -514,7 +513,7 @@ impl Protocol {
         next.took = next.took.filter(|at| *at != node);
     }
 
-    /// Start of step 5: records the promises at the time when the leader applies the revocation.
+    /// Start of step 5: records which leases are outstanding when the leader applies the revocation.
     fn wait(&self, next: &mut State, node: usize) {
         let leader = next.nodes[node];
         let over = std::array::from_fn(|other| self.over(&leader, other));
@@ -535,7 +534,7 @@ impl Protocol {
 }
 
 impl Protocol {
-    /// Adds the requests after the acknowledgement that a node would allow.
+    /// Adds an action for each request that a node would allow after the revocation was acknowledged.
     fn requests(&self, state: &State, actions: &mut Vec<Action>) {
         if !state.acknowledged {
             return;

@@ -211,7 +211,7 @@ impl<'ast> Visit<'ast> for Paths {
     }
 }
 
-/// Returns the imports between the modules below `of`, each with a file that contains it.
+/// Returns the imports between the submodules of `of`, each with an example file in which it occurs.
 fn imports(of: &[&str]) -> BTreeMap<String, BTreeMap<String, String>> {
     let mut found: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     for (path, text) in sources() {
@@ -460,7 +460,7 @@ fn no_file_contains_a_banned_phrase() {
     assert!(files.len() > 500, "found only {} files in {}", files.len(), root.display());
     files.sort();
     let mut wrong = Vec::new();
-    // This file has to spell out the phrases.
+    // Skip this file, because it lists the banned phrases.
     for path in files.iter().filter(|path| !path.ends_with("node/tests/tidy.rs")) {
         let file = path.strip_prefix(root).unwrap().display();
         let text = fs::read_to_string(path).unwrap();

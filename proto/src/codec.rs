@@ -5,7 +5,7 @@
 //! with too many elements. It skips strings and bytes, so its cost depends on the number of fields and not on their
 //! size.
 //!
-//! Responses are not counted, because clients trust their server. Messages between members are not counted either.
+//! Responses are not checked, because clients trust their server. Messages between members are not checked either.
 
 use std::marker::PhantomData;
 
@@ -105,7 +105,7 @@ impl From<Refusal> for Status {
 /// causes [`Refusal::Malformed`].
 ///
 /// # Errors
-/// The first reason to refuse the message.
+/// Returns a [`Refusal`] if the message is malformed or exceeds a limit. Only the first problem is reported.
 pub fn check(shape: &Shape, message: &[u8]) -> Result<(), Refusal> {
     count(shape, message, DEPTH_MAX, &mut { ELEMENTS_MAX })
 }

@@ -156,8 +156,8 @@ async fn retries_reuse_the_request_id_and_report_the_outcome_from_the_log() {
     check(&["conflict"], "conflict", 1).await;
     check(&["denied"], "denied", 1).await;
     check(&["stale", "hang"], "ok", 3).await;
-    // The first attempt may have been applied. Only a result from the log settles that; a retry that is rejected before
-    // it reaches the log (permissions, limits) does not.
+    // The first attempt may have been applied. Only a retry that reaches the Raft log reveals the outcome. A retry that
+    // fails an earlier permission or limit check does not.
     check(&["hang", "conflict"], "conflict", 2).await;
     check(&["hang", "denied"], "unknown-outcome", 2).await;
     check(&["hang", "hang", "hang", "hang", "hang"], "unknown-outcome", 4).await;
@@ -211,7 +211,7 @@ async fn wrong_ca_fails_immediately_and_names_the_expected_ca() {
     let thumbprint = hex::encode(&Sha256::digest(expected.cert.der())[..6]);
     let named = format!("is not signed by the CA of context \"alice\" (SHA-256 {thumbprint}…)");
     assert!(error.to_string().contains(&named), "{error}");
-    // A node with a different CA does not prevent the other nodes from serving the call.
+    // The client skips a node whose certificate is from an untrusted CA and calls another node.
     let own = node(&expected, &[]).await;
     put(&client(&[&strange.address, &own.address], &ca, 3000)).await.unwrap();
 }

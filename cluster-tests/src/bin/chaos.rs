@@ -25,13 +25,13 @@ struct Arguments {
     /// Minutes of fault injection; if not set, each kind of fault is injected once
     #[arg(long)]
     minutes: Option<f64>,
-    /// Seed of the schedule; random if not set
+    /// Random seed for the fault schedule; chosen at random if not set
     #[arg(long, env = "CHAOS_SEED")]
     seed: Option<u64>,
     /// Inject only this kind of fault, such as kill-leader; repeatable
     #[arg(long = "fault", value_parser = kind)]
     faults: Vec<Kind>,
-    /// List the kinds of fault and exit
+    /// List the available fault kinds and exit
     #[arg(long)]
     list: bool,
 }

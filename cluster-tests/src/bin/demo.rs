@@ -39,7 +39,7 @@ const GENERATED_DOCUMENTS: usize = 1000;
 const BATCH: usize = 200;
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
-/// Start three nodes and demonstrate the guarantees of Rookery.
+/// Start three nodes and demonstrate Rookery's guarantees.
 #[derive(Debug, Parser)]
 #[command(name = "demo")]
 struct Arguments {

@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use cluster_tests::chaos::failover::{figures, measure};
 
-/// Measure failovers of a three-node cluster on this machine
+/// Measure failover times on a local three-node cluster
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// Number of times to kill the database leader; afterwards, the cluster group leader is killed a fifth as many
-    /// times
+    /// Number of times to kill the database leader; the cluster group leader is then killed once for every five of
+    /// these
     #[arg(long, default_value_t = 50)]
     kills: usize,
 }

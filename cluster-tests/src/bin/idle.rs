@@ -10,10 +10,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 /// Number of databases that are created concurrently.
 const AT_ONCE: usize = 8;
-/// Time that new databases need to become idle.
+/// Time to wait for new databases to become idle.
 const REST: Duration = Duration::from_secs(20);
 
-/// Measure idle databases on three nodes on this machine
+/// Measure the CPU and memory usage of idle databases on a local three-node cluster
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {

@@ -18,10 +18,10 @@ use cluster_tests::{
 };
 use rookery_proto::security::v1::{Access, Clearance};
 
-/// Measure revocations on three nodes
+/// Measure revocation latency on a local three-node cluster
 #[derive(Parser)]
 struct Arguments {
-    /// Minimum number of requests that start within 100 ms after an acknowledgement
+    /// Minimum number of requests that must start within 100 ms after a revocation is acknowledged
     #[arg(long, default_value_t = 10_000)]
     near: usize,
     /// Pause a follower of the cluster group during each revocation

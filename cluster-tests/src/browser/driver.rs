@@ -70,7 +70,7 @@ pub enum Theme {
 }
 
 impl Theme {
-    /// Returns the value of the media feature.
+    /// Returns the `prefers-color-scheme` value for this theme.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -82,7 +82,7 @@ impl Theme {
 
 /// A browser window. Dropping it kills its processes. [`Browser::close`] shuts them down properly.
 pub struct Browser {
-    /// The WebDriver session, for commands without a method in [`Browser`].
+    /// The WebDriver session, for commands that [`Browser`] does not wrap.
     pub driver: WebDriver,
     processes: Processes,
 }
@@ -354,8 +354,8 @@ impl Processes {
 }
 
 impl Drop for Processes {
-    /// Kills the process group of the driver. The browser has its own process group, so it is found by the home folder
-    /// in its command line.
+    /// Kills the driver's process group and the browser. The browser runs in a separate process group, so it is
+    /// identified by the home folder in its command line.
     fn drop(&mut self) {
         if let Ok(Some(group)) = i32::try_from(self.driver.id()).map(Pid::from_raw) {
             let _ = kill_process_group(group, Signal::KILL); // Fails if the driver has already exited.

@@ -36,7 +36,7 @@ impl Html {
     /// Parses a page.
     ///
     /// # Panics
-    /// Never: the selectors are fixed.
+    /// Does not panic in practice, because the selectors are valid constants.
     #[must_use]
     pub fn read(text: &str) -> Self {
         let document = scraper::Html::parse_document(text);
@@ -104,7 +104,7 @@ fn control(it: ElementRef<'_>) -> Control {
 fn choice_hint(it: ElementRef<'_>) -> String {
     let beside = it.parent().and_then(ElementRef::wrap);
     let hint = beside.and_then(|beside| beside.select(&selector(".hint")).next().map(words));
-    // The last sentence of the hint is the reason. The text before it describes the choice.
+    // The hint first describes the choice. Its last sentence says why the choice is disabled.
     hint.and_then(|hint| hint.find("Needs ").map(|at| hint[at..].to_owned())).unwrap_or_default()
 }
 

@@ -7,7 +7,7 @@ use thirtyfour::Key;
 
 use super::{Browser, Size, Theme, driver::bounded};
 
-/// Maximum sum of layout shifts while a page loads.
+/// Maximum cumulative layout shift while a page loads.
 const SHIFT_MAX: f64 = 0.01;
 
 /// The result of the checks.
@@ -72,7 +72,7 @@ impl Browser {
     /// The browser does not respond.
     pub async fn console(&self) -> Result<Vec<String>> {
         let lines = bounded("the console", self.driver.browser_log()).await?;
-        // Lower levels only contain advice, such as adding a user name field to a password form.
+        // Lower log levels only contain advice, such as adding a user name field to a password form.
         let told =
             lines.into_iter().filter(|line| matches!(line.level.as_str(), "SEVERE" | "WARNING"));
         Ok(told.map(|line| format!("{} {}", line.level, line.message)).collect())

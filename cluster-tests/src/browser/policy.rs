@@ -23,7 +23,7 @@ pub fn choose_certificates() -> Result<()> {
         return Ok(());
     }
     fs::create_dir_all(FOLDER).with_context(|| format!("creating {FOLDER}"))?;
-    // Write a temporary file and rename it, because the browser of another test may read the folder at the same time.
+    // Write a temporary file and rename it, because another test's browser may read the folder at the same time.
     let draft = Path::new(FOLDER).join(format!("{FILE}.{}", std::process::id()));
     fs::write(&draft, policy).with_context(|| format!("writing {}", draft.display()))?;
     fs::rename(&draft, &path).with_context(|| format!("writing {}", path.display()))

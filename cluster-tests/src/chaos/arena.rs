@@ -27,7 +27,7 @@ use crate::{
     wait::eventually,
 };
 
-/// Number of original members.
+/// Number of nodes that the cluster starts with.
 pub const MEMBERS: usize = 3;
 /// Index of the spare node, which repeatedly joins and leaves the cluster.
 const SPARE: usize = MEMBERS;
@@ -39,7 +39,7 @@ const OPS_PORT: u16 = 7445;
 const PROXY_API_PORT: u16 = 8474;
 /// First proxy port of each node. This port forwards to node 0, the next one to node 1, and so on.
 const PROXY_PORT: u16 = 21_000;
-/// Number of log entries before a snapshot. It is low, so that snapshots are created, sent and installed all the time.
+/// Number of log entries between snapshots. It is low, so that snapshots are created, sent and installed all the time.
 const SNAPSHOT_AFTER: &str = "50";
 /// The database that the workloads use, with a replica on each original member.
 pub const DATABASE: &str = "ledger";
@@ -58,7 +58,7 @@ struct Sidecar {
 
 impl Drop for Sidecar {
     fn drop(&mut self) {
-        // Fails if the process has already exited, which is fine.
+        // Ignore the error: the process may have already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -70,14 +70,14 @@ pub struct Arena {
     pub cluster: Cluster,
     /// Reason why this machine cannot change the clocks of nodes, or `None` if it can.
     pub no_clocks: Option<String>,
-    /// Version of the proxy: the real Toxiproxy if `TOXIPROXY_BIN` is set, otherwise the proxy of this crate.
+    /// Version of the proxy: the real Toxiproxy if `TOXIPROXY_BIN` is set, otherwise this crate's own proxy.
     pub proxy_version: String,
     clocks: Option<Clocks>,
     sidecars: Vec<Sidecar>,
     /// Whether the spare node is a member of the cluster.
     spare_is_member: bool,
     spares: usize,
-    /// Outcomes of the requested changes. [`Arena::effects`] adds the snapshots, which it counts in the logs.
+    /// Outcomes of the requested cluster changes. The snapshot count is filled in from the logs by [`Arena::effects`].
     effects: Effects,
     /// Descriptions of abnormal exits: crashes of spare nodes that have since been removed, and non-zero exit codes
     /// after a requested stop.
@@ -111,8 +111,8 @@ impl Arena {
         for at in 0..MEMBERS {
             prepare(&mut cluster, at, &network, clocks.as_ref())?;
         }
-        // This node keeps the log entries before a snapshot for only a second. If it is the leader, it sends a snapshot
-        // to followers that were disconnected for longer, while other leaders send log entries.
+        // This node retains log entries covered by a snapshot for only a second. As leader, it therefore sends a
+        // snapshot to any follower that was disconnected for longer. The other nodes would send log entries instead.
         cluster.nodes[MEMBERS - 1].set("raft.hold_entries_ms", "1000");
         let mut arena = Self {
             cluster,
@@ -258,7 +258,7 @@ impl Arena {
     /// Removes the spare node if a fault left it in the cluster.
     ///
     /// # Errors
-    /// The cluster does not remove it, although all other nodes are healthy.
+    /// The removal fails even though all other nodes are healthy.
     pub async fn remove_spare(&mut self) -> Result<()> {
         if self.cluster.nodes.len() > MEMBERS {
             self.act(&Action::Leave).await?;
@@ -312,7 +312,7 @@ impl Arena {
         }
     }
 
-    /// Makes a new node with an empty folder join through any member that responds.
+    /// Joins a new node with an empty data folder to the cluster, through any member that responds.
     async fn join(&mut self) -> Result<()> {
         anyhow::ensure!(self.cluster.nodes.len() == MEMBERS, "a spare node is already running");
         self.spares += 1;
@@ -492,8 +492,8 @@ fn prepare(
     Ok(())
 }
 
-/// Starts a proxy process in the namespace of the node at `place`, with one proxy for each other node. Uses the real
-/// Toxiproxy if `TOXIPROXY_BIN` is set, otherwise the proxy of this crate.
+/// Starts a proxy process in the namespace of the node with index `place`, with one proxy for each other node. Uses the
+/// real Toxiproxy if `TOXIPROXY_BIN` is set, otherwise this crate's own proxy.
 async fn sidecar(network: &Network, place: usize) -> Result<Sidecar> {
     let launcher = network.launcher(place);
     let mut command = Command::new(&launcher[0]);

@@ -58,8 +58,8 @@ impl Clocks {
             format!("FAKETIME_TIMESTAMP_FILE={}", self.file(clock).display()),
             // Fake only the wall clock.
             "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
-            // Read the file on every call, so that changes apply at once. Share no memory with other nodes. Keep file
-            // times real.
+            // Read the offset file on every call, so that changes apply at once. Share no memory with other nodes. Keep
+            // file times real.
             "FAKETIME_NO_CACHE=1".to_owned(),
             "FAKETIME_DISABLE_SHM=1".to_owned(),
             "NO_FAKE_STAT=1".to_owned(),
@@ -77,7 +77,7 @@ impl Clocks {
         fs::rename(&next, &file).context("setting a clock") // Atomic, so that no process reads a partial number.
     }
 
-    /// Checks that the file changes the wall clock, but neither the monotonic nor the boot clock.
+    /// Checks that the offset file changes the wall clock, but neither the monotonic nor the boot clock.
     fn prove(&self) -> Result<()> {
         let launcher = self.launcher("proof")?;
         self.set("proof", PROOF_SECONDS)?;

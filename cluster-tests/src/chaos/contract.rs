@@ -34,10 +34,10 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// Coverage of the L1 and L3 checks.
+/// Coverage of the checks for write availability (L1) and for refusals by isolated nodes (L3).
 #[derive(Debug, Default)]
 pub struct Coverage {
-    /// Number of periods with a healthy majority that were longer than the L1 limit.
+    /// Number of periods in which a majority stayed healthy long enough to check write availability (L1).
     pub majorities: usize,
     /// For each period with a healthy majority: the step, and the longest time without an acknowledged write.
     pub gaps: Vec<(String, Duration)>,
@@ -47,7 +47,7 @@ pub struct Coverage {
     pub refused: Vec<(String, usize)>,
 }
 
-/// Calls to isolated nodes that did not break L3, by outcome.
+/// Counts of calls to isolated nodes that failed as promise L3 requires, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Refusals {
     /// The node responded with UNAVAILABLE.
@@ -86,7 +86,8 @@ impl std::fmt::Display for Refusals {
     }
 }
 
-/// Checks the promises for all intervals of a run that started at `began`. The L1 limit is multiplied by `patience`.
+/// Checks the promises for all intervals of a run that started at `began`. The maximum time allowed without a
+/// successful write (L1) is multiplied by `patience`.
 #[must_use]
 pub fn judge(
     intervals: &[Interval],
@@ -173,8 +174,8 @@ fn longest_gap(acknowledged: &[(Instant, usize)], run: &Run) -> Duration {
     gap.max(run.to - last)
 }
 
-/// Checks L3 for the isolated nodes of this run: they must refuse calls in time, with UNAVAILABLE or DEADLINE_EXCEEDED.
-/// Calls that failed in the client are only counted.
+/// Checks that the isolated nodes in `run` refuse calls in time, with UNAVAILABLE or DEADLINE_EXCEEDED (L3).
+/// Client-side failures are counted, but are not violations.
 fn alone(
     run: &Run,
     seen: &Observations,
@@ -229,8 +230,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Isolates n1 for `seconds` and checks which `promises` are broken. `served` contains the time in seconds and the
-    /// node of each successful write.
+    /// Isolates n1 for `seconds` and checks that exactly the given `promises` are broken. `served` contains the time in
+    /// seconds and the node of each successful write.
     fn check(seconds: u32, served: &[(u32, usize)], promises: &[&str]) {
         let told: Vec<_> = served.iter().map(|(at, node)| (*at, *node, Outcome::Served)).collect();
         let (_, broken) = judged(seconds, &told);

@@ -7,7 +7,7 @@ use super::fault::Kind;
 
 /// The line that the Raft engine (openraft) logs after installing a snapshot.
 const INSTALLED: &str = "Done install complete snapshot";
-/// Log filter for the nodes: the default, extended to include the line above.
+/// Log filter for the nodes: the default, extended to include the [`INSTALLED`] message.
 pub const LOG_LEVEL: &str = "info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,\
                              openraft::core::sm::worker=info";
 

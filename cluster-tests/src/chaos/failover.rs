@@ -35,7 +35,7 @@ pub struct Failovers {
 /// Measures `kills` database failovers, and a fifth as many cluster group failovers.
 ///
 /// # Errors
-/// The cluster does not recover within the L2 limit.
+/// The cluster does not recover within the recovery time limit (L2).
 pub async fn measure(kills: usize, tell: fn(&str)) -> Result<Failovers> {
     let mut arena = Arena::start().await?;
     // `all_ready` reads this document.

@@ -10,21 +10,21 @@ use crate::{
 /// A kind of fault. `F1` to `F38` are the fault numbers used in reports and in `docs/testing.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// F1: kill -9 of a follower.
+    /// F1: a follower is killed with SIGKILL.
     KillFollower,
-    /// F1: kill -9 of a leader.
+    /// F1: a leader is killed with SIGKILL.
     KillLeader,
-    /// F1: kill -9 of all nodes at once.
+    /// F1: all nodes are killed at once with SIGKILL.
     KillAll,
-    /// F1: repeated kill -9 of random nodes, sometimes of two at a time.
+    /// F1: random nodes are repeatedly killed with SIGKILL, sometimes two at a time.
     KillStorm,
-    /// F2: SIGSTOP of a follower.
+    /// F2: a follower is paused with SIGSTOP.
     PauseFollower,
-    /// F2: SIGSTOP of a leader.
+    /// F2: a leader is paused with SIGSTOP.
     PauseLeader,
-    /// F6: SIGTERM of a follower.
+    /// F6: a follower is stopped with SIGTERM.
     StopFollower,
-    /// F6: SIGTERM of a leader.
+    /// F6: a leader is stopped with SIGTERM.
     StopLeader,
     /// F23, F25: a leader is cut off from its followers.
     LeaderInMinority,
@@ -46,7 +46,7 @@ pub enum Kind {
     Refused,
     /// F26: latency and jitter.
     Latency,
-    /// F27: a bandwidth of a few KB per second, also for snapshots.
+    /// F27: bandwidth is limited to a few KB per second, including for snapshot transfers.
     Bandwidth,
     /// F28: connections that close with a delay.
     SlowClose,
@@ -66,13 +66,13 @@ pub enum Kind {
     HalfOpen,
     /// F38: a node is killed while it installs a snapshot to catch up.
     DieCatchingUp,
-    /// F33: the wall clock of a leader jumps by an hour.
+    /// F33: a leader's wall clock jumps by an hour.
     ClockLeader,
-    /// F33: the wall clock of a follower jumps by an hour.
+    /// F33: a follower's wall clock jumps by an hour.
     ClockFollower,
     /// F33: wall clocks jump back and forth.
     ClockStrobe,
-    /// F33: the wall clock of a node is 400 days behind.
+    /// F33: a node's wall clock is 400 days behind.
     ClockFar,
     /// F35: a node joins and is removed.
     Membership,
@@ -160,7 +160,7 @@ impl Kind {
     }
 
     /// Returns the minimum and maximum duration in milliseconds. Most kinds that kill or isolate a single node last at
-    /// least 4 s, because L1 can only be checked after 3.4 s.
+    /// least 4 s, because writes may be unavailable for 3.4 s before promise L1 is broken.
     fn hold_ms(self) -> (u64, u64) {
         match self {
             Self::KillFollower
@@ -208,7 +208,7 @@ pub enum Group {
 /// A fault in the schedule. The affected nodes are chosen when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedFault {
-    /// Kind of the fault.
+    /// The fault to inject.
     pub kind: Kind,
     /// Start time, relative to the start of the step.
     pub after_ms: u64,
@@ -377,7 +377,7 @@ impl Script<'_> {
             }
             Kind::Recreate => self.at(0, Action::Recreate),
         }
-        // Later actions are not needed, because all faults are healed after the step.
+        // Drop actions scheduled after the fault ends. All faults are healed after the step anyway.
         self.timed.retain(|(at, _)| *at <= hold);
     }
 

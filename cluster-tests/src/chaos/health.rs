@@ -61,7 +61,7 @@ impl Health {
             Action::Kill(node) | Action::Stop(node) | Action::Pause(node) => {
                 self.processes.insert(*node, Process::Down);
             }
-            // L2 defines when the node must be ready again. It is checked separately.
+            // The node need not serve requests yet. Its recovery time (L2) is checked separately.
             Action::Start(node) | Action::Resume(node) => {
                 if self.process(*node) == Process::Down {
                     self.processes.insert(*node, Process::Recovering);
@@ -124,8 +124,8 @@ impl Health {
         self.voters.len() / 2 + 1
     }
 
-    /// Returns the largest set of running voters with healthy links between them, if it is a majority. Writes on these
-    /// nodes must succeed. Otherwise returns an empty list.
+    /// Returns the largest set of running voters with healthy links between them, or an empty list if that set is not a
+    /// majority. Writes on these nodes must succeed.
     #[must_use]
     pub fn majority(&self) -> Vec<usize> {
         if self.open {

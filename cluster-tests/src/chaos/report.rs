@@ -49,7 +49,8 @@ pub struct Row {
     pub injected: usize,
     /// Number of document operations with a known outcome, from the start of the fault until all nodes were ready.
     pub operations: u64,
-    /// Number of permission changes that were acknowledged during that period. About half of them revoke a permission.
+    /// Number of permission changes that were acknowledged between the start of the fault and full recovery. About half
+    /// of them revoke a permission.
     pub changes: u64,
     /// Number of refusals by isolated nodes.
     pub refusals: usize,
@@ -70,7 +71,7 @@ pub struct Totals {
     pub decisions: u64,
     /// Acknowledged changes that revoked a permission.
     pub revocations: u64,
-    /// Periods with a healthy majority that were longer than the L1 limit.
+    /// Number of periods in which a majority stayed healthy long enough to check write availability (L1).
     pub majorities: u64,
     /// Refusals by isolated nodes (L3).
     pub refusals: u64,
@@ -105,7 +106,7 @@ pub struct Gate {
 /// The report of a run.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Seed of the schedule.
+    /// Random seed for the fault schedule.
     pub seed: u64,
     /// Duration of the fault injection.
     pub took: Duration,
@@ -251,7 +252,7 @@ fn spread(times: &[Duration]) -> [Option<Duration>; 3] {
 mod tests {
     use super::*;
 
-    /// Returns a run with just enough coverage, and its gate.
+    /// Returns a report with just enough coverage, and the minimum coverage that it meets.
     fn enough() -> (Report, Gate) {
         let totals = Totals {
             documents: 100,

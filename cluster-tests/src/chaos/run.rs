@@ -24,11 +24,11 @@ use crate::cluster::HEAL_LIMIT;
 
 /// Faults cause warnings, so warnings are only counted in the report. Errors and panics are violations.
 const EXPECTED_IN_LOGS: &str = " WARN ";
-/// Minimum coverage of a full run, per minute. Over 15 minutes, this adds up to 200,000 document operations, as many
+/// Minimum coverage of a full run, per minute. Over 15 minutes, this adds up to 200,000 document operations, 200,000
 /// authorization decisions, and 2,000 revocations.
 const FULL: Rates = Rates { documents: 13_334, decisions: 13_334, revocations: 134 };
-/// Minimum coverage of all other runs, per minute. It is lower because such runs may share the machine with other
-/// tests, or inject only faults that leave little time for successful operations.
+/// Minimum coverage of a short or partial run, per minute. It is lower because such runs may share the machine with
+/// other tests, or inject only faults that leave little time for successful operations.
 const BRIEF: Rates = Rates { documents: 1_250, decisions: 1_250, revocations: 30 };
 
 /// Minimum coverage per minute.
@@ -50,14 +50,14 @@ pub enum Length {
 /// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Seed of the schedule.
+    /// Random seed for the fault schedule.
     pub seed: u64,
     /// Length of the run.
     pub length: Length,
     /// Kinds of fault to inject.
     pub kinds: Vec<Kind>,
-    /// Multiplier for the L1 and L2 limits. With 1, the promised limits apply. On shared machines, use a higher value
-    /// and rely on the measured times in the report instead.
+    /// Multiplier for the time limits on write outages (L1) and recovery (L2). With 1, the promised limits apply. On
+    /// shared machines, use a higher value and rely on the measured times in the report instead.
     pub patience: u32,
     /// Callback for progress messages, at the start and end of each step.
     pub tell: fn(&str),
@@ -65,8 +65,8 @@ pub struct Plan {
 
 impl Plan {
     /// Returns whether every kind of fault is injected for a realistic time. Only such runs are required to cover every
-    /// check. With minimum durations, no node is isolated long enough to check its refusals, and no follower long
-    /// enough to need a snapshot.
+    /// check. With minimum durations, no node is isolated long enough to check its refusals, and no follower is
+    /// disconnected long enough to need a snapshot.
     fn is_full(&self) -> bool {
         match self.length {
             Length::Once => false,

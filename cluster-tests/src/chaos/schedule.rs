@@ -8,12 +8,12 @@ use super::fault::{Kind, PlannedFault};
 /// Probability that two faults overlap, if both kinds allow it.
 const OVERLAP: f64 = 0.25;
 
-/// One step: one fault or two overlapping ones, followed by a pause.
+/// One step: one fault or two overlapping ones, followed by a fault-free period.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     /// One or two faults.
     pub faults: Vec<PlannedFault>,
-    /// Length of the pause after all nodes are ready again, in milliseconds.
+    /// Length of the fault-free period after all nodes are ready again, in milliseconds.
     pub calm_ms: u64,
 }
 
@@ -39,13 +39,13 @@ pub struct Schedule {
     kinds: Vec<Kind>,
     deck: Vec<Kind>,
     briefly: bool,
-    /// Whether the schedule is still in the first deck, in which faults do not overlap.
+    /// Whether the schedule is still in its first pass through the fault kinds, during which faults do not overlap.
     alone: bool,
 }
 
 impl Schedule {
-    /// Creates the schedule for this seed and these fault kinds. In the first deck no faults overlap. With `briefly`,
-    /// each fault is as short as its kind allows.
+    /// Creates the schedule for this seed and these fault kinds. Faults do not overlap during the first pass through
+    /// the kinds. With `briefly`, each fault is as short as its kind allows.
     #[must_use]
     pub fn new(seed: u64, kinds: &[Kind], briefly: bool) -> Self {
         let dice = StdRng::seed_from_u64(seed);

@@ -44,7 +44,7 @@ const STATES_MAX: usize = 100_000;
 /// Timeout for one readiness check: a write, a read and the status. Their latency is not tested here.
 const READY_LOOK_LIMIT: Duration = Duration::from_secs(4);
 const READY_PAUSE: Duration = Duration::from_millis(20);
-/// Multiple of the L2 limit after which the test stops waiting for readiness.
+/// The test stops waiting for readiness after this multiple of the recovery time limit (L2).
 const GIVE_UP: u32 = 4;
 
 /// A request with its outcome.
@@ -86,8 +86,8 @@ impl Outcome {
         }
     }
 
-    /// Classifies an error. A status from a node has no source error. A status that the client created for a local
-    /// failure has one.
+    /// Classifies a failed call. A status has a source error only if the client created it for a local failure, which
+    /// distinguishes it from a status sent by a node.
     fn of_status(status: &Status) -> Self {
         let mut cause = std::error::Error::source(status);
         if cause.is_none() {
@@ -278,15 +278,15 @@ async fn states(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<
 /// The result of waiting for all nodes.
 #[derive(Debug)]
 pub struct Ready {
-    /// Time from the end of the faults until the last node was ready. `None` if it took more than four times the L2
-    /// limit.
+    /// Time from the end of the faults until the last node was ready. `None` if it took more than four times the
+    /// recovery time limit (L2).
     pub after: Option<Duration>,
     /// Status of each node that was slow to recover, recorded while waiting for it.
     pub notes: Vec<String>,
 }
 
 /// Waits until every original member serves reads and writes and knows the leader of each group (L2). Gives up after
-/// four times the L2 limit.
+/// four times the recovery time limit.
 ///
 /// # Errors
 /// The administrator's key cannot be loaded.

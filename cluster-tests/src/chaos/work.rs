@@ -28,7 +28,7 @@ pub const BRIEF_PACE: f64 = 170.0;
 const CHANGES_PER_SECOND: f64 = 10.0;
 /// Number of certificates whose permissions change, each with its own administrator.
 const CERTIFICATES: usize = 16;
-/// Minimum number of requests close to a revocation, on each node.
+/// Minimum number of requests per node that must start close to a revocation.
 const NEAR_MIN: u64 = 50;
 
 /// Progress so far.
@@ -138,8 +138,8 @@ impl Verdict {
             }
             authorization::Verdict::Violated { violations, reasons, report } => {
                 self.rejected.extend(reasons);
-                // S3 is about requests that are allowed after a revocation. On a busy machine a node may apply a grant
-                // late, but that never allows an unauthorized request. Late grants are reported, but are not
+                // Promise S3 only forbids allowing a request after a revocation. On a busy machine a node may apply a
+                // grant late, but that never allows an unauthorized request. Late grants are reported, but are not
                 // violations.
                 let (broken, late): (Vec<_>, Vec<_>) =
                     violations.into_iter().partition(|it| it.allowed);

@@ -19,8 +19,8 @@ use crate::machine::{missing, not_run, run};
 /// Maximum time until the device is ready.
 const START_LIMIT: Duration = Duration::from_secs(10);
 
-/// A device in memory, available as a file that can be mounted. Declare it before the file systems on it, so that it is
-/// dropped after them.
+/// An in-memory block device, available as a file that can be mounted. Declare it before the file systems on it, so
+/// that it is dropped after them.
 pub struct Device {
     server: Child,
     file: PathBuf,

@@ -136,7 +136,7 @@ impl Disks {
     pub fn cut(&self) -> Result<()> {
         let mut cuts = Vec::new();
         for disk in &self.disks {
-            // Without `-f`, the journal in memory is dropped too.
+            // Without `-f`, the in-memory journal is discarded instead of flushed.
             let mut command = Command::new("xfs_io");
             command.args(["-x", "-c", "shutdown"]).arg(&disk.point).stdin(Stdio::null());
             cuts.push(command.spawn().context("xfs_io")?);
@@ -173,7 +173,7 @@ impl Disk {
         &self.point
     }
 
-    /// Returns the path for the data folder of a node on this file system.
+    /// Returns the path for a node's data folder on this file system.
     #[must_use]
     pub fn data(&self) -> PathBuf {
         self.point.join("data")

@@ -69,7 +69,7 @@ pub enum Verdict {
 }
 
 impl Specimen {
-    /// Creates a node with tables, a write-ahead log, two databases, certificates and an audit log, and kills it.
+    /// Creates a node with SST files, a write-ahead log, two databases, certificates and an audit log, and kills it.
     ///
     /// # Errors
     /// The node fails.
@@ -90,7 +90,7 @@ impl Specimen {
         for part in 0..2 {
             fill(&mut cluster, part).await?;
             if part == 0 {
-                // Stopping the node writes its data to tables. Later writes are only in the write-ahead log.
+                // Stopping the node writes its data to SST files. Later writes are only in the write-ahead log.
                 anyhow::ensure!(cluster.nodes[0].stop().await? == 0);
                 damage::copy(&cluster.nodes[0].data(), &cluster.folder().join("earlier"))?;
                 cluster.nodes[0].start()?;
@@ -126,7 +126,7 @@ impl Specimen {
     /// Copies the node, modifies the copy with `damage`, starts it, and returns the verdict.
     ///
     /// # Errors
-    /// The copy cannot be created. Any behaviour of the node is a verdict, not an error.
+    /// The copy cannot be created. Node failures are reported in the verdict, not as errors.
     pub async fn judge(
         &self,
         addresses: Addresses,

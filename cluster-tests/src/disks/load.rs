@@ -201,7 +201,7 @@ impl RunningLoad {
         .await
     }
 
-    /// Returns whether a revocation has been attempted for every victim.
+    /// Returns whether a revocation has been attempted for every certificate in `victims`.
     #[must_use]
     pub fn revocations_are_done(&self) -> bool {
         self.revoker.is_finished()

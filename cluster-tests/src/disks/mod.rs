@@ -17,5 +17,5 @@ pub mod file_system;
 pub mod judge;
 pub mod load;
 
-/// The minimum disk space reserve of a node, so that small file systems and copies of folders stay small.
+/// The smallest allowed setting for a node's reserved disk space. It keeps test file systems and folder copies small.
 pub const SMALL_RESERVE: (&str, &str) = ("storage.reserve_mib", "16");

@@ -26,7 +26,7 @@ pub struct Toxiproxy {
 }
 
 impl Toxiproxy {
-    /// Returns the proxy process whose API is at `api`.
+    /// Returns a client for the proxy process whose API listens on `api`.
     #[must_use]
     pub fn at(api: SocketAddr) -> Self {
         Self { api }

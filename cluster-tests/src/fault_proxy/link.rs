@@ -169,7 +169,7 @@ impl Link {
         }
     }
 
-    /// Writes a chunk, restricted by the slicer, bandwidth and data limit toxics.
+    /// Writes a chunk, subject to the slicer, bandwidth and data limit toxics.
     async fn pass(&mut self, bytes: &[u8], to: &mut WriteHalf<'_>) -> io::Result<Option<End>> {
         let mut slicer = self.of(Kind::Slicer).map(|toxic| toxic.attributes);
         let mut rate = self.of(Kind::Bandwidth).map(|toxic| toxic.attributes.rate.max(1));

@@ -37,28 +37,28 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Attributes {
-    /// Milliseconds.
+    /// Added latency in milliseconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub latency: u64,
-    /// Milliseconds.
+    /// Maximum random deviation from `latency`, in milliseconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub jitter: u64,
-    /// KB per second.
+    /// Bandwidth limit in KB per second.
     #[serde(skip_serializing_if = "is_zero")]
     pub rate: u64,
-    /// Milliseconds for `slow_close`, microseconds for `slicer`.
+    /// Delay in milliseconds for `slow_close`, or in microseconds for `slicer`.
     #[serde(skip_serializing_if = "is_zero")]
     pub delay: u64,
-    /// Milliseconds.
+    /// Time until the connection is closed or reset, in milliseconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub timeout: u64,
-    /// Bytes.
+    /// Average slice size in bytes.
     #[serde(skip_serializing_if = "is_zero")]
     pub average_size: u64,
-    /// Bytes.
+    /// Maximum random deviation from `average_size`, in bytes.
     #[serde(skip_serializing_if = "is_zero")]
     pub size_variation: u64,
-    /// Bytes.
+    /// Number of bytes to forward before closing the connection.
     #[serde(skip_serializing_if = "is_zero")]
     pub bytes: u64,
 }
@@ -77,7 +77,7 @@ pub struct Toxic {
     /// Type of the toxic.
     #[serde(rename = "type")]
     pub kind: Kind,
-    /// Direction that it affects.
+    /// Direction of the traffic that the toxic affects.
     #[serde(default)]
     pub stream: Stream,
     /// Probability that the toxic affects a link, from 0 to 1.

@@ -41,7 +41,7 @@ pub fn check(history: &History, timeline: &Timeline) -> Vec<Violation> {
     }
     let requests = requests(history);
     for (group, lists) in history.groups.iter().zip(&lists) {
-        // The witness check reports errors in the log of a single document.
+        // Skip documents whose writes cannot be ordered. The witness check reports those.
         let members: Vec<_> = group
             .iter()
             .filter_map(|key| {

@@ -126,7 +126,7 @@ impl fmt::Display for Coverage {
 pub struct Gate {
     /// Minimum number of operations with a known outcome in the whole run.
     pub known_min: u64,
-    /// Minimum number of such operations in each mode of the run.
+    /// Minimum number of operations with a known outcome in each mode of the run.
     pub known_min_by_mode: u64,
     /// Modes that the run must include.
     pub modes: Vec<String>,

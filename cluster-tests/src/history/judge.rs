@@ -28,7 +28,7 @@ pub struct Violation {
     pub check: &'static str,
     /// ID of the document, if the violation is about a single one.
     pub document: String,
-    /// Description.
+    /// Description of the violation.
     pub what: String,
     /// Operations that prove the violation.
     pub operations: Vec<Operation>,
@@ -68,7 +68,7 @@ pub struct Report {
     pub zones: u64,
     /// Number of documents that the search covered.
     pub searched: u64,
-    /// Total number of steps of all searches.
+    /// Total number of search steps across all documents.
     pub search_steps: u64,
     /// Duration of each checker.
     pub took: Vec<(&'static str, Duration)>,
@@ -96,16 +96,16 @@ pub enum Verdict {
     Passed(Report),
     /// The run is inconclusive: its coverage is insufficient, or a search reached its limit.
     Rejected {
-        /// Reasons.
+        /// Reasons why the run is inconclusive.
         reasons: Vec<String>,
-        /// Statistics.
+        /// Coverage and checker statistics.
         report: Report,
     },
     /// A promise was broken.
     Violated {
         /// Violations, at most [`VIOLATIONS_MAX`] per checker.
         violations: Vec<Violation>,
-        /// Statistics.
+        /// Coverage and checker statistics.
         report: Report,
     },
 }

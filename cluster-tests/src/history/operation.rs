@@ -40,7 +40,7 @@ pub struct Key(pub u32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Group(pub u32);
 
-/// A unique value that one request wrote: `client:counter`. A batch writes the same value to all its documents.
+/// A unique value written by a single request: `client:counter`. A batch writes the same value to all its documents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Value(pub u64);
 
@@ -118,11 +118,11 @@ pub enum Condition {
 /// One write, on its own or in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// Document.
+    /// The document to write.
     pub key: Key,
-    /// Effect.
+    /// Whether the write stores a value or deletes the document.
     pub change: Change,
-    /// Precondition.
+    /// The condition that must hold for the write to be applied.
     pub condition: Condition,
 }
 
@@ -161,7 +161,7 @@ pub enum Outcome {
         /// Deletions that found a document, as a bit set.
         existed: u32,
     },
-    /// The read found a document. The node had applied at least `applied` at the time of the read.
+    /// The read found a document. The node had applied the log at least up to `applied` at the time of the read.
     Found {
         /// The document.
         seen: Observation,
@@ -181,7 +181,7 @@ pub enum Outcome {
     Refused {
         /// Document whose precondition did not hold.
         key: Key,
-        /// Revision of this document at that time, or `None` if it did not exist.
+        /// Revision of this document when the write was refused, or `None` if it did not exist.
         current: Option<Revision>,
     },
     /// There was no response to a write. It may take effect at any time, or never.

@@ -8,7 +8,8 @@
 //!
 //! 1. An operation that fits and does not change the state (a read, a refusal, a deletion of a missing document) is
 //!    chosen immediately, because it can be moved to this point in any valid order.
-//! 2. Unknown writes are tried last and are optional: the search ends when every known operation is chosen.
+//! 2. Writes with an unknown outcome are tried last and are optional: the search ends when every known operation is
+//!    chosen.
 //!
 //! Each document is searched separately, because linearizability is local (Herlihy and Wing 1990). The state is its
 //! value. Values are unique, so "has this etag" is equivalent to "has this value". The search is limited by steps and
@@ -36,7 +37,7 @@ const STEPS_BETWEEN_LOOKS: u64 = 4096;
 pub struct Summary {
     /// Number of searched documents.
     pub keys: u64,
-    /// Total number of steps.
+    /// Total number of search steps across all documents.
     pub steps: u64,
     /// Documents without a valid order.
     pub violations: Vec<Violation>,
@@ -78,7 +79,7 @@ pub enum SearchResult {
     Order,
     /// No valid order exists.
     NoOrder {
-        /// Maximum number of known operations that could be ordered.
+        /// Maximum number of operations with a known outcome that could be ordered.
         explained: usize,
         /// Candidates for the next operation, none of which fits.
         stuck: Vec<Step>,
@@ -117,8 +118,8 @@ impl Call<'_> {
     }
 }
 
-/// A set of chosen operations with the resulting state. It contains all known operations before `first`, and those
-/// whose bits are set.
+/// A set of chosen operations with the resulting state. The set contains all completed operations before `first`, and
+/// those whose bits are set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     first: usize,
@@ -157,13 +158,14 @@ struct Search<'a> {
     unknown: Vec<Call<'a>>,
     taken: Bits,
     taken_unknown: Bits,
-    /// The first known operation that has not been chosen yet.
+    /// The first operation with a known outcome that has not been chosen yet.
     first: usize,
     count: usize,
     state: Option<Value>,
     choices: Vec<Choice>,
     reached: BTreeSet<Configuration>,
-    /// The maximum number of known operations that could be ordered, and the candidates for the next one.
+    /// The furthest that the search got: how many operations with a known outcome it ordered, and the candidates for
+    /// the next one.
     best: (usize, Vec<Step>),
 }
 
@@ -224,9 +226,9 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the operations that may come next, because no other remaining operation must precede them. An operation
-    /// must precede another one if it ended before the other one was called. Known operations come first, ordered by
-    /// end time, because the one that ends first constrains the others most. Unknown operations follow, numbered from
-    /// `known.len()`.
+    /// must precede another one if it ended before the other one was called. Operations with a known outcome come
+    /// first, ordered by end time, because the one that ends first constrains the others most. Those with an unknown
+    /// outcome follow, numbered from `known.len()`.
     fn candidates(&self) -> Vec<usize> {
         let mut candidates = Vec::new();
         let mut earliest = Moment::NEVER;

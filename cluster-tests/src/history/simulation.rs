@@ -39,7 +39,7 @@ pub struct World {
     /// Whether the history contains the outcome of writes that were applied without a response, as if they had been
     /// retried at the end.
     pub resolves: bool,
-    /// Maximum duration of an operation, in ticks.
+    /// Maximum duration of an operation, in simulated microseconds.
     pub takes_max: u64,
 }
 

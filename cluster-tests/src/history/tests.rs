@@ -1,7 +1,7 @@
 //! Checker tests: each planted error is caught by the corresponding checker, valid histories pass, and the optimised
 //! searches agree with brute force.
 //!
-//! `HISTORY_SEED` repeats a run.
+//! `HISTORY_SEED` reproduces a run.
 #![allow(clippy::unwrap_used)]
 
 use std::time::{Duration, Instant};
@@ -497,7 +497,7 @@ fn random_steps(dice: &mut Dice, most: u64, is_register: bool) -> Vec<Step> {
     steps
 }
 
-/// Tries every order of the known steps, with or without the unknown ones at any position.
+/// Tries every order of the steps. A step with an unknown outcome may appear at any position or be omitted.
 fn brute_force(steps: &[Step], taken: &mut Vec<usize>, state: Option<Value>) -> bool {
     let is_known = |step: &Step| !matches!(step.act, Act::Unknown { .. });
     let left = |at: &usize| !taken.contains(at);

@@ -1,8 +1,8 @@
 //! Groups a history by document: the steps of all operations on each document, ordered by call time.
 //!
-//! This also determines when unknown writes were applied. Every value is written by only one request. A read of that
-//! value therefore reveals the request's log position, which holds for every document in the same batch. A value with
-//! two revisions was applied twice.
+//! This also determines when writes with an unknown outcome were applied. Every value is written by only one request. A
+//! read of that value therefore reveals the request's log position, which holds for every document in the same batch. A
+//! value with two revisions was applied twice.
 
 use std::collections::BTreeMap;
 
@@ -23,41 +23,41 @@ const NAME: &str = "order";
 pub enum Act {
     /// A linearizable read.
     Read {
-        /// The document that it returned.
+        /// The document that the read returned.
         seen: Option<Observation>,
         /// Lower bound on the node's applied index. Unknown if there was no document.
         applied: Option<Revision>,
     },
     /// A read that may be stale.
     Stale {
-        /// The document that it returned.
+        /// The document that the read returned.
         seen: Option<Observation>,
         /// Lower bound on the node's applied index.
         applied: Option<Revision>,
     },
     /// An acknowledged write.
     Applied {
-        /// Effect.
+        /// Whether the write stores a value or deletes the document.
         change: Change,
-        /// Precondition.
+        /// The condition that must hold for the write to be applied.
         condition: Condition,
         /// For deletions: whether the document existed.
         existed: bool,
         /// Log position.
         revision: Revision,
     },
-    /// A write that was refused because of this document.
+    /// A write that was refused because its precondition on this document did not hold.
     Refused {
-        /// Precondition.
+        /// The precondition that did not hold.
         condition: Condition,
-        /// Revision of the document at that time.
+        /// Revision of the document when the write was refused.
         current: Option<Revision>,
     },
     /// A write with an unknown outcome. `revision` is known if its value was read.
     Unknown {
         /// Effect, if it was applied.
         change: Change,
-        /// Precondition.
+        /// The condition that must hold for the write to be applied.
         condition: Condition,
         /// Log position, derived from reads.
         revision: Option<Revision>,
@@ -96,7 +96,7 @@ pub struct Timeline {
 /// What is known about one value.
 #[derive(Debug, Clone, Copy)]
 struct ValueOrigin {
-    /// Index of its operation in the history.
+    /// Index in the history of the operation that wrote the value.
     operation: u32,
     revision: Option<Revision>,
     refused: bool,
@@ -360,7 +360,7 @@ fn found(outcome: &Outcome) -> Option<(Option<Observation>, Option<Revision>)> {
     }
 }
 
-/// Returns the effect of one write of an operation, or `None` if a batch was refused because of another document.
+/// Returns the effect of one write in an operation, or `None` if its batch was refused because of a different document.
 fn act(place: usize, write: Write, outcome: &Outcome, resolved: Option<Revision>) -> Option<Act> {
     let Write { key, change, condition } = write;
     match outcome {

@@ -67,9 +67,9 @@ pub struct LogEntry<'a> {
 #[derive(Debug, Default)]
 pub struct Log<'a> {
     writes: BTreeMap<Revision, LogEntry<'a>>,
-    /// Earliest call of a deletion without a known position.
+    /// Earliest call time of any deletion whose log position is unknown.
     lost_delete: Option<Moment>,
-    /// Earliest call of a put without a known position.
+    /// Earliest call time of any put whose log position is unknown.
     lost_put: Option<Moment>,
 }
 
@@ -120,7 +120,7 @@ impl<'a> Log<'a> {
         self.writes.iter().next_back().map(|(at, placed)| (*at, *placed))
     }
 
-    /// Returns whether a deletion without a known position may have taken effect before `end`.
+    /// Returns whether a deletion whose log position is unknown may have taken effect before `end`.
     #[must_use]
     pub fn may_be_deleted(&self, end: Moment) -> bool {
         self.lost_delete.is_some_and(|call| call < end)
@@ -131,7 +131,8 @@ impl<'a> Log<'a> {
     }
 }
 
-/// A position in the log: twice the revision, plus one after a deletion without a known position.
+/// A log position, encoded as twice the revision. Odd values lie between two revisions and represent the state after a
+/// deletion whose revision is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Place(u64);
 
@@ -148,7 +149,7 @@ impl Place {
 /// Checks one document.
 ///
 /// # Errors
-/// The first rule that is violated.
+/// Returns the first violation if the document's history breaks a rule.
 pub fn check_key(steps: &[Step]) -> Result<(), RuleViolation<'_>> {
     let log = Log::new(steps)?;
     conditions(&log)?;
@@ -158,7 +159,7 @@ pub fn check_key(steps: &[Step]) -> Result<(), RuleViolation<'_>> {
     real_time(&log, steps)
 }
 
-/// Checks rule 2.
+/// Checks that the precondition of each applied write held (rule 2).
 fn conditions<'a>(log: &Log<'a>) -> Result<(), RuleViolation<'a>> {
     for (revision, LogEntry { step, .. }) in &log.writes {
         let (condition, deletion) = match step.act {
@@ -203,7 +204,7 @@ fn conditions<'a>(log: &Log<'a>) -> Result<(), RuleViolation<'a>> {
     Ok(())
 }
 
-/// Checks rules 1, 3 and 5 for one response.
+/// Checks that one response is consistent with the writes in the log (rules 1, 3 and 5).
 fn answers<'a>(log: &Log<'a>, step: &'a Step) -> Result<(), RuleViolation<'a>> {
     let (seen, applied) = match step.act {
         Act::Read { seen, applied } | Act::Stale { seen, applied } => (seen, applied),
@@ -278,7 +279,7 @@ enum Event {
     Return(usize),
 }
 
-/// Checks rule 4.
+/// Checks that the log order respects real-time order (rule 4).
 fn real_time<'a>(log: &Log<'a>, steps: &'a [Step]) -> Result<(), RuleViolation<'a>> {
     let mut events = Vec::with_capacity(2 * steps.len());
     for (at, step) in steps.iter().enumerate() {

@@ -8,8 +8,8 @@
 //! the other: `f1 < s2` and `f2 < s1`. Therefore forward zones must not overlap, and no backward zone may lie inside a
 //! forward one.
 //!
-//! Unknown writes whose value was never read are ignored, because they may not have been applied. Other unknown writes
-//! have no end. The initial state counts as a write before all others.
+//! A write with an unknown outcome is ignored if its value was never read, because it may not have been applied.
+//! Otherwise it is treated as never ending. The initial state counts as a write before all others.
 
 use std::collections::BTreeMap;
 

@@ -43,8 +43,8 @@ impl Block {
         format!("rookery{}", self.number)
     }
 
-    /// Returns the name of the veth interface in the root namespace that leads to the namespace `place`. At most 15
-    /// characters.
+    /// Returns the name of the veth interface in the root namespace that leads to the namespace with index `place`. At
+    /// most 15 characters.
     pub(super) fn interface(&self, place: usize) -> String {
         format!("rk{}n{place}", self.number)
     }
@@ -66,7 +66,8 @@ impl Block {
                 continue;
             }
             end_processes(&namespace);
-            // This also deletes its veth pair. If it fails, the next network to use this block tries again.
+            // Deleting a namespace also deletes its veth pair. On failure, the next network to use this block tries
+            // again.
             let _ = ip(&["netns", "delete", &namespace]);
         }
         if Path::new("/sys/class/net").join(self.bridge()).exists() {

@@ -42,11 +42,11 @@ pub struct Network {
 /// What happens to packets that match a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// Drop them: connections stay open and silent.
+    /// Drop the packets. Connections stay open, but no data arrives.
     Drop,
-    /// Answer them with a TCP reset.
+    /// Reject the packets with a TCP reset.
     Reset,
-    /// Drop this percentage of them at random.
+    /// Drop this percentage of the packets at random.
     Lose(u8),
 }
 
@@ -58,7 +58,7 @@ impl Network {
     pub fn new(places: usize) -> Result<Self> {
         anyhow::ensure!((1..=PLACES_MAX).contains(&places), "1 to {PLACES_MAX} places");
         block::remove_leftovers();
-        // Create the value before the namespaces, so that it removes them on drop if a later step fails.
+        // Construct the `Network` first, so that dropping it removes the namespaces if a later step fails.
         let network = Self { block: Block::claim()?, places };
         network.block.remove();
         network.build().context("making a network of namespaces")?;

@@ -72,7 +72,7 @@ impl Client {
         Self { place, shared, dice, known, number, counter: 0, node: place }
     }
 
-    /// Sstops operations until the workload ends.
+    /// Runs operations until the workload is stopped.
     pub async fn work(mut self) -> Result<()> {
         while !self.shared.stop.load(Ordering::Relaxed) {
             self.shared.pace.turn().await;
@@ -218,7 +218,7 @@ impl Client {
         Operation { client: self.number, node, repeated: false, call, ret, kind, outcome }
     }
 
-    /// Handles a write with an unknown outcome. The client continues with a new number.
+    /// Handles a write with an unknown outcome. The client continues with a new client number.
     fn lost(
         &mut self,
         of: Use,

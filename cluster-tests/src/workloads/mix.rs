@@ -116,7 +116,8 @@ async fn batch(client: &mut Client, slot: usize, target: &Target, drawn: u32) {
     }
 }
 
-/// Puts some documents of the group and deletes others. Sometimes one of them must be unchanged since it was last read.
+/// Puts some documents of the group and deletes others. Sometimes adds the precondition that one document is unchanged
+/// since it was last read.
 async fn mixed(client: &mut Client, slot: usize, target: &Target, drawn: u32) {
     if drawn < 40 {
         return client.list(target).await;

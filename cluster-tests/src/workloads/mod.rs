@@ -17,7 +17,7 @@
 //! | `mix` | chooses the next operation: registers, conditional documents, batches |
 //! | `slots` | documents in use; replaces them before the search for a valid order takes too long |
 //! | `pace` | the combined rate of all clients |
-//! | [`settle()`] | determines the outcome of unknown writes, and the final state on every node |
+//! | [`settle()`] | retries writes with an unknown outcome, and reads the final state on every node |
 //!
 //! [`authorization`] produces another type of history: authorization decisions while permissions are granted and
 //! revoked.
@@ -212,7 +212,8 @@ impl Load {
         self.shared.pace.set(operations_per_second);
     }
 
-    /// Retries the writes whose outcome is unknown so far, and returns how many were resolved. The others stay unknown.
+    /// Retries the writes whose outcome is unknown so far, and returns how many were resolved. The rest remain
+    /// unresolved.
     ///
     /// Long runs must call this regularly. After a clock jump, nodes remember only the request IDs of their last 65,536
     /// entries, so a retry at the end could apply a write twice.

@@ -14,7 +14,7 @@ use crate::{
     history::{Change, Condition, Observation, Outcome, Revision, Value, Write},
 };
 
-/// A write request with its request ID. Sending it again is a retry.
+/// A write request with its request ID. The ID makes it safe to retry.
 #[derive(Debug, Clone)]
 pub enum Request {
     /// Stores one document.

@@ -1,5 +1,5 @@
-//! Completes a history after the clients have stopped: outcomes of unknown writes, every document on every node, and
-//! the state of every group.
+//! Completes a history after the clients have stopped: retries writes with an unknown outcome, reads every document on
+//! every node, and records the state of every group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,19 +21,19 @@ use crate::{
     wait::eventually,
 };
 
-/// Maximum time to retry all unknown writes.
+/// Maximum time to retry all writes with an unknown outcome.
 const RESOLVE_LIMIT: Duration = Duration::from_secs(20);
 /// Timeout for one request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// Number of unknown writes that are retried concurrently.
+/// Number of writes that are retried concurrently.
 const AT_ONCE: usize = 16;
 /// Number of documents per page.
 const PAGE: u32 = 1_000;
 
-/// Completes a history once every fault has ended and all nodes are ready. Retries unknown writes with their request
-/// IDs, so that each is applied at most once. Reads every document of the run on every node. Records the state of all
-/// groups when all nodes have applied the same entries. Returns the number of unknown writes whose outcome is now
-/// known. `admins` are administrator clients for the same nodes, in the same order.
+/// Completes a history once every fault has ended and all nodes are ready. Retries writes with an unknown outcome under
+/// their original request IDs, so that each is applied at most once. Reads every document of the run on every node.
+/// Records the state of all groups when all nodes have applied the same entries. Returns the number of writes that were
+/// resolved. `admins` are administrator clients for the same nodes, in the same order.
 ///
 /// # Errors
 /// A node does not respond, or the nodes do not reach the same log position within [`HEAL_LIMIT`].
@@ -62,7 +62,7 @@ pub async fn settle(
     Ok(resolved)
 }
 
-/// Retries unknown writes and returns the number of writes whose outcome is now known.
+/// Retries writes with an unknown outcome and returns how many were resolved.
 pub(super) async fn resolve(
     nodes: &Nodes,
     recorder: &Recorder,

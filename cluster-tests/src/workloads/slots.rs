@@ -20,8 +20,8 @@ const GROUPS: usize = 6;
 /// Number of clients in a team. Each team shares a set of conditional documents. Searches stay small with up to 6
 /// clients.
 const TEAM: usize = 4;
-/// Weight of a write with an unknown outcome, in operations. It counts more because it remains a candidate until the
-/// end of the search.
+/// Number of operations that a write with an unknown outcome counts as. Such a write is expensive to check, because it
+/// remains a candidate until the end of the search.
 const UNKNOWN_WEIGHT: u32 = 60;
 
 /// A document or group in use.
@@ -42,7 +42,7 @@ struct Slot {
     left: u32,
 }
 
-/// The slots for one type of use. Each slot contains a document or group.
+/// The slots for one access pattern ([`Use`]). Each slot holds a document or a group of documents.
 struct Slots {
     kind: &'static str,
     slots: Vec<Mutex<Slot>>,
@@ -64,11 +64,11 @@ pub struct Documents {
 pub enum Use {
     /// Registers, shared by all clients.
     Register,
-    /// Groups that batches write completely, shared by all clients.
+    /// Groups in which each batch writes every document. Shared by all clients.
     Batch,
     /// Documents for conditional writes, shared by a team of clients.
     Conditional,
-    /// Groups that batches write partly, shared by a team of clients.
+    /// Groups in which each batch writes only some documents. Shared by a team of clients.
     Mixed,
 }
 

@@ -2,8 +2,8 @@
 //! between two leaders, and a leader with flapping links.
 //!
 //! The short variant injects every kind of fault once, in an order that depends on a fixed seed. It runs the same
-//! checks as the long variant, but allows three times the L1 and L2 limits (docs/testing.md), because the machine may
-//! be busy.
+//! checks as the long variant, but allows three times the time for write outages and recovery (L1 and L2 in
+//! docs/testing.md), because the machine may be busy.
 //!
 //! This is a separate test binary, because no other test may run at the same time (`.config/nextest.toml`).
 //! `CHAOS_SEED` overrides the seed.
@@ -60,8 +60,8 @@ async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
 }
 
 /// n3 leads the cluster group, n1 leads a database, and the link between them is broken. n1 still reaches a majority,
-/// but may not authorize calls without contact with n3. It must hand the database over to n2. Nothing is being written,
-/// so n3's log is just as up to date, but n1 cannot reach n3.
+/// but may not authorize calls without contact with n3. It must hand the database over to n2. With no writes, n3's log
+/// is as up to date as n2's, but n1 must not choose the unreachable n3.
 #[tokio::test]
 #[allow(clippy::print_stderr)] // Prints the duration.
 async fn database_leader_cut_off_from_the_cluster_leader_hands_over() -> Result<()> {

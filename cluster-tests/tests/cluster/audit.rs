@@ -505,7 +505,7 @@ async fn action_is_refused_if_it_cannot_be_audited() -> Result<()> {
         let late = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
         anyhow::ensure!(late, "{what}: {status:?}");
     }
-    // The leader was allowed to authorize calls during the whole test.
+    // Verify that the leader's registry is still fresh, so staleness did not cause the failures.
     anyhow::ensure!(cluster.status(leader).await?.authorization_fresh, "it is not fresh");
     let after = cluster.group(leader, "cluster").await?;
     anyhow::ensure!(after.snapshot_index == before.snapshot_index, "{after:?}");

@@ -120,7 +120,7 @@ fn shell_command(folder: &Path, line: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Replaces values that differ between runs with placeholders.
+/// Substitutes placeholders for values that differ between runs.
 fn mask(cluster: &Cluster, folder: &Path, text: &str) -> String {
     let mut text = text.replace(&folder.display().to_string(), "[folder]");
     for node in &cluster.nodes {

@@ -9,18 +9,20 @@ use tokio::{
 
 const CALLS: usize = 300;
 
-/// Types of work, with the metric and the maximum cost of a put and of a get, summed over all three nodes. The figures
-/// include background work (heartbeats, registry freshness checks), so the limits are higher than the exact costs.
+/// Each row has a type of work, its metric, and the maximum count per put and per get, summed over all three nodes. The
+/// metrics include background work (heartbeats, registry freshness checks), so the limits are higher than the exact
+/// costs.
 const COSTS: [(&str, &str, f64, f64); 5] = [
     // Each node syncs its log once.
     ("syncs of the log", "storage_operations_total{operation=\"sync\"}", 3.3, 0.3),
     // The sentinel is synced at most ten times per second.
     ("syncs of the sentinel", "storage_operations_total{operation=\"sentinel-sync\"}", 1.5, 0.3),
-    // The log entry and the state, on each node.
+    // Each node writes the log entry and the state.
     ("writes", "storage_operations_total{operation=\"write\"}", 6.6, 0.3),
-    // The document and the stored result for the request ID, on each node.
+    // Each node reads the document and the stored result for the request ID.
     ("reads", "storage_operations_total{operation=\"read\"}", 6.6, 1.3),
-    // Two appends and two commit notifications. For a get, the leader contacts two followers to confirm its read index.
+    // A put needs two appends and two commit notifications. For a get, the leader contacts two followers to confirm its
+    // read index.
     ("calls between nodes", "peer_calls_total", 8.0, 6.0),
 ];
 

@@ -350,7 +350,7 @@ async fn page_tokens_are_bound_to_caller_and_query(
     anyhow::ensure!(!token.is_empty());
     let next =
         document::ListDocumentsRequest { page_token: token.clone(), ..query("page/", "", 10) };
-    // Another node accepts the token: it is bound to the query, not to a connection.
+    // Another node accepts the page token: it is bound to the query, not to a connection.
     nodes[1].documents().list_documents(next.clone()).await?;
     let other = cluster.register("other-reader", Clearance::User, &[(DB, Access::Read)]).await?;
     let other = cluster.nodes[0].caller(Some(&other))?;

@@ -18,8 +18,9 @@ const DATABASE: &str = "ledger";
 const WRITERS: usize = 4;
 const REFUSAL_LIMIT: Duration = Duration::from_secs(10);
 
-/// The old copy and the current folder have the same start sessions, as they would after restoring a snapshot of a
-/// running virtual machine. Peers can therefore recognize the copy only by its tick count.
+/// The old copy has recorded the same node startups as the current folder, as if a snapshot of a running virtual
+/// machine had been restored. Peers can therefore detect the rollback only by the copy's lower tick count, which grows
+/// while the node runs.
 #[tokio::test]
 async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;

@@ -25,8 +25,8 @@ use crate::second_factor::{self, Holder};
 const DATABASE: &str = "sales";
 /// Size of each node's file system.
 const DISK_MIB: u32 = 224;
-/// Size of the reserve file. A node refuses writes if its free space is below half of this size. If free space drops
-/// below an eighth, the node deletes the reserve file.
+/// Size of the file that reserves disk space. A node refuses writes if its free space is below half of this size. If
+/// free space drops below an eighth, the node deletes the reserve file.
 const RESERVE_MIB: u64 = 64;
 /// Maximum time until a node notices that its disk is full, or no longer full.
 const NOTICE_LIMIT: Duration = Duration::from_secs(5);
@@ -67,8 +67,8 @@ impl Full {
         self.disks.disk(node).point().join("filler")
     }
 
-    /// Fills a node's disk until only `free_mib` MiB are free. With 0, it also fills the space of the reserve file,
-    /// which the node deletes in the meantime.
+    /// Fills a node's disk until only `free_mib` MiB are free. If `free_mib` is 0, also fills the space that the node
+    /// frees by deleting its reserve file.
     fn fill(&self, node: usize, free_mib: u64) -> Result<()> {
         let mut file = File::options().append(true).create(true).open(self.filler(node))?;
         let piece = vec![0; 1024 * 1024];
@@ -153,7 +153,7 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
     let load = Load::start(&full.everywhere, DATABASE, WRITERS);
     load.progress(50, HEAL_LIMIT).await?;
 
-    // First fill a follower's disk, then the leader's. The other nodes must continue.
+    // First fill a follower's disk, then the leader's. The other nodes must keep working.
     for role in ["follower", "leader"] {
         let leader = full.cluster.leader(DATABASE).await?;
         let node = if role == "leader" { leader } else { (leader + 1) % 3 };
@@ -183,7 +183,7 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         written.check(caller, DATABASE).await?;
     }
 
-    // Fill all disks completely: the reserve is released for the revocation.
+    // Fill all disks completely. Each node must release its reserved disk space so that a revocation can still succeed.
     for node in 0..3 {
         full.fill(node, 0)?;
     }
@@ -211,7 +211,7 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
     full.cluster.ready_within(HEAL_LIMIT).await.context("a start on a full disk")?;
     full.reads_everywhere().await.context("after a start on a full disk")?;
 
-    // Only administrators may use the last part of the reserve.
+    // Only administrators may use the last part of the reserved disk space.
     for node in 0..3 {
         full.fill(node, 20)?;
         eventually("the last part of the reserve", NOTICE_LIMIT, async || {

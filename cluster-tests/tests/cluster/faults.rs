@@ -88,7 +88,8 @@ async fn a_leader_that_is_asked_to_stop_hands_over_and_exits_cleanly() -> Result
         let successor = cluster.leader(group).await?;
         anyhow::ensure!(successor != leader);
         let status = cluster.group(successor, group).await?;
-        // The old leader handed over, so the election started without a timeout and increased the term by only one.
+        // The old leader transferred leadership, so the election started without a timeout and increased the term by
+        // only one.
         anyhow::ensure!(
             status.term == term + 1,
             "{group}: term {term} became {}; the first write took {took:?}",

@@ -1,7 +1,7 @@
 //! Runs all workloads on three nodes, while one node is killed and another one is paused. Every checker verifies the
 //! recorded history.
 //!
-//! `HISTORY_SEED` repeats the random choices of a run (not its timing), and `HISTORY_SECONDS` sets its duration.
+//! `HISTORY_SEED` reproduces the random choices of a run (not its timing), and `HISTORY_SECONDS` sets its duration.
 //! `HISTORY_RATE` is the number of document operations per second, `HISTORY_CHANGES` the number of permission changes
 //! per second (0: no limit).
 

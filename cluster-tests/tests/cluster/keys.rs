@@ -270,7 +270,7 @@ async fn a_recovery_export_opens_the_folder_under_another_master_key() -> Result
     let records = admin.audit().list_records(all).await?.into_inner().records;
     let exports = records.iter().filter(|it| format!("{it:?}").contains("export-recovery")).count();
     assert_eq!(exports, 2, "each export that was made, and no other, is in the audit log");
-    // The export must also unlock databases that were created after it.
+    // The key export must also unlock databases that are created later.
     admin.create_database("after", 1).await?;
     admin.put("after", "a", "{}").await?;
     private(&folder.join("recovery.key"), recovery_key.as_bytes())?;

@@ -1,5 +1,5 @@
-//! The lifecycle of a registration on three real nodes: part A24 of the specification on uploads, edits, disabling,
-//! deletions, purges, duplicates and entries with several certificates.
+//! The lifecycle of a registration on three real nodes (specification, part A24): uploads, edits, disabling, deletions,
+//! purges, duplicates and entries with several certificates.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ async fn disabling_and_dropping_certificates_takes_effect_on_acknowledgement() -
         for caller in cluster.everywhere(Some(&second))? {
             caller.get("sales", "planted").await?;
         }
-        // An upload that overwrites the entry without the secondary removes the secondary. The primary still works.
+        // Overwriting the entry removes the secondary if the new upload omits it. The primary still works.
         let reasons = ["CERTIFICATE_UNKNOWN"];
         let dropped = async { upload(&admin, request(&[&first], true)).await.map(drop) };
         judged += probes::through(&cluster, &second, place, &calls, &reasons, dropped).await?.after;
@@ -429,7 +429,7 @@ async fn a_clone_has_the_rights_of_its_source(cluster: &mut Cluster) -> Result<(
     for caller in cluster.everywhere(Some(&identity))? {
         caller.put("sales", "by-a-clone", "{}").await?;
     }
-    // A clone follows the same rules as a new certificate with the permissions of the source.
+    // Cloning follows the same rules as creating a new certificate with the original's permissions.
     let administrator = cluster.administrator.thumbprint();
     let raised = clone(&operator, &administrator, "mole").await;
     refused(raised, Code::PermissionDenied, "MANAGE_FORBIDDEN")?;

@@ -74,20 +74,20 @@ fn allowed(actor: Clearance, action: &str, target: Target) -> Option<bool> {
     };
     let above_operator = matches!(clearance, Clearance::ClusterAdmin | Clearance::ClusterNode);
     let raises = action.starts_with("raise");
-    // The specification says "User (any) any of it -". Operators may not manage certificates with a higher clearance,
-    // or raise a certificate to a higher clearance.
+    // The specification denies all of these actions to Users. Operators may not manage certificates with a higher
+    // clearance, or raise a certificate to a higher clearance.
     if actor == Clearance::User || actor == Clearance::Operator && (above_operator || raises) {
         return Some(false);
     }
-    // A clone is treated like a generated certificate with the clearance of its source. Cluster Node certificates
-    // cannot be generated.
+    // A clone is treated like a generated certificate with the original's clearance. Cluster Node certificates cannot
+    // be generated.
     if matches!(action, "generate" | "clone") {
         return Some(clearance != Clearance::ClusterNode);
     }
     Some(match target {
         Target::Member => false,
-        // The specification says "Y, not last admin" for admins, and "edit own name only" for Operators. No one may
-        // delete, disable or enable their own certificate.
+        // Admins may edit their own certificate unless they are the last admin. Operators may edit only its name. No
+        // one may delete, disable or enable their own certificate.
         Target::Oneself => match action {
             "delete" | "disable" | "enable" => false,
             "rename" => true,
@@ -101,8 +101,8 @@ fn allowed(actor: Clearance, action: &str, target: Target) -> Option<bool> {
 #[tokio::test]
 async fn every_combination_of_actor_action_and_target_is_checked() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    // Register one more Cluster Admin, so that no certificate in the table belongs to the last one. The last Cluster
-    // Admin cannot be deleted or demoted.
+    // Register an extra Cluster Admin, so that the rule against deleting or demoting the last one does not affect the
+    // table.
     cluster.register("one more", Clearance::ClusterAdmin, &[]).await?;
     let mut printed = String::from(
         "Who may do what to which certificate (specification, part B.3), as three real nodes answered.\n",

@@ -53,7 +53,8 @@ async fn node_that_joins_by_snapshot_has_the_same_decisions_and_state() -> Resul
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
     admin.put("sales", "a", "{}").await?;
-    // Registered and revoked long before the join, so the new node can learn of both only from the snapshot.
+    // The registration and the revocation happen long before the join, so the new node can learn of them only from the
+    // snapshot.
     let reader = cluster.register("reader", Clearance::User, &[("sales", Access::Read)]).await?;
     let revoked = cluster.register("revoked", Clearance::Operator, &[]).await?;
     admin.revoke(&revoked.thumbprint()).await?;
@@ -85,7 +86,7 @@ async fn node_that_joins_by_snapshot_has_the_same_decisions_and_state() -> Resul
     let refused = revoked.get("sales", "a").await.err().context("a revoked one read")?;
     anyhow::ensure!(reason(&refused) == "CERTIFICATE_UNKNOWN", "{refused:?}");
 
-    // The new node must hold databases like the other nodes, and continue after a restart.
+    // The new node must hold databases like the other nodes, and keep working after a restart.
     let request = rookery_proto::database::v1::CreateDatabaseRequest {
         name: "wide".into(),
         nodes: vec!["n2".into(), "n3".into(), "n4".into()],
@@ -174,7 +175,7 @@ async fn returning_node_follows_a_leader_that_joined_in_its_absence() -> Result<
         Ok(())
     })
     .await?;
-    // The registry of the restarted node is outdated: it contains three nodes, and the new leader is not one of them.
+    // The restarted node's registry is outdated: it contains three nodes, and the new leader is not one of them.
     cluster.nodes[away].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
     cluster.same_state().await?;

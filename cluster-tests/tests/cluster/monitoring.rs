@@ -286,7 +286,7 @@ async fn pages_hold_every_connection_once(caller: &Caller) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the calls on a connection are counted and that the time of the last one is updated.
+/// Checks that the calls on a connection are counted and that the last call time is updated.
 async fn calls_are_counted(cluster: &Cluster, admin: &Caller) -> Result<()> {
     let identity = Identity::new("counted")?;
     admin.register(&identity, Clearance::User, &[]).await?;

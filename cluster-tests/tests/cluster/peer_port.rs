@@ -163,7 +163,7 @@ async fn forged_peer_calls_are_refused_and_change_nothing() -> Result<()> {
     cluster.finish().await
 }
 
-/// Checks that a founding member gets no response after its removal, although the formation file still contains it. Its
+/// Checks that a founding member gets no response after its removal, although the formation file still lists it. Its
 /// old connections stay open for a moment.
 async fn a_removed_founder_gets_no_answer(cluster: &mut Cluster, cluster_id: &str) -> Result<()> {
     let (node, founder) = (&cluster.nodes[0], &cluster.nodes[2].identity);

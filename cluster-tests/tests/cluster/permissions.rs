@@ -227,7 +227,7 @@ fn rows() -> Vec<Row> {
     rows
 }
 
-/// Returns the encoded message for a row. Certificates that it edits or deletes are registered first, by an
+/// Returns the encoded message for a row. Certificates that the call edits or deletes are registered first, by an
 /// administrator on the same node.
 async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
     let unique = uuid::Uuid::new_v4().simple().to_string();
@@ -279,7 +279,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
             bytes(&database::GetDatabaseStatisticsRequest { name: variant, ..Default::default() })
         }
         "GetDatabaseRecord" => bytes(&database::GetDatabaseRecordRequest { name: variant }),
-        // Refused after authorization, so that this test does not create many databases.
+        // This request deliberately fails after authorization, so that this test does not create many databases.
         "CreateDatabase" => bytes(&database::CreateDatabaseRequest {
             size_bytes_max: None,
             name: format!("d{unique}"),
@@ -350,8 +350,8 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
             request_id: request_id(),
             ..Default::default()
         }),
-        // Refused after authorization, because a purge would delete the expired certificate that this test uses as
-        // a caller.
+        // This request deliberately fails after authorization, because a purge would delete the expired certificate
+        // that this test uses as a caller.
         "PurgeCertificates" => {
             bytes(&security::PurgeCertificatesRequest { limit: u32::MAX, request_id: request_id() })
         }
@@ -442,7 +442,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
         }
         "TriggerSnapshot" => bytes(&cluster::TriggerSnapshotRequest { group: "cluster".into() }),
         "ListRecords" => bytes(&audit::ListRecordsRequest::default()),
-        // Refused after authorization, because a successful call returns an endless stream.
+        // This request deliberately fails after authorization, because a successful call returns an endless stream.
         "TailRecords" => bytes(&audit::TailRecordsRequest {
             filter: Some(audit::Filter { request_id: "no id".into(), ..audit::Filter::default() }),
             after_sequence: 0,
@@ -451,7 +451,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
         "Export" => bytes(&audit::ExportRequest { request_id: request_id() }),
         // ServerReflectionRequest { list_services = 7: "*" }.
         "ServerReflectionInfo" => vec![0x3a, 1, b'*'],
-        // An empty message is valid for each of these.
+        // An empty message is valid for each of these methods.
         "Check" | "GetNodeState" | "Bootstrap" | "JoinCluster" | "Channel" | "InstallSnapshot"
         | "TrustCertificate" | "RevokeCertificate" | "ExportRecovery" | "Probe"
         | "GetKeyStatus" | "RotateMasterKey" | "RotateDataKey" | "NoSuchMethod" => Vec::new(),
@@ -629,8 +629,8 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
     cluster.finish().await
 }
 
-/// Checks that a caller without a grant gets exactly the same status for an existing and a missing database, not only
-/// the same code.
+/// Checks that a caller without a grant cannot tell whether a database exists. The entire status must be identical in
+/// both cases, not just the code.
 async fn a_caller_without_a_grant_cannot_tell_missing_from_forbidden(
     channels: &BTreeMap<&str, Vec<Caller>>,
 ) -> Result<()> {

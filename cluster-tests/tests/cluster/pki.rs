@@ -96,7 +96,7 @@ async fn upload(
     admin.security().upload_certificate(request).await.map(tonic::Response::into_inner)
 }
 
-/// Returns the field that a refusal refers to.
+/// Returns the name of the invalid request field from an error status.
 pub(crate) fn field(status: &Status) -> String {
     let details = status.get_details_bad_request();
     let violation = details.and_then(|request| request.field_violations.into_iter().next());
@@ -426,8 +426,8 @@ async fn server_certificates_are_exported_without_keys_and_accepted_elsewhere() 
             anyhow::ensure!(answer.pem.contains(line) && opened.contains(line));
         }
     }
-    // The cluster that receives connections registers the server certificates of the other one. Here, a cluster with a
-    // single node exports them, and this cluster registers them.
+    // To accept connections from another cluster, a cluster must register that cluster's server certificates. Here,
+    // they are exported from a single-node cluster.
     let other = Cluster::start(1).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
     let request = ExportServerCertificatesRequest { password: "x".into() };

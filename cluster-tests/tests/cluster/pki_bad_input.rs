@@ -1,5 +1,6 @@
-//! Malicious containers, requests and names, sent to a real node. The node must refuse each one within a second, with a
-//! documented status and the name of the invalid field. It must not use much memory or write to the cluster's log.
+//! Malicious certificate containers, signing requests and names, sent to a real node. The node must refuse each one
+//! within a second, with a documented status and the name of the invalid field. It must not use much memory or write to
+//! the cluster's log.
 
 use std::time::{Duration, Instant};
 

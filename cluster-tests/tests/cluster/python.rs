@@ -1,5 +1,5 @@
-//! A client in another language that has only a generated package and packages from PyPI. It uses gRPC reflection to
-//! put and get a document.
+//! A Python client that uses only a generated client package and libraries from PyPI. It puts and gets a document
+//! through gRPC reflection.
 
 use std::path::{Path, PathBuf};
 

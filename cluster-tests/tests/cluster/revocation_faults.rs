@@ -37,7 +37,7 @@ const LEASE: Duration = Duration::from_millis(1050);
 /// Additional time for a busy machine.
 const SLACK: Duration = Duration::from_millis(1500);
 
-/// The fault during the revocation.
+/// The fault that is active during the revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     FollowerStandsStill,

@@ -1,7 +1,7 @@
 //! Randomly changes the permissions of many certificates on three nodes, while nodes are paused and killed. An exact
 //! checker verifies every authorization decision.
 //!
-//! `AUTHZ_SEED` repeats the random choices of a run (not its timing), and `AUTHZ_SECONDS` sets its duration.
+//! `AUTHZ_SEED` reproduces the random choices of a run (not its timing), and `AUTHZ_SECONDS` sets its duration.
 
 use std::{
     sync::{
@@ -69,7 +69,7 @@ enum Change {
 }
 
 impl Change {
-    /// Returns a random change for a certificate with the permissions `now`, and its permissions after the change.
+    /// Returns a random change to a certificate's current permissions (`now`), and the resulting permissions.
     fn random(dice: &mut StdRng, identity: &Identity, now: Rights) -> (Self, Rights) {
         let access = match dice.random_range(0..4) {
             0 => None,

@@ -60,7 +60,7 @@ impl Holder {
         Ok(Self { identity, secret, recovery: made.recovery_codes, shown })
     }
 
-    /// Returns the code for the current time step plus `offset`.
+    /// Returns the code that is valid `offset` time steps from now.
     pub(crate) fn code(&self, offset: i64) -> Result<String> {
         authenticator::code_of(&self.secret, offset)
     }
@@ -203,7 +203,7 @@ async fn with_sales(count: usize) -> Result<Cluster> {
 async fn login_and_logout_apply_to_every_node() -> Result<()> {
     let mut cluster = with_sales(3).await?;
     let alice = Holder::enrolled(&mut cluster, "alice", 1).await?;
-    // The second factor becomes active with its first code. Until then, the certificate alone is enough.
+    // The second factor becomes active once its first code is confirmed. Until then, the certificate alone is enough.
     all_told(&mut cluster, &alice.identity, None, "").await?;
     let first = alice.code(0)?;
     let confirmed = alice.confirm(&cluster, 0, &first).await?;
@@ -372,7 +372,7 @@ async fn session_expires_and_its_streams_end() -> Result<()> {
     let mut cluster = with_sales(3).await?;
     let alice = Holder::enrolled(&mut cluster, "alice", 2).await?;
     alice.confirm(&cluster, 0, &alice.code(0)?).await?;
-    // A session without limits is valid from any address, without a token.
+    // An unrestricted session is valid from any address, without a token.
     let opened = alice.log_in_for(&cluster, 1, alice.recovery(4), 4, true).await?;
     anyhow::ensure!(opened.session_token.is_empty() && opened.recovery_codes_left == 9);
     let caller = cluster.nodes[2].caller(Some(&alice.identity))?;

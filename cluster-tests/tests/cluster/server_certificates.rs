@@ -1,5 +1,5 @@
-//! Server certificates of the nodes: nodes load new files automatically, and an administrator can replace all
-//! certificates while the cluster serves requests.
+//! Server certificates: nodes load new files automatically, and an administrator can replace all certificates while the
+//! cluster serves requests.
 
 use std::{
     sync::{
@@ -28,7 +28,7 @@ use tonic::{Status, transport::Channel};
 
 use crate::membership::start_passive;
 
-/// Maximum time until a replacement is finished, after all conditions for it are met.
+/// Maximum time for a certificate replacement to finish once nothing blocks it.
 const SWAP_LIMIT: Duration = Duration::from_secs(20);
 
 fn new_identity(name: &str) -> Result<Identity> {
@@ -200,7 +200,7 @@ async fn rotation_under_load_fails_no_request_and_every_node_presents_the_new_ce
     let calls = Calls::start(cluster.everywhere(Some(&cluster.administrator))?, "sales", 200);
     tokio::time::sleep(Duration::from_millis(500)).await;
 
-    // First a separate certificate for each node, then one for all.
+    // First install a separate certificate on each node, then one shared certificate on all nodes.
     let own = ["n1", "n2", "n3"].map(|name| new_identity(name).unwrap());
     let shared = new_identity("all nodes")?;
     let request = ReplaceServerCertificatesRequest {
@@ -534,7 +534,8 @@ async fn valid_files_are_reloaded_with_open_connections_and_invalid_ones_ignored
     let (made, failed) = calls.finish().await?;
     anyhow::ensure!(failed.is_empty(), "{} of {made} calls failed: {:?}", failed.len(), failed[0]);
 
-    // After a restart, the node must still use its previous certificate. It must also load the next valid files.
+    // After a restart, the node must still use its previous certificate. It must also load new certificate files once
+    // they are valid.
     cluster.nodes[0].kill()?;
     cluster.nodes[0].start()?;
     cluster.ready().await?;

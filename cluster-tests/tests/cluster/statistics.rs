@@ -210,7 +210,7 @@ async fn full_database_refuses_writes(nodes: &[Caller]) -> Result<()> {
     };
     let record = nodes[0].databases().set_database_limit(raise).await?.into_inner().record;
     anyhow::ensure!(record.is_some_and(|record| record.size_bytes_max == 2 * BYTES_MAX));
-    // The leader of the database may learn the new limit a moment later.
+    // The database leader may learn of the new limit a moment later.
     eventually("the new limit", Duration::from_secs(5), async || {
         nodes[1].put(SMALL, "b", &large).await.map(drop).map_err(Into::into)
     })

@@ -39,7 +39,8 @@ async fn list(caller: &Caller) -> Result<(), Status> {
     caller.security().list_certificates(request).await.map(drop)
 }
 
-/// Explains one operation for one certificate. An empty thumbprint means the caller's own.
+/// Asks why a certificate may or may not perform an operation. An empty thumbprint selects the caller's own
+/// certificate.
 async fn explain(
     caller: &Caller,
     thumbprint: &str,
@@ -68,7 +69,7 @@ async fn called(caller: &Caller, operation: &str) -> (bool, String) {
         "put-document" => caller.put("sales", "planted", "{}").await.map(drop),
         "view-topology" => topology(caller).await,
         "list-certificates" => list(caller).await,
-        // Refused after authorization, so that nothing is created.
+        // This request deliberately fails after authorization, so that nothing is created.
         "create-database" => {
             let request = CreateDatabaseRequest {
                 name: "made".into(),
@@ -173,7 +174,7 @@ async fn explanations_depend_on_the_caller(
     let admin = cluster.admin(2)?;
     let told = explain(&admin, "", "read-document", "absent").await.unwrap_err();
     assert_eq!(reason(&told), "NOT_FOUND");
-    // Unregistered certificates can be explained too.
+    // Explanations are also available for unregistered certificates.
     let stranger = Identity::new("stranger")?;
     let told = explain(&admin, &stranger.thumbprint(), "view-topology", "").await?;
     assert_eq!((told.allowed, told.reason.as_str()), (false, "CERTIFICATE_UNKNOWN"));
@@ -463,7 +464,7 @@ async fn renewed_certificate_is_registered_if_the_policy_allows_it() -> Result<(
     admin.create_database("sales", 3).await?;
     admin.put("sales", "planted", "{}").await?;
     let line = Line::new("CA one")?;
-    // The first certificate has the longest validity, because a renewed certificate must not expire later.
+    // The first certificate has the longest validity, because a renewed certificate must not outlive the original.
     let first = line.issue(800)?;
     admin.register(&first, Clearance::User, &[("sales", Access::ReadWrite)]).await?;
     cluster.known_everywhere(&first).await?;

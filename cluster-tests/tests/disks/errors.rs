@@ -19,7 +19,7 @@ use tonic::Code;
 
 /// Maximum time from a failed write until the process exits.
 const END_LIMIT: Duration = Duration::from_secs(5);
-/// How long after the failed call a client may still receive acknowledgements that were already in flight.
+/// How long after the failed system call a client may still receive acknowledgements that were already in flight.
 const ON_ITS_WAY: Duration = Duration::from_millis(500);
 const WRITERS: usize = 6;
 

@@ -14,7 +14,7 @@ use cluster_tests::{
 };
 use tonic::Code;
 
-/// Size of each disk. It must hold the reserve of 16 MiB (the minimum) and a new store of a few MiB.
+/// Size of each disk. It must hold 16 MiB of reserved space (the minimum) and a new store of a few MiB.
 const DISK_MEGABYTES: u32 = 160;
 const WRITERS: usize = 4;
 

@@ -103,8 +103,8 @@ async fn one_cut(
     cluster.same_state().await.map(drop)
 }
 
-/// Cuts the power while a database is being deleted. Afterwards, no node may still have the database if its key is
-/// already destroyed. There are no other writes at the same time, because their fsync would also persist the deletion.
+/// Cuts the power while a database is being deleted. Afterwards, no node may be left with a database whose key was
+/// destroyed. There are no other writes at the same time, because their fsync would also persist the deletion.
 async fn cut_while_deleting(disks: &Disks, cluster: &mut Cluster, round: u32) -> Result<()> {
     let admin = cluster.admin(0)?;
     let doomed = format!("doomed{round}");

@@ -1,5 +1,5 @@
-//! Stalled and slow disks (F19). A follower's disk must not delay other nodes. A leader's disk must neither block
-//! authorization nor make a call exceed its deadline.
+//! Stalled and slow disks (F19). A stall on a follower must not delay other nodes. A stall on the leader must neither
+//! block authorization nor make a call exceed its deadline.
 
 use std::time::{Duration, Instant};
 

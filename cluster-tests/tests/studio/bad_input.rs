@@ -16,6 +16,9 @@ use crate::{
     world::{World, put},
 };
 
+const NOT_CHANGED: &str = "Nothing was changed";
+const NOT_SAVED: &str = "Your changes have not been saved yet";
+
 /// Text that would run a script, break out of an attribute, or reverse the text direction if a page did not escape it.
 const ODD: [&str; 9] = [
     "<script>window.__x=1</script>",
@@ -176,7 +179,7 @@ async fn another_site_posts(world: &World, admin: &browser::Browser) -> Result<(
     Ok(())
 }
 
-/// Sends changes with headers that do not prove that the request comes from a same-origin page.
+/// Sends state-changing requests whose headers do not prove that they come from a same-origin page.
 async fn changes_from_other_sites(world: &World) -> Result<()> {
     let mut site = world.site("cluster-admin")?;
     let target = world.certificate("target-user").await?.thumbprint;
@@ -295,13 +298,13 @@ async fn forged_fields(world: &World) -> Result<()> {
         let mut site = world.site(name)?;
         let mut answer = site.post(path, fields).await?;
         if expected == [403] {
-            // Submit the confirmation if the page asks for one, so that the authorization rules decide.
+            // Submit the confirmation if the page asks for one, so that the request reaches the authorization check.
             answer = confirmed(&mut site, path, answer).await?;
         }
         let status = answer.status;
         anyhow::ensure!(expected.contains(&status), "{name} {path} {fields:?}: {status}");
         let page = Html::read(&answer.text());
-        let told = page.text.contains("Nothing was changed");
+        let told = page.text.contains(if status == 200 { NOT_SAVED } else { NOT_CHANGED });
         anyhow::ensure!(told, "{name} {path} {fields:?}: it says {:?}", page.text);
     }
     // Sending a field twice must not bypass the checks.
@@ -359,10 +362,9 @@ async fn stale_versions(world: &World) -> Result<()> {
         let text = answer.text();
         let escaped = shows.replace('"', "&#34;");
         anyhow::ensure!(text.contains(&escaped), "{path} has lost {shows:?}");
-        anyhow::ensure!(
-            text.contains("Nothing was changed"),
-            "{path} does not report that nothing was changed"
-        );
+        // Pages that preserve the input offer to save it again.
+        let notice = if shows.is_empty() { NOT_CHANGED } else { NOT_SAVED };
+        anyhow::ensure!(text.contains(notice), "{path} does not say {notice:?}");
         if path == "/studio/document" {
             anyhow::ensure!(
                 text.contains("&#34;v&#34;: 2"),
@@ -470,7 +472,7 @@ async fn every_answer_says_what_browsers_may_do_with_it(world: &World) -> Result
     Ok(())
 }
 
-/// Returns the path of the stylesheet, from the page for visitors without a certificate.
+/// Returns the path of the stylesheet, from the page shown to users without a certificate.
 async fn style_of(site: &mut Site) -> Result<String> {
     let page = site.get("/studio").await?.text();
     html::attribute(&page, "link[rel=stylesheet]", "href").context("a stylesheet")

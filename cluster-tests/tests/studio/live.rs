@@ -1,5 +1,5 @@
-//! Live updates of open pages: new audit records, the progress of a replacement, sessions that start and end, and nodes
-//! that change roles.
+//! Live updates of open pages: new audit records, certificate replacement progress, sessions that start and end, and
+//! nodes that change roles.
 
 use std::{fs, time::Duration};
 
@@ -144,7 +144,7 @@ async fn watches_a_replacement(
     album.shoot(admin, "4-replacement-ended").await
 }
 
-/// Transfers the leadership to the second node. Then the third node loses its vote and gets it back.
+/// Transfers leadership to the second node, then demotes the third node to a learner and promotes it again.
 async fn changes_roles(world: &World, admin: &Browser, album: &mut Album) -> Result<()> {
     let cluster = world.url(0, "/studio/cluster");
     // Look only at the cells with the name (including its tags) and the role. The buttons would also match, because one

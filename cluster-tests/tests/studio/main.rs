@@ -8,7 +8,7 @@
 //! | `world` | three nodes, databases, and a user of every kind |
 //! | `walk` | every page and form with every user, compared with the permission table; `golden/studio.txt` |
 //! | `journey` | generate, download, import, look around, revoke |
-//! | `live` | live updates: audit records, the progress of a replacement, sessions, nodes that change roles |
+//! | `live` | live updates: audit records, certificate replacement progress, sessions, nodes that change roles |
 //! | `screens` | screenshots, contrast, labels, keyboard, layout and console messages of every page |
 //! | `bad_input` | markup, huge values, other sites, forged fields, outdated versions |
 //! | `figures` | response time with 100 and 100,000 certificates, size of a first visit |

@@ -244,8 +244,8 @@ impl Walk {
         let told = self.rights.of(name, needs);
         let (reason, required) =
             told.map_or(("", ""), |it| (it.reason.as_str(), it.required.as_str()));
-        // If the response shows the form again, it contains the reason as a sentence. If the user may not manage the
-        // target because of its clearance, the text names that clearance.
+        // A redisplayed form states the reason in prose. If the target's clearance is too high for the user to manage,
+        // the text names that clearance.
         let above = reason == "CLEARANCE_TOO_LOW"
             && ["MANAGE_FORBIDDEN", "or ask a Cluster Admin"]
                 .iter()

@@ -20,8 +20,8 @@ use rookery_proto::{
     },
 };
 
-/// All users, from least to most privileged. Forms submitted by privileged users may change what others see, so these
-/// users come last.
+/// All users, from least to most privileged. Forms submitted by privileged users may change what others see, so
+/// privileged users come last.
 pub const PEOPLE: [&str; 11] = [
     "none",
     "unknown",

@@ -1,8 +1,8 @@
 //! Verifies an audit chain record by record and stops at the first error.
 //!
 //! The anchor is the record up to which the log was pruned. Up to the anchor, only administrative records are kept.
-//! They are linked by `administrative_hash`, and the first record after the anchor contains the hash of the last of
-//! them. Every changed or missing record is therefore detected.
+//! They are linked by `administrative_hash`, and the first record after the anchor contains the hash of the last such
+//! record. Every changed or missing record is therefore detected.
 
 use rookery_proto::log::v1::{AuditCheckpoint, AuditRecord};
 
@@ -19,7 +19,7 @@ pub struct ChainError {
 }
 
 impl ChainError {
-    /// Returns an error at a record.
+    /// Creates an error for the record with this sequence number.
     pub fn at(sequence: u64, why: impl Into<String>) -> Self {
         Self { sequence, why: why.into() }
     }
@@ -28,7 +28,7 @@ impl ChainError {
 /// The position after which a chain starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
-    /// Sequence number of the anchor, after which no record is missing; 0 if none was pruned.
+    /// Sequence number of the anchor (the record up to which the log was pruned), or 0 if nothing was pruned.
     pub anchor: u64,
     /// Hash of the anchor.
     pub hash: Hash,
@@ -82,8 +82,8 @@ impl Chain {
     /// Starts the verification of a chain.
     ///
     /// # Errors
-    /// The chain has no pruned records but does not start with this cluster's genesis hash, or the older records start
-    /// after the anchor.
+    /// Fails if an unpruned chain does not start with this cluster's genesis hash, or if `start.older_anchor` is
+    /// greater than `start.anchor`.
     pub fn new(cluster_id: &str, start: Start) -> Result<Self, ChainError> {
         let genesis = record::genesis(cluster_id);
         let is_first = |sequence: u64, hash: Hash| sequence != 0 || hash == genesis;
@@ -133,7 +133,7 @@ impl Chain {
     /// Verifies the next record.
     ///
     /// # Errors
-    /// A record is missing, out of order, or was changed.
+    /// Fails if a record is missing, out of order, or was changed.
     pub fn record(&mut self, next: &AuditRecord) -> Result<(), ChainError> {
         if self.last == self.anchor && next.sequence <= self.anchor {
             return self.older(next);
@@ -213,7 +213,7 @@ impl Chain {
     /// Verifies the checkpoint of the last verified record. Without the signer's certificate, only the hash is compared.
     ///
     /// # Errors
-    /// The checkpoint does not match the chain, or its signature does not match the certificate.
+    /// Fails if the checkpoint does not match the chain, or its signature does not match the certificate.
     pub fn checkpoint(
         &mut self,
         next: &AuditCheckpoint,
@@ -247,7 +247,7 @@ impl Chain {
     /// Finishes the verification. The chain must end with the record `sequence` and the hash `hash`.
     ///
     /// # Errors
-    /// The chain ends with a different record, or no checkpoint covers the anchor.
+    /// Fails if the chain ends with a different record, or no checkpoint covers the anchor.
     pub fn end(&self, sequence: u64, hash: &[u8]) -> Result<WalkCounts, ChainError> {
         if self.last < sequence {
             let why =

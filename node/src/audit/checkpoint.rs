@@ -28,7 +28,7 @@ pub fn is_signed(cluster_id: &str, checkpoint: &AuditCheckpoint, certificate: &[
         && tls::is_signed(certificate, &message(cluster_id, checkpoint), &signed)
 }
 
-/// The end of an export: the number of records and the head of the chain.
+/// The trailer of an export: the record counts and the head of the chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ending {
     /// Cluster ID.

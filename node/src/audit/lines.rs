@@ -374,7 +374,7 @@ pub struct Verification {
 /// Verifies an export. Checks a signature only if `certificates` contains the signer's certificate.
 ///
 /// # Errors
-/// [`Verify::ChainError`] with the first error in the export; [`Verify::Read`] if it cannot be read.
+/// [`Verify::ChainError`] if the export fails verification; [`Verify::Read`] if it cannot be read.
 pub fn verify(
     from: impl BufRead,
     certificates: &BTreeMap<Thumbprint, Vec<u8>>,

@@ -39,8 +39,8 @@ pub type Hash = [u8; 32];
 struct Canonical(Vec<u8>);
 
 impl Canonical {
-    /// `first_line` is the domain separator, which distinguishes the kinds of messages that are hashed or signed. It
-    /// ends with a newline and has no length prefix.
+    /// Starts a message. `first_line` is the domain separator, which distinguishes the kinds of messages that are
+    /// hashed or signed. It ends with a newline and has no length prefix.
     fn new(first_line: &str) -> Self {
         Self(first_line.as_bytes().to_vec())
     }
@@ -66,7 +66,7 @@ impl Canonical {
     }
 
     fn count(&mut self, count: usize) -> &mut Self {
-        // The count always fits: everything that is hashed is far smaller.
+        // The count always fits in a `u32`, because all hashed values are far smaller than 4 GiB.
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.0.extend_from_slice(&count.to_be_bytes());
         self

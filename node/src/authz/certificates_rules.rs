@@ -73,7 +73,7 @@ impl Action {
 /// The certificate record that an action applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Target {
-    /// Its clearance in the registry. `None`: there is no record yet.
+    /// The target's current clearance, or `None` if it is not registered yet.
     pub clearance: Option<Clearance>,
     /// The requested clearance. `None` if the action does not set or change the clearance.
     pub requested: Option<Clearance>,
@@ -83,9 +83,10 @@ pub struct Target {
     pub sets_remarks: bool,
     /// Whether the target is the entry of the caller's own certificate.
     pub is_self: bool,
-    /// Whether no other Cluster Admin certificate is enabled and valid for at least another day.
+    /// Whether the target is the last Cluster Admin, meaning that no other is enabled and valid for at least another
+    /// day.
     pub is_last_cluster_admin: bool,
-    /// Whether it is the node certificate of a current member.
+    /// Whether the target is a current member's node certificate.
     pub is_current_member: bool,
 }
 
@@ -135,8 +136,8 @@ pub fn operation(action: Action, target: &Target) -> ServerOperation {
 /// Decides whether a caller with clearance `actor` may perform `action` on `target`.
 ///
 /// # Errors
-/// The first rule that forbids the action, in this order: the actor's clearance, rules for all callers, protection of
-/// the last Cluster Admin.
+/// Returns a denial if a rule forbids the action. Rules are checked in this order: the actor's clearance, rules for all
+/// callers, protection of the last Cluster Admin.
 pub fn decide(actor: Clearance, action: Action, target: &Target) -> Result<(), Denied> {
     let asked = Attempt { actor, action, target };
     match actor {

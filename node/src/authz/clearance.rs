@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use rookery_proto::security::v1 as wire;
 
-/// An unknown clearance or access, such as "unspecified".
+/// The error for an unrecognized clearance or access level, such as "unspecified".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown {what} {given:?}; use one of: {known}")]
 pub struct UnknownNumber {
@@ -19,9 +19,9 @@ pub struct UnknownNumber {
 /// A certificate's cluster-wide permission level. Levels are not ordered; compare them with [`Clearance::covers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Clearance {
-    /// Only databases for which the certificate has a grant.
+    /// Can access only the databases for which the certificate has a grant.
     User,
-    /// Every database, and certificates up to Operator, but not the cluster itself.
+    /// Can manage all databases and all User and Operator certificates, but not the cluster itself.
     Operator,
     /// No restrictions.
     ClusterAdmin,
@@ -79,7 +79,7 @@ pub enum Access {
     Read,
     /// Read and write.
     ReadWrite,
-    /// Everything within the database.
+    /// Full control of the database.
     Admin,
 }
 

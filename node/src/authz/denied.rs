@@ -1,4 +1,4 @@
-//! Denied calls: the rule, what it requires, what the caller has, and how to fix it.
+//! Describes why a call was denied: the rule, the required and actual permissions, and how to get access.
 
 use crate::names::Timestamp;
 
@@ -17,7 +17,7 @@ pub enum DeniedReason {
     CertificateDisabled,
     /// The clearance is too low.
     ClearanceTooLow,
-    /// No access to the database, or not enough.
+    /// The caller has insufficient access to the database.
     DatabaseAccessDenied,
     /// The peer is not a current member of the cluster.
     NotAMember,

@@ -16,7 +16,7 @@ use crate::{
     names::{DatabaseId, Timestamp},
 };
 
-/// A step that is needed before a denied call is allowed.
+/// A step that must be taken before a denied call can succeed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Remedy {
     /// Call with a certificate.
@@ -83,11 +83,11 @@ pub struct Explanation {
     pub rule: &'static str,
     /// What the rule requires.
     pub required: &'static str,
-    /// What the caller has.
+    /// The caller's actual permissions.
     pub have: String,
     /// The reason for a denial.
     pub reason: Option<DeniedReason>,
-    /// All steps that are needed. Empty if the call is allowed or if nothing would help.
+    /// The steps needed to make the call succeed. Empty if it is already allowed or can never be allowed.
     pub remedies: Vec<Remedy>,
     /// Whether the response to an allowed call is filtered to what the caller may see or manage.
     pub filtered: bool,

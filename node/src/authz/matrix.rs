@@ -140,7 +140,8 @@ impl Operation {
         }
     }
 
-    /// Returns the letter for all other callers. "T": an unregistered certificate and a join token are sufficient.
+    /// Returns the matrix cell for unregistered callers. "T" means that an unregistered certificate and a join token
+    /// are sufficient.
     fn unregistered(self) -> &'static str {
         let anonymous = self.decide(Caller::Anonymous).is_ok();
         let unknown = self.decide(Caller::Unknown(Thumbprint::of(b"unregistered"))).is_ok();

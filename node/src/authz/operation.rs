@@ -6,18 +6,18 @@
 
 use crate::authz::{Access, Clearance};
 
-/// The requirement of a server operation.
+/// What a caller needs in order to perform a server operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ServerRule {
     /// Nothing, not even a certificate.
     Public,
     /// A registered, valid certificate.
     Registered,
-    /// A registered, valid certificate. Below Operator, the response contains only what the caller may see.
+    /// A registered, valid certificate. For Users, the response contains only what the caller may see.
     RegisteredFiltered,
     /// Operator clearance.
     Operator,
-    /// Operator clearance. Operators can use the operation only on what they may manage.
+    /// Operator clearance. For Operators, the operation is limited to the objects that they may manage.
     OperatorFiltered,
     /// Cluster Admin clearance (or Cluster Node).
     ClusterAdmin,
@@ -78,7 +78,7 @@ impl ServerRule {
 pub enum DatabaseRule {
     /// Read access.
     Read,
-    /// Read access. Below Admin, the response contains only what the caller may see.
+    /// Read access. Without Admin access, the response contains only what the caller may see.
     ReadFiltered,
     /// Read/Write access.
     ReadWrite,
@@ -135,7 +135,7 @@ macro_rules! operations {
             /// All operations, in the order of the matrix.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
 
-            /// Returns the requirement of the operation.
+            /// Returns the operation's access rule.
             #[must_use]
             pub fn rule(self) -> $rule {
                 match self {
@@ -306,7 +306,7 @@ operations! {
 }
 
 operations! {
-    /// The operations on one database. Every decision needs the database.
+    /// Operations on a single database. They are always authorized against a specific database.
     DatabaseOperation: DatabaseRule {
         "B1.36" PutIndex "put-index" Admin "Stores an index.";
         "B1.37" PutScriptIndex "put-script-index" Admin "Stores an index that runs a script.";

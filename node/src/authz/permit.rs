@@ -12,7 +12,7 @@ pub enum Author {
     Certificate(Thumbprint),
     /// A caller without a certificate, who can use only public operations.
     Anonymous,
-    /// The node itself, with the reason.
+    /// The node itself. The string says why it is acting.
     Internal(&'static str),
 }
 
@@ -102,7 +102,7 @@ impl DatabasePermit {
         self.operation
     }
 
-    /// Returns the database of the operation.
+    /// Returns the database that the permit applies to.
     #[must_use]
     pub fn database(&self) -> DatabaseId {
         self.database

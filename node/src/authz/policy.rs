@@ -45,8 +45,8 @@ pub fn state(registration: &Registration, at: Timestamp) -> State {
 /// contains `caller`.
 ///
 /// # Errors
-/// The first check that fails, in this order: certificate presented, registered, enabled, validity period started, not
-/// expired, second factor, the operation's rule.
+/// Returns a denial if a check fails. Checks run in this order: certificate presented, registered, enabled, validity
+/// period started, not expired, second factor, the operation's rule.
 pub fn decide_server(
     caller: Caller<'_>,
     operation: ServerOperation,
@@ -97,7 +97,7 @@ pub fn decide_database(
 /// the access level.
 ///
 /// # Errors
-/// The same as for [`decide_server`], up to the second factor.
+/// Same as for [`decide_server`], except that no operation rule is checked.
 pub fn decide_any_database(
     caller: Caller<'_>,
     operation: DatabaseOperation,
@@ -176,7 +176,8 @@ impl AuthenticatedCaller<'_> {
     }
 }
 
-/// Performs the checks that come before the rule, in order.
+/// Authenticates the caller by checking the certificate and then the second factor. Runs before the operation's rule is
+/// checked.
 fn proven<'a>(asking: &AccessRequest<'a>) -> Result<AuthenticatedCaller<'a>, CertificateFault<'a>> {
     let (registration, gap) = match asking.caller {
         Caller::Anonymous => return Err(CertificateFault::Missing),
@@ -197,7 +198,7 @@ fn proven<'a>(asking: &AccessRequest<'a>) -> Result<AuthenticatedCaller<'a>, Cer
     }
 }
 
-/// The missing part of a second factor.
+/// What a caller is missing to satisfy the second-factor requirement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lack {
     /// A valid session, or its token.
@@ -206,8 +207,8 @@ pub(super) enum Lack {
     Enrolment,
 }
 
-/// Returns which part of the second factor the caller lacks for an operation. `operation` is `None` for operations on
-/// databases.
+/// Returns what the caller is missing to satisfy an operation's second-factor requirement. `operation` is `None` for
+/// operations on databases.
 pub(super) fn lacks_second_factor(
     caller: Caller<'_>,
     operation: Option<ServerOperation>,

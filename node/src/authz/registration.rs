@@ -36,7 +36,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Returns the access of this certificate to a database. Operators and above have Admin access to every database.
+    /// Returns this certificate's access level for a database. Operators and above have Admin access to every database.
     #[must_use]
     pub fn access(&self, database: DatabaseId) -> Option<Access> {
         if self.clearance.covers(Clearance::Operator) {
@@ -69,7 +69,7 @@ impl fmt::Debug for Registration {
     }
 }
 
-/// The caller of a request. The code that creates a value must have compared the presented certificate with the
+/// The caller of a request. Code that constructs a `Caller` must first compare the presented certificate with the
 /// registered one.
 #[derive(Debug, Clone, Copy)]
 pub enum Caller<'a> {
@@ -80,7 +80,7 @@ pub enum Caller<'a> {
     /// A registered certificate. If its session has a token, either the call included the token or another member has
     /// verified it.
     Registered(&'a Registration),
-    /// A registered certificate whose second factor is incomplete.
+    /// A registered certificate whose holder has not met the second-factor requirement.
     Unproven(&'a Registration, Gap),
 }
 
@@ -99,7 +99,7 @@ impl Caller<'_> {
 }
 
 impl<'a> Caller<'a> {
-    /// Returns the registration of the presented certificate, even if its second factor is incomplete.
+    /// Returns the registration of the presented certificate, even if the second-factor requirement is not met.
     #[must_use]
     pub fn registration(&self) -> Option<&'a Registration> {
         match self {

@@ -35,7 +35,7 @@ macro_rules! rules {
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {
-        /// Every RPC in the contract.
+        /// Every RPC in the `.proto` files.
         ///
         /// Some certificate RPCs have two possible operations. The table contains the one with the weaker requirement,
         /// and [`super::certificates_rules`] also checks the rules for the target certificate.
@@ -70,7 +70,7 @@ macro_rules! rules {
 
 rookery_proto::rpcs!(rules);
 
-/// Returns every RPC in the contract, by service.
+/// Returns every RPC in the `.proto` files, ordered by service.
 pub fn rpcs() -> impl Iterator<Item = &'static Rpc> {
     RPCS.iter().copied().flatten()
 }

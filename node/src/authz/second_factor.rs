@@ -1,4 +1,4 @@
-//! The second factor of a certificate, and what operations require of it.
+//! Second factors, their sessions, and each operation's second-factor requirement.
 
 use crate::{authz::ServerOperation, names::Timestamp};
 
@@ -17,7 +17,7 @@ impl SecondFactor {
     }
 }
 
-/// A session of a certificate. It is valid on every node.
+/// A certificate's second-factor session. It is valid on every node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Session {
     /// When the session expires (exclusive).
@@ -35,7 +35,8 @@ impl std::fmt::Debug for Session {
     }
 }
 
-/// Why a registered caller's second factor is incomplete, in cases that are not evident from the registration.
+/// Why a caller fails the second-factor check. Covers only causes that cannot be determined from the registration
+/// alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
     /// The session has a token, but the call contained no token or a wrong one.
@@ -44,10 +45,10 @@ pub enum Gap {
     NotEnrolled,
 }
 
-/// What an operation requires of the second factor.
+/// An operation's second-factor requirement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Demand {
-    /// Nothing. The operation opens a session or shows what is missing.
+    /// No requirement. Used for operations that open a session or report what the caller is missing.
     Nothing,
     /// The token of the current session, if it has one. This prevents an attacker from ending the session with only a
     /// stolen certificate.
@@ -111,7 +112,7 @@ mod tests {
 
     const WITHOUT_SESSION: Option<SecondFactor> = Some(SecondFactor { session: None });
 
-    /// Returns the operations that the caller is refused for this reason.
+    /// Returns the operations that are denied to the caller for this reason.
     fn refused(caller: Caller<'_>, reason: DeniedReason) -> BTreeSet<&'static str> {
         let server = ServerOperation::ALL.iter().filter_map(|operation| {
             let denied = decide_server(caller, *operation, NOW, 1).err()?;

@@ -28,7 +28,7 @@ pub async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
     }
 }
 
-/// Closes the connections of expired certificates, according to the leader's clock.
+/// Closes connections whose certificates have expired according to the leader's clock.
 pub async fn close_expired(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);
     loop {
@@ -40,8 +40,8 @@ pub async fn close_expired(node: Arc<Background>, _: CancellationToken) {
     }
 }
 
-/// Closes the streams of expired sessions, according to the leader's clock. Other calls are not affected, because each
-/// one is authorized separately.
+/// Closes streams whose second-factor sessions have expired according to the leader's clock. Other calls need no such
+/// check, because each one is authorized separately.
 pub async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);
     let mut ticks = interval(SESSIONS_INTERVAL);

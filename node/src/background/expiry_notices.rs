@@ -47,7 +47,7 @@ async fn look(consensus: &Consensus) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the enabled certificates that have passed a threshold for which no notice is recorded.
+/// Returns the enabled certificates that have crossed an expiry warning threshold but have no notice recorded for it.
 fn untold(
     registry: &Registry,
     at: Timestamp,

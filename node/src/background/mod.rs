@@ -22,7 +22,7 @@ use crate::{
 pub struct Background {
     /// The Raft groups.
     pub consensus: Arc<Consensus>,
-    /// Connections, metrics, and this node.
+    /// The node's open connections and metrics, and access to the node itself.
     pub edge: Arc<Edge>,
     /// Interval for recording when certificates were last used.
     pub last_used_interval: Duration,

@@ -1,5 +1,5 @@
-//! Keeps this node's record up to date: the public key that other nodes use to encrypt secrets for it, and the highest
-//! command version that it supports.
+//! Keeps this node's registry record up to date: the public key that other nodes use to encrypt secrets for it, and the
+//! highest command version that it supports.
 
 use std::{
     sync::Arc,
@@ -17,7 +17,7 @@ use crate::cluster::{self, COMMAND_VERSION};
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Updates this node's record if it differs from the data folder or the build.
+/// Updates this node's registry record if its public key or supported command version is out of date.
 pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     let key = node.edge.node.sealing.public();

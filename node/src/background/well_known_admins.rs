@@ -20,8 +20,8 @@ const AGAIN: Duration = Duration::from_millis(500);
 
 /// Updates the cluster's list of this node's well-known admins to match the configuration.
 ///
-/// Until then, the old list applies. A stopped node's list stays valid until the node is removed from the cluster or
-/// started with a new configuration.
+/// Until the update succeeds, the old list applies. A stopped node's list stays valid until the node is removed from
+/// the cluster or started with a new configuration.
 pub async fn declare(node: Arc<Background>, _: CancellationToken) {
     let (consensus, wanted) = (&node.consensus, &node.well_known_admins);
     let mut state = consensus.state();

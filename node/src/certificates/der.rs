@@ -13,8 +13,8 @@ const DEPTH_MAX: usize = 24;
 /// Checks that `bytes` contain exactly one DER value.
 ///
 /// # Errors
-/// [`InputError::TrailingBytes`], [`InputError::Malformed`] for truncated or invalid values, [`InputError::NotCanonical`] for
-/// BER that is not DER.
+/// [`InputError::TrailingBytes`] if bytes follow the value, [`InputError::Malformed`] if it is truncated or invalid,
+/// and [`InputError::NotCanonical`] if it is valid BER but not DER.
 pub(super) fn check(bytes: &[u8]) -> Result<(), InputError> {
     let (_, rest) = value(bytes, 0)?;
     if rest.is_empty() { Ok(()) } else { Err(InputError::TrailingBytes(rest.len())) }

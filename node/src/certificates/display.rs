@@ -5,7 +5,7 @@ const SHOWN_CHARS_MAX: usize = 512;
 
 /// Escapes untrusted text for display. Characters that could move the cursor, change colours, start a new line, hide
 /// text or change the reading direction become `\u{…}`, and a backslash becomes `\\`. The text is truncated to 512
-/// characters. HTML is escaped by the code that writes HTML.
+/// characters. This function does not escape HTML.
 #[must_use]
 pub fn escape(text: &str) -> String {
     let mut shown = String::with_capacity(text.len().min(4 * SHOWN_CHARS_MAX));

@@ -1,8 +1,7 @@
-//! Issues certificates for clients and nodes, and the CA certificate that signs them if there is no other CA.
+//! Issues client and node certificates, and a CA certificate to sign them when no other CA is available.
 //!
-//! New keys are ECDSA P-256. Serial numbers are random and have 16 bytes (RFC 5280 section 4.1.2.2 allows 20).
-//! Certificates have only the key usages that they need. Certificates contain neither clearance nor grants: those are
-//! in the registry.
+//! New keys are ECDSA P-256. Serial numbers are 16 random bytes (RFC 5280 section 4.1.2.2 allows 20). Certificates have
+//! only the key usages that they need. Certificates contain neither clearance nor grants: those are in the registry.
 
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ const LAST_SECOND: i64 = 253_402_300_799;
 pub struct IssueRequest {
     /// The common name; truncated to 64 characters.
     pub common_name: String,
-    /// Start of validity. Use a date in the past, e.g. one week ago, for clients and servers whose clocks are behind.
+    /// Start of validity. Backdate it, e.g. by one week, to allow for clients and servers whose clocks are behind.
     pub not_before: Timestamp,
     /// End of validity.
     pub not_after: Timestamp,
@@ -48,7 +47,7 @@ pub struct IssuedCertificate {
 /// comes only from registration.
 ///
 /// # Errors
-/// Invalid names or dates, an issuer that cannot sign, or a random number generator failure.
+/// Fails if a name or date is invalid, the issuer cannot sign, or the random number generator fails.
 pub fn issue_client(
     request: &IssueRequest,
     issuer_der: &[u8],
@@ -107,7 +106,7 @@ pub fn issue_node(
 /// certificates.
 ///
 /// # Errors
-/// Invalid names or dates, or a random number generator failure.
+/// Fails if a name or date is invalid, or the random number generator fails.
 pub fn issue_ca(request: &IssueRequest) -> Result<IssuedCertificate, Error> {
     let mut params = params(request, Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -123,9 +122,11 @@ fn params(request: &IssueRequest, names: Vec<String>) -> Result<CertificateParam
     let mut params = CertificateParams::new(names).map_err(request_error)?;
     params.distinguished_name = common_name(&request.common_name)?;
     if request.not_after <= request.not_before {
-        return Err(Error::Request("it would expire before it becomes valid".to_owned()));
+        return Err(Error::Request(
+            "the certificate would expire before it becomes valid".to_owned(),
+        ));
     }
-    // rcgen's date type comes from a crate that is not a dependency here, so dates are durations since 1970.
+    // rcgen's date type comes from a crate that is not a direct dependency, so build dates as offsets from the epoch.
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + since_1970(request.not_before)?;
     params.not_after = epoch + since_1970(request.not_after)?;
@@ -196,12 +197,12 @@ fn signed(
 fn issuer(der: &[u8], key_pem: &str) -> Result<Issuer<'static, KeyPair>, Error> {
     let because = |why: &str| Error::Issuer(why.to_owned());
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
-        .map_err(|_| because("its private key is encrypted or not in PEM format"))?;
+        .map_err(|_| because("the private key is encrypted or not in PEM format"))?;
     let key = KeyPair::try_from(&key)
-        .map_err(|_| because("its private key is malformed or of an unsupported type"))?;
+        .map_err(|_| because("the private key is malformed or of an unsupported type"))?;
     let certificate = x509(der).map_err(|why| Error::Issuer(why.to_string()))?;
     if certificate.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-        return Err(because("its certificate and private key do not match"));
+        return Err(because("the certificate and private key do not match"));
     }
     Issuer::from_ca_cert_der(&CertificateDer::from(der), key)
         .map_err(|why| Error::Issuer(why.to_string()))

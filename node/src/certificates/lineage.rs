@@ -42,7 +42,7 @@ pub fn key_digest(der: &[u8]) -> Result<KeyDigest, InputError> {
 /// Returns whether the issuer names of two certificates are identical, byte for byte.
 ///
 /// # Errors
-/// Same as for [`super::parse`], for either one.
+/// Fails if either certificate cannot be parsed; see [`super::parse`].
 pub fn same_issuer(one: &[u8], other: &[u8]) -> Result<bool, InputError> {
     Ok(x509(one)?.issuer().as_raw() == x509(other)?.issuer().as_raw())
 }

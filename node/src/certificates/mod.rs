@@ -1,4 +1,4 @@
-//! Certificates: parsing, checks before registration, issuing, and the packages for their holders.
+//! Parses, validates and issues certificates, and packages them for download.
 //!
 //! ```text
 //! upload:    bytes -> from_upload -> parse -> check_registrable -> the registry
@@ -92,7 +92,7 @@ pub enum InputError {
     ChainTooLong {
         /// Number of certificates in the chain.
         count: usize,
-        /// Largest accepted number.
+        /// Maximum number allowed.
         count_max: usize,
     },
     /// A node's certificate has no private key, or only an encrypted PEM key.
@@ -120,8 +120,8 @@ pub enum InputError {
     Pkcs12(&'static str),
     /// The PKCS#12 file is encoded in BER, as NSS exports it. Only DER is supported.
     #[error(
-        "the PKCS#12 file is BER-encoded, as exported by Firefox and NSS (pk12util), but only DER is supported; \
-         extract the certificate with `openssl pkcs12 -in FILE -nokeys -out certificate.pem` and use that file \
+        "the PKCS#12 file is BER-encoded, as exported by Firefox and NSS (pk12util), but only DER is supported. \
+         Extract the certificate with `openssl pkcs12 -in FILE -nokeys -out certificate.pem` and use that file \
          instead"
     )]
     Pkcs12Ber,
@@ -142,7 +142,7 @@ pub enum InputError {
          with a lower iteration count"
     )]
     Pkcs12Rounds {
-        /// Rounds that the file requires.
+        /// Number of key derivation rounds that the file requires.
         rounds: u64,
         /// Maximum number of rounds.
         rounds_max: u64,
@@ -234,7 +234,7 @@ pub enum InputError {
 /// Why a certificate could not be issued or packaged.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The names or dates are not valid in a certificate.
+    /// The requested names or dates cannot be used in a certificate.
     #[error("cannot issue a certificate: {0}")]
     Request(String),
     /// The issuer's certificate or key is unusable, or the two do not match.

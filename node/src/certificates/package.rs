@@ -64,10 +64,10 @@ struct Context<'a> {
 }
 
 /// Creates a zip file with `<stem>.pfx`, `<stem>.crt`, `<stem>.key`, `ca.crt`, `context.toml` and `README.md`, each
-/// with mode 0600. If the holder has the key, `.pfx` and `.key` are left out.
+/// with mode 0600. If the holder generated the key, `.pfx` and `.key` are left out.
 ///
 /// # Errors
-/// An address is not host:port, the key is not PKCS#8, or the encoding fails.
+/// Fails if an address is not `host:port`, the key is not PKCS#8, or a file cannot be encoded.
 pub fn package(contents: &PackageContents<'_>) -> Result<Vec<u8>, Error> {
     for address in contents.addresses {
         check_address(address)?;
@@ -128,7 +128,7 @@ pub fn file_stem(name: &str) -> String {
 /// Generates a 24-character password (120 random bits), in groups of four, without characters that look alike.
 ///
 /// # Errors
-/// The operating system returned no random bytes.
+/// [`Error::Random`] if the operating system's random number generator fails.
 pub fn password() -> Result<Secret, Error> {
     const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
     let mut bytes = zeroize::Zeroizing::new([0_u8; 24]);
@@ -143,7 +143,8 @@ pub fn password() -> Result<Secret, Error> {
     Ok(Secret::new(text))
 }
 
-/// Checks that an address is host:port. Users copy it as part of shell commands, so only a few characters are allowed.
+/// Checks that an address is host:port. It appears in shell commands that users copy, so the character set is
+/// restricted.
 fn check_address(address: &str) -> Result<(), Error> {
     let host =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');

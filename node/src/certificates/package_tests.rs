@@ -15,7 +15,7 @@ use super::{
 };
 use crate::names::Thumbprint;
 
-/// Returns the entries of a package: mode and bytes by name.
+/// Returns the mode and content of each file in a package, keyed by file name.
 fn entries(der: &[u8], name: &str, key: HolderKey<'_>) -> BTreeMap<String, (u32, Vec<u8>)> {
     let addresses = ["n1.example:7443", "[::1]:7443"].map(str::to_owned);
     let bytes = package(&PackageContents {
@@ -207,7 +207,7 @@ fn legacy_protection_uses_3des_and_adds_a_warning() {
             HolderKey::Made { pem: &client.key_pem, password: &password, protection },
         )
     };
-    // pbeWithSHAAnd3-KeyTripleDES-CBC, PBES2.
+    // The object identifiers for pbeWithSHAAnd3-KeyTripleDES-CBC and PBES2.
     let old = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x0c, 0x01, 0x03];
     let new = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x05, 0x0d];
     let holds = |pfx: &[u8], oid: &[u8]| pfx.windows(oid.len()).filter(|it| *it == oid).count();

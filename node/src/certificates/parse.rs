@@ -18,7 +18,7 @@ use crate::{
 
 /// Maximum number of alternative names that are displayed.
 const NAMES_SHOWN_MAX: usize = 32;
-/// Maximum number of bytes of a serial number that are displayed.
+/// Maximum number of serial number bytes to display.
 const SERIAL_SHOWN_BYTES_MAX: usize = 64;
 
 /// The fields of a certificate that are stored and displayed. All text is escaped and limited in length.
@@ -30,7 +30,7 @@ pub struct ParsedCertificate {
     pub thumbprint_sha1: String,
     /// The certificate itself, byte for byte.
     pub der: Vec<u8>,
-    /// The subject in the style of RFC 4514, in the certificate's order.
+    /// The subject in RFC 4514 style, with attributes in the order in which they appear in the certificate.
     pub subject: String,
     /// The issuer, in the same style.
     pub issuer: String,
@@ -49,7 +49,7 @@ pub struct ParsedCertificate {
 /// Parses one DER certificate.
 ///
 /// # Errors
-/// The input is empty, too large, malformed, not canonical, or followed by other bytes.
+/// Fails if the input is empty, too large, malformed, not canonical, or has trailing bytes.
 pub fn parse(der: &[u8]) -> Result<ParsedCertificate, InputError> {
     let x509 = x509(der)?;
     Ok(ParsedCertificate {
@@ -134,7 +134,7 @@ fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     if let Ok(text) = attribute.as_str() {
         return Some(text.to_owned());
     }
-    // The old eight-bit string types: displayed only if they are ASCII.
+    // Legacy 8-bit string types are displayed only if their content is ASCII.
     let old = [Tag::T61String, Tag::VisibleString, Tag::GeneralString].contains(&value.tag());
     let text = std::str::from_utf8(attribute.as_slice()).ok()?;
     (old && text.is_ascii()).then(|| text.to_owned())

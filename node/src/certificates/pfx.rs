@@ -61,7 +61,7 @@ pub(super) fn with_key(
 /// file contains no key, so the password, which may be empty, only protects against tampering.
 ///
 /// # Errors
-/// A certificate cannot be parsed, or the encoding fails.
+/// Fails if a certificate cannot be parsed or the file cannot be encoded.
 pub fn collection<'a>(
     certificates: impl IntoIterator<Item = (&'a str, &'a [u8])>,
     password: &Secret,

@@ -47,7 +47,7 @@ const SHA2: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02];
 /// Contents of a PKCS#12 file.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// Certificates in DER, in the file's order; not parsed yet.
+    /// The unparsed DER certificates, in file order.
     pub certificates: Vec<Vec<u8>>,
     /// Whether the file contains a private key.
     pub private_key: bool,
@@ -57,7 +57,7 @@ pub(super) struct Contents {
     bags: usize,
 }
 
-/// A private key as stored in its bag: plain PKCS#8, or PKCS#8 encrypted with a scheme.
+/// A private key as stored in its bag: plain or encrypted PKCS#8.
 enum Key {
     Plain(Zeroizing<Vec<u8>>),
     Shrouded(Scheme, Vec<u8>),
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// One part of the file.
+/// One `SafeContents` section of the file, either plain or encrypted.
 enum Part<'a> {
     Plain(&'a [u8]),
     Encrypted(Scheme, &'a [u8]),
@@ -78,7 +78,8 @@ enum Part<'a> {
 /// Reads the certificates of a PKCS#12 file.
 ///
 /// # Errors
-/// The file is damaged, in BER, unsupported, without a MAC, or exceeds a limit; or the password is wrong.
+/// Fails if the password is wrong, or if the file is damaged, is BER-encoded, uses an unsupported feature, has no MAC,
+/// or exceeds a limit.
 pub(super) fn read(bytes: &[u8], password: Option<&str>) -> Result<Contents, InputError> {
     open(bytes, password, Contents::default()).map(|opened| opened.contents)
 }
@@ -101,7 +102,7 @@ pub(super) fn read_with_key(
             within_bounds(u64::from(scheme.rounds()), rounds_total)?;
             scheme
                 .decrypt(&password, &ciphertext)
-                .ok_or(InputError::Pkcs12("its private key cannot be decrypted"))?
+                .ok_or(InputError::Pkcs12("the private key cannot be decrypted"))?
         }
     };
     Ok((contents, key))
@@ -121,19 +122,19 @@ fn open(
     mut contents: Contents,
 ) -> Result<DecodedFile, InputError> {
     let password = password.filter(|text| !text.is_empty());
-    // Step 1 (see the top of this file).
+    // Step 1: read the unencrypted structure.
     let outside = Outside::read(bytes)?;
     let rounds_total = outside.affordable(password.is_some())?;
-    // Step 2.
+    // Step 2: verify the MAC.
     let password = outside.proven(password)?;
-    // Steps 3 and 4.
+    // Steps 3 and 4: decrypt each part and extract its certificates.
     for part in &outside.parts {
         match part {
             Part::Plain(bags) => contents.take(bags)?,
             Part::Encrypted(scheme, ciphertext) => {
                 let plain: Zeroizing<Vec<u8>> = scheme
                     .decrypt(&password, ciphertext)
-                    .ok_or(InputError::Pkcs12("part of it cannot be decrypted"))?;
+                    .ok_or(InputError::Pkcs12("part of the file cannot be decrypted"))?;
                 contents.take(&plain)?;
             }
         }
@@ -165,7 +166,7 @@ impl<'a> Outside<'a> {
     fn read(bytes: &'a [u8]) -> Result<Self, InputError> {
         let (mut pfx, rest) = Fields::open(bytes, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(InputError::Pkcs12("it has trailing data"));
+            return Err(InputError::Pkcs12("trailing data at the end of the file"));
         }
         if pfx.number()? != 3 {
             return Err(InputError::Pkcs12Unsupported("only version 3 is supported"));
@@ -173,7 +174,7 @@ impl<'a> Outside<'a> {
         let mut safe = pfx.group(SEQUENCE)?;
         let kind = safe.take(OID)?;
         if kind != DATA {
-            let why = "it is protected by a signature instead of a password";
+            let why = "the file is protected by a signature instead of a password";
             return Err(InputError::Pkcs12Unsupported(why));
         }
         let authenticated = safe.group(CONTEXT_0)?.take(OCTETS)?;
@@ -200,7 +201,7 @@ impl<'a> Outside<'a> {
         Ok(total)
     }
 
-    /// Returns the password if it matches the MAC.
+    /// Verifies the MAC and returns the password that matched.
     fn proven(&self, given: Option<&str>) -> Result<Password, InputError> {
         let candidates = match given {
             Some(text) => vec![Password::new(text)],
@@ -223,7 +224,7 @@ fn mac(mut fields: Fields<'_>) -> Result<Mac, InputError> {
             Some([2]) => Hash::Sha384,
             Some([3]) => Hash::Sha512,
             Some([4]) => Hash::Sha224,
-            _ => return Err(InputError::Pkcs12Unsupported("its MAC algorithm is not supported")),
+            _ => return Err(InputError::Pkcs12Unsupported("the MAC algorithm is not supported")),
         },
     };
     let expected = digest.take(OCTETS)?.to_vec();
@@ -235,7 +236,7 @@ fn mac(mut fields: Fields<'_>) -> Result<Mac, InputError> {
 fn parts(authenticated: &[u8]) -> Result<Vec<Part<'_>>, InputError> {
     let (mut safes, rest) = Fields::open(authenticated, SEQUENCE)?;
     if !rest.is_empty() {
-        return Err(InputError::Pkcs12("it has trailing data after the last part"));
+        return Err(InputError::Pkcs12("trailing data after the last section"));
     }
     let mut parts = Vec::new();
     while !safes.is_empty() {
@@ -275,7 +276,7 @@ fn part(mut fields: Fields<'_>) -> Result<Part<'_>, InputError> {
 }
 
 fn scheme(algorithm: &[u8]) -> Result<Scheme, InputError> {
-    let unsupported = InputError::Pkcs12Unsupported("its encryption algorithm is not supported");
+    let unsupported = InputError::Pkcs12Unsupported("the encryption algorithm is not supported");
     let (mut fields, _) = Fields::open(algorithm, SEQUENCE)?;
     let cipher = match fields.take(OID)? {
         PBES2 => return Scheme::modern(algorithm).ok_or(unsupported),
@@ -293,7 +294,7 @@ impl Contents {
     fn take(&mut self, part: &[u8]) -> Result<(), InputError> {
         let (bags, rest) = Fields::open(part, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(InputError::Pkcs12("it has trailing data after a list of bags"));
+            return Err(InputError::Pkcs12("trailing data after the certificates and keys"));
         }
         self.bags(bags, 0)
     }
@@ -341,7 +342,7 @@ impl Contents {
 
     fn certificate(&mut self, mut bag: Fields<'_>) -> Result<(), InputError> {
         if bag.take(OID)? != X509 {
-            return Err(InputError::Pkcs12Unsupported("it contains a non-X.509 certificate"));
+            return Err(InputError::Pkcs12Unsupported("a certificate is not in X.509 format"));
         }
         let der = bag.group(CONTEXT_0)?.take(OCTETS)?;
         if self.certificates.len() == limits::UPLOAD_CERTIFICATES_MAX {
@@ -371,7 +372,7 @@ impl<'a> Fields<'a> {
     fn next(&mut self) -> Result<(u8, &'a [u8]), InputError> {
         let (tag, content, rest) = der::split_value(self.0).map_err(|refused| {
             let ber = matches!(refused, InputError::NotCanonical(_));
-            if ber { InputError::Pkcs12Ber } else { InputError::Pkcs12("it is truncated") }
+            if ber { InputError::Pkcs12Ber } else { InputError::Pkcs12("the data is truncated") }
         })?;
         self.0 = rest;
         Ok((tag, content))
@@ -397,7 +398,7 @@ impl<'a> Fields<'a> {
         let before = self.0;
         self.take(tag)?;
         let bytes = before.len() - self.0.len();
-        before.get(..bytes).ok_or(InputError::Pkcs12("it is truncated"))
+        before.get(..bytes).ok_or(InputError::Pkcs12("the data is truncated"))
     }
 
     /// Reads the next field as an unsigned number; returns `u64::MAX` if it does not fit.

@@ -35,8 +35,8 @@ pub enum Usage {
 /// numbers, names and far-future dates are not checked, because nothing depends on them.
 ///
 /// # Errors
-/// The first failed check, in this order: version, key, dates, CA, key usage, extended key usage, critical extensions,
-/// self-signature, and whether the TLS library can parse the certificate.
+/// Returns the error from the first check that fails. The order is: version, key, dates, CA, key usage, extended key
+/// usage, critical extensions, self-signature, and whether the TLS library can parse the certificate.
 pub fn check_registrable(
     parsed: &ParsedCertificate,
     usage: Usage,

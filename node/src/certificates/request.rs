@@ -29,7 +29,7 @@ impl SigningRequest {
     /// P-256 and P-384, Ed25519, 2048- to 8192-bit RSA with an exponent of 65537 or more.
     ///
     /// # Errors
-    /// No request, a malformed request, an unusable key, or an invalid signature.
+    /// Fails if the request is missing or malformed, its key is unusable, or its signature is invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, InputError> {
         bounded(bytes, limits::CERTIFICATE_REQUEST_BYTES_MAX)?;
         if bytes.first() == Some(&0x30) {
@@ -43,9 +43,9 @@ impl SigningRequest {
             return Err(InputError::PrivateKey);
         }
         der::check(bytes)
-            .map_err(|_| InputError::Request("it is not a single complete DER value"))?;
+            .map_err(|_| InputError::Request("the data is not a single complete DER value"))?;
         let (_, request) = X509CertificationRequest::from_der(bytes)
-            .map_err(|_| InputError::Request("its ASN.1 structure is not PKCS#10"))?;
+            .map_err(|_| InputError::Request("the ASN.1 structure is not PKCS#10"))?;
         let public_key = &request.certification_request_info.subject_pki;
         let key = Key::of(public_key);
         check_key(&key)?;
@@ -73,9 +73,9 @@ fn from_pem(bytes: &[u8]) -> Result<Vec<u8>, InputError> {
     let mut private_key = false;
     for section in pem::sections(bytes) {
         private_key |= section.label.ends_with(b"PRIVATE KEY");
-        // Windows uses the second label.
+        // Windows uses the label `NEW CERTIFICATE REQUEST`.
         if [&b"CERTIFICATE REQUEST"[..], b"NEW CERTIFICATE REQUEST"].contains(&section.label) {
-            return section.decode().ok_or(InputError::Request("its PEM encoding is invalid"));
+            return section.decode().ok_or(InputError::Request("the PEM encoding is invalid"));
         }
     }
     Err(if private_key { InputError::PrivateKey } else { InputError::NoRequest })

@@ -140,7 +140,11 @@ fn invalid_requests_are_refused() {
     );
     let table: Vec<(&str, Vec<u8>, InputError)> = vec![
         ("nothing", Vec::new(), InputError::Empty),
-        ("a byte", b"0".to_vec(), InputError::Request("it is not a single complete DER value")),
+        (
+            "a byte",
+            b"0".to_vec(),
+            InputError::Request("the data is not a single complete DER value"),
+        ),
         ("a word", b"request".to_vec(), InputError::NoRequest),
         (
             "too large",
@@ -151,24 +155,24 @@ fn invalid_requests_are_refused() {
         (
             "a certificate in DER",
             authority().der,
-            InputError::Request("its ASN.1 structure is not PKCS#10"),
+            InputError::Request("the ASN.1 structure is not PKCS#10"),
         ),
         ("a private key", key.serialize_pem().into_bytes(), InputError::PrivateKey),
         ("a private key in DER", key.serialize_der(), InputError::PrivateKey),
         (
             "trailing bytes",
             [good.as_slice(), &[0]].concat(),
-            InputError::Request("it is not a single complete DER value"),
+            InputError::Request("the data is not a single complete DER value"),
         ),
         (
             "damaged PEM",
             pem.replacen("MI", "M!", 1).into_bytes(),
-            InputError::Request("its PEM encoding is invalid"),
+            InputError::Request("the PEM encoding is invalid"),
         ),
         (
             "PEM without end",
             pem.as_bytes()[..pem.len() - 10].to_vec(),
-            InputError::Request("its PEM encoding is invalid"),
+            InputError::Request("the PEM encoding is invalid"),
         ),
         ("a different key", stolen, InputError::RequestSignature),
         ("a damaged signature", unsigned, InputError::RequestSignature),

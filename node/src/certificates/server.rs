@@ -24,8 +24,8 @@ pub struct ServerIdentity {
 /// The TLS setup checks that the key belongs to the certificate. The caller must zeroize `content`.
 ///
 /// # Errors
-/// There is no certificate, no private key, too many certificates, or more than one private key; or the file cannot be
-/// opened.
+/// Fails if the file cannot be decoded or decrypted, has no certificate or too many, or does not have exactly one
+/// private key.
 pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity, InputError> {
     bounded(content, limits::UPLOAD_BYTES_MAX)?;
     let identity = match content.first() {
@@ -45,7 +45,7 @@ fn from_pem(content: &[u8]) -> Result<ServerIdentity, InputError> {
     let mut keys: Vec<Zeroizing<Vec<u8>>> = Vec::new();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(content) {
         let (kind, mut body) =
-            section.map_err(|_| InputError::Malformed("its PEM encoding is invalid"))?;
+            section.map_err(|_| InputError::Malformed("the PEM encoding is invalid"))?;
         let is_key =
             [SectionKind::PrivateKey, SectionKind::RsaPrivateKey, SectionKind::EcPrivateKey]
                 .contains(&kind);
@@ -68,16 +68,16 @@ fn from_pem(content: &[u8]) -> Result<ServerIdentity, InputError> {
 fn from_pkcs12(content: &[u8], password: &str) -> Result<ServerIdentity, InputError> {
     let (contents, key) = pkcs12::read_with_key(content, Some(password))?;
     let der = PrivateKeyDer::try_from(key.as_slice())
-        .map_err(|_| InputError::Pkcs12("its private key is not PKCS#8"))?;
+        .map_err(|_| InputError::Pkcs12("the private key is not PKCS#8"))?;
     let public = rustls::crypto::aws_lc_rs::sign::any_supported_type(&der)
         .ok()
         .and_then(|key| key.public_key().map(|public| public.to_vec()))
-        .ok_or(InputError::Pkcs12("its private key type is not supported for TLS"))?;
+        .ok_or(InputError::Pkcs12("the private key type is not supported for TLS"))?;
     Ok(ServerIdentity { chain: chain_of(&public, contents.certificates)?, key })
 }
 
-/// Returns the certificate for a public key, followed by its issuers among the other certificates. Issuers are matched
-/// by name, as usual for chains.
+/// Builds the chain for a public key: its certificate first, then any issuers found in `certificates`. Issuers are
+/// matched by name.
 fn chain_of(public: &[u8], mut certificates: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, InputError> {
     let mut own = None;
     for (place, der) in certificates.iter().enumerate() {

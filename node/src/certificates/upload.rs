@@ -24,7 +24,8 @@ impl Upload {
     /// Returns the certificate if there is exactly one.
     ///
     /// # Errors
-    /// [`InputError::SeveralCertificates`].
+    /// [`InputError::SeveralCertificates`] if there is more than one, or [`InputError::NoCertificate`] if the list is
+    /// empty.
     pub fn single(mut self) -> Result<Vec<u8>, InputError> {
         match (self.certificates.pop(), self.certificates.len()) {
             (Some(der), 0) => Ok(der),
@@ -41,8 +42,8 @@ impl Upload {
 /// contain a private key: the caller must zeroize them.
 ///
 /// # Errors
-/// No certificates, too many, a duplicate, only a private key, a missing or wrong password, an exceeded bound, and
-/// everything that [`parse`] refuses.
+/// Fails if the upload contains no certificate, too many, or a duplicate; if the password is missing or wrong; if a
+/// limit is exceeded; or if [`parse`] rejects a certificate.
 pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, InputError> {
     bounded(bytes, limits::UPLOAD_BYTES_MAX)?;
     let (found, private_key_dropped) =
@@ -53,7 +54,7 @@ pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, Input
     Ok(Upload { certificates, authorities_skipped, private_key_dropped })
 }
 
-/// All certificates, and whether there was a private key among them.
+/// The certificates in an upload, and whether it also contained a private key.
 type UploadContents = (Vec<Vec<u8>>, bool);
 
 fn from_der(bytes: &[u8], password: Option<&str>) -> Result<UploadContents, InputError> {
@@ -83,7 +84,7 @@ fn from_pem(bytes: &[u8]) -> Result<UploadContents, InputError> {
                 return Err(InputError::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
             }
             certificates.push(
-                section.decode().ok_or(InputError::Malformed("its PEM encoding is invalid"))?,
+                section.decode().ok_or(InputError::Malformed("the PEM encoding is invalid"))?,
             );
         }
     }
@@ -94,9 +95,9 @@ fn from_pem(bytes: &[u8]) -> Result<UploadContents, InputError> {
     }
 }
 
-/// Returns the certificates that did not issue another one. Issuers are matched by name, as usual for chains.
-/// Signatures are not checked, because trust comes only from registration. A self-issued certificate does not count as
-/// an issuer, so other certificates with the same name are kept.
+/// Returns the certificates that did not issue any other certificate in `all`. Issuers are matched by name. Signatures
+/// are not checked, because trust comes only from registration. A self-issued certificate does not count as an issuer,
+/// so other certificates with the same name are kept.
 fn holders(all: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, InputError> {
     let mut known = BTreeSet::new();
     let mut issuers = BTreeSet::new();

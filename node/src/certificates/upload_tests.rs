@@ -232,12 +232,12 @@ fn certificates_are_found_in_der_and_pem_and_keys_are_dropped() {
         (
             "PEM cut off",
             pem.as_bytes()[..pem.len() - 20].to_vec(),
-            Err(InputError::Malformed("its PEM encoding is invalid")),
+            Err(InputError::Malformed("the PEM encoding is invalid")),
         ),
         (
             "damaged PEM",
             pem.replacen("MII", "M!I", 1).into_bytes(),
-            Err(InputError::Malformed("its PEM encoding is invalid")),
+            Err(InputError::Malformed("the PEM encoding is invalid")),
         ),
     ];
     for (words, bytes, expected) in table {
@@ -337,7 +337,7 @@ fn openssl_files_are_read_with_every_key_type_and_protection() {
 fn a_server_file_must_contain_exactly_one_key_within_limits() {
     let shrouded = |algorithm: &[u8]| bag(2, &tlv(0x30, &[algorithm, &tlv(0x04, &[&[0; 64]])]));
     let certificate = certificate_bag(&own(|_| ()));
-    let unknown = InputError::Pkcs12Unsupported("its encryption algorithm is not supported");
+    let unknown = InputError::Pkcs12Unsupported("the encryption algorithm is not supported");
     let too_many = |rounds, rounds_max| InputError::Pkcs12Rounds { rounds, rounds_max };
     let key = KeyPair::generate().unwrap();
     let table: Vec<(&str, Vec<Vec<u8>>, InputError)> = vec![
@@ -353,7 +353,7 @@ fn a_server_file_must_contain_exactly_one_key_within_limits() {
             InputError::Pkcs12TooMany("private keys", 1)
         }),
         ("another's", vec![bag(1, &key.serialize_der())], InputError::KeyMismatch),
-        ("garbage", vec![key_bag(2)], InputError::Pkcs12("its private key cannot be decrypted")),
+        ("garbage", vec![key_bag(2)], InputError::Pkcs12("the private key cannot be decrypted")),
         ("none", Vec::new(), InputError::NoPrivateKey),
     ];
     for (words, keys, expected) in table {
@@ -387,7 +387,7 @@ fn unsupported_openssl_files_are_refused_with_a_reason() {
     let many: String =
         (0..16).map(|n| certificate_pem(&named(&format!("c{n}"), "x", false))).collect();
     std::fs::write(folder.join("many.pem"), many).unwrap();
-    let unknown = "its encryption algorithm is not supported";
+    let unknown = "the encryption algorithm is not supported";
     let table: [(&[&str], InputError); 5] = [
         (&["-in", "cert.pem", "-inkey", "key.pem", "-nomac"], InputError::Pkcs12WithoutMac),
         (&["-nocerts", "-inkey", "key.pem"], InputError::PrivateKey),
@@ -420,7 +420,7 @@ fn malicious_files_are_refused_early() {
     let nested = (0..1_000).fold(good.clone(), |bags, _| bag(6, &tlv(0x30, &[&bags])));
     let rounds = |rounds, rounds_max| InputError::Pkcs12Rounds { rounds, rounds_max };
     let one = || part(std::slice::from_ref(&good));
-    let unknown = InputError::Pkcs12Unsupported("its encryption algorithm is not supported");
+    let unknown = InputError::Pkcs12Unsupported("the encryption algorithm is not supported");
     let good_file = pfx(&[one()], None);
     let sdsi = {
         let sdsi = oid("1.2.840.113549.1.9.22.2");
@@ -455,7 +455,7 @@ fn malicious_files_are_refused_early() {
         (
             "garbage in an encrypted part",
             pfx(&[encrypted(&old_algorithm(3, 1))], None),
-            InputError::Pkcs12("part of it cannot be decrypted"),
+            InputError::Pkcs12("part of the file cannot be decrypted"),
         ),
         (
             "1,000 levels",
@@ -482,22 +482,22 @@ fn malicious_files_are_refused_early() {
         (
             "another kind of certificate",
             pfx(&[part(&[sdsi])], None),
-            InputError::Pkcs12Unsupported("it contains a non-X.509 certificate"),
+            InputError::Pkcs12Unsupported("a certificate is not in X.509 format"),
         ),
         ("nothing in it", pfx(&[], None), InputError::NoCertificate),
         ("indefinite BER", indefinite(&good_file), InputError::Pkcs12Ber),
         (
             "trailing bytes",
             [good_file.as_slice(), &[0]].concat(),
-            InputError::Pkcs12("it has trailing data"),
+            InputError::Pkcs12("trailing data at the end of the file"),
         ),
         (
             "cut off",
             good_file[..good_file.len() - 1].to_vec(),
-            InputError::Pkcs12("it is truncated"),
+            InputError::Pkcs12("the data is truncated"),
         ),
         ("only the header", vec![0x30, 5, 2, 1, 3, 0x30, 0], {
-            InputError::Pkcs12("it is truncated")
+            InputError::Pkcs12("the data is truncated")
         }),
     ];
     for (words, bytes, expected) in table {

@@ -22,7 +22,7 @@ use crate::names::{CertificateName, Thumbprint, ThumbprintPrefix};
 /// Clearance level. Cluster Node is omitted on purpose: nodes join with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ClearanceArg {
-    /// Can access only the databases given with --db
+    /// Can access only the databases granted with --db
     User,
     /// Can manage databases, as well as User and Operator certificates
     Operator,

@@ -48,7 +48,7 @@ pub(super) enum Verb {
     Tail {
         #[command(flatten)]
         filter: FilterArgs,
-        /// Start after this record [default: now]
+        /// Start after the record with this sequence number [default: now]
         #[arg(long, value_name = "SEQUENCE")]
         after: Option<u64>,
     },
@@ -71,10 +71,10 @@ pub(super) enum Verb {
 
 #[derive(Debug, Args)]
 pub(super) struct FilterArgs {
-    /// Show only records newer than this, such as 30m or 7d
+    /// Show only records newer than this age, such as 30m or 7d
     #[arg(long, value_parser = duration, value_name = "AGE")]
     since: Option<Duration>,
-    /// Show only records older than this, such as 1h
+    /// Show only records older than this age, such as 1h
     #[arg(long, value_parser = duration, value_name = "AGE")]
     until: Option<Duration>,
     /// Filter by actor: part of the name, or a thumbprint prefix (at least 8 digits)
@@ -114,7 +114,7 @@ impl FilterArgs {
     }
 }
 
-/// Returns the time `age` ago, according to the local clock.
+/// Returns the current time minus `age`, according to the local clock.
 fn ago(age: Duration) -> i64 {
     let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
     jiff::Timestamp::now().as_millisecond().saturating_sub(age)

@@ -27,7 +27,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// Batch size for preloading documents before a read test.
 const PRELOAD_BATCH: u64 = 500;
 
-/// `rookery bench`
+/// Arguments for `rookery bench`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Bench {
     /// Existing database to use

@@ -222,7 +222,8 @@ async fn delete(session: &mut Session, certificate: &CertificateRef) -> Result<(
     session.out.one("thumbprint", &row)
 }
 
-/// Deletes all expired certificates that the caller may delete. Each call deletes a bounded number.
+/// Deletes all expired certificates that the caller may delete. Repeats the RPC, because each call deletes only a
+/// limited number.
 async fn purge(session: &mut Session) -> Result<()> {
     let client = session.client()?;
     if !session.global.yes {
@@ -254,7 +255,7 @@ async fn purge(session: &mut Session) -> Result<()> {
     session.out.one("thumbprints", &row)
 }
 
-/// Describes an entry for confirmation prompts.
+/// Describes a certificate entry for a confirmation prompt.
 fn entry(certificate: &proto::Certificate) -> String {
     let secondaries = match certificate.secondaries.len() {
         0 => String::new(),
@@ -331,7 +332,7 @@ fn secondary(secondary: &proto::SecondaryCertificate) -> serde_json::Value {
 /// upload limit.
 pub(in crate::cli) fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
     let bytes_max = limits::UPLOAD_BYTES_MAX as u64;
-    // This buffer never grows, so no copy of its content is left in memory.
+    // Preallocate the buffer, because reallocating would leave copies of secrets in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(limits::UPLOAD_BYTES_MAX + 1));
     let failed = |e: std::io::Error| CommandError::file(path, &e);
     if path == Path::new("-") {

@@ -52,13 +52,13 @@ pub(super) struct Replace {
     /// Certificate and private key for one node: NAME=FILE, as PEM or PKCS#12; repeatable
     #[arg(long = "node", value_name = "NAME=FILE", value_parser = for_node)]
     nodes: Vec<(String, PathBuf)>,
-    /// Skip the host name check
+    /// Skip checking that the certificates cover the nodes' host names
     #[arg(long)]
     force: bool,
     /// Switch without waiting for all nodes to confirm their new certificates
     #[arg(long)]
     immediately: bool,
-    /// Supersede a replacement that is in progress
+    /// Cancel any replacement in progress and start this one instead
     #[arg(long)]
     supersede: bool,
 }

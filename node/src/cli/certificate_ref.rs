@@ -28,7 +28,7 @@ impl FromStr for CertificateRef {
         if text.is_empty() {
             return Err("expected a thumbprint or a name".to_owned());
         }
-        // This limit covers thumbprints too: they are shorter, even with a colon after each byte.
+        // Thumbprints also fit within the name length limit, even with a colon after each byte.
         if text.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
             return Err(format!(
                 "a name or thumbprint must not be longer than {} characters",
@@ -54,8 +54,8 @@ struct Candidate {
 }
 
 impl CertificateRef {
-    /// Returns the thumbprint of the only certificate that has this thumbprint prefix or exactly this name. A complete
-    /// thumbprint is returned without a lookup.
+    /// Resolves a unique thumbprint prefix or exact name to a full thumbprint. A full thumbprint is returned without a
+    /// lookup.
     pub(super) async fn resolve(&self, client: &Client) -> Result<Thumbprint> {
         if let Ok(thumbprint) = self.0.parse::<Thumbprint>() {
             return Ok(thumbprint);
@@ -149,7 +149,7 @@ mod tests {
     fn only_one_certificate_may_match() {
         let alice: CertificateRef = "alice".parse().unwrap();
         let (one, two) = (primary(&entry("alice", "ab", &[])), primary(&entry("alice", "cd", &[])));
-        // The same certificate, found by its prefix and by its name.
+        // A certificate that matches by both prefix and name is not ambiguous.
         let found = alice.only(vec![one.clone(), one.clone()]).unwrap();
         assert_eq!(found.to_string(), "ab".repeat(32));
         assert_eq!(alice.only(Vec::new()).unwrap_err().exit, Exit::NotFound);

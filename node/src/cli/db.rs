@@ -215,7 +215,7 @@ fn size(text: &str) -> std::result::Result<u64, String> {
     number.checked_mul(factor).filter(|bytes| *bytes > 0).ok_or_else(|| BAD.to_owned())
 }
 
-/// Returns the limit for display; `None` if there is no limit.
+/// Converts a size limit for display, mapping 0 (unlimited) to `None`.
 fn limit(size_bytes_max: u64) -> Option<u64> {
     (size_bytes_max > 0).then_some(size_bytes_max)
 }

@@ -42,7 +42,7 @@ const CONTEXT: &str = "dev";
 /// Number of log bytes to show when a node fails.
 const LOG_TAIL_BYTES: usize = 2_000;
 
-/// `rookery dev`
+/// Arguments for `rookery dev`.
 #[derive(Debug, Args)]
 pub(super) struct Dev {
     /// Number of nodes
@@ -86,7 +86,7 @@ impl Dev {
         };
         stop(&mut running).await;
         if !self.keep {
-            // Before the import, a context with this name belongs to an earlier playground.
+            // Delete the context only if this run imported it. Otherwise it belongs to an earlier playground.
             if imported {
                 store.forget(CONTEXT, before.as_deref())?;
             }
@@ -173,7 +173,8 @@ fn spawn(name: &str, folder: &Path) -> Result<NodeProcess> {
     let errors = log.try_clone().map_err(|e| CommandError::file(&path, &e))?;
     let mut command = Command::new(program);
     for (variable, _) in std::env::vars_os() {
-        // These variables are meant for this command. If inherited, they would override every node's configuration.
+        // `ROOKERY_*` variables are meant for this command. If the nodes inherited them, they would override each
+        // node's configuration.
         if variable.to_string_lossy().starts_with("ROOKERY_") {
             command.env_remove(variable);
         }

@@ -98,7 +98,7 @@ pub(super) struct DocumentArgs {
     id: String,
 }
 
-/// `rookery doc bulk`
+/// Arguments for `rookery doc bulk`.
 #[derive(Debug, Args)]
 pub(super) struct Bulk {
     /// Database name
@@ -281,7 +281,8 @@ struct Line<'a> {
     collection: String,
     #[serde(borrow)]
     document: &'a RawValue,
-    /// Ignored, like the next two fields. They describe the exported version, and the import assigns new values.
+    /// The etag and the next two fields are ignored: they describe the exported version, and the import assigns new
+    /// values.
     #[serde(default, rename = "etag")]
     _etag: IgnoredAny,
     #[serde(default, rename = "revision")]

@@ -32,13 +32,13 @@ use pki::Credential;
 /// Default port of the ops listener.
 const OPS_PORT: u16 = 7445;
 
-/// `rookery init`
+/// Arguments for `rookery init`.
 #[derive(Debug, Args)]
 pub(super) struct Init {
     /// Nodes in the new cluster: NAME=HOST:CLIENTPORT:PEERPORT[:OPSPORT], comma-separated
     #[arg(long, value_delimiter = ',', value_name = "NAME=HOST:PORT:PORT", value_parser = short_node)]
     nodes: Vec<NewNode>,
-    /// Node in the new cluster, with separate addresses: NAME=CLIENT,PEER[,OPS], each as host:port; repeatable
+    /// Define one node with separate addresses: NAME=CLIENT,PEER[,OPS], each as host:port; repeatable
     #[arg(long, value_name = "NAME=HOST:PORT,HOST:PORT", value_parser = long_node)]
     node: Vec<NewNode>,
     /// Name of an additional node for an existing cluster
@@ -82,14 +82,15 @@ pub(super) struct NewNode {
     pub(super) ops_port: u16,
 }
 
-/// What to create, and where.
+/// The settings for generating cluster or node files.
 pub(super) struct Plan<'a> {
     pub(super) nodes: &'a [NewNode],
     pub(super) out: &'a Path,
     pub(super) admin: &'a str,
     pub(super) ca: Option<&'a Path>,
     pub(super) san: &'a [String],
-    /// `None`: loopback if the node's addresses are loopback addresses, otherwise all interfaces.
+    /// The IP address to listen on. Defaults to loopback for nodes with loopback addresses, and to all interfaces
+    /// otherwise.
     pub(super) listen: Option<IpAddr>,
     pub(super) data: &'a Path,
 }
@@ -149,7 +150,7 @@ impl Init {
         if self.ca.is_none() && !self.out.join("ca/ca.key").exists() {
             return Err(CommandError::usage(
                 "an additional node needs a certificate signed by the cluster's CA, or clients \
-                 will refuse it: add --ca DIR, the folder containing ca.crt and ca.key (OUT/ca \
+                 will refuse it. Add --ca DIR, the folder containing ca.crt and ca.key (OUT/ca \
                  from `rookery init --nodes`). To create a new cluster, use --nodes instead of \
                  --name",
             ));
@@ -163,7 +164,7 @@ impl Plan<'_> {
         self.out.join("admin/admin.zip")
     }
 
-    /// Refuses to overwrite keys.
+    /// Fails if the command would overwrite existing keys.
     fn check_empty(&self, new_cluster: bool) -> Result<()> {
         let keys = self.nodes.iter().map(|node| self.out.join(&node.name).join("node.key"));
         let package = new_cluster.then(|| self.package());
@@ -176,7 +177,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Creates everything for a new cluster.
+    /// Creates the keys, certificates and configuration for a new cluster.
     pub(super) fn cluster(&self) -> Result<Vec<Row>> {
         CertificateName::parse(self.admin).map_err(|e| CommandError::usage(e.to_string()))?;
         if self.nodes.len() > limits::NODES_MAX {
@@ -203,7 +204,7 @@ impl Plan<'_> {
         self.nodes.iter().map(|node| self.written(node)).collect()
     }
 
-    /// Creates everything for a node that will join a cluster.
+    /// Creates the keys, certificate and configuration for a node that will join an existing cluster.
     fn join_later(&self) -> Result<Vec<Row>> {
         let ca = self.authority()?;
         let mut rows = Vec::new();
@@ -223,7 +224,7 @@ impl Plan<'_> {
         let folder = self.out.join("ca");
         let (certificate, key) = (folder.join("ca.crt"), folder.join("ca.key"));
         if certificate.exists() && key.exists() {
-            // An earlier run created the CA and may have been interrupted afterwards.
+            // Reuse the CA from an earlier, possibly interrupted run.
             return pki::load(&certificate, &key);
         }
         let ca = pki::authority()?;
@@ -233,8 +234,8 @@ impl Plan<'_> {
         Ok(ca)
     }
 
-    /// Returns the names that the node's certificate is valid for: its addresses, its name, this machine, and the
-    /// requested names.
+    /// Returns the subject alternative names for a node certificate: the hosts in the node's addresses, the node name,
+    /// the loopback names and any `--san` values.
     fn hosts(&self, node: &NewNode) -> Vec<String> {
         let mut hosts: Vec<String> = [&node.client, &node.peer]
             .into_iter()
@@ -369,7 +370,7 @@ impl Plan<'_> {
     }
 }
 
-/// Returns `host` as a loopback address; `None` if other machines can reach it.
+/// Returns the loopback IP address for `host`, or `None` if it is not a loopback host.
 fn loopback(host: &str) -> Option<IpAddr> {
     if host.eq_ignore_ascii_case("localhost") {
         return Some(Ipv4Addr::LOCALHOST.into());
@@ -513,7 +514,7 @@ mod tests {
             <Line as clap::Parser>::parse_from(line).init.single()
         };
         let refused = single(&[]).err().unwrap();
-        assert!(refused.to_string().contains("add --ca DIR"), "{refused}");
+        assert!(refused.to_string().contains("Add --ca DIR"), "{refused}");
         assert!(single(&["--ca", "elsewhere"]).unwrap().is_some());
         let nodes = [short_node("n1=localhost:7101:7201").unwrap()];
         plan(&nodes, folder.path()).cluster().unwrap();

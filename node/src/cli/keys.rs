@@ -29,7 +29,7 @@ pub(super) enum Verb {
     Rotate(Rotate),
 }
 
-/// What to rotate, and where.
+/// Arguments for `rookery keys rotate`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("subject").required(true), group = ArgGroup::new("place").required(true))]
 pub(super) struct Rotate {
@@ -219,7 +219,7 @@ impl Rotate {
     }
 }
 
-/// `rookery recovery-export`
+/// Arguments for `rookery recovery-export`.
 #[derive(Debug, Args)]
 pub(super) struct RecoveryExport {
     /// Output file (must not exist)

@@ -186,8 +186,8 @@ pub fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(cli));
-    // A task that is still running panics if it sets a timer now. This does not matter, because the command has
-    // finished.
+    // Silence panics from tasks that set a timer while the runtime shuts down. They are harmless, because the command
+    // has finished.
     std::panic::set_hook(Box::new(|_| {}));
     runtime.shutdown_timeout(Duration::from_secs(1));
     match ended {
@@ -347,7 +347,7 @@ fn whoami_row(me: security::WhoAmIResponse) -> Row {
 /// A clearance level. There is no default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum ClearanceArg {
-    /// Can access only the databases given with --db
+    /// Can access only the databases granted with --db
     User,
     /// Can manage databases, as well as User and Operator certificates
     Operator,

@@ -40,7 +40,7 @@ pub(super) enum Verb {
     },
 }
 
-/// The current key.
+/// Options that specify the current master key.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, id = "with")]
 pub(super) struct CurrentKeyArgs {
@@ -64,7 +64,7 @@ pub(super) struct CurrentKeyArgs {
     recovery: Option<PathBuf>,
 }
 
-/// The new key.
+/// Options that specify the new master key.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, id = "new")]
 pub(super) struct New {

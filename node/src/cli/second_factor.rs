@@ -64,7 +64,7 @@ pub(super) struct Limits {
     /// Session duration, at most 24h [default: 2h]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     duration: Option<Duration>,
-    /// Accept all connections with this certificate during the session, even without a session token
+    /// Do not require a session token: the certificate alone grants access until the session ends
     #[arg(long)]
     no_limits: bool,
 }

@@ -29,7 +29,7 @@ use crate::{
 
 /// Milliseconds per day.
 pub(super) const DAY_MS: i64 = 24 * 3600 * 1000;
-/// A warning is shown if a node's certificate expires in fewer days than this.
+/// A warning is shown when a node certificate has fewer than this many days left.
 const WARNED_DAYS: i64 = 30;
 
 /// The location of a node's configuration.
@@ -49,7 +49,7 @@ impl ConfigFile {
     }
 }
 
-/// `rookery start`
+/// Arguments for `rookery start`.
 #[derive(Debug, Args)]
 pub(super) struct Start {
     #[command(flatten)]
@@ -69,7 +69,7 @@ impl Start {
     }
 }
 
-/// How to reach the admin socket.
+/// Options for locating the admin socket.
 #[derive(Debug, Args)]
 pub(super) struct SocketOf {
     #[command(flatten)]
@@ -96,7 +96,7 @@ impl SocketOf {
     }
 }
 
-/// `rookery bootstrap`
+/// Arguments for `rookery bootstrap`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("administrator").required(true))]
 pub(super) struct Bootstrap {
@@ -171,7 +171,7 @@ fn formed_row(formed: &rookery_client::proto::admin::v1::BootstrapResponse) -> R
         .with("admin_thumbprint", formed.admin_thumbprint.clone())
 }
 
-/// `rookery join`
+/// Arguments for `rookery join`.
 #[derive(Debug, Args)]
 pub(super) struct Join {
     /// Client address (host:port) of an existing cluster member
@@ -206,7 +206,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).map_err(|e| CommandError::file(path, &e))
 }
 
-/// `rookery health`
+/// Arguments for `rookery health`.
 #[derive(Debug, Args)]
 pub(super) struct Health {
     #[command(flatten)]
@@ -214,7 +214,8 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Asks the admin socket for the node's certificate. Then checks that the client listener presents it and is ready.
+    /// Fetches the node's certificate over the admin socket, then checks that the client listener presents that
+    /// certificate and is ready.
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         let config = self.socket.file.load()?.config;
         let address = session.global.address.clone().unwrap_or_else(|| own_address(&config));
@@ -262,7 +263,7 @@ pub(super) fn warn_of_expiry(node: &str, days_left: i64) {
     }
 }
 
-/// Returns whether the client listener of a node with this certificate is ready, and its status as text.
+/// Runs a health check against the node's client listener. Returns whether it is ready, and its status as text.
 pub(super) async fn serving(
     address: &str,
     node: &GetNodeStateResponse,
@@ -323,7 +324,7 @@ fn own_address(config: &Config) -> String {
     }
 }
 
-/// `rookery config`
+/// The `rookery config` subcommands.
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigVerb {
     /// Check a configuration and the files it references (exit 9: invalid)

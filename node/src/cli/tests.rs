@@ -72,7 +72,7 @@ fn every_command_has_an_example_that_parses() {
         let example = examples::of(&path).unwrap_or_else(|| panic!("{path} has no example"));
         let parsed = parse(words(example));
         assert!(parsed.is_ok(), "{example}: {:?}", parsed.err().map(|e| e.to_string()));
-        // Without this, the text is wrapped to the width of the terminal.
+        // Disable wrapping, so that the result does not depend on the terminal width.
         let help = command.clone().term_width(0).render_help().to_string();
         let (own, global) = help.split_once("\nGlobal options:\n").unwrap();
         assert!(global.trim_end().ends_with(&format!("Example: {example}")), "{help}");

@@ -25,7 +25,7 @@ pub(super) enum Verb {
         #[arg(long = "for", value_parser = duration, value_name = "TIME")]
         time: Duration,
     },
-    /// List the well-known admins configured on the nodes
+    /// List the well-known admins (Cluster Admins declared in a node's configuration)
     ListWellKnown,
     /// List certificates that expire soon or have expired
     Notifications,

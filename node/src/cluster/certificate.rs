@@ -12,7 +12,7 @@ use crate::{
     results::Error,
 };
 
-/// A registered certificate and its entry.
+/// A registered certificate and the registry entry that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     /// The input for authorization decisions.
@@ -30,7 +30,7 @@ pub struct Certificate {
 pub struct CertificateEntry {
     /// Registration time.
     pub created: Timestamp,
-    /// The certificate that registered it; `None` if it was registered when the cluster was formed.
+    /// The caller who registered the entry; `None` if the entry was registered when the cluster was formed.
     pub created_by: Option<Thumbprint>,
     /// Whether this cluster generated the key pair.
     pub generated: bool,
@@ -42,9 +42,9 @@ pub struct CertificateEntry {
     pub secondaries: Vec<Thumbprint>,
     /// The name in lower case, for searching and sorting.
     pub name_key: Arc<str>,
-    /// The latest "not before" of its certificates.
+    /// The latest `not_before` among the entry's certificates.
     pub begins: Timestamp,
-    /// The earliest "not after" of its certificates.
+    /// The earliest `not_after` among the entry's certificates.
     pub expires: Timestamp,
 }
 
@@ -58,7 +58,7 @@ impl Certificate {
     /// Returns all certificates of a record, the primary first.
     ///
     /// # Errors
-    /// [`Error::Corrupt`].
+    /// [`Error::Corrupt`] if the record contains an invalid field.
     pub fn of_record(record: CertificateRecord) -> Result<Vec<Self>, Error> {
         let CertificateRecord { secondaries, note, owner, .. } = &record;
         let (note, owner) = (note.clone(), owner.clone());

@@ -236,7 +236,7 @@ impl ApplyContext<'_, '_> {
         Ok(resolved)
     }
 
-    /// Refuses if a certificate of the entry is declared as a well-known admin.
+    /// Refuses the command if any certificate in the entry is declared as a well-known admin.
     pub(super) fn nothing_declared(&self, named: &Certificate) -> Result<(), Refusal> {
         self.registry.entry(named).try_for_each(|it| self.not_declared(it))
     }
@@ -261,7 +261,7 @@ impl ApplyContext<'_, '_> {
         Ok(cluster_outcome::Outcome::Certificate(record))
     }
 
-    /// Returns a registered certificate, and its entry as input for the certificate rules.
+    /// Looks up a registered certificate. Returns it with the `Target` that the certificate management rules evaluate.
     pub(super) fn target(
         &self,
         actor: &Registration,
@@ -279,8 +279,8 @@ impl ApplyContext<'_, '_> {
 }
 
 impl Registry {
-    /// Returns the entry of a certificate as input for the certificate rules. The fields for a requested change are not
-    /// set.
+    /// Describes a certificate's entry as a `Target` for the certificate management rules. Leaves the fields that
+    /// describe the requested change unset.
     #[must_use]
     pub fn target(
         &self,
@@ -295,7 +295,8 @@ impl Registry {
         }
     }
 
-    /// Returns the input for the certificate rules for any certificate: registered, well-known admin, or unknown.
+    /// Returns the `Target` that the certificate management rules evaluate. The certificate may be registered, a
+    /// well-known admin, or unknown.
     #[must_use]
     pub fn target_of(
         &self,
@@ -337,8 +338,8 @@ pub(super) fn secondary_record(parsed: &ParsedCertificate) -> SecondaryRecord {
     }
 }
 
-/// Returns the SHA-256 digest of the public key. Returns an empty digest if the key cannot be read; it is then computed
-/// when the record is loaded.
+/// Returns the SHA-256 digest of the public key. Returns an empty digest if the key cannot be read; the digest is then
+/// computed when the record is loaded.
 fn key_digest(parsed: &ParsedCertificate) -> Vec<u8> {
     certificates::key_digest(&parsed.der).map_or_else(|_| Vec::new(), |key| key.as_bytes().to_vec())
 }
@@ -350,7 +351,7 @@ pub(super) fn decide(actor: &Registration, action: Action, target: &Target) -> R
 /// Refuses a secondary certificate: entries are managed only through their primary.
 ///
 /// # Errors
-/// `SECONDARY_CERTIFICATE`, with the thumbprint of the primary.
+/// `SECONDARY_CERTIFICATE` if the certificate is a secondary. The refusal includes the primary's thumbprint.
 pub fn is_primary(named: &Certificate) -> Result<(), Refusal> {
     if !named.is_secondary() {
         return Ok(());
@@ -367,7 +368,7 @@ pub fn is_primary(named: &Certificate) -> Result<(), Refusal> {
 /// Refuses to lower the clearance of the caller's own certificate without a confirmation.
 ///
 /// # Errors
-/// `CONFIRMATION_REQUIRED`.
+/// `CONFIRMATION_REQUIRED` if the change demotes the caller and `confirmed` is false.
 pub fn confirmed(target: &Target, confirmed: bool) -> Result<(), Refusal> {
     if confirmed || !target.weakens_the_caller() {
         return Ok(());
@@ -401,7 +402,7 @@ pub(super) fn may_narrow(before: &Registry, edit: &EditCertificate) -> bool {
         .ok()
         .and_then(|thumbprint| before.certificate(&thumbprint));
     match registered {
-        // `apply` refuses any other revision, so this compares with the record that the edit will change.
+        // `apply` refuses the edit at any other revision, so `old` is exactly the record that would be changed.
         Some(old) if old.revision == edit.expected_revision => narrows(before, old, edit),
         Some(_) | None => true,
     }

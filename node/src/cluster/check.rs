@@ -83,7 +83,7 @@ impl Collection {
     }
 }
 
-/// Validates an upload. `path` precedes the field names in refusals; it is empty or ends with a dot.
+/// Validates an upload. `path` is prepended to field names in refusals; it is empty or ends with a dot.
 pub(super) fn check_put(put: &PutCertificate, path: &str) -> Result<Collection, Refusal> {
     let under = |refusal: Refusal| Refusal { field: format!("{path}{}", refusal.field), ..refusal };
     CertificateName::parse(&put.name).map_err(|e| under(invalid("name", e)))?;
@@ -173,8 +173,7 @@ pub(super) fn address(field: impl Into<String>, address: &str) -> Result<(), Ref
     Ok(())
 }
 
-/// Validates a founding node. `taken` holds the values that must be unique and that earlier nodes already use, each
-/// with its kind.
+/// Validates a founding node. `taken` holds the (kind, value) pairs used by earlier nodes, to detect duplicates.
 pub(super) fn check_founder(
     path: &str,
     node: &NodeRecord,

@@ -23,8 +23,8 @@ pub(super) enum Trace {
     Administrative,
     /// A routine record, for commands that clients can cause in large numbers.
     Routine,
-    /// No record. The command writes to the audit log itself, stores the last use or expiry notice of certificates
-    /// (shown in their details), or reseals an existing secret.
+    /// No audit record. Used for commands that write to the audit log themselves, record certificate usage or expiry
+    /// notices, or reseal an existing secret.
     None,
 }
 
@@ -47,7 +47,8 @@ pub(super) trait Command {
     /// Validates the fields without the registry. These rules are part of the log format.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the field path.
+    /// `INVALID_ARGUMENT` if a field is invalid, or `LIMIT_EXCEEDED` if it exceeds a limit. The refusal includes the
+    /// field path.
     fn check(&self) -> Result<(), Refusal> {
         Ok(())
     }
@@ -69,7 +70,7 @@ pub(super) trait Command {
 
 macro_rules! typed {
     ($($variant:ident $message:ident;)*) => {
-        /// Returns the command in its envelope; `None` if this build does not know the command.
+        /// Extracts the command from its envelope. Returns `None` if this build does not recognize it.
         pub(super) fn typed(command: &ClusterCommand) -> Option<&dyn Command> {
             use cluster_command::Command as C;
             Some(match command.command.as_ref()? {

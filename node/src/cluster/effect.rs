@@ -1,7 +1,7 @@
 //! Predicts the effect of a command on a registry before the command is in the log.
 //!
-//! The leader uses these predictions to respond early to no-op commands, to limit how many are written, and to decide
-//! which commands it still writes when the disk is full. `apply` does not rely on them.
+//! The leader uses these predictions to respond early to no-op commands, to limit how many commands are written, and to
+//! decide which commands it still writes when the disk is full. `apply` does not rely on them.
 
 use rookery_proto::log::v1::{
     ClusterCommand, Refusal, SecondFactorRecord, cluster_command, cluster_outcome,
@@ -17,7 +17,7 @@ use crate::{
 /// `None` for all other commands.
 ///
 /// # Errors
-/// The refusal that apply would return.
+/// If the command is certain to be refused, returns the same refusal as `apply` would.
 pub fn idle_answer(
     registry: &Registry,
     author: &Thumbprint,
@@ -44,7 +44,7 @@ pub fn idle_answer(
     }
 }
 
-/// Returns whether a command affects only its author, who needs no clearance for it.
+/// Returns whether a command affects only its author's own certificate. Such commands require no clearance.
 #[must_use]
 pub fn is_self_service(registry: &Registry, author: &Thumbprint, command: &ClusterCommand) -> bool {
     use cluster_command::Command as C;
@@ -62,7 +62,7 @@ pub fn is_self_service(registry: &Registry, author: &Thumbprint, command: &Clust
     }
 }
 
-/// Returns whether a command revokes existing permissions, and may therefore use the disk reserve.
+/// Returns whether a command revokes existing permissions, and may therefore use the reserved disk space.
 #[must_use]
 pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &ClusterCommand) -> bool {
     use cluster_command::Command as C;
@@ -103,7 +103,7 @@ pub fn is_administrative(
     command: &ClusterCommand,
 ) -> bool {
     use cluster_command::Command as C;
-    // A node proposes these commands on behalf of the holder of a certificate.
+    // A node proposes these commands on behalf of the certificate holder.
     #[allow(clippy::wildcard_enum_match_arm)]
     let who = match &command.command {
         Some(C::OpenSession(open)) => Thumbprint::from_bytes(&open.thumbprint).ok(),

@@ -19,7 +19,7 @@ use crate::{
     names::{DatabaseId, Thumbprint, ThumbprintPrefix, Timestamp},
 };
 
-/// Remaining validity, in milliseconds, below which a certificate is shown as expiring.
+/// A certificate is shown as expiring when it has less than this many milliseconds of validity left.
 pub const EXPIRING_MS: i64 = 30 * 24 * 3600 * 1000;
 
 /// The sort key of a list.
@@ -127,8 +127,8 @@ impl Position {
         Self(key, certificate.primary)
     }
 
-    /// Returns false if the sort key is enough to tell that the name does not contain `text`. This avoids reading the
-    /// certificate.
+    /// Returns false if the sort key alone shows that the name does not contain `text`. This saves a certificate
+    /// lookup.
     fn may_be_called(&self, text: &str) -> bool {
         match &self.0 {
             Key::Name(name) => name.contains(text),
@@ -164,7 +164,7 @@ impl Position {
 /// A page of a list.
 #[derive(Debug)]
 pub struct Page<'a> {
-    /// The primaries of the entries.
+    /// The primary certificate of each entry on this page.
     pub certificates: Vec<&'a Arc<Certificate>>,
     /// Position of the last entry on this page; `None` if there is no next page.
     pub next: Option<Position>,
@@ -172,7 +172,7 @@ pub struct Page<'a> {
 
 type SortIndex = OrdMap<Position, Arc<Certificate>>;
 
-/// The primaries of all entries, indexed for lists and rules.
+/// The primary certificates of all registry entries, indexed for listing and for authorization checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entries {
     by_name: SortIndex,
@@ -193,14 +193,14 @@ impl Entries {
         self.by_name.len()
     }
 
-    /// Returns the primaries with a clearance.
+    /// Returns the primary certificates with the given clearance.
     #[must_use]
     pub fn of_clearance(&self, clearance: Clearance) -> &OrdSet<Thumbprint> {
         let place = Clearance::ALL.iter().position(|it| *it == clearance).unwrap_or_default();
         &self.by_clearance[place]
     }
 
-    /// Returns the primaries with a grant on a database.
+    /// Returns the primary certificates with a grant on the given database.
     #[must_use]
     pub fn granted(&self, database: DatabaseId) -> Option<&OrdSet<Thumbprint>> {
         self.by_database.get(&database)
@@ -268,7 +268,7 @@ impl Entries {
 }
 
 impl Registry {
-    /// Returns a page with at most `most` entries after `after`.
+    /// Returns a page of up to `most` entries, starting after the given position.
     #[must_use]
     pub fn list(&self, query: &Query, after: Option<&Position>, most: usize) -> Page<'_> {
         let mut found = match self.few(query) {
@@ -303,7 +303,7 @@ impl Registry {
         }
     }
 
-    /// Returns all entries that may match, if an index shows that there are only a few; `None` if there may be many.
+    /// Uses an index to narrow the query to a small set of candidates. Returns `None` if no index is selective enough.
     fn few(&self, query: &Query) -> Option<Vec<&Arc<Certificate>>> {
         let entries = self.entries();
         if let Some(prefix) = &query.prefix {

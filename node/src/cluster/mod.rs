@@ -112,7 +112,7 @@ impl Cluster {
     /// Reads the registry from the records in a keyspace.
     ///
     /// # Errors
-    /// [`Error::Storage`] and [`Error::Corrupt`].
+    /// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
     pub fn load(read: &dyn Read, space: Space) -> Result<Self, Error> {
         Ok(Self::of(load(read, space)?, audit_sequence(read, space)?))
     }
@@ -158,7 +158,7 @@ impl Cluster {
     /// Applies the entry at `index`.
     ///
     /// # Errors
-    /// Only fatal errors; see [`Error`]. A refusal is returned as the outcome, not as an error.
+    /// Returns an [`Error`] only if the failure is fatal. A refused command is reported in the outcome instead.
     pub fn apply(
         &self,
         index: u64,
@@ -228,7 +228,7 @@ fn audit_sequence(read: &dyn Read, space: Space) -> Result<u64, Error> {
 /// Returns the unused join tokens, including expired ones, ordered by ID.
 ///
 /// # Errors
-/// [`Error::Storage`] and [`Error::Corrupt`].
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
 pub fn join_tokens(read: &dyn Read, space: Space) -> Result<Vec<JoinTokenRecord>, Error> {
     let mut tokens = Vec::new();
     records::all(read, space, |token| {
@@ -261,8 +261,8 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
     Ok(registry)
 }
 
-/// Returns the operation that the author of a command needs a permit for. A command that this build does not know can
-/// only come from a member, so it counts as a peer call.
+/// Returns the operation that the command's author must be authorized to perform. An unrecognized command can only come
+/// from a member, so it counts as a peer call.
 #[must_use]
 pub fn operation(command: &ClusterCommand) -> ServerOperation {
     typed(command).map_or(ServerOperation::PeerCall, Command::operation)
@@ -287,7 +287,8 @@ pub fn takes_rights_away(before: &Registry, command: &ClusterCommand) -> bool {
 /// build that this build cannot decode.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the field path.
+/// `INVALID_ARGUMENT` if a field is invalid, or `LIMIT_EXCEEDED` if it exceeds a limit. The refusal includes the field
+/// path.
 pub fn check(command: &ClusterCommand) -> Result<(), Refusal> {
     typed(command).ok_or_else(|| check::invalid("command", "the command is missing"))?.check()
 }
@@ -470,7 +471,7 @@ fn done() -> cluster_outcome::Outcome {
     cluster_outcome::Outcome::Done(Done {})
 }
 
-/// Converts a denial into a refusal for the log: the same reason code, without the registry revision.
+/// Converts an authorization denial into a command refusal. Keeps the reason code but drops the registry revision.
 fn denial(denied: &Denied) -> Refusal {
     let refused = refusal(denied.reason.code(), denied.message.clone());
     let refused = with(refused, "operation", denied.operation);

@@ -70,8 +70,8 @@ impl Command for FormCluster {
         false
     }
 
-    /// Registers nodes 1 to N, their certificates, and the first administrators. The author is the node itself. It read
-    /// this data from its own files, and the owner of these files may choose the first administrators.
+    /// Registers nodes 1 to N, their certificates, and the first administrators. No clearance is required: the node
+    /// builds this command from local files, whose owner is trusted.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         if state.registry.is_formed() {
             let refused = refusal("ALREADY_FORMED", "this cluster has already been formed");
@@ -283,7 +283,7 @@ impl Command for RemoveNode {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Refuses if the author is a certificate: no certificate is registered before the cluster is formed.
+    /// Refuses the command unless the node itself issued it. No certificate is registered before the cluster is formed.
     fn written_by_the_node(&self) -> Result<(), Refusal> {
         match self.entry.author {
             Author::Node(_) => Ok(()),
@@ -336,9 +336,9 @@ impl ApplyContext<'_, '_> {
         Ok(node)
     }
 
-    /// Checks a join token: the secret, the expiry, that the author is the joining node itself, and that the creator of
-    /// the token may still add nodes. Revoking an administrator therefore also revokes their tokens. All failures
-    /// return the same refusal.
+    /// Validates a join token. The secret must match, the token must not have expired, and the author must be the
+    /// joining node. The token's creator must still be allowed to add nodes, so revoking an administrator also revokes
+    /// their tokens. All failures return the same refusal.
     fn token_admits(&self, join: &JoinNode, joining: &Thumbprint) -> Result<(), Stop> {
         let token: Option<JoinTokenRecord> = records::get(self.overlay, join.token_id.as_bytes())?;
         let admits = token.is_some_and(|token| {
@@ -398,8 +398,8 @@ impl ApplyContext<'_, '_> {
         self.not_registered(joining, "certificate")
     }
 
-    /// Refuses a certificate that was deleted, disabled or revoked with its node, and any other certificate with the
-    /// same key. Otherwise anyone with a copy of the key could become a member.
+    /// Refuses a certificate that was deleted, disabled or revoked when its node was removed, and any other certificate
+    /// with the same key. Otherwise anyone with a copy of the key could become a member.
     fn never_revoked(&self, joining: &ParsedCertificate) -> Result<(), Refusal> {
         let key = certificates::key_digest(&joining.der);
         let key = key.map_err(|why| check::invalid("certificate", why))?;

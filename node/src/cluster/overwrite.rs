@@ -85,8 +85,7 @@ impl ApplyContext<'_, '_> {
         Err(refusal_at(DeniedReason::OwnCertificate.code(), "secondaries", message))
     }
 
-    /// Refuses an upload unless the last Cluster Admin keeps a certificate that is currently valid and not about to
-    /// expire.
+    /// Refuses an upload that would leave the last Cluster Admin with only invalid or soon-to-expire certificates.
     fn keeps_an_administrator(
         &self,
         target: &Target,

@@ -1,4 +1,4 @@
-//! Commands that a member proposes about itself, with its own certificate as the author.
+//! Commands that a member proposes to update its own node record, authorized by its own certificate.
 
 use rookery_proto::log::v1::{NodeRecord, Refusal, RegisterSealingKey, cluster_outcome};
 
@@ -33,7 +33,7 @@ impl Command for RegisterSealingKey {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Returns the member with this ID. Refuses if the author is not a certificate of that node.
+    /// Returns the member with this ID. Refuses the command unless the author's certificate belongs to that member.
     pub(super) fn the_node_itself(&self, id: u64) -> Result<NodeRecord, Stop> {
         let own = match self.entry.author {
             Author::Certificate(thumbprint) => {

@@ -2,8 +2,8 @@
 //!
 //! An entry is deleted when all its certificates have expired. While one of them is valid, only the expired secondaries
 //! are deleted; the primary stays, because it identifies the entry. The deletion rules apply to each entry: Operators
-//! cannot delete entries above Operator, and no caller can delete their own entry, a member's certificate, or the last
-//! Cluster Admin.
+//! cannot delete entries with a higher clearance, and no caller can delete their own entry, a member's certificate, or
+//! the last Cluster Admin.
 
 use std::sync::Arc;
 

@@ -75,7 +75,7 @@ records! {
         None => Vec::new(), // No valid record has this key, so reading it fails.
     };
     CertificateReplacement 0x19 "server certificates" _this => Vec::new();
-    // audit
+    // Audit log.
     AuditRecord 0x1c "audit record" this => this.sequence.to_be_bytes().to_vec();
     AuditCheckpoint 0x1d "audit checkpoint" this => this.sequence.to_be_bytes().to_vec();
     AuditHead 0x1e "audit head" _this => Vec::new();
@@ -83,7 +83,7 @@ records! {
     SecondFactorRecord 0x20 "second factor" this => this.thumbprint.clone();
 }
 
-/// Returns the ID of the record with the well-known admins that a node declares.
+/// Returns the ID of the record that lists a node's well-known admins.
 pub(super) fn declaration_id(node_id: u64) -> Vec<u8> {
     [&[1], node_id.to_be_bytes().as_slice()].concat()
 }
@@ -120,7 +120,7 @@ pub(super) fn delete<R: Record>(state: &mut Overlay<'_>, id: &[u8]) -> Result<()
     Ok(())
 }
 
-/// Returns the first record of a kind whose ID is `id` or higher, including pending changes.
+/// Returns the first record of type `R` whose ID is at least `id`, taking pending changes into account.
 pub(super) fn first_pending<R: Record>(state: &Overlay<'_>, id: &[u8]) -> Result<Option<R>, Error> {
     let mut first = None;
     let to = [R::PREFIX + 1];
@@ -140,7 +140,7 @@ pub(super) fn find<R: Record>(
     read.get(space, &key::<R>(id))?.map(|bytes| decode(&bytes)).transpose()
 }
 
-/// Visits the records of a kind in a store in key order, starting at `id`, until `visit` returns `Break`.
+/// Visits the records of type `R` in key order, starting at `id`, until `visit` returns `Break`.
 pub(super) fn from<R: Record>(
     read: &dyn Read,
     space: Space,
@@ -176,7 +176,7 @@ pub(super) fn settings(read: &dyn Read, space: Space) -> Result<Option<ClusterSe
     read.get(space, &key::<ClusterSettings>(&[]))?.map(|bytes| decode(&bytes)).transpose()
 }
 
-/// Visits all records of a kind in a store, in key order.
+/// Visits all stored records of type `R` in key order.
 pub(super) fn all<R: Record>(
     read: &dyn Read,
     space: Space,
@@ -185,7 +185,7 @@ pub(super) fn all<R: Record>(
     collect(visit, |from, to, each| read.scan(space, from, to, each))
 }
 
-/// Visits all records of a kind, including pending changes.
+/// Visits all records of type `R`, taking pending changes into account.
 pub(super) fn all_pending<R: Record>(
     state: &Overlay<'_>,
     visit: impl FnMut(R) -> Result<(), Error>,

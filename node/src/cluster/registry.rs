@@ -30,7 +30,7 @@ pub struct Registry {
     pub revision: u64,
     /// A UUID; empty until the cluster is formed.
     pub cluster_id: String,
-    /// ID of the next database. Smaller IDs without a record belong to deleted databases.
+    /// The next database ID to assign. A lower ID without a record belongs to a deleted database.
     pub next_database_id: u64,
     certificates: OrdMap<Thumbprint, Arc<Certificate>>,
     entries: Entries,
@@ -62,7 +62,7 @@ impl Registry {
 
     /// Returns the caller that presented this certificate. `thumbprint` is `None` if no certificate was presented.
     ///
-    /// Does not check session tokens: the `edge` module compares them on the node that received the call.
+    /// Does not check session tokens: the `edge` module verifies them on the node that received the call.
     #[must_use]
     pub fn caller(&self, thumbprint: Option<Thumbprint>) -> Caller<'_> {
         let Some(thumbprint) = thumbprint else { return Caller::Anonymous };
@@ -159,7 +159,7 @@ impl Registry {
         self.certificates.get(thumbprint)
     }
 
-    /// Returns the certificates of the entry that a certificate belongs to, the primary first.
+    /// Returns all certificates in the same entry as `certificate`, primary first.
     pub fn entry(&self, certificate: &Certificate) -> impl Iterator<Item = &Arc<Certificate>> {
         let secondaries = certificate.entry.secondaries.iter().copied();
         std::iter::once(certificate.primary)
@@ -169,7 +169,8 @@ impl Registry {
             .filter_map(|thumbprint| self.certificates.get(&thumbprint))
     }
 
-    /// Returns all certificates after `after`, secondaries included, ordered by thumbprint; `None` starts at the first.
+    /// Iterates over all certificates, including secondaries, in thumbprint order. `after` is an optional exclusive
+    /// lower bound.
     pub fn certificates(
         &self,
         after: Option<Thumbprint>,
@@ -243,7 +244,7 @@ impl Registry {
         self.databases.values()
     }
 
-    /// Returns all databases after `after`, ordered by lower-case name; `None` starts at the first.
+    /// Iterates over the databases, ordered by lower-case name. `after` is an optional exclusive lower bound.
     pub fn databases_by_name(
         &self,
         after: Option<&str>,
@@ -319,7 +320,7 @@ impl Registry {
         self.nodes.values()
     }
 
-    /// Inserts an entry, replacing the previous entry of its primary.
+    /// Inserts an entry, replacing any existing entry with the same primary.
     ///
     /// # Errors
     /// [`Error::Corrupt`] if the record cannot be read, or if a certificate belongs to another entry.
@@ -452,8 +453,8 @@ impl Registry {
     }
 }
 
-/// Returns the cutoff for deleting a Cluster Admin: another Cluster Admin's certificate must stay valid until this
-/// time.
+/// Returns the time until which another Cluster Admin's certificate must remain valid for a Cluster Admin to be
+/// deleted.
 pub(super) fn administrator_until(at: Timestamp) -> Timestamp {
     let lasts = i64::try_from(limits::ADMINISTRATOR_LASTS.as_millis()).unwrap_or(i64::MAX);
     Timestamp(at.0.saturating_add(lasts))
@@ -536,7 +537,7 @@ fn is_narrower(old: &Registration, new: &Registration) -> bool {
     left_the_cluster || no_node_any_more || disabled || weaker || closed || shut
 }
 
-/// Returns whether calls that the second factor allowed before would now be refused.
+/// Returns whether changing the second factor from `old` to `new` blocks calls that were previously allowed.
 fn shuts(old: Option<&SecondFactor>, new: Option<&SecondFactor>) -> bool {
     match (old, new) {
         (_, None) => false,

@@ -7,7 +7,7 @@
 //!    └── Remove ────────┴─────────────────────────┘ └── EndSession
 //! ```
 //!
-//! Members verify the codes, because only they can open the cluster secret. This module enforces the rules that need
+//! Members verify the codes, because only they can decrypt the cluster secret. This module enforces the rules that need
 //! cluster-wide state: a code is accepted only once and never after a later one, a recovery code is accepted only once,
 //! and wrong codes are counted across all nodes.
 //!
@@ -402,8 +402,8 @@ impl ApplyContext<'_, '_> {
         })
     }
 
-    /// Deletes the copies of cluster secrets that are sealed to a node. If the node leaves, marks these
-    /// secrets for replacement.
+    /// Deletes a node's encrypted copies of the cluster secrets. If the node is leaving the cluster, also marks those
+    /// secrets for rotation.
     pub(super) fn take_secrets_from(&mut self, node_id: u64, leaves: bool) -> Result<(), Error> {
         let held = |record: &&std::sync::Arc<ClusterSecretRecord>| {
             record.sealed.iter().any(|one| one.node_id == node_id)
@@ -430,8 +430,8 @@ impl ApplyContext<'_, '_> {
         found.ok_or_else(|| not_enrolled().into())
     }
 
-    /// Returns the primary of an entry. Refuses if the actor may not change the second factor of this entry, see
-    /// [`may_manage`].
+    /// Returns the primary of the target entry, after checking that the actor may change its second factor (see
+    /// [`may_manage`]).
     fn managed(&self, actor: &Registration, bytes: &[u8]) -> Result<Thumbprint, Refusal> {
         let thumbprint = thumbprint(bytes)?;
         let target = self.registry.certificate_details(&thumbprint).ok_or_else(|| {
@@ -551,7 +551,8 @@ pub fn used() -> Refusal {
 /// or to an entry that the caller may edit.
 ///
 /// # Errors
-/// The rule that forbids it. Callers who lack a required second factor may manage only their own.
+/// Returns the denial if the caller may not edit the target. Callers who lack a required second factor may manage only
+/// their own.
 pub fn may_manage(
     registry: &Registry,
     caller: Caller<'_>,

@@ -1,4 +1,4 @@
-//! The nodes' own certificates: the renewal of one node's certificate, and the replacement of all nodes' certificates.
+//! Commands that renew one node's certificate or replace the certificates of all nodes.
 //!
 //! ```text
 //! start ─► INSTALLING ──all members confirmed, or immediately, or 3 days left──► SWAPPING ──all members swapped─► FINISHED
@@ -64,7 +64,7 @@ pub fn swap_reason(
     last_days.then_some("a current certificate expires within 3 days")
 }
 
-/// Returns the nodes in a replacement that are still members.
+/// Returns the nodes that take part in a replacement and are still cluster members.
 fn waited_for<'a>(
     registry: &'a Registry,
     replacement: &'a CertificateReplacement,
@@ -109,8 +109,8 @@ impl Command for RetireNodeCertificates {
         check::thumbprint(&self.keep).map(drop)
     }
 
-    /// Revokes all certificates of a node except `keep`, which the node presents and all other nodes know. The new
-    /// certificate of a running replacement is kept too.
+    /// Revokes all certificates of a node except `keep`, which the node presents and all other nodes know. If a
+    /// replacement is in progress, the node's new certificate is also kept.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let keep = check::thumbprint(&self.keep)?;
@@ -341,8 +341,8 @@ impl ApplyContext<'_, '_> {
         }
     }
 
-    /// Returns the names of the other members, and the thumbprints of the certificates that they would have after the
-    /// removal of `leaving`. This removal may finish a replacement, which revokes the old certificates.
+    /// Returns the name and certificate thumbprints of each remaining member, as they would be after `leaving` is
+    /// removed. The removal may complete a replacement and thereby revoke the old certificates.
     pub(super) fn known_without(&self, leaving: NodeId) -> Vec<(String, Vec<Vec<u8>>)> {
         let running = self.registry.replacement().filter(|it| it.phase() == Phase::Swapping);
         let ending = running.filter(|running| {
@@ -400,7 +400,7 @@ impl ApplyContext<'_, '_> {
         Some(CertificateReplacement::clone(running))
     }
 
-    /// Returns the new certificate of a node in the running replacement.
+    /// Returns the certificate that the replacement in progress assigns to a node.
     fn target_of(&self, node: u64) -> Option<Thumbprint> {
         let running = self.registry.replacement().filter(|it| is_running(it))?;
         let node = running.nodes.iter().find(|it| it.node_id == node)?;
@@ -460,7 +460,7 @@ impl ApplyContext<'_, '_> {
         Ok(node)
     }
 
-    /// Stores which of its certificates a node presents now.
+    /// Records which certificate a node currently presents.
     fn present(&mut self, id: u64, thumbprint: &[u8]) -> Result<(), Stop> {
         let mut node: NodeRecord = records::require(self.overlay, &id.to_be_bytes())?;
         if node.thumbprint == thumbprint {
@@ -474,7 +474,7 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Reduces a node's certificates to `keep` and, if the node already has it, `next`. Revokes the others.
+    /// Revokes all of a node's certificates except `keep` and `next`. Does not add `next` if the node lacks it.
     fn keep_only(
         &mut self,
         node: NodeRecord,
@@ -500,7 +500,8 @@ impl ApplyContext<'_, '_> {
         Ok(kept)
     }
 
-    /// Removes a node's new certificate after an aborted replacement, unless the node presents it or already had it.
+    /// Removes a node's new certificate after an aborted replacement, unless the node presents it or had it before the
+    /// replacement started.
     fn distrust(&mut self, node: &ReplacementNode) -> Result<(), Stop> {
         if node.known_before || self.registry.node(NodeId(node.node_id)).is_none() {
             return Ok(());

@@ -336,7 +336,7 @@ impl Replica {
     }
 }
 
-/// A short description of a command for test failures: its variant, without the bytes of certificates.
+/// A short description of a command for test failures: its variant, without certificate bytes.
 trait Kind {
     fn encoded_kind(&self) -> String;
 }
@@ -424,7 +424,7 @@ fn clearance_is_enforced_when_entries_are_applied() {
     const LOW: &str = "CLEARANCE_TOO_LOW";
     const MANAGE: &str = "MANAGE_FORBIDDEN";
     let rows: Vec<(EntryAuthor, cluster_command::Command, Option<&str>)> = vec![
-        // Operators manage Users and Operators, but nothing above.
+        // Operators can manage Users and Operators, but not higher clearances.
         (Cert("op"), put("carol", USER, &[]), None),
         (Cert("op"), put("carol", OPERATOR, &[]), None),
         (Cert("op"), put("carol", ADMIN, &[]), Some(MANAGE)),
@@ -451,7 +451,7 @@ fn clearance_is_enforced_when_entries_are_applied() {
         (Cert("op"), token("t", 1), Some(LOW)),
         (Cert("op"), revoke_token("t"), Some(LOW)),
         (Cert("op"), remove(3), Some(LOW)),
-        // Users may do none of this.
+        // Users may not run any of these commands.
         (Cert("alice"), put("carol", USER, &[]), Some(LOW)),
         (Cert("alice"), rename("alice", "x"), Some(LOW)),
         (Cert("alice"), delete("bob"), Some(LOW)),
@@ -459,7 +459,7 @@ fn clearance_is_enforced_when_entries_are_applied() {
         (Cert("alice"), enable("sales", false), Some(LOW)),
         (Cert("alice"), drop_database("sales"), Some(LOW)),
         (Cert("alice"), token("t", 1), Some(LOW)),
-        // Cluster Admins and Cluster Nodes may do anything, except what no caller is allowed to do.
+        // Cluster Admins and Cluster Nodes are bound only by the restrictions that apply to every caller.
         (Cert("root"), put("carol", ADMIN, &[]), None),
         (Cert("root"), put("carol", NODE, &[]), None),
         (Cert("root"), generate("carol", ADMIN), None),
@@ -750,7 +750,7 @@ fn a_removed_node_is_revoked_and_its_id_is_never_reused() {
     let cluster_outcome::Outcome::Node(joined) = outcome else { panic!() };
     assert_eq!(joined.id, 4);
     assert_eq!(replica.registry().member(&thumb("new3")).unwrap().id, 4);
-    // Sales has two replicas left. With only one of them, it could not elect a leader.
+    // Sales has two replicas left. Removing one would leave it unable to elect a leader.
     replica.no(Cert("root"), remove(1), "NODE_IN_USE", "node_id");
 
     replica.ok(Cert("root"), drop_database("stock"));

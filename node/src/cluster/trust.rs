@@ -40,10 +40,10 @@ const WELL_KNOWN_NAME: &str = "well-known admin";
 /// Whether a certificate may be registered automatically because a registered one has the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Renewal {
-    /// No: an administrator registers every certificate.
+    /// Automatic renewal is off: an administrator must register every certificate.
     #[default]
     Explicit,
-    /// Yes, if the issuer is the same as well.
+    /// A certificate is registered automatically if its key and issuer match those of a registered one.
     SameKeySameIssuer,
 }
 
@@ -99,9 +99,9 @@ impl TryFrom<SecurityPolicyRecord> for SecurityPolicy {
 /// When and where a certificate was last accepted, and its last expiry notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LastUse {
-    /// Rounded to the minute; 0 if it was never used.
+    /// Time of last use, rounded to the minute; 0 if the certificate was never used.
     pub at: Timestamp,
-    /// The node that accepted it.
+    /// The node that last accepted the certificate.
     pub node: NodeId,
     /// The threshold of the last expiry notice, in days.
     pub told: Option<u32>,
@@ -275,8 +275,8 @@ impl Registry {
         self.trust.well_known.keys().map(admin).collect()
     }
 
-    /// Returns whether a certificate with this key was deleted, disabled, or revoked with its node. Does not count
-    /// expired certificates that were deleted when they already had a successor.
+    /// Returns whether a certificate with this key was deleted, disabled, or revoked when its node was removed. Does
+    /// not count expired certificates that were deleted when they already had a successor.
     pub(super) fn was_revoked(&self, key: &KeyDigest) -> bool {
         self.trust.tombstones.contains(key)
     }

@@ -100,7 +100,7 @@ impl Formation {
     /// Reads a formation file. Relative certificate paths are resolved against the file's folder.
     ///
     /// # Errors
-    /// A description of the problem, with the path of the file.
+    /// Fails if the file cannot be read or is invalid. The error includes the file path.
     pub fn load(path: &Path) -> Result<Self, FormationError> {
         let failed = |problem: String| FormationError { path: path.to_owned(), problem };
         let text = super::read_bounded(path).map_err(|e| failed(format!("cannot be read: {e}")))?;
@@ -110,7 +110,7 @@ impl Formation {
     /// Same as [`Formation::load`], for a file that was already read.
     ///
     /// # Errors
-    /// A description of the problem.
+    /// Returns a description of the problem if the content is invalid.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, String> {
         let file: File = toml::from_str(text).map_err(|e| e.to_string().trim_end().to_owned())?;
         uuid::Uuid::try_parse(&file.cluster_id).map_err(|_| "cluster_id must be a UUID")?;

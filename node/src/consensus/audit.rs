@@ -37,7 +37,7 @@ use crate::{
     storage::{self, Read, Space},
 };
 
-/// Timeout for applying a checkpoint. If it expires, the leader retries in its next round of duties.
+/// Timeout for applying a checkpoint. If it expires, the leader retries the next time its periodic tasks run.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A consistent view of this node's audit log. Later entries do not change it.
@@ -97,7 +97,7 @@ impl AuditView {
     /// Returns the starting point for chain verification: the last pruned records and their hashes.
     ///
     /// # Errors
-    /// The head is malformed.
+    /// Fails if the chain head is malformed.
     pub fn start(&self) -> Result<Start, ChainError> {
         let hash = |bytes: &[u8]| {
             let wrong = |_| {
@@ -114,7 +114,7 @@ impl AuditView {
         })
     }
 
-    /// Returns the sequence number of the record before the oldest retained one, or 0 if none was pruned.
+    /// Returns the sequence number just before the oldest retained record, or 0 if nothing has been pruned.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.head.older_anchor.as_ref().map_or(0, |anchor| anchor.sequence)
@@ -133,7 +133,7 @@ impl AuditView {
     /// Returns a chunk of the records before `before`, newest first.
     ///
     /// # Errors
-    /// Storage errors such as [`Error::Storage`].
+    /// [`Error::Storage`] if the records cannot be read.
     pub fn before(&self, before: u64) -> Result<Vec<AuditRecord>, Error> {
         Ok(cluster::audit_before(&*self.read, self.space, &self.head, before)?)
     }
@@ -141,7 +141,7 @@ impl AuditView {
     /// Returns a chunk of the records after `after`, oldest first.
     ///
     /// # Errors
-    /// Storage errors such as [`Error::Storage`].
+    /// [`Error::Storage`] if the records cannot be read.
     pub fn after(&self, after: u64) -> Result<Vec<AuditRecord>, Error> {
         Ok(cluster::audit_chunk(&*self.read, self.space, after)?.records)
     }
@@ -224,7 +224,8 @@ impl Consensus {
     /// Returns the current audit log, including everything that was acknowledged before this call.
     ///
     /// # Errors
-    /// Availability errors such as [`Error::NoLeader`]; [`Error::Storage`].
+    /// An availability error such as [`Error::NoLeader`] if the cluster is unavailable; [`Error::Storage`] if the state
+    /// cannot be read.
     pub async fn audit(&self, deadline: Instant) -> Result<AuditView, Error> {
         self.linearize_cluster(deadline).await?;
         self.audit_here()
@@ -233,7 +234,7 @@ impl Consensus {
     /// Returns the audit log up to this node's last applied entry.
     ///
     /// # Errors
-    /// [`Error::NotMember`]; [`Error::Storage`].
+    /// [`Error::NotMember`] if this node does not belong to a cluster; [`Error::Storage`] if the state cannot be read.
     pub fn audit_here(&self) -> Result<AuditView, Error> {
         let group = self.group(GroupId::CLUSTER)?;
         let (read, space) = group.state.view();
@@ -247,7 +248,7 @@ impl Consensus {
         Ok(group.state.read(|read, space| cluster::audit_hash(read, space, sequence))?)
     }
 
-    /// Returns every other member's hash of the last record in this node's view.
+    /// Asks every other member for its hash of the last record in `view`.
     pub async fn audit_heads(&self, view: &AuditView) -> Vec<PeerHead> {
         let me = self.node_id();
         let others = view.registry.nodes().filter(|node| node.id != me.0).cloned();
@@ -387,13 +388,13 @@ fn standing(
     if pruned || hash == Some(&noted.hash) {
         return Standing::Whole;
     }
-    // If the chain has a different record with this number, waiting does not help.
+    // Wait only if the record is missing. A record with the wrong hash will not be fixed by replaying more of the log.
     if hash.is_none() && applied < noted.index { Standing::NotYet } else { Standing::CutBack }
 }
 
 fn cut_back(noted: &AuditCheckpoint, head: &AuditHead) -> String {
     format!(
-        "the audit log in this data folder was truncated or replaced: record {} does not match the checkpoint signed \
+        "the audit log in this data folder was truncated or replaced. Record {} does not match the checkpoint signed \
          by node {}, and the last record is {}. Keep a copy of the folder for investigation, then rejoin the cluster \
          with an empty data folder",
         noted.sequence, noted.node_id, head.sequence

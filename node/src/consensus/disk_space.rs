@@ -4,8 +4,8 @@
 //! 1. Each node reports its free space to the leader of the cluster group with every freshness request. The response
 //!    lists all nodes with full disks, so every node learns about them within one lease.
 //! 2. A leader refuses a write with `DISK_FULL` if too few voters have space. If only its own disk is full, the call
-//!    waits for step 4. Revocations and writes that free space are accepted as long as a majority has a reserve
-//!    ([`Room`](crate::storage::Room)).
+//!    waits for step 4. Revocations and writes that free space are accepted as long as a majority still has reserved
+//!    disk space ([`Room`](crate::storage::Room)).
 //! 3. A follower with a full disk accepts cluster group entries until its reserve is used up. It refuses database
 //!    commands as long as a majority of the database's voters has space. Its replica then lags behind, other nodes
 //!    serve the reads, and the replica catches up when the disk has space again. The follower still responds to vote
@@ -42,7 +42,7 @@ pub(super) struct FullDisks {
 }
 
 impl FullDisks {
-    /// Step 1, on the leader: records a node's report.
+    /// Step 1, on the leader: records the free space level that a node reported.
     pub(super) fn report(&self, node: NodeId, level: Level, now: Duration) {
         let mut reported = self.reported.lock();
         match level {
@@ -61,7 +61,7 @@ impl FullDisks {
         reported.iter().filter(|(_, report)| counts(report)).map(|(node, _)| *node).collect()
     }
 
-    /// Step 1, on all other nodes: records the leader's response.
+    /// Step 1, on all other nodes: stores the leader's list of nodes with full disks.
     pub(super) fn hear(&self, full: impl Iterator<Item = NodeId>) {
         *self.heard.lock() = full.take(limits::NODES_MAX).collect();
     }
@@ -78,7 +78,7 @@ impl Consensus {
         let leads = self.groups.find(GroupId::CLUSTER).is_some_and(|group| group.is_leader());
         let mut full = if leads {
             let reported = self.full_disks.reported(Level::Low, self.clock.boot());
-            // Used after this node loses leadership, until the next leader sends its list.
+            // Keep a copy to use if this node loses leadership, until the next leader sends its own list.
             self.full_disks.heard.lock().clone_from(&reported);
             reported
         } else {
@@ -91,11 +91,11 @@ impl Consensus {
         full
     }
 
-    /// Step 2: refuses a proposal that may not fit.
+    /// Step 2: refuses a proposal that might not fit on disk.
     ///
     /// # Errors
-    /// A `DISK_FULL` refusal, or [`Error::NotLeader`] if this node's disk is full but a majority has space. In both
-    /// cases the command was neither written nor sent.
+    /// A `DISK_FULL` refusal if too few voters have space; [`Error::NotLeader`] if this node's disk is full but a
+    /// majority has space. In both cases the command was neither written nor sent.
     pub(super) fn check_room(
         &self,
         group: &Group,
@@ -109,7 +109,7 @@ impl Consensus {
         };
         if level == Level::None {
             return Err(disk_full(&format!(
-                "the disk of node {} is full and its reserve is used up, so even revocations cannot be stored",
+                "the disk of node {} is full, including the space reserved for revocations, so no changes can be saved",
                 self.node_id()
             )));
         }
@@ -146,7 +146,8 @@ impl Consensus {
     /// Step 3: returns whether this node accepts entries from a group's leader. `commands` is true if any of the
     /// entries is a command.
     pub(super) fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
-        // Membership changes and a new leader's first entry take only a few bytes. Without them, even reads would fail.
+        // Always accept membership changes and a new leader's first entry. They take only a few bytes, and even reads
+        // would fail without them.
         if !commands {
             return true;
         }
@@ -212,15 +213,15 @@ impl Consensus {
     }
 }
 
-/// Step 2 for revocations: refuses them unless a majority of the voters still has a reserve.
+/// Step 2 for revocations: refuses them unless a majority of the voters still has reserved disk space.
 fn check_reserves(voters: &BTreeSet<NodeId>, exhausted: &BTreeSet<NodeId>) -> Result<(), Error> {
     let exhausted: Vec<NodeId> = exhausted.intersection(voters).copied().collect();
     if voters.len() - exhausted.len() > voters.len() / 2 {
         return Ok(());
     }
     Err(disk_full(&format!(
-        "the disks of nodes {} are full and their reserves are used up; the remaining nodes do not form a quorum, so \
-         even revocations cannot be stored",
+        "the disks of nodes {} are full, including the space reserved for revocations. The remaining nodes do not \
+         form a quorum, so no changes can be saved",
         names_of(&exhausted)
     )))
 }

@@ -17,7 +17,7 @@ use crate::{
     names::{GroupId, NodeId},
 };
 
-/// How often the duties run when the registry does not change.
+/// How often this module's periodic tasks run when the registry does not change.
 const DUTY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Consensus {
@@ -40,14 +40,14 @@ impl Consensus {
         }
     }
 
-    /// Performs the duties of a leader. Runs until the node stops. This is a separate job because a membership change
-    /// can take seconds if nodes are down, and must not delay starting new databases.
+    /// Runs the leader's periodic tasks until the node stops. This is a separate job because a membership change can
+    /// take seconds if nodes are down, and must not delay starting new databases.
     pub(in crate::consensus) async fn lead(&self) {
         let mut registry_changes = self.registry_changes();
         loop {
             match self.lead_once().await {
                 Err(error) if error.is_transient() => {}
-                // For example, this leader has just lost its majority.
+                // This happens, for example, when the leader has just lost its quorum.
                 Err(error) if error.is_unavailable() => {
                     tracing::info!(%error, "leader task postponed; will retry");
                 }
@@ -100,7 +100,7 @@ impl Consensus {
         });
     }
 
-    /// Performs the duties of a leader once: creates the registry of a new cluster, adds new nodes, removes former
+    /// Runs the leader's periodic tasks once: creates the registry of a new cluster, adds new nodes, removes former
     /// nodes, and writes audit checkpoints.
     pub(in crate::consensus) async fn lead_once(&self) -> Result<(), Error> {
         self.hand_over_for_want_of_room().await;
@@ -159,7 +159,8 @@ impl Consensus {
     /// Returns the unused join tokens, including expired ones.
     ///
     /// # Errors
-    /// Availability errors such as [`Error::NoLeader`]; [`Error::Storage`].
+    /// An availability error such as [`Error::NoLeader`] if the cluster is unavailable; [`Error::Storage`] if the state
+    /// cannot be read.
     pub async fn join_tokens(
         &self,
         deadline: Instant,

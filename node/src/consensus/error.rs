@@ -77,9 +77,9 @@ impl Error {
         }
     }
 
-    /// Returns whether the cluster is temporarily unavailable, because no leader with a majority responded in time.
-    /// This node itself is healthy, and the error clears once enough other nodes are available again. A write may still
-    /// take effect.
+    /// Returns whether the cluster is temporarily unavailable, because no leader with a quorum responded in time. This
+    /// node itself is healthy, and the error clears once enough other nodes are available again. A write may still take
+    /// effect.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
         self.is_transient() || matches!(self, Self::Stale | Self::StaleOnFullDisk | Self::Timeout)

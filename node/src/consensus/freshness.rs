@@ -47,8 +47,8 @@ use crate::{
 pub struct Freshness {
     /// When the registry becomes stale, in nanoseconds on the boot clock.
     until: AtomicU64,
-    /// When the lease from the leader's last response expires, even if this node has not applied the index in that
-    /// response yet. In nanoseconds on the boot clock; 0 before the first request.
+    /// When the lease from the leader's last response expires, in nanoseconds on the boot clock, or 0 before the first
+    /// request. Updated even if this node has not yet applied the index in that response.
     answered_until: AtomicU64,
     /// The cluster time minus this node's boot clock, in milliseconds.
     wall_offset: AtomicI64,
@@ -89,7 +89,8 @@ impl Freshness {
         self.changed.send_replace(());
     }
 
-    /// Returns the lease for step 4: this node's own, but never longer than what the leader promised in step 2.
+    /// Returns the lease duration for step 4: this node's configured duration, capped at what the leader promised in
+    /// step 2.
     pub fn agreed_lease(&self, own: Duration, promised: Duration) -> Duration {
         if own != promised
             && self.other_lease.swap(nanos(promised), Ordering::Relaxed) != nanos(promised)
@@ -147,7 +148,7 @@ impl Freshness {
     }
 }
 
-/// The promises that this node made to other nodes as leader (step 2).
+/// The freshness leases that this node, as leader, has promised to other nodes (step 2).
 #[derive(Debug, Default)]
 pub struct Promises {
     state: Mutex<PromiseState>,
@@ -163,8 +164,8 @@ struct PromiseState {
 }
 
 impl Promises {
-    /// Step 6: records that this node noticed at `now` that it is the leader for `term`. Has no effect if the current
-    /// or a later term is already recorded.
+    /// Step 6: records `now` as the start of this node's leadership in `term`. Has no effect if that term or a later
+    /// one is already recorded.
     pub fn lead(&self, term: u64, now: Duration) {
         let mut state = self.state.lock();
         if state.term < term {
@@ -184,8 +185,8 @@ impl Promises {
         self.state.lock().since
     }
 
-    /// Returns the time by which all promises to `node`, from this or any earlier leader, will have expired on every
-    /// clock.
+    /// Returns the time by which every lease granted to `node`, by this or any earlier leader, will have expired even
+    /// with clock drift.
     pub fn over(&self, node: NodeId, lease: Duration) -> Duration {
         let state = self.state.lock();
         let own = state.until.get(&node).copied().unwrap_or_default();

@@ -88,7 +88,7 @@ impl Group {
     /// Waits until this node has applied `index`.
     ///
     /// # Errors
-    /// [`Error::Timeout`] at the deadline; [`Error::Stopped`].
+    /// [`Error::Timeout`] if the deadline expires; [`Error::Stopped`] if the group has stopped.
     pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
         if self.state.applied().0 >= index {
             return Ok(());
@@ -212,8 +212,8 @@ impl Consensus {
     /// Returns a group that runs on this node.
     ///
     /// # Errors
-    /// [`Error::NotMember`] for the cluster group of a passive node; [`Error::NotLeader`] for a database that other
-    /// nodes hold.
+    /// [`Error::NotMember`] if `id` is the cluster group and this node is passive; otherwise [`Error::NotLeader`] if
+    /// the group does not run on this node.
     pub fn group(&self, id: GroupId) -> Result<Arc<Group>, Error> {
         self.groups.find(id).ok_or_else(|| match (id, &*self.state.borrow()) {
             (GroupId::CLUSTER, super::State::Passive(why)) => Error::NotMember(why.clone()),
@@ -286,7 +286,7 @@ impl Consensus {
             install_snapshot_timeout: 60_000,
             max_payload_entries: 512,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(times.snapshot_after_entries),
-            // openraft purges nothing by itself: `log_compaction` tells it what to purge.
+            // Disable openraft's automatic purging. `log_compaction` decides what to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: times.snapshot_after_entries.max(1_000),
             enable_pre_vote: Some(true),
@@ -346,9 +346,9 @@ impl Consensus {
         self.store.write(marker, Durability::Synced)?;
         let group = self.start_group(id.into(), Arc::new(DatabaseMachine)).await?;
         // Every founding node initializes the group with the same voters, even if one of them has already been removed
-        // from the cluster. The others are a majority, and their leader removes it from the group. If the voter sets
-        // differed, a founding node could become the leader of a separate, empty group. openraft rejects this call if
-        // the group already has a log.
+        // from the cluster. The remaining voters form a majority, and their leader then drops the removed node from the
+        // group. If the voter sets differed, a founding node could become the leader of a separate, empty group.
+        // openraft rejects this call if the group already has a log.
         if !record.founding_node_ids.contains(&self.node_id().0) {
             return Ok(());
         }
@@ -382,9 +382,9 @@ impl Consensus {
         }
         // Also wait for the entries and votes that openraft queued before it stopped. It does not queue new ones.
         self.committer.drained().await.map_err(|error| Error::Stopped(error.to_string()))?;
-        // This synced write also makes the registry deletion durable, because that was an earlier, unsynced write in
-        // the same write-ahead log. Otherwise a power failure could undo the deletion after the key is destroyed, and
-        // the node would restart with a database that it cannot open.
+        // This synced write also persists the database's removal from the registry, which was an earlier, unsynced
+        // write to the same write-ahead log. Otherwise a power failure could undo the deletion after the key is
+        // destroyed, and the node would restart with a database that it cannot open.
         let mut marker = Batch::default();
         marker.put(NODE_SPACE, marker_key(id), Vec::new());
         self.store.write(marker, Durability::Synced)?;
@@ -440,8 +440,8 @@ impl Consensus {
         };
         match ended {
             Err(_) if self.registry().was_deleted(id) => Err(gone()),
-            // Another node may have stopped the group of a deleted database before this node has applied the deletion.
-            // Wait a moment for the deletion.
+            // The database may have been deleted, and another node may have stopped its group already. Wait briefly for
+            // this node to apply the deletion.
             Err(stopped @ Error::Stopped(_)) => {
                 match tokio::time::timeout(crate::limits::DELETION_NEWS_TIMEOUT, deleted).await {
                     Ok(()) => Err(gone()),

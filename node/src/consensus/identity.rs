@@ -33,7 +33,7 @@ impl Identity {
     /// Reads the record from the data folder, or creates one with a new incarnation if the folder is empty.
     ///
     /// # Errors
-    /// Storage errors, or a malformed record.
+    /// Fails if the store cannot be accessed or a record is malformed.
     pub fn load_or_make(store: &dyn Store) -> storage::Result<Self> {
         if let Some(bytes) = store.get(NODE_SPACE, IDENTITY_KEY)? {
             return Self::decode(&bytes).ok_or_else(|| {
@@ -56,7 +56,7 @@ impl Identity {
     /// Writes the record durably.
     ///
     /// # Errors
-    /// Storage errors.
+    /// Fails if the store cannot be written.
     pub fn save(&self, store: &dyn Store) -> storage::Result<()> {
         let record = log::NodeIdentity {
             cluster_id: self.cluster_id.clone(),

@@ -23,8 +23,8 @@ impl Consensus {
     /// in the audit log first.
     ///
     /// # Errors
-    /// A refusal from the leader; [`Error::NoLeader`] or [`Error::NotLeader`] if no leader was found before the
-    /// deadline; [`Error::Timeout`] if the action may have been performed.
+    /// [`Error::Refused`] if the leader refuses the call; [`Error::NoLeader`] or [`Error::NotLeader`] if no leader was
+    /// found before the deadline; [`Error::Timeout`] if the call was sent but its outcome is unknown.
     pub async fn ask_leader(
         &self,
         permit: &Permit,
@@ -146,7 +146,7 @@ impl Consensus {
         let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
         let proposal = Proposal {
             group: GroupId::CLUSTER.0,
-            // A new ID for each call: a repeated action is performed again and recorded again.
+            // Use a new request ID for each call, so that a repeated action gets its own audit record.
             request_id: RequestId::random().as_bytes().to_vec(),
             registry_revision: permit.revision(),
             command: Some(proposal::Command::Cluster(command)),

@@ -87,7 +87,7 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Starts the cluster group and the jobs of a member.
+    /// Starts the cluster group and the background jobs that run on every member.
     pub(in crate::consensus) async fn begin(&self) -> Result<(), Error> {
         self.open_channels();
         self.start_cluster_group().await?;
@@ -146,7 +146,7 @@ fn begin_session(parts: &Parts) -> Result<Ages, Error> {
     let ages = Ages::load(parts.store.as_ref(), age, move |why| {
         // The process exits even if the sentinel cannot store the reason.
         if let Err(error) = sentinel.refuse(&why) {
-            tracing::error!(%error, "failed to record in the sentinel why this data folder was rejected");
+            tracing::error!(%error, "failed to record in the sentinel file why this data folder was rejected");
         }
         on_fatal(why);
     })?;
@@ -167,7 +167,7 @@ fn check_folder(
         return Ok(());
     }
     Err(crate::storage::Error::Folder(format!(
-        "the store in the data folder belongs to node {}, but the sentinel belongs to node {}: files from different \
+        "the store in the data folder belongs to node {}, but the sentinel belongs to node {}. Files from different \
          folders or points in time were mixed. Restore the whole folder, or remove the node from the cluster and \
          rejoin with an empty data folder",
         identity.node_id, expected.node_id

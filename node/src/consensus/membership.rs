@@ -260,8 +260,9 @@ impl Consensus {
     /// Joins a running cluster. This node must be passive.
     ///
     /// # Errors
-    /// `ALREADY_FORMED`; `JOIN_REFUSED` if the address cannot be reached; `JOIN_TOKEN_REFUSED` and other refusals from
-    /// the cluster; [`Error::NoLeader`] if the cluster is unavailable; [`Error::Timeout`].
+    /// `ALREADY_FORMED` if this node already belongs to a cluster; `JOIN_REFUSED` if the address cannot be reached; a
+    /// refusal such as `JOIN_TOKEN_REFUSED` if the cluster rejects the request; [`Error::NoLeader`] if the cluster is
+    /// unavailable; [`Error::Timeout`] if the deadline expires.
     pub async fn join(
         &self,
         address: &str,

@@ -230,13 +230,15 @@ impl Consensus {
         Ok(self.fresh_now())
     }
 
-    /// **Invariant:** freshness is checked before the registry is loaded, so the registry is no older than the check.
+    /// **Invariant:** check freshness before loading the registry, so that the loaded registry is at least as new as
+    /// the one that was checked.
     fn fresh_now(&self) -> Fresh {
         let registry = self.cluster.registry();
         Fresh { registry, at: self.freshness.leader_wall(self.clock.boot()) }
     }
 
-    /// Returns the cluster time, which determines expiry. Only valid while this node leads the cluster group.
+    /// Returns the cluster time, which determines when certificates and tokens expire. Only valid while this node leads
+    /// the cluster group.
     fn time_as_leader(&self) -> freshness::cluster_time::Moment {
         if self.config.authorization.log_time_floor
             && let Ok(group) = self.group(GroupId::CLUSTER)

@@ -142,8 +142,8 @@ impl PeerHandler for Peers {
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest) {
         let Some(member) = self.0.known_member(from) else { return };
         if let Err(seen) = self.0.ages.hear(from, &member.incarnation, request.age.as_ref()) {
-            // A slow channel can deliver an outdated age, so this does not prove a rollback. The age in the next Hello
-            // is authoritative.
+            // A slow channel can deliver an outdated folder age, so a mismatch here does not prove a rollback. The age
+            // in the next Hello is authoritative.
             tracing::debug!(peer = %from, %seen, "a peer reported an outdated data folder age");
         }
     }
@@ -317,8 +317,8 @@ impl Consensus {
     }
 
     /// Tells a node with an empty data folder whether the cluster is already formed. Before formation, every node in
-    /// the formation file gets a response. Afterwards only members get one, because a node in the file may have been
-    /// removed.
+    /// the formation file gets a response. Afterwards only current members get one, because a node in the file may have
+    /// been removed.
     fn answer_probe(
         &self,
         thumbprint: &Thumbprint,
@@ -369,8 +369,8 @@ fn enabled(fresh: &Fresh, group: GroupId) -> Result<(), Error> {
 
 /// Authorizes a forwarded proposal as if its author had called this node.
 ///
-/// **Invariant:** a member can propose commands that are reserved for members only on its own behalf. Their author must
-/// be a certificate of `from`, the node that sent the proposal.
+/// **Invariant:** a node cannot propose member-only commands on behalf of another node. The author of such a command
+/// must be a certificate of `from`, the node that sent the proposal.
 pub(super) fn decide_proposal(
     fresh: &Fresh,
     from: NodeId,

@@ -19,7 +19,7 @@ impl Consensus {
     /// Serves a read on this node, or forwards it to a node that holds the database.
     ///
     /// # Errors
-    /// A refusal, or an availability error such as [`Error::NoLeader`].
+    /// Fails if the read is refused, or with an error such as [`Error::NoLeader`] if the database is unavailable.
     pub async fn read(
         &self,
         permit: &DatabasePermit,
@@ -75,7 +75,8 @@ impl Consensus {
     /// Waits until this node has applied everything that was committed when the call began.
     ///
     /// # Errors
-    /// [`Error::NoLeader`], [`Error::NoQuorum`], [`Error::Timeout`].
+    /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
+    /// deadline expires.
     async fn linearize(&self, group: &Group, deadline: Instant) -> Result<(), Error> {
         loop {
             match group.reads.index(deadline).await {
@@ -95,7 +96,8 @@ impl Consensus {
     /// Waits until this node's registry contains everything that was committed when the call began.
     ///
     /// # Errors
-    /// [`Error::NoLeader`], [`Error::NoQuorum`], [`Error::Timeout`].
+    /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
+    /// deadline expires.
     pub async fn linearize_cluster(&self, deadline: Instant) -> Result<(), Error> {
         let group = self.group(GroupId::CLUSTER)?;
         self.linearize(&group, deadline).await

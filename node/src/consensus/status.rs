@@ -54,7 +54,7 @@ impl Consensus {
         }
     }
 
-    /// Returns when the certificate that this node presents expires, or 0 if it cannot be parsed.
+    /// Returns the expiry time of this node's current certificate, or 0 if the certificate cannot be parsed.
     fn certificate_not_after(&self) -> i64 {
         let identity = self.tls();
         let parsed = crate::certificates::parse(identity.certificate_der());

@@ -159,7 +159,7 @@ pub fn entry_to(entry: &Entry) -> log::Entry {
 /// Converts from protobuf.
 ///
 /// # Errors
-/// A missing position or payload, or a malformed membership.
+/// Fails if the position or payload is missing, or the membership is malformed.
 pub fn entry_from(entry: log::Entry) -> Result<Entry, Malformed> {
     use log::entry::Payload;
     let log_id =
@@ -188,7 +188,7 @@ pub fn membership_to(membership: &Membership) -> log::Membership {
 /// Converts from protobuf.
 ///
 /// # Errors
-/// A voter without a node, or an empty configuration.
+/// Fails if a voter has no node record, or the configuration is empty.
 pub fn membership_from(membership: &log::Membership) -> Result<Membership, Malformed> {
     let configurations = membership
         .configurations
@@ -286,7 +286,7 @@ pub fn append_to(
 /// Converts from protobuf.
 ///
 /// # Errors
-/// A missing vote or a malformed entry.
+/// Fails if the vote is missing or an entry is malformed.
 pub fn append_from(
     append: peer::AppendRequest,
 ) -> Result<openraft::raft::AppendEntriesRequest<Types>, Malformed> {

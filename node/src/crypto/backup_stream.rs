@@ -138,7 +138,7 @@ impl BackupKey {
     /// destroys the data key, which happens when the database is deleted or a key rotation completes.
     ///
     /// # Errors
-    /// [`BackupError::NoKey`].
+    /// [`BackupError::NoKey`] if the group has no data key.
     pub fn of_group(keys: &Keys, group: GroupId) -> Result<Self, BackupError> {
         keys.data_keys(group).last().map(Self::copy).ok_or_else(|| no_key(group, None))
     }
@@ -146,7 +146,7 @@ impl BackupKey {
     /// Returns the group's data key that matches the ID in a backup header. This may be an older key.
     ///
     /// # Errors
-    /// [`BackupError::NoKey`].
+    /// [`BackupError::NoKey`] if the group has no data key with this ID.
     pub fn find(keys: &Keys, group: GroupId, id: KeyId) -> Result<Self, BackupError> {
         let mut held = keys.data_keys(group).map(Self::copy);
         held.find(|key| key.id == id).ok_or_else(|| no_key(group, Some(id)))
@@ -225,15 +225,16 @@ impl BackupHeader {
     /// Parses a header without authenticating it. Use it only to choose the key.
     ///
     /// # Errors
-    /// [`BackupError::Malformed`], [`BackupError::ChunkBytes`].
+    /// [`BackupError::Malformed`] if the file signature or version is unknown; [`BackupError::ChunkBytes`] if the chunk
+    /// size is out of range.
     pub fn parse(bytes: &[u8; BACKUP_HEADER_BYTES]) -> Result<Self, BackupError> {
-        const SHORT: BackupError = BackupError::Malformed("its header is too short");
+        const SHORT: BackupError = BackupError::Malformed("the header is too short");
         let mut rest = bytes.as_slice();
         if *take::<8>(&mut rest).ok_or(SHORT)? != *MAGIC {
-            return Err(BackupError::Malformed("its file signature is not recognized"));
+            return Err(BackupError::Malformed("the file signature is not recognized"));
         }
         if *take::<1>(&mut rest).ok_or(SHORT)? != [VERSION] {
-            return Err(BackupError::Malformed("its format version is not supported"));
+            return Err(BackupError::Malformed("the format version is not supported"));
         }
         let key = KeyId(*take(&mut rest).ok_or(SHORT)?);
         let database = DatabaseId(u64::from_be_bytes(*take(&mut rest).ok_or(SHORT)?));
@@ -273,7 +274,7 @@ impl BackupHeader {
     fn following(&self) -> Result<u64, BackupError> {
         self.sequence
             .checked_add(1)
-            .ok_or(BackupError::Malformed("its chain has run out of sequence numbers"))
+            .ok_or(BackupError::Malformed("the chain has run out of sequence numbers"))
     }
 
     fn fields(&self) -> Vec<u8> {

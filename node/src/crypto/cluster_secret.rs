@@ -57,7 +57,7 @@ impl ClusterSecret {
     /// Seals `content`. [`ClusterSecret::open`] needs the same purpose and owner to open it.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn seal(&self, purpose: &str, owner: &Thumbprint, content: &[u8]) -> Result<Vec<u8>> {
         let mut nonce = [0; NONCE_BYTES];
         random(&mut nonce)?;
@@ -74,7 +74,7 @@ impl ClusterSecret {
     /// Opens content that [`ClusterSecret::seal`] sealed for the same owner and purpose.
     ///
     /// # Errors
-    /// [`Error::NotAuthentic`].
+    /// [`Error::NotAuthentic`] if the content was modified, or was sealed with a different secret, owner or purpose.
     pub fn open(
         &self,
         purpose: &str,

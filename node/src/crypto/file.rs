@@ -42,7 +42,7 @@ pub struct FileCipher {
 }
 
 impl FileCipher {
-    /// Creates a cipher for the files of the node that this keyring belongs to.
+    /// Creates a file cipher that uses this keyring's file keys.
     #[must_use]
     pub fn new(keyring: Arc<Keyring>) -> Self {
         Self { keyring }
@@ -58,7 +58,7 @@ impl FileCipher {
     /// Writes the header of a new file, with a random nonce.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn new_header(&self, name: &str, header: &mut [u8; FILE_HEADER_BYTES]) -> Result<()> {
         let mut nonce = [0; NONCE_BYTES];
         random(&mut nonce)?;
@@ -70,7 +70,8 @@ impl FileCipher {
     /// Authenticates the header of a file and returns the cipher for its frames.
     ///
     /// # Errors
-    /// [`Error::NotAuthentic`]; [`Error::OtherFileKey`] if the file key is not in the keyring.
+    /// [`Error::NotAuthentic`] if the header fails authentication; [`Error::OtherFileKey`] if the file key is not in
+    /// the keyring.
     pub fn open(&self, name: &str, header: &[u8]) -> Result<FrameCipher> {
         let keys = self.keyring.keys();
         let fields = parse_header(header)?;

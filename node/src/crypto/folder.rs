@@ -21,7 +21,7 @@ const LOCK_FILE: &str = "lock";
 ///
 /// # Errors
 /// [`Error::Folder`] if the path is not a folder, belongs to another user, or is accessible to group or others;
-/// [`Error::Io`].
+/// [`Error::Io`] if a file operation fails.
 pub fn make_private_folder(path: &Path) -> Result<()> {
     let shown = path.display();
     let failed = || Error::io(format!("the folder {shown} cannot be used"));
@@ -50,7 +50,7 @@ pub fn make_private_folder(path: &Path) -> Result<()> {
 /// Fsyncs a folder, so that created, renamed and deleted files in it survive a power cut.
 ///
 /// # Errors
-/// [`Error::Io`].
+/// [`Error::Io`] if the folder cannot be opened or synced.
 pub fn sync_folder(path: &Path) -> Result<()> {
     let failed = || Error::io(format!("the folder {} cannot be synced", path.display()));
     File::open(path).map_err(failed())?.sync_all().map_err(failed())
@@ -92,7 +92,8 @@ pub(super) fn lock(folder: &Path) -> Result<File> {
 /// not reach spare blocks on SSDs.
 ///
 /// # Errors
-/// [`Error::Io`]. After an error, either the old or the new file exists, and a temporary file may remain.
+/// [`Error::Io`] if a file operation fails. After an error, either the old or the new file exists, and a temporary file
+/// may remain.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<()> {
     let failed = || Error::io(format!("the file {} cannot be replaced", path.display()));
     let new = path.with_extension("new");

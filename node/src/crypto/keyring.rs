@@ -112,7 +112,7 @@ impl Wrap {
             return Err(damaged("the file is not a keyring"));
         }
         if kind != [VERSION, PURPOSE] {
-            return Err(damaged("its format version is not supported"));
+            return Err(damaged("the format version is not supported"));
         }
         if id != self.master.0 {
             let expected = KeyId(id.try_into().map_err(|_| damaged("the file is too short"))?);
@@ -127,8 +127,9 @@ impl Wrap {
             return Err(damaged("the file is too short"));
         };
         let mut content = Zeroizing::new(ciphertext.to_vec());
-        seal::decrypt(self.key.expose(), *nonce, header, &mut content, *tag)
-            .map_err(|_| damaged("it was changed or damaged (authentication tag mismatch)"))?;
+        seal::decrypt(self.key.expose(), *nonce, header, &mut content, *tag).map_err(|_| {
+            damaged("the file was changed or damaged (authentication tag mismatch)")
+        })?;
         Ok(content)
     }
 }
@@ -138,7 +139,8 @@ impl Keyring {
     /// there is no data yet.
     ///
     /// # Errors
-    /// [`Error::WrongMasterKey`], [`Error::KeyringMissing`], [`Error::Keyring`]; [`Error::Folder`] if the folder is not
+    /// [`Error::WrongMasterKey`] if the keyring was sealed with a different key; [`Error::KeyringMissing`] if there is
+    /// data but no keyring; [`Error::Keyring`] if the keyring file is invalid; [`Error::Folder`] if the folder is not
     /// private or is in use. None of these errors changes the folder. [`Error::Io`] if a file operation failed.
     pub fn open(folder: &Path, master: &MasterKey) -> Result<Arc<Self>> {
         folder::make_private_folder(folder)?;
@@ -176,7 +178,7 @@ impl Keyring {
     /// Returns the ID of the master key that seals a data folder's keyring, or `None` if there is no keyring.
     ///
     /// # Errors
-    /// [`Error::Keyring`] if the file is not a keyring; [`Error::Io`].
+    /// [`Error::Keyring`] if the file is not a keyring; [`Error::Io`] if it cannot be read.
     pub fn sealed_by(folder: &Path) -> Result<Option<KeyId>> {
         let path = folder.join(KEYRING_FILE);
         let Some(sealed) = read(&path)? else { return Ok(None) };
@@ -189,7 +191,7 @@ impl Keyring {
         Err(Error::Keyring { path, why })
     }
 
-    /// Returns the current keys without taking a lock. Keep the guard for one batch at most.
+    /// Returns the current keys without taking a lock. Do not hold the guard for longer than one batch of records.
     #[must_use]
     pub fn keys(&self) -> Guard<Arc<Keys>> {
         self.keys.load()
@@ -204,7 +206,8 @@ impl Keyring {
     /// Creates a data key for a group. Does nothing if the group already has one.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Random`]; [`Error::Folder`] if the keyring is full.
+    /// [`Error::Io`] if a file operation fails; [`Error::Random`] if the random number generator fails;
+    /// [`Error::Folder`] if the keyring is full.
     pub fn create(&self, group: GroupId) -> Result<()> {
         self.change(|keys| {
             if keys.current(Owner::Group(group)).is_some() {
@@ -238,7 +241,7 @@ impl Keyring {
     /// keys any more, because such data would become unreadable.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Random`].
+    /// [`Error::Io`] if a file operation fails; [`Error::Random`] if the random number generator fails.
     pub fn destroy_older(&self, group: GroupId) -> Result<()> {
         self.change(|keys| keys.with_newest_of(Owner::Group(group)))
     }
@@ -256,7 +259,7 @@ impl Keyring {
     ///
     /// # Errors
     /// [`Error::Folder`] for the cluster group, whose key also protects the node's own data and is destroyed only with
-    /// the whole data folder; [`Error::Io`].
+    /// the whole data folder; [`Error::Io`] if a file operation fails.
     pub fn destroy(&self, group: GroupId) -> Result<()> {
         if group == GroupId::CLUSTER {
             return Err(Error::Folder(
@@ -272,7 +275,7 @@ impl Keyring {
     /// Seals the keyring with a new master key. The old master key cannot open the keyring file any more.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Random`].
+    /// [`Error::Io`] if a file operation fails; [`Error::Random`] if the random number generator fails.
     pub fn rewrap(&self, master: &MasterKey) -> Result<()> {
         let mut wrap = self.wrap.lock();
         let new = Wrap::new(master);
@@ -284,7 +287,7 @@ impl Keyring {
         // The administrator may now delete the old master key, so check that the new one opens the file on disk.
         let written = read(&self.path)?.unwrap_or_default();
         if wrap.open(&self.path, &written)?.as_slice() != self.keys.load().content() {
-            let why = "its content differs from what was just written";
+            let why = "the content differs from what was just written";
             return Err(Error::Keyring { path: self.path.clone(), why });
         }
         Ok(())
@@ -294,7 +297,7 @@ impl Keyring {
     /// opened without the master key.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Random`].
+    /// [`Error::Io`] if a file operation fails; [`Error::Random`] if the random number generator fails.
     pub fn export(&self, key: &RecoveryKey) -> Result<Vec<u8>> {
         let wrap = self.wrap.lock();
         let keyring = read(&self.path)?.unwrap_or_default();
@@ -339,8 +342,8 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>> {
     Ok(Some(sealed))
 }
 
-/// Returns an error if a folder without a keyring contains data. Only the lost keyring could decrypt this data, so no
-/// new one may be created.
+/// Returns an error if a folder without a keyring contains data. Only the lost keyring could decrypt this data, so a
+/// new keyring must not be created.
 fn refuse_data(folder: &Path) -> Result<()> {
     for name in [STORE_FOLDER, SENTINEL_FOLDER] {
         let path = folder.join(name);
@@ -372,7 +375,7 @@ impl Keys {
     /// Seals content with the group's newest data key, binding it to `place`.
     ///
     /// # Errors
-    /// [`Error::NoKey`], [`Error::Random`].
+    /// [`Error::NoKey`] if the group has no data key; [`Error::Random`] if the random number generator fails.
     pub fn seal(&self, place: &Place<'_>, content: &[u8]) -> Result<Vec<u8>> {
         self.seal_in_batch(&mut Nonces::draw(1)?, place, content)
     }
@@ -395,7 +398,8 @@ impl Keys {
     /// Opens content that was sealed for `place`.
     ///
     /// # Errors
-    /// [`Error::NotAuthentic`] if it was changed, moved, or sealed with a key that was destroyed; [`Error::NoKey`].
+    /// [`Error::NotAuthentic`] if it was changed, moved, or sealed with a key that was destroyed; [`Error::NoKey`] if
+    /// the group has no data key.
     pub fn open(&self, place: &Place<'_>, sealed: &[u8]) -> Result<Vec<u8>> {
         let owner = Owner::Group(place.group);
         let versions = self.owners.get(&owner).ok_or(Error::NoKey(place.group))?;
@@ -514,22 +518,23 @@ impl Keys {
 
     fn parse(content: &[u8]) -> std::result::Result<Self, &'static str> {
         if content.len() > limits::KEYRING_BYTES_MAX {
-            return Err("its keys exceed the 2 MiB limit");
+            return Err("the keys exceed the 2 MiB limit");
         }
         let Some((next_version, entries)) = content.split_first_chunk::<4>() else {
-            return Err("its content is too short");
+            return Err("the content is too short");
         };
         let next_version = u32::from_be_bytes(*next_version);
         let mut owners: BTreeMap<Owner, Vec<(u32, usize)>> = BTreeMap::new();
         let mut at = 4;
         for entry in entries.chunks(ENTRY_BYTES) {
-            let (owner, version) = parse_entry(entry).ok_or("it contains an unknown entry")?;
+            let (owner, version) =
+                parse_entry(entry).ok_or("the file contains an unknown entry")?;
             if version >= next_version {
                 return Err("a key version is ahead of the version counter");
             }
             let versions = owners.entry(owner).or_default();
             if versions.last().is_some_and(|(last, _)| *last >= version) {
-                return Err("its key versions are out of order");
+                return Err("the key versions are out of order");
             }
             versions.push((version, at + ENTRY_BYTES - 32));
             at += ENTRY_BYTES;

@@ -84,7 +84,8 @@ impl MasterKey {
     /// yet, and the passphrase salt is created if it is missing.
     ///
     /// # Errors
-    /// [`Error::MasterKey`]. The message contains the source and the reason, but never the key.
+    /// [`Error::MasterKey`] if the key cannot be loaded. The message contains the source and the reason, but never the
+    /// key.
     pub fn load(source: &MasterKeySource, folder: &Path, sealed_by: Option<KeyId>) -> Result<Self> {
         match source {
             MasterKeySource::File(path) => from_file(path),
@@ -114,7 +115,7 @@ impl MasterKey {
     /// Returns a new random key, for tools that create one and for tests.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn random() -> Result<Self> {
         Self::new(SecretKey::random()?)
     }
@@ -130,7 +131,7 @@ impl MasterKey {
         Ok(Self { key, id, settles: false })
     }
 
-    /// Returns this key with `settles` set to the given value.
+    /// Sets whether this key's salt file must still be renamed from `master.kdf.next`.
     pub(super) fn settling(self, settles: bool) -> Self {
         Self { settles, ..self }
     }

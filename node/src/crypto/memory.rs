@@ -26,7 +26,7 @@ use zeroize::Zeroize;
 /// Call it at the start of `main`, before any key is read.
 ///
 /// # Errors
-/// The error from the system call that failed. The process can continue, but with less protection.
+/// Returns the OS error if a system call fails. The process can continue, but with less protection.
 pub fn harden() -> io::Result<()> {
     // SAFETY: PR_SET_DUMPABLE takes an integer and accesses no memory of this process.
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) })?;

@@ -145,7 +145,7 @@ impl SecretKey {
     /// Returns a new key from the operating system's random number generator.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn random() -> Result<Self> {
         let mut key = Self(memory::Slot::zeroed());
         random(key.0.bytes_mut())?;
@@ -215,7 +215,7 @@ impl fmt::Debug for KeyId {
 /// the process (a fork, or a restored VM snapshot) would continue the same random sequence and use a nonce twice.
 ///
 /// # Errors
-/// [`Error::Random`].
+/// [`Error::Random`] if the random number generator fails.
 pub fn random(bytes: &mut [u8]) -> Result<()> {
     getrandom::fill(bytes).map_err(|error| Error::Random(error.to_string()))
 }

@@ -33,7 +33,7 @@ use crate::limits;
 
 /// Name of the file in the data folder that holds the salt and parameters.
 pub const KDF_FILE: &str = "master.kdf";
-/// Name of the same file for the next master key, during a rotation.
+/// Name of the file that holds the next master key's salt and parameters during a rotation.
 const KDF_NEXT_FILE: &str = "master.kdf.next";
 
 const MAGIC: &[u8; 8] = b"ROOKERYP";
@@ -297,8 +297,7 @@ mod tests {
         };
         check(b"correct horse batterz", "wrong, or");
         let good = fs::read(&path).unwrap();
-        // Flips one bit in each field, chosen so that parameters that remain valid are small enough to keep the test
-        // fast.
+        // Flips one bit in each field. The bits are chosen to keep the Argon2 cost low, so that the test stays fast.
         for (at, part) in [
             (0, "not a passphrase parameter file"),
             (8, "version"),

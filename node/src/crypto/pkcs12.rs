@@ -146,7 +146,7 @@ impl Scheme {
     #[must_use]
     pub fn cost(&self) -> u64 {
         let runs = match self {
-            // A run with SHA-1 yields 20 bytes, which is too short for an AES-192 key.
+            // One key derivation run with SHA-1 yields 20 bytes, which is too short for an AES-192 key.
             Self::Modern(parameters) => {
                 let prf = parameters.kdf.pbkdf2().map(|kdf| kdf.prf);
                 let bytes = match prf {

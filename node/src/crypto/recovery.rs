@@ -37,7 +37,7 @@ impl RecoveryKey {
     /// Returns a new random key.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn random() -> Result<Self> {
         SecretKey::random().map(Self)
     }

@@ -24,9 +24,9 @@ pub const SEAL_OVERHEAD_BYTES: usize = HEADER_BYTES + NONCE_BYTES + TAG_BYTES;
 /// The purpose of a sealed record. The record cannot be opened for a different purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A value of a table.
+    /// A value stored in a table.
     Record,
-    /// A record of the sentinel, which detects truncated logs.
+    /// A record in the sentinel file, which detects truncated logs.
     Sentinel,
     /// The node's private sealing key.
     SealingKey,
@@ -73,15 +73,15 @@ impl Place<'_> {
 }
 
 /// Random nonces for the records of one batch. One system call generates them all, because a call costs nearly as much
-/// as sealing a small record. Do not generate them long before the batch is sealed: a copy of the process would use the
-/// same nonces (see [`random`]).
+/// as sealing a small record. Do not generate them long before the batch is sealed: a fork or VM snapshot of the
+/// process would use the same nonces (see [`random`]).
 pub struct Nonces(std::vec::IntoIter<[u8; NONCE_BYTES]>);
 
 impl Nonces {
     /// Generates nonces for `count` records.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn draw(count: usize) -> Result<Self> {
         let mut nonces = vec![[0; NONCE_BYTES]; count];
         random(nonces.as_flattened_mut())?;

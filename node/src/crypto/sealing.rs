@@ -54,7 +54,8 @@ impl SealingKey {
     /// Reads a data folder's sealing key. Creates it if it does not exist.
     ///
     /// # Errors
-    /// [`Error::NotAuthentic`] if the file was changed or belongs to another folder; [`Error::Io`], [`Error::Random`].
+    /// [`Error::NotAuthentic`] if the file was changed or belongs to another folder; [`Error::Io`] if a file operation
+    /// fails; [`Error::Random`] if the random number generator fails.
     pub fn open_or_make(folder: &Path, keyring: &Keyring) -> Result<Self> {
         let path = folder.join(SEALING_KEY_FILE);
         if let Some(sealed) = read(&path)? {
@@ -74,7 +75,8 @@ impl SealingKey {
     /// Rewrites the key file, sealed with the node's newest data key.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Random`]. After an error, the key file is still valid.
+    /// [`Error::Io`] if a file operation fails; [`Error::Random`] if the random number generator fails. After an error,
+    /// the key file is still valid.
     pub fn reseal(&self, folder: &Path, keyring: &Keyring) -> Result<()> {
         let sealed = keyring.keys().seal(&PLACE, self.secret.expose())?;
         folder::replace_file(&folder.join(SEALING_KEY_FILE), &sealed)
@@ -83,7 +85,7 @@ impl SealingKey {
     /// Returns a new key without storing it.
     ///
     /// # Errors
-    /// [`Error::Random`].
+    /// [`Error::Random`] if the random number generator fails.
     pub fn make() -> Result<Self> {
         Self::from_secret(SecretKey::random()?)
     }
@@ -159,7 +161,8 @@ impl SealingPublicKey {
     /// open it.
     ///
     /// # Errors
-    /// [`Error::Random`]; [`Error::NotAuthentic`] if the public key is a point of low order, which HPKE rejects.
+    /// [`Error::Random`] if the random number generator fails; [`Error::NotAuthentic`] if the public key is a point of
+    /// low order, which HPKE rejects.
     pub fn seal(&self, purpose: &str, context: &[u8], plaintext: &[u8]) -> Result<Vec<u8>> {
         random(&mut [0; 1])?; // Checked first, because the library panics without randomness.
         let unusable = || Error::NotAuthentic("this public key cannot be used for sealing");

@@ -103,7 +103,8 @@ impl Rule {
 /// Checks that `bytes` are a valid document.
 ///
 /// # Errors
-/// The first violated rule. Duplicate names are detected at the end of their object.
+/// If the document is invalid, returns the first rule that it violates. Duplicate names are detected at the end of
+/// their object.
 pub fn validate(bytes: &[u8]) -> Result<(), InvalidJson> {
     scan(bytes).map_err(|Violation { offset, rule }| {
         let (line, column) = line_and_column(bytes, offset);

@@ -41,7 +41,8 @@ use crate::{
     storage::Overlay,
 };
 
-/// Returns the operation that the author of a command needs a permit for. Every document command requires `ReadWrite`.
+/// Returns the operation that the command's author must be authorized to perform. Every document command requires
+/// `ReadWrite`.
 #[must_use]
 pub fn operation(command: &DatabaseCommand) -> DatabaseOperation {
     match command.writes.as_slice() {
@@ -63,7 +64,8 @@ pub fn since(command: &DatabaseCommand) -> u32 {
 /// from a newer build that this build cannot decode.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED`, with the field path.
+/// `INVALID_ARGUMENT` if a field is invalid, or `LIMIT_EXCEEDED` if it exceeds a limit. The refusal includes the field
+/// path.
 pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
     let writes = &command.writes;
     if writes.is_empty() {
@@ -113,7 +115,7 @@ fn check_write(write: &DocumentWrite) -> Result<&dyn Write, Refusal> {
 /// Applies the entry at `index` to the state of its database.
 ///
 /// # Errors
-/// Only fatal errors; see [`Error`]. A refusal is returned as the outcome, not as an error.
+/// Returns an [`Error`] only if the failure is fatal. A refused command is reported in the outcome instead.
 pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<Applied, Error> {
     let batch = match &command.command {
         Some(command::Command::Database(database)) => database,

@@ -38,7 +38,7 @@ pub enum TokenError {
 /// Validates the page size; 0 selects the default.
 ///
 /// # Errors
-/// The size exceeds the limit. The message continues a sentence that starts with the field name.
+/// Fails if the size exceeds the limit. The caller must prefix the message with the field name.
 pub fn page_size(asked: u32) -> Result<usize, String> {
     match asked as usize {
         0 => Ok(limits::PAGE_SIZE_DEFAULT),
@@ -82,7 +82,8 @@ impl Binding {
     /// Returns the position in a token.
     ///
     /// # Errors
-    /// [`TokenError`].
+    /// [`TokenError::Malformed`] if the token is invalid, or [`TokenError::OtherQuery`] if it was issued for a
+    /// different caller or query.
     pub fn decode(&self, token: &str) -> Result<Vec<u8>, TokenError> {
         if token.len() > limits::PAGE_TOKEN_CHARS_MAX {
             return Err(TokenError::Malformed);
@@ -118,7 +119,7 @@ fn documents(caller: Option<Thumbprint>, database: DatabaseId, query: &ListQuery
         .field(&[u8::from(query.ids_only)])
 }
 
-/// Returns the token for the page after the ID `after`.
+/// Returns the token for the page that starts after the given document ID.
 #[must_use]
 pub fn encode(
     caller: Option<Thumbprint>,
@@ -132,7 +133,8 @@ pub fn encode(
 /// Returns the ID after which the next page starts. It always matches the prefix of the query.
 ///
 /// # Errors
-/// [`TokenError`].
+/// [`TokenError::Malformed`] if the token is invalid, or [`TokenError::OtherQuery`] if it was issued for a different
+/// caller or query.
 pub fn decode(
     caller: Option<Thumbprint>,
     database: DatabaseId,
@@ -150,7 +152,7 @@ fn collections(caller: Option<Thumbprint>, database: DatabaseId) -> Binding {
     Binding::new(caller, "collections").field(&database.0.to_be_bytes())
 }
 
-/// Returns the token for the page of collections after `after`.
+/// Returns the token for the page that starts after the given collection.
 #[must_use]
 pub fn encode_collections(caller: Option<Thumbprint>, database: DatabaseId, after: &str) -> String {
     collections(caller, database).encode(after.as_bytes())
@@ -159,7 +161,8 @@ pub fn encode_collections(caller: Option<Thumbprint>, database: DatabaseId, afte
 /// Returns the collection after which the next page starts; `None` for an empty token, which means the first page.
 ///
 /// # Errors
-/// [`TokenError`].
+/// [`TokenError::Malformed`] if the token is invalid, or [`TokenError::OtherQuery`] if it was issued for a different
+/// caller or query.
 pub fn decode_collections(
     caller: Option<Thumbprint>,
     database: DatabaseId,

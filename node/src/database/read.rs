@@ -14,7 +14,7 @@ use crate::{
 /// Returns a document; `None` if it does not exist.
 ///
 /// # Errors
-/// [`Error::Storage`] if the record is not authentic, [`Error::Corrupt`] if it is malformed.
+/// [`Error::Storage`] if the record cannot be read or authenticated, [`Error::Corrupt`] if it is malformed.
 pub fn get(read: &dyn Read, space: Space, id: &DocumentId) -> Result<Option<Document>, Error> {
     let Some(bytes) = read.get(space, &records::document_key(id.as_str()))? else {
         return Ok(None);
@@ -23,7 +23,7 @@ pub fn get(read: &dyn Read, space: Space, id: &DocumentId) -> Result<Option<Docu
     Ok(Some(records::document(records::database_of(space), id.as_str().to_owned(), record)))
 }
 
-/// Returns the number and size of all documents of a database.
+/// Returns a database's document count and total document size.
 ///
 /// # Errors
 /// Same as for [`get`].
@@ -34,7 +34,8 @@ pub fn size(read: &dyn Read, space: Space) -> Result<Size, Error> {
 /// A page of collections, sorted bytewise by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Collections {
-    /// Name and size of each collection that has documents. The empty name is for documents without a collection.
+    /// Name and size of each collection that has documents. Documents without a collection are counted under the empty
+    /// name.
     pub sizes: Vec<(String, Size)>,
     /// The name after which the next page starts; `None` on the last page.
     pub next_after: Option<String>,
@@ -72,7 +73,7 @@ pub fn collections(
     Ok(Collections { sizes, next_after })
 }
 
-/// The filters and the start of a page of documents.
+/// The filters and start position for listing documents.
 #[derive(Debug, Clone, Default)]
 pub struct ListQuery {
     /// Only IDs with this prefix; empty for all.
@@ -194,7 +195,7 @@ fn list_collection(
 }
 
 fn text(id: &[u8]) -> Result<String, Error> {
-    String::from_utf8(id.to_vec()).map_err(|_| Error::corrupt("key", "it is not UTF-8"))
+    String::from_utf8(id.to_vec()).map_err(|_| Error::corrupt("key", "the key is not valid UTF-8"))
 }
 
 /// A page that is being filled.

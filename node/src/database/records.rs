@@ -37,12 +37,12 @@ pub(super) const BY_COLLECTION: u8 = Prefix::ByCollection as u8;
 pub(super) const SIZE: u8 = Prefix::Size as u8;
 pub(super) const COLLECTION_SIZE: u8 = Prefix::CollectionSize as u8;
 
-/// Number and size of documents.
+/// A document count and the total size of those documents.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
     /// Number of documents.
     pub documents: u64,
-    /// Length of their JSON as written, without IDs, collections and metadata.
+    /// Total JSON size in bytes, excluding IDs, collection names and metadata.
     pub bytes: u64,
 }
 
@@ -81,7 +81,7 @@ impl Size {
         let (documents, size) = bytes.split_at_checked(8).unwrap_or_default();
         match (number(documents), number(size)) {
             (Ok(documents), Ok(bytes)) => Ok(Self { documents, bytes }),
-            (Err(_), _) | (_, Err(_)) => Err(Error::corrupt("size", "it is not 16 bytes long")),
+            (Err(_), _) | (_, Err(_)) => Err(Error::corrupt("size", "expected 16 bytes")),
         }
     }
 
@@ -173,19 +173,20 @@ fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Er
     let mut size = size(old.as_deref())?;
     sum(&mut size, change.added)?;
     let left = size.minus(change.removed).ok_or_else(|| {
-        Error::corrupt("size", "it is smaller than the size of the deleted documents")
+        Error::corrupt("size", "subtracting the deleted documents gives a negative total")
     })?;
     let new = (left != Size::default()).then(|| left.encode());
     state.replace(key, old.as_deref(), new);
     Ok(())
 }
 
-/// Returns the size in a record; zero if there is no record.
+/// Decodes a size record. A missing record counts as zero.
 pub(super) fn size(record: Option<&[u8]>) -> Result<Size, Error> {
     record.map_or(Ok(Size::default()), Size::decode)
 }
 
-/// Returns the key of a collection's size. It is also the lower bound for all names that start with `collection`.
+/// Returns the key of a collection's size record. It is also the lower bound for all names that start with
+/// `collection`.
 pub(super) fn collection_size_key(collection: &str) -> Vec<u8> {
     [&[COLLECTION_SIZE], collection.as_bytes()].concat()
 }
@@ -195,7 +196,7 @@ pub(crate) fn document_key(id: &str) -> Vec<u8> {
     [&[DOCUMENT], id.as_bytes()].concat()
 }
 
-/// Returns the key that lists a document in its collection.
+/// Returns a document's key in the collection index.
 pub(crate) fn collection_key(collection: &str, id: &str) -> Vec<u8> {
     let mut key = collection_prefix(collection);
     key.extend_from_slice(id.as_bytes());

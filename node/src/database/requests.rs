@@ -23,7 +23,7 @@ use crate::{
     storage::{Read, Space},
 };
 
-/// The caller of a read, and the database.
+/// Identifies who is reading which database.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader {
     /// The caller.
@@ -46,7 +46,7 @@ pub struct View<'a> {
     pub size_bytes_max: u64,
 }
 
-/// The request of an RPC that reads a database.
+/// A request message for an RPC that reads from a database.
 pub trait ReadRequest: Message + Clone + Default + ReadRpc + 'static {
     /// The validated request.
     type Query: Send + Sync;
@@ -61,13 +61,13 @@ pub trait ReadRequest: Message + Clone + Default + ReadRpc + 'static {
     /// Validates the request. Runs on the node that received it and on the node that serves it.
     ///
     /// # Errors
-    /// The invalid field and the reason.
+    /// If a field is invalid, returns a refusal with the field name and the reason.
     fn query(&self, reader: Reader) -> Result<Self::Query, Refusal>;
 
     /// Serves the request from the state.
     ///
     /// # Errors
-    /// A refusal for the client, or a record that cannot be read.
+    /// Fails if the request is refused or a record cannot be read.
     fn answer(query: &Self::Query, reader: Reader, view: &View<'_>)
     -> Result<Self::Response, Stop>;
 }
@@ -84,7 +84,7 @@ pub trait AnyRead: Send {
     fn stale_ok(&self) -> bool;
     /// Same as [`ReadRequest::CONSISTENT`].
     fn is_consistent(&self) -> bool;
-    /// Returns the name of the RPC and the encoded request, to forward it to another node.
+    /// Returns the RPC name and the encoded request, for forwarding to another node.
     fn encode_request(&self) -> (&'static str, Vec<u8>);
     /// Serves the request from this node's state.
     ///
@@ -94,9 +94,9 @@ pub trait AnyRead: Send {
     /// Decodes the response from another node.
     ///
     /// # Errors
-    /// The response is malformed.
+    /// Fails if the response is malformed.
     fn decode_answer(&mut self, bytes: &[u8]) -> Result<(), DecodeError>;
-    /// Returns the encoded response, to send it to another node.
+    /// Encodes the response for the node that forwarded the read.
     fn encode_answer(&self) -> Vec<u8>;
 }
 
@@ -174,7 +174,7 @@ macro_rules! reads {
         /// Decodes and validates a read that another node forwarded.
         ///
         /// # Errors
-        /// This version has no such RPC, or the request is invalid.
+        /// Fails if this build does not know the RPC, or if the request is invalid.
         pub fn decode(
             rpc: &str,
             request: &[u8],

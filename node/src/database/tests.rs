@@ -80,7 +80,7 @@ impl Database {
         Some((document.collection, String::from_utf8(document.json).unwrap(), document.etag))
     }
 
-    /// Returns all IDs of a query, following the page tokens.
+    /// Returns all IDs that match a query, following the page tokens.
     fn ids(&self, query: &ListQuery) -> Vec<String> {
         let mut query = query.clone();
         let mut ids = Vec::new();
@@ -175,7 +175,7 @@ fn a_full_database_refuses_only_writes_that_grow_it() {
     let one = 1_000 + limits::DOCUMENT_OVERHEAD_BYTES;
     assert_eq!(write(vec![put_write("a", "", &json(1_000))], one - 1), (full.clone(), 0));
     assert_eq!(write(vec![put_write("a", "", &json(1_000))], one), (None, one));
-    // Tiny documents count as well.
+    // Even tiny documents count against the size limit.
     assert_eq!(write(vec![put_write("b", "", "{}")], one + 200), (full.clone(), one));
     // Only the size after the whole batch matters.
     let swap = vec![put_write("b", "c", &json(1_000)), delete_write("a")];
@@ -271,8 +271,8 @@ fn a_repeated_request_id_is_answered_and_not_applied_again() {
     assert_eq!(refused(&database.apply(&other_author)), reused);
     assert_eq!(database.apply(&command(1, 4_000, vec![absent()])), first);
 
-    // The result is kept for one hour of log time. After that, the ID counts as new, whether the result was pruned or
-    // not.
+    // The result is kept for one hour according to the log's timestamps. After that, the request ID counts as new,
+    // whether the result was pruned or not.
     assert_eq!(database.apply(&command(1, 1_000 + KEPT_MS, vec![absent()])), first);
     // A result is kept until enough entries have followed it, even if the clock jumps in either direction.
     assert_eq!(database.apply(&command(1, 400 * KEPT_MS, vec![absent()])), first);
@@ -290,7 +290,8 @@ fn a_repeated_request_id_is_answered_and_not_applied_again() {
     assert_eq!(database.apply(&command(1, 1_003 + KEPT_MS, vec![absent()])), later);
 }
 
-/// `write` checks the state hash each time, which needs the old documents.
+/// Updating the state hash requires the old documents, even those that do not fit in memory. `write` verifies the hash
+/// after each batch.
 #[test]
 fn a_batch_replaces_more_than_it_keeps_in_memory() {
     let mut database = Database::default();

@@ -21,8 +21,8 @@ pub(super) enum Change<'a> {
 
 /// A kind of write.
 pub(super) trait Write {
-    /// Returns the operation that the author needs a permit for if this is the only write. It must not require more
-    /// access than [`DatabaseOperation::BatchWrite`], which covers larger batches.
+    /// Returns the operation to authorize if this is the only write in its batch. It must not require more access than
+    /// [`DatabaseOperation::BatchWrite`], which covers larger batches.
     fn operation(&self) -> DatabaseOperation;
 
     /// Returns the command version that introduced this kind of write.
@@ -58,7 +58,7 @@ pub(super) fn known(index: u64, write: &DocumentWrite) -> Result<&dyn Write, Err
     typed(write).ok_or(Error::UnknownCommand { index, what: "write operation" })
 }
 
-/// Makes the field path of a write's refusal relative to its batch.
+/// Prefixes a refusal's field path with the write's position in the batch.
 pub(super) fn in_batch(position: usize, refusal: Refusal) -> Refusal {
     Refusal { field: format!("writes[{position}].{}", refusal.field), ..refusal }
 }

@@ -1,8 +1,8 @@
 //! The admin socket: gRPC over `<data>/admin.sock`, for the owner of the node's files.
 //!
 //! It requires no certificate, so that a new node can be set up, and administrators without a valid certificate can
-//! restore their access. Instead, the socket has mode 0600 in a folder with mode 0700, and the connecting process must
-//! run as the same user as the node, or as root (`SO_PEERCRED`).
+//! restore their access. Access is restricted by the operating system instead: the socket has mode 0600 in a folder
+//! with mode 0700, and the connecting process must run as the same user as the node, or as root (`SO_PEERCRED`).
 
 use std::{
     fs, io,
@@ -31,7 +31,7 @@ use crate::limits;
 /// Binds the socket. Replaces a stale socket file left by an earlier process.
 ///
 /// # Errors
-/// Another node uses this data folder, or the folder is not writable.
+/// Fails if another node uses this data folder, or the folder is not writable.
 pub fn bind(path: &Path) -> io::Result<UnixListener> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => {
@@ -94,8 +94,7 @@ pub async fn serve(
     let _ = fs::remove_file(path); // If this fails, the next start replaces the socket.
 }
 
-/// Returns whether the connecting process runs as root or as the socket's owner, which is the user that runs this
-/// process.
+/// Returns whether the connecting process runs as root or as the same user as this node.
 fn is_allowed(stream: &UnixStream, own_user: u32) -> bool {
     let user = stream.peer_cred().map(|peer| peer.uid());
     let allowed = user.as_ref().is_ok_and(|user| *user == own_user || *user == 0);

@@ -3,7 +3,7 @@
 //! 1. The per-certificate rate limit ([`allowance`](super::allowance)).
 //! 2. Authorization against the RPC's rule. Server operations are fully authorized here. For database operations, the
 //!    handler checks access, because the database name is in the message.
-//! 3. The message, up to the size that this caller may send to this RPC.
+//! 3. The message size limit, which depends on the caller and the RPC.
 //!
 //! **Invariant:** this layer can refuse a call but never permits one. The handler authorizes each call again after the
 //! message has arrived, with the current registry.
@@ -114,9 +114,8 @@ impl Edge {
     /// Refuses callers who are not allowed to call this RPC, whatever the message contains. Otherwise returns the
     /// maximum message size in bytes.
     ///
-    /// A call can be admitted with the local registry, even if it is stale. Before a call is refused, a fresh registry
-    /// is required, because the certificate may have just been registered. Callers without a certificate are refused
-    /// immediately.
+    /// A call can be admitted with the local registry, even if it is stale. Refusing a call requires a fresh registry,
+    /// because the certificate may have just been registered. Callers without a certificate are refused immediately.
     async fn judge(
         &self,
         arrived: RequestExtensions,

@@ -88,7 +88,7 @@ struct Bucket(AtomicU64);
 
 impl Bucket {
     /// Consumes `cost` nanoseconds' worth of tokens, or returns the time to wait. A single request may overdraw the
-    /// bucket, so that large requests are possible.
+    /// bucket, so that requests larger than the bucket can still succeed.
     fn take(&self, now: u64, cost: u64) -> Result<(), Duration> {
         const BURST: u64 = limits::CLIENT_BURST.as_nanos() as u64;
         if cost == 0 {
@@ -156,10 +156,10 @@ impl Budget {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Counts a call.
+    /// Counts a call against the certificate's rate limit.
     ///
     /// # Errors
-    /// The certificate has exceeded its call rate.
+    /// Fails if the certificate has exceeded its call rate.
     pub fn call(&self, of: &Allowance) -> Result<(), ExceededLimit> {
         let exceeded = |retry_after| ExceededLimit { limit: Limit::Calls, retry_after };
         of.calls.take(self.now(), self.call_cost).map_err(exceeded)
@@ -193,7 +193,7 @@ impl Memory<'_> {
     /// Reserves memory for more bytes before they are read.
     ///
     /// # Errors
-    /// There is not enough memory, or the certificate has exceeded its byte rate.
+    /// Fails if there is not enough memory, or the certificate has exceeded its byte rate.
     pub fn take(&mut self, bytes: usize) -> Result<(), ExceededLimit> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes <= limits::TINY_REQUEST_BYTES {

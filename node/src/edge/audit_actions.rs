@@ -12,12 +12,12 @@ use crate::{
 };
 
 impl Edge {
-    /// Records an administrative action that does not go through the log as a command. Must be called before the action
-    /// is performed. If this function returns an error, the action must not be performed. A retry with the same request
-    /// ID creates another record, because it performs the action again.
+    /// Records an administrative action that is not itself a Raft command. Must be called before the action is
+    /// performed. If this function returns an error, the action must not be performed. A retry with the same request ID
+    /// creates another record, because it performs the action again.
     ///
     /// # Errors
-    /// The record could not be written, or the caller is no longer permitted to perform the action.
+    /// Fails if the record could not be written, or the caller is no longer permitted to perform the action.
     pub async fn audited(
         &self,
         context: &CallContext,

@@ -169,8 +169,8 @@ fn with_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// Ends a stream when the client certificate loses permissions or expires, or when the stream reaches its maximum age.
-/// Data that is ready is still sent: the stream is terminated only while it is waiting for more data.
+/// Ends a stream when the client certificate loses permissions or expires, or when the stream reaches its maximum
+/// lifetime. Data that is ready is still sent: the stream is terminated only while it is waiting for more data.
 fn bounded(response: Response, call: OpenCall, is_grpc: bool, life: Duration) -> Response {
     let ending = call.connection().ending().clone();
     let cut = Box::pin(ending.token().clone().cancelled_owned());
@@ -242,7 +242,7 @@ impl HttpBody for BoundedBody {
 /// Why a stream was ended.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 enum StreamEnd {
-    #[error("the client certificate lost permissions")]
+    #[error("the client certificate's permissions were reduced, or its session ended")]
     RightsLost,
     #[error("the client certificate has expired")]
     Expired,

@@ -61,7 +61,7 @@ pub struct Bounds {
     pub handshake_timeout: Duration,
     /// Idle timeout for connections without a registered certificate.
     pub stranger_idle_timeout: Duration,
-    /// Minimum time that a client has to read a response, even if the deadline of the call is earlier.
+    /// Minimum time that a client has to read a response, even if the call's deadline is earlier.
     pub unread_time_min: Duration,
 }
 
@@ -125,8 +125,8 @@ impl Reason {
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
-            Self::RightsLost => "its certificate lost permissions",
-            Self::Expired => "its certificate has expired",
+            Self::RightsLost => "permissions were reduced or the session ended",
+            Self::Expired => "the certificate has expired",
             Self::Cut => "closed by an administrator",
         }
     }
@@ -165,7 +165,7 @@ impl Ending {
 
 /// An open connection, attached to each of its requests as an extension.
 pub struct Connection {
-    /// Unique in this process.
+    /// Connection ID, unique within this process.
     pub id: u64,
     /// Address of the client.
     pub remote: SocketAddr,
@@ -173,7 +173,7 @@ pub struct Connection {
     pub certificate: Option<PeerCertificate>,
     /// When the handshake was completed.
     pub opened: Timestamp,
-    /// The same time on the monotonic clock.
+    /// When the handshake was completed, on the monotonic clock.
     began: Instant,
     /// Number of requests.
     calls: AtomicU64,
@@ -198,7 +198,7 @@ pub struct Connection {
 pub struct OpenCall(Arc<Connection>);
 
 impl OpenCall {
-    /// Returns the connection of the call.
+    /// Returns the connection that the call arrived on.
     pub fn connection(&self) -> &Connection {
         &self.0
     }
@@ -212,7 +212,8 @@ impl Drop for OpenCall {
 }
 
 impl Connection {
-    /// Returns true for the first use in a minute, and remembers the minute. Further uses cost only one atomic load.
+    /// Returns true the first time it is called for a given minute. Later calls for that minute cost only one atomic
+    /// load.
     pub(super) fn is_first_in(&self, minute: i64) -> bool {
         self.noted.load(Ordering::Relaxed) != minute
             && self.noted.swap(minute, Ordering::Relaxed) != minute
@@ -309,7 +310,7 @@ impl Table {
         evicted.is_some()
     }
 
-    /// Returns the allowance that the connections of a certificate share.
+    /// Returns the rate and memory counters shared by all connections that use this certificate.
     fn allowance(&self, thumbprint: &Thumbprint) -> Option<Arc<Allowance>> {
         let (other, _) = self.by_thumbprint.get(thumbprint)?.first_key_value()?;
         self.connected.get(other).map(|connection| connection.allowance.clone())
@@ -343,7 +344,7 @@ impl Connections {
         &self.bounds
     }
 
-    /// Returns the budget for the unread responses of all connections.
+    /// Returns the memory budget for unread responses, shared by all connections.
     #[must_use]
     pub fn unread(&self) -> &NodeBudget {
         &self.unread
@@ -366,7 +367,8 @@ impl Connections {
     /// Adds a new connection. It counts as a handshake until [`Slot::connected`] is called.
     ///
     /// # Errors
-    /// [`Full`]. The caller closes the socket.
+    /// [`Full`] if a connection limit is reached and no connection can be evicted. The caller must then close the
+    /// socket.
     pub fn admit(self: &Arc<Self>, remote: SocketAddr) -> Result<Slot, Full> {
         let address = counted_address(remote.ip());
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
@@ -478,7 +480,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Returns the connections of the listener.
+    /// Returns the connection table that this slot belongs to.
     #[must_use]
     pub fn connections(&self) -> &Connections {
         &self.connections
@@ -582,8 +584,8 @@ impl Drop for Slot {
     }
 }
 
-/// Returns the address by which a connection is counted. IPv6 addresses are counted by /64 network, because a single
-/// customer usually has a whole /64.
+/// Returns the key used for per-address limits. IPv6 addresses are counted by /64 network, because a single customer
+/// usually has a whole /64.
 fn counted_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => IpAddr::V4(v4),

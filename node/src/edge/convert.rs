@@ -142,7 +142,7 @@ pub fn denied(denied: &Denied) -> Status {
         .with("required", &denied.required)
         .with("have", &denied.have)
         .with("rule", denied.rule);
-    // Unknown callers do not get the revision, because it reveals how often the cluster changes.
+    // Unknown callers do not get the registry revision, because it reveals how often the cluster changes.
     let is_known = !denied.reason.is_unauthenticated() && denied.reason != DeniedReason::SetupOver;
     match is_known {
         true => answer.with("registry_revision", denied.revision).status(),
@@ -177,7 +177,7 @@ fn code_of(reason: &str) -> Code {
     }
 }
 
-/// Converts a refusal by a state machine.
+/// Converts a state machine refusal to a gRPC status.
 #[must_use]
 pub fn refusal(refusal: Refusal) -> Status {
     let code = code_of(&refusal.reason);
@@ -240,7 +240,7 @@ pub fn internal(what: &str, cause: impl Display) -> Status {
 #[must_use]
 pub fn not_serving(state: &consensus::State) -> Status {
     match state {
-        // The reason why the node is passive is only shown to its owner, on the admin socket.
+        // Only the admin socket reveals why the node is passive.
         consensus::State::Passive(_) | consensus::State::Joining => Answer::new(
             Code::FailedPrecondition,
             "NOT_FORMED",

@@ -49,7 +49,7 @@ pub struct CallContext {
     pub registry: Arc<Registry>,
     /// The connection on which the call arrived.
     pub connection: Arc<Connection>,
-    /// If the caller is a well-known admin: a registration that was created from the certificate. See
+    /// A registration built from the presented certificate if the caller is a well-known admin. See
     /// [`unregistered_certificates`](super::unregistered_certificates).
     pub well_known: Option<Arc<Registration>>,
     /// Digest of the session token in the request.
@@ -133,7 +133,7 @@ impl<Q, P> Call<Q, P> {
 }
 
 impl<Q: DatabaseRequest> DatabaseCall<Q> {
-    /// Authorizes the same call again, after the handler had to wait.
+    /// Authorizes the call again. Use it after a wait, during which permissions may have changed.
     ///
     /// # Errors
     /// See [`Edge::decide_database`].
@@ -144,10 +144,10 @@ impl<Q: DatabaseRequest> DatabaseCall<Q> {
 }
 
 impl Edge {
-    /// Authorizes a call to the server or the cluster.
+    /// Authorizes a server-level or cluster-level operation.
     ///
     /// # Errors
-    /// Returns the status for the client: the call is denied, the registry is stale, or the node belongs to no cluster.
+    /// Returns a gRPC status if the call is denied, the registry is stale, or the node is not in a cluster.
     pub async fn decide<Q>(
         &self,
         request: tonic::Request<Q>,
@@ -182,7 +182,8 @@ impl Edge {
     /// access. Only callers who may see all databases get NOT_FOUND.
     ///
     /// # Errors
-    /// Returns the status for the client. Only callers with access get `DATABASE_DISABLED`.
+    /// Returns a gRPC status if the call cannot be authorized, or if the database is missing or disabled. Only callers
+    /// with access get `DATABASE_DISABLED`.
     pub async fn decide_database<Q: DatabaseRequest>(
         &self,
         request: tonic::Request<Q>,
@@ -242,7 +243,7 @@ impl Edge {
     /// unknown.
     ///
     /// # Errors
-    /// The registry is not fresh.
+    /// Fails if the registry is not fresh.
     pub async fn identify<Q>(&self, request: tonic::Request<Q>) -> Result<Call<Q, ()>, Status> {
         let (_, extensions, message) = request.into_parts();
         let context = self.identify_extensions(&extensions).await?;

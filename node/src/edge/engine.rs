@@ -94,13 +94,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the audit log, including all records acknowledged before the call.
     async fn audit(&self, permit: Permit, deadline: Instant) -> Result<AuditView, Error>;
 
-    /// Returns the audit log of this node. The latest records may be missing.
+    /// Returns this node's local copy of the audit log, which may lack the latest records.
     fn audit_here(&self, permit: &Permit) -> Result<AuditView, Error>;
 
     /// Returns a receiver that is notified of new audit records.
     fn audit_changes(&self) -> watch::Receiver<u64>;
 
-    /// Returns the other nodes' hashes of the last record in this view.
+    /// Asks the other nodes for their hash of the last audit record in `view`, for comparison.
     async fn audit_heads(&self, view: &AuditView) -> Vec<PeerHead>;
 
     /// Asks the leader of a group to promote or demote a member, or to transfer leadership. The leader first records
@@ -122,8 +122,8 @@ pub trait Engine: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<u64, Error>;
 
-    /// Reloads this node's certificate from its configured source. Returns its thumbprint, and whether the node will
-    /// use it.
+    /// Reloads this node's certificate from the configured file or command. Returns its thumbprint, and whether the
+    /// node will use it.
     async fn reload_certificate(
         &self,
         permit: Permit,

@@ -1,4 +1,4 @@
-//! The validity of registered certificates: their state, the days until expiry, and statistics for the metrics.
+//! Tracks the expiry of registered certificates: validity state, days remaining, and metrics.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::{
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
-/// The names of all states of a certificate.
+/// The names of all certificate states.
 pub const STATES: [&str; 5] = ["valid", "expiring", "expired", "not yet valid", "disabled"];
 
 /// Returns the state of a registered certificate.
@@ -39,12 +39,12 @@ pub struct Survey {
     pub earliest: BTreeMap<ClearanceKey, Timestamp>,
 }
 
-/// A clearance that is ordered by its title, because [`Clearance`] has no order.
+/// Makes [`Clearance`], which is not `Ord`, usable as a map key by ordering it by display name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClearanceKey(Clearance);
 
 impl ClearanceKey {
-    /// Returns the title of the clearance.
+    /// Returns the clearance's display name.
     #[must_use]
     pub fn title(self) -> &'static str {
         self.0.title()

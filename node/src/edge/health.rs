@@ -32,7 +32,7 @@ pub async fn serves(engine: &dyn Engine) -> bool {
 /// The health service.
 pub struct Health {
     engine: Arc<dyn Engine>,
-    /// The latest status for the streams; `None` before the first check.
+    /// The latest status, shared by all `Watch` streams. `None` before the first check.
     watched: watch::Receiver<Option<ServingStatus>>,
 }
 

@@ -107,7 +107,7 @@ impl History {
         }
     }
 
-    /// Creates a sample of the calls since the last one. `from` is the start time of the sample.
+    /// Records a sample covering all calls since the previous sample. `from` is the start time of the sample.
     fn close(&self, from: Timestamp, counted: Duration) {
         let counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.swap(0, Ordering::Relaxed)).collect();

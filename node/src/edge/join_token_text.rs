@@ -50,7 +50,7 @@ impl JoinToken {
     /// these certificates. Duplicates and certificates beyond [`limits::NODES_MAX`] are ignored.
     ///
     /// # Errors
-    /// The operating system fails to provide random bytes.
+    /// Fails if the operating system cannot provide random bytes.
     pub fn random(members: impl IntoIterator<Item = Thumbprint>) -> Result<Self, getrandom::Error> {
         let mut seen = BTreeSet::new();
         let pins = members.into_iter().filter(|it| seen.insert(*it)).take(limits::NODES_MAX);

@@ -31,8 +31,8 @@ pub struct Uses {
 }
 
 impl Uses {
-    /// Records that a certificate was used in this minute. If the map is full, uses of further certificates are
-    /// dropped.
+    /// Records that a certificate was used in this minute. If the map is full, certificates that are not already in it
+    /// are ignored.
     pub fn note(&self, thumbprint: Thumbprint, minute: i64) {
         let mut waiting = self.waiting.lock();
         let full = waiting.len() >= limits::USES_WAITING_MAX;

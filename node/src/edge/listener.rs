@@ -92,7 +92,7 @@ pub struct Listener {
     pub connections: Arc<Connections>,
     /// Connection metrics.
     pub metrics: Arc<Metrics>,
-    /// Decides which connections are kept. `None`: all of them, because each request is authorized.
+    /// Decides which connections to keep. If `None`, all are kept, and authorization happens per request.
     pub admission: Option<Admission>,
     /// Distinguishes registered from unregistered clients. `None`: all clients are treated as registered.
     pub registered: Option<RegistrationCheck>,
@@ -103,7 +103,7 @@ pub struct Listener {
 /// Binds a listening socket with TCP keep-alive. Accepted connections inherit this option.
 ///
 /// # Errors
-/// The address is in use or does not belong to this machine.
+/// Fails if the address is in use or does not belong to this machine.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -220,8 +220,8 @@ impl Shared {
 
 /// Returns the HTTP configuration for a listener, with all limits set.
 fn http(surface: Surface, streams_max: u32, unread: &NodeBudget) -> auto::Builder<CallExecutor> {
-    // Peers send snapshots and log entries over a few connections, so these get large windows. Clients have many
-    // connections.
+    // Peers send snapshots and log entries over a few connections, so they get large flow control windows. Client
+    // connections are numerous, so they get smaller ones.
     let (stream_window, window, buffer) = match surface {
         Surface::Client => (1024 * 1024, 4 * 1024 * 1024, limits::RESPONSE_BUFFER_BYTES),
         Surface::Peer => (limits::PEER_WINDOW_BYTES, 2 * limits::PEER_WINDOW_BYTES, 1024 * 1024),

@@ -18,8 +18,8 @@ use crate::edge::{Edge, call, convert};
 const MESSAGE: &str = "This node's certificate has expired, so the node refuses clients. An administrator must \
      replace the certificate files on the node or run `rookery cert server replace`.";
 
-/// Calls that are still served: those that replace the certificate, and those that an administrator needs first, such
-/// as opening a second-factor session.
+/// Calls that are still served after the node's certificate expires: those that replace it, and their prerequisites,
+/// such as opening a second-factor session.
 const ANSWERED: [&str; 10] = [
     "/rookery.security.v1.ServerCertificateService/",
     "/rookery.security.v1.SecurityService/WhoAmI",

@@ -52,7 +52,7 @@ fn builder<'b>() -> Result<Builder<'b>, Error> {
 /// Returns the reflection service v1.
 ///
 /// # Errors
-/// The descriptors cannot be decoded.
+/// Fails if the descriptors cannot be decoded.
 pub fn v1(edge: &Arc<Edge>) -> Result<RegistrationGuard<V1Server<impl V1>>, Error> {
     Ok(RegistrationGuard { edge: edge.clone(), inner: builder()?.build_v1()? })
 }
@@ -60,7 +60,7 @@ pub fn v1(edge: &Arc<Edge>) -> Result<RegistrationGuard<V1Server<impl V1>>, Erro
 /// Returns the reflection service v1alpha, which some clients still try first.
 ///
 /// # Errors
-/// The descriptors cannot be decoded.
+/// Fails if the descriptors cannot be decoded.
 pub fn v1alpha(edge: &Arc<Edge>) -> Result<RegistrationGuard<V1AlphaServer<impl V1Alpha>>, Error> {
     Ok(RegistrationGuard { edge: edge.clone(), inner: builder()?.build_v1alpha()? })
 }

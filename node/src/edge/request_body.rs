@@ -39,7 +39,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 pub struct Bounds {
     /// Maximum size, before and after decompression.
     pub bytes_max: usize,
-    /// Describes the message, so that its elements can be counted.
+    /// The message layout, used to count its elements before decoding.
     pub shape: Option<&'static Shape>,
     /// Whether the message may be compressed with gzip, according to the request headers.
     pub gzip: bool,
@@ -66,10 +66,10 @@ impl From<ExceededLimit> for ReadError {
     }
 }
 
-/// Reads the message of a call that has exactly one request message.
+/// Reads the body of a call that has a single request message.
 ///
 /// # Errors
-/// The message is malformed or too large, or a limit is exceeded.
+/// Fails if the message is malformed or too large, or a limit is exceeded.
 pub async fn read(
     mut body: Body,
     bounds: Bounds,
@@ -118,7 +118,7 @@ pub async fn read(
 }
 
 /// Receives and discards the rest of a refused request in the background, so that its stream ends normally. HTTP/2
-/// closes a connection after too many stream resets. The streams of large and slow requests are still reset.
+/// closes a connection after too many stream resets. The stream is still reset if the request is too large or too slow.
 pub fn discard(body: Body) {
     if body.is_end_stream() {
         return;

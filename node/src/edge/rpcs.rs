@@ -22,7 +22,7 @@ pub struct Rpc {
     pub gate: Gate,
     /// Maximum request size for registered callers, in bytes.
     pub request_bytes_max: usize,
-    /// Describes the request message, so that its elements can be counted before decoding.
+    /// The request message layout, used to count its elements before decoding.
     pub shape: Option<&'static Shape>,
 }
 
@@ -37,7 +37,7 @@ pub enum Gate {
     Stream,
 }
 
-/// RPCs that are not part of the contract.
+/// Standard gRPC methods that are not defined in Rookery's own `.proto` files.
 const OTHERS: [(&str, Gate); 4] = [
     ("grpc.health.v1.Health/Check", Gate::Open),
     ("grpc.health.v1.Health/Watch", Gate::Open),

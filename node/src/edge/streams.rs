@@ -31,7 +31,7 @@ impl Edge {
     /// Authorizes the next message of a stream. `extensions` are those of the request that opened the stream.
     ///
     /// # Errors
-    /// Returns the status that ends the stream.
+    /// If the caller can no longer be authorized, returns the status with which to close the stream.
     pub async fn still_permitted(
         &self,
         extensions: &Extensions,

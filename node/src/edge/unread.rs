@@ -36,7 +36,7 @@ use crate::{
     limits,
 };
 
-/// Bytes per permit of the semaphores below.
+/// Number of bytes that one semaphore permit represents.
 const UNIT_BYTES: usize = 1024;
 /// How often the node's budget is checked while a response is unread.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub struct NodeBudget {
 }
 
 impl NodeBudget {
-    /// Returns the budget of a listener.
+    /// Creates a listener's budget.
     #[must_use]
     pub fn new(time_min: Duration) -> Self {
         let units = Semaphore::new(limits::UNREAD_BYTES_MAX / UNIT_BYTES);
@@ -87,7 +87,7 @@ pub struct Reservation {
 }
 
 impl Budget {
-    /// Returns the budget of a new connection.
+    /// Creates the budget for a new connection.
     #[must_use]
     pub fn new(node: &NodeBudget) -> Self {
         let units = limits::UNREAD_CONNECTION_BYTES_MAX / UNIT_BYTES;
@@ -123,7 +123,7 @@ impl Room {
     /// returns `None`. The caller must then repeat the read.
     ///
     /// # Errors
-    /// `UNREAD_RESPONSES`: the client did not read enough of its other responses by the deadline.
+    /// `UNREAD_RESPONSES` if the client does not read enough of its other responses before the deadline.
     pub async fn fit<M: prost::Message>(
         &mut self,
         budget: &Budget,

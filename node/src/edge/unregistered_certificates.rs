@@ -24,7 +24,7 @@ use crate::{
     tls::PeerCertificate,
 };
 
-/// State for recognizing certificates.
+/// State for tracking certificate usage and rate-limiting renewals.
 #[derive(Debug)]
 pub struct Recognition {
     /// Recent certificate usage.
@@ -46,8 +46,8 @@ impl Default for Recognition {
 }
 
 impl Recognition {
-    /// Returns whether the renewal of this key may be requested now, and remembers the request. One request per minute
-    /// is allowed.
+    /// Returns whether a renewal may be requested for this key now, and records the request. Each key is limited to one
+    /// request per minute.
     fn may_ask(&self, key: KeyDigest, minute: i64) -> bool {
         let mut asked = self.asked.lock();
         if asked.len() >= limits::RENEWAL_KEYS_REMEMBERED_MAX {

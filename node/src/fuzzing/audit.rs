@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Checks that a verified export contains the stated number of records, and that a modified export is refused. The
-/// input is used as a whole export, and as a script that modifies a valid one.
+/// input is used twice: as an export, and as a mutation script for a valid export.
 pub(super) fn export(bytes: &[u8]) -> bool {
     let valid = valid();
     let expected = lines::verify(valid.as_slice(), &BTreeMap::new()).expect("a valid export");

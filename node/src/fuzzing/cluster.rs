@@ -61,7 +61,7 @@ fn thumb(name: &str) -> Thumbprint {
     Thumbprint::of(&DERS[name])
 }
 
-/// Maps a one-byte field to a holder, so that short inputs refer to registered certificates.
+/// Maps a one-byte field to one of `HOLDERS`, so that short inputs can refer to real certificates.
 fn holder(bytes: &[u8]) -> Option<&'static str> {
     let [one] = bytes else { return None };
     HOLDERS.get(usize::from(*one) % HOLDERS.len()).copied()
@@ -106,7 +106,7 @@ fn expand(command: &mut ClusterCommand) {
         })) => {
             expand_thumbprint(&mut it.thumbprint);
         }
-        // The fields of other commands are short or few, so random input already covers them.
+        // The other commands are simple enough for random input to cover them.
         _ => {}
     }
 }
@@ -190,8 +190,8 @@ fn enveloped(request: u64, by: u8, later_ms: i64, inner: ClusterCommand) -> Comm
     }
 }
 
-/// Builds one entry from its author, the square root of the elapsed seconds, and the command. For author 255, `bytes`
-/// is a whole log entry.
+/// Builds a log entry from fuzz input. `by` selects the author, `later` squared is the time offset in seconds, and
+/// `bytes` is the encoded command. If `by` is 255, `bytes` is decoded as a complete log entry instead.
 fn entry(by: u8, later: u8, bytes: &[u8], place: u64) -> Option<Command> {
     if by == u8::MAX {
         return Command::decode(bytes).ok();
@@ -204,7 +204,7 @@ fn entry(by: u8, later: u8, bytes: &[u8], place: u64) -> Option<Command> {
     Some(enveloped(request, by & 0x7f, later_ms, inner))
 }
 
-/// The body of the fuzz target.
+/// Applies the input as a sequence of cluster commands. Returns whether any of them succeeded.
 pub(super) fn commands(bytes: &[u8]) -> bool {
     let (entries, _) = run(bytes);
     let mut outcomes = entries.iter().map(|(_, _, applied)| applied.outcome.as_ref());
@@ -261,7 +261,8 @@ fn registered(replica: &Replica) -> Records {
     records
 }
 
-/// Checks that the result is the same if all entries are in one batch, and if the node restarts before each entry.
+/// Checks that the result does not change when all entries are applied in one batch, or when the node restarts before
+/// each entry.
 fn agree(replica: &Replica, entries: &[(u64, Command, Applied)]) {
     let mut at_once = FORMED.clone();
     let cluster = Cluster::load(&at_once.memory, at_once.space).unwrap();

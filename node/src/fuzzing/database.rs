@@ -112,7 +112,8 @@ pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
     (entries.into_iter().map(|(_, applied)| applied).collect(), step_by_step.hash)
 }
 
-/// Returns whether an error may stop the node. Only commands from a newer version may.
+/// Returns whether it is acceptable for this error to stop the node. That is true only for commands from a newer
+/// version.
 pub(super) fn stops(error: &Error) -> bool {
     match error {
         Error::UnknownVersion { .. } | Error::UnknownCommand { .. } => true,
@@ -174,7 +175,7 @@ fn check_applied(
                 );
             }
         }
-        // The stored result of an earlier entry with the same request ID. The model already contains its changes.
+        // This is a retry that returned a stored result. The model already contains its changes.
         applied::Outcome::Database(_) if of_documents(before) == of_documents(after) => {}
         applied::Outcome::Database(outcome) => {
             assert_eq!(database::check(batch), Ok(()), "an invalid command was applied");

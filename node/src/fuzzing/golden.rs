@@ -1,7 +1,7 @@
-//! Golden replies of both state machines to fixed entries, and the resulting states.
+//! Golden test for both state machines: records their replies to a fixed set of entries, and the resulting states.
 //!
-//! Nodes running different versions apply the same log, so any difference in this file means that their replicas would
-//! diverge. The file may change only with a new command version. `UPDATE_GOLDEN=1` rewrites it.
+//! Nodes running different versions apply the same log, so any difference in the golden file means that their replicas
+//! would diverge. The file may change only with a new command version. `UPDATE_GOLDEN=1` rewrites it.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 

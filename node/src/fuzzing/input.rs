@@ -1,6 +1,6 @@
 //! Splits the input into parts, and mutates valid input with a script.
 
-/// Takes parts from the start of the input. Missing bytes at the end are read as zero or empty, so that every input is valid.
+/// A cursor over the fuzz input. Reading past the end yields zeros or empty slices, so every input is valid.
 pub(super) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {

@@ -1,8 +1,8 @@
-//! The bodies of the fuzz targets: properties that must hold for all bytes from a disk, a peer or a client.
+//! The fuzz targets, which check properties that must hold for any input from a disk, a peer or a client.
 //!
-//! Each body takes a byte slice and panics if a property does not hold. `fuzz/` builds a libFuzzer program from each.
+//! Each target takes a byte slice and panics if a property does not hold. `fuzz/` builds a libFuzzer program from each.
 //! The tests here run all of them on arbitrary bytes and on mutated valid input (`FUZZ_SEED` repeats a run,
-//! `FUZZ_CASES` runs more cases). The bodies check more than the absence of panics:
+//! `FUZZ_CASES` runs more cases). The targets check more than the absence of panics:
 //!
 //! | subject | property |
 //! | --- | --- |
@@ -33,17 +33,17 @@ mod tests;
 
 pub use input::mutate;
 
-/// A fuzz target: its body and its seeds.
+/// A fuzz target and its seed inputs.
 pub struct Target {
     /// Name of the target and of its program in `fuzz/`.
     pub name: &'static str,
-    /// The body. Returns whether the input passed the first check. Tests use this to detect runs in which all input was
-    /// refused.
+    /// Runs the target on one input. Returns whether the input passed initial validation, so that tests can detect runs
+    /// in which every input was rejected.
     ///
     /// # Panics
     /// If a property does not hold.
     pub run: fn(&[u8]) -> bool,
-    /// Small valid inputs to start with.
+    /// Returns small valid inputs for the initial corpus.
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// Number of cases of each kind in a test; fewer for slow targets.
     pub cases: u32,

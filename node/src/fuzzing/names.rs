@@ -108,7 +108,7 @@ pub(super) fn name_seeds() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// Checks that an accepted token is exactly the printed text, except for surrounding whitespace.
+/// Checks that an accepted join token formats back to exactly the input text, ignoring surrounding whitespace.
 pub(super) fn join_token(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     match text.parse::<JoinToken>() {

@@ -105,15 +105,15 @@ pub(super) fn record_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Scripts for [`mutate`], for bodies that create the valid input themselves.
+/// Returns seed scripts for [`mutate`], used by targets that generate their own valid input.
 pub(super) fn script_seeds() -> Vec<Vec<u8>> {
     (0..8).map(|what| vec![what, 0, 0, 20, 0, 0, 30, 5]).chain([Vec::new()]).collect()
 }
 
 // ---- file headers ----
 
-/// Checks that a file's header and frame decrypt only if they are unchanged. The input is used as a script, and as
-/// arbitrary bytes.
+/// Checks that a file's header and frame decrypt only if they are unchanged. The input is used both as a mutation
+/// script and as raw file content.
 pub(super) fn file_header(bytes: &[u8]) -> bool {
     const NAME: &str = "000012.log";
     let cipher = FileCipher::new(Arc::clone(&KEYRING));
@@ -187,7 +187,8 @@ fn write_private(path: &Path, content: &[u8]) {
 
 // ---- backups ----
 
-/// Checks that a modified backup returns only whole chunks from the start of the original content, and then an error.
+/// Checks that reading a modified backup yields only a prefix of the original content, in whole chunks, followed by an
+/// error.
 pub(super) fn backup(bytes: &[u8]) -> bool {
     let mut input = Input::new(bytes);
     let (length, pieces, script) = (input.short() % 5_000, input.byte(), input.piece());

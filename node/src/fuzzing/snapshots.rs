@@ -1,4 +1,4 @@
-//! A snapshot from the receiver's point of view: the chunks of a stream, then a trailer.
+//! Fuzzes the snapshot receiver with a stream of chunks followed by a trailer.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ const GROUP: u64 = 5;
 /// Checks that an accepted snapshot contains exactly the records that were sent. A refused one must leave the state
 /// unchanged and must not leave records behind.
 ///
-/// Random input cannot contain a valid header or trailer. The lowest two bits of the first byte select which of them is
-/// replaced by a valid one: 1 for the header, 2 for the trailer.
+/// Random input almost never contains a valid header or trailer. The lowest two bits of the first byte select which of
+/// them is replaced by a valid one: 1 for the header, 2 for the trailer.
 pub(super) fn receive(bytes: &[u8]) -> bool {
     let mut input = Input::new(bytes);
     let mode = input.byte();
@@ -141,7 +141,7 @@ fn record_bytes(rest: &[u8]) -> Option<usize> {
     (bytes <= rest.len()).then_some(bytes)
 }
 
-/// Reads the records of a body with an independent implementation; `None` if the body breaks a rule.
+/// Parses a snapshot body with an independent implementation. Returns `None` if the body is invalid.
 fn records(body: &[u8]) -> Option<Records> {
     let mut records = Records::new();
     let mut rest = body;

@@ -1,4 +1,4 @@
-//! Runs every body on arbitrary bytes, and on mutated and spliced valid input.
+//! Runs every fuzz target on arbitrary bytes, and on mutated and spliced valid input.
 //!
 //! A run prints its seed. `FUZZ_SEED=<64 hex digits>` repeats it, `FUZZ_CASES=<factor>` runs more cases.
 
@@ -53,7 +53,7 @@ fn check(name: &str) {
         ("mutated", mutated.boxed()),
         ("spliced", spliced.boxed()),
     ] {
-        // A runner counts the cases of all its runs, so each strategy needs a new one.
+        // A runner's case count accumulates across runs, so each strategy needs a new runner.
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed);
         let mut runner = TestRunner::new_with_rng(config.clone(), rng);
         let reached = Cell::new(0);

@@ -6,9 +6,9 @@ use std::time::Duration;
 pub const AUDIT_RECORDS_MAX: u64 = 1_000_000;
 /// Maximum size of the records in the audit log, in bytes. Older ones are pruned, up to a checkpoint.
 pub const AUDIT_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// Maximum number of older administrative records that are kept beyond the limits above.
+/// Maximum number of older administrative records that are kept beyond [`AUDIT_RECORDS_MAX`] and [`AUDIT_BYTES_MAX`].
 pub const AUDIT_OLDER_RECORDS_MAX: u64 = 500_000;
-/// Maximum size of these older records, in bytes.
+/// Maximum total size of the older administrative records (see [`AUDIT_OLDER_RECORDS_MAX`]), in bytes.
 pub const AUDIT_OLDER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum length of a string in an audit record, in characters. Longer strings are truncated and suffixed with their
 /// digest.
@@ -50,22 +50,22 @@ pub const DENIALS_ACTORS_MAX: usize = 2_048;
 pub const DENIALS_PER_ENTRY_MAX: usize = 64;
 /// How often a node writes a batch of denials to the log.
 pub const DENIALS_INTERVAL: Duration = Duration::from_millis(1_000);
-/// Burst size for a node's denial records for unregistered callers.
+/// Burst size for denial records across all unregistered callers on a node.
 pub const DENIALS_BURST: u32 = 256;
 /// Burst size for denial records across all registered callers.
 pub const DENIALS_SHARED_BURST: u32 = 1_024;
-/// Time to refill one record in each of the two budgets above.
+/// Time to refill one record in the [`DENIALS_BURST`] and [`DENIALS_SHARED_BURST`] budgets.
 pub const DENIALS_REFILL: Duration = Duration::from_secs(5);
 /// Burst size for denial records per registered caller.
 pub const DENIALS_ACTOR_BURST: u32 = 32;
 /// Time to refill one record in a registered caller's budget.
 pub const DENIALS_ACTOR_REFILL: Duration = Duration::from_secs(60);
-/// A registered caller that is denied gets at least one itemised record in each such interval, even if the budgets are
-/// exhausted.
+/// Each registered caller with denied calls gets at least one detailed audit record per interval, even if the budgets
+/// are exhausted.
 pub const DENIALS_ACTOR_ITEMISED_WITHIN: Duration = Duration::from_secs(3600);
-/// Per-certificate burst size for commands that are refused or affect only their author.
+/// Per-certificate burst size for commands that are refused or affect only the caller.
 pub const INEFFECTIVE_COMMANDS_BURST: u32 = 512;
-/// Time to refill one token in the ineffective command budget.
+/// Time to refill one token in the [`INEFFECTIVE_COMMANDS_BURST`] budget.
 pub const INEFFECTIVE_COMMANDS_REFILL: Duration = Duration::from_secs(1);
 /// Maximum number of certificates for which a leader tracks an ineffective command budget.
 pub const INEFFECTIVE_COMMANDS_ACTORS_MAX: usize = 10_000;

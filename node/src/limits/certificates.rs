@@ -24,13 +24,14 @@ pub const PKCS12_ROUNDS_TOTAL_MAX: u64 = 2_000_000;
 pub const PKCS12_PASSWORD_BYTES_MAX: usize = 1_024;
 /// Maximum size of a certificate request (PKCS#10), in bytes.
 pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Maximum number of certificates and containers that are created or opened concurrently. Each one keeps a core busy.
+/// Maximum number of certificates and PKCS#12 files that are created or opened concurrently. Each one keeps a core
+/// busy.
 pub const CERTIFICATE_WORK_MAX: usize = 2;
-/// Maximum number of calls waiting to create or open a certificate or container.
+/// Maximum number of calls waiting to create or open a certificate or PKCS#12 file.
 pub const CERTIFICATE_WORK_WAITING_MAX: usize = 64;
 /// Maximum number of certificates that identify a node in addition to its current one.
 pub const NODE_CERTIFICATES_MAX: usize = 7;
-/// Maximum length of an error message that a node reports for a failed step, in characters.
+/// Maximum length of an error message that a node reports for a failed certificate replacement step, in characters.
 pub const NODE_ERROR_CHARS_MAX: usize = 500;
 /// Maximum size of an encrypted private key, in bytes.
 pub const SEALED_KEY_BYTES_MAX: usize = 16 * 1024;
@@ -48,10 +49,10 @@ pub const NOTE_CHARS_MAX: usize = 1_024;
 pub const OWNER_CHARS_MAX: usize = 128;
 /// Maximum number of certificates in one entry: a primary and its secondaries.
 pub const ENTRY_CERTIFICATES_MAX: usize = UPLOAD_CERTIFICATES_MAX;
-/// Maximum number of entries that one purge changes.
+/// Maximum number of registry entries that one certificate purge may change.
 pub const PURGED_MAX: usize = 1_000;
-/// Maximum number of entries that a list request sorts. If more may match the filters, the request scans the index for
-/// its sort order instead.
+/// Maximum number of entries that a list request sorts in memory. If more could match the filters, the request scans
+/// the index for the requested sort order instead.
 pub const LIST_SORTED_MAX: usize = 4_096;
 /// Maximum number of grants per certificate.
 pub const GRANTS_MAX: usize = 1_000;
@@ -94,5 +95,5 @@ pub const WRONG_CODE_WINDOW: Duration = Duration::from_secs(5 * 60);
 pub const SECOND_FACTOR_LOCK: Duration = Duration::from_secs(5 * 60);
 /// Maximum size of a second factor's encrypted data, in bytes.
 pub const SECOND_FACTOR_BYTES_MAX: usize = 2 * 1024;
-/// Maximum number of concurrent code checks on one node. Further calls fail with a retryable error.
+/// Maximum number of concurrent second-factor code checks on one node. Further calls fail with a retryable error.
 pub const CODE_CHECKS_MAX: usize = 64;

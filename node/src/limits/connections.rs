@@ -77,7 +77,7 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(10);
 pub const REVOKED_CONNECTION_LINGER: Duration = Duration::from_secs(2);
 /// How long in-flight calls may continue during shutdown.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
-/// Maximum number of concurrent calls on the ops listener and on the admin socket.
+/// Maximum number of open connections on the ops listener and on the admin socket.
 pub const LOCAL_CONNECTIONS_MAX: usize = 64;
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ pub const JOIN_TOKENS_MAX: usize = 100;
 pub const REQUEST_RESULT_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// How long the result of a single-document write is kept. Keeping these for a day would fill the disk.
 pub const WRITE_RESULT_KEPT: Duration = Duration::from_secs(3600);
-/// A request's result is kept for at least this many log entries, even if clocks jump. This is more than can be written
-/// while a duplicate request is still in transit.
+/// A request's result is kept for at least this many log entries, even if clocks jump. The log cannot grow by this much
+/// while a duplicate request is in transit.
 pub const REQUEST_RESULT_KEPT_ENTRIES: u64 = 65_536;
 /// Maximum delay before a follower is informed of a new commit index. With the delay, the next entry can usually carry
 /// the index, which saves a message.
@@ -56,7 +56,7 @@ pub const PEER_CALLS_MAX: usize = 16_384;
 /// between two clock readings.
 pub const DRIFT_MARGIN: Duration = Duration::from_millis(50);
 /// Divisor for the safety margin of long leases: the margin is the lease divided by this number. Gradually adjusted
-/// (slewed) clocks differ by only a thousandth.
+/// (slewed) clocks drift apart by only 0.1%.
 pub const DRIFT_SHARE: u32 = 100;
 /// Maximum lifetime of a join token.
 pub const JOIN_TOKEN_LIFE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);

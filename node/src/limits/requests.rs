@@ -30,7 +30,7 @@ pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 pub const UNREAD_CONNECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum total size of unread large responses per node, in bytes.
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Timeout for receiving the rest of a refused request.
+/// Timeout for reading and discarding the rest of a refused request.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of response bytes passed to HTTP/2 at a time, per call. Responses smaller than this do not count as
 /// unread.

@@ -23,8 +23,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// command runs in its own process group, which is killed on timeout.
 ///
 /// # Errors
-/// The reason, worded to follow the command's name: the command cannot be started, fails, or is killed because it takes
-/// longer than `limit`.
+/// Fails if the command cannot be started, exits with an error, or runs longer than `limit`. The error text is meant to
+/// be printed after the command's name.
 pub fn secret_output(
     program: &str,
     arguments: &[String],
@@ -57,7 +57,8 @@ pub fn secret_output(
     outcome
 }
 
-/// Allocates the whole capacity at once, because a growing buffer would leave copies of the secret in freed memory.
+/// Reads the command's output. Allocates the whole capacity at once, because a growing buffer would leave copies of the
+/// secret in freed memory.
 fn read(stdout: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut content = Zeroizing::new(Vec::with_capacity(bytes_max));
     stdout.take(bytes_max as u64).read_to_end(&mut content)?;

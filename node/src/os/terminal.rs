@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 /// Prompts on the controlling terminal, even if standard input is redirected. Reads at most `bytes_max` bytes.
 ///
 /// # Errors
-/// There is no terminal, it cannot be read, or the line is too long.
+/// Fails if there is no terminal, the terminal cannot be read, or the line is too long.
 pub fn secret(prompt: &str, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let terminal = OpenOptions::new().read(true).write(true).open("/dev/tty")?;
     let silent = Silent::new(&terminal)?;

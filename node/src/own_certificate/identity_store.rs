@@ -72,7 +72,7 @@ impl IdentityStore {
         self.current.and_then(|current| self.find(&current))
     }
 
-    /// Returns the certificate most recently adopted from the configured source.
+    /// Returns the certificate most recently adopted from the configured certificate source.
     #[must_use]
     pub fn source(&self) -> Option<Thumbprint> {
         self.source
@@ -118,16 +118,16 @@ impl IdentityStore {
         self.change(self.identities.clone(), Some(thumbprint), self.source)
     }
 
-    /// Makes a stored identity the current one and records that it came from the source, in one step. Otherwise, the
-    /// node would later treat the same source content as new, and replace a certificate that the cluster has installed
-    /// in the meantime.
+    /// Makes a stored identity the current one, and atomically records that it came from the configured certificate
+    /// source. Without that record, the node would later mistake the same certificate for a new one, and use it to
+    /// replace a certificate installed by the cluster.
     pub fn present_from_source(&mut self, thumbprint: Thumbprint) -> Result<(), crypto::Error> {
         self.change(self.identities.clone(), Some(thumbprint), Some(thumbprint))
     }
 
-    /// Returns whether the source contains no new certificate: `found` is either the last one that was used from it, or
-    /// the current one. In the second case, `found` is recorded so that it is not mistaken for a new certificate after
-    /// it has been replaced.
+    /// Returns whether `found`, read from the configured certificate source, is already known: it is either the last
+    /// certificate adopted from that source or the current certificate. In the second case, records `found` as adopted,
+    /// so that it is not mistaken for a new certificate after a later replacement.
     pub fn holds_nothing_new(&mut self, found: Thumbprint) -> Result<bool, crypto::Error> {
         if self.source == Some(found) {
             return Ok(true);
@@ -214,13 +214,13 @@ mod tests {
         }
         let [own, first, second] = [own, first, second].map(|identity| identity.thumbprint());
         kept.present_from_source(own).unwrap();
-        // The cluster installs another certificate, which an administrator also copies to the source. Then the cluster
-        // installs the next one.
+        // The cluster installs another certificate, which an administrator also copies to the configured certificate
+        // source. Then the cluster installs the next one.
         kept.present(first).unwrap();
         assert!(kept.holds_nothing_new(own).unwrap());
         assert!(kept.holds_nothing_new(first).unwrap());
         kept.present(second).unwrap();
-        // After a restart, the node still knows the last certificate from the source.
+        // After a restart, the node still knows the last certificate from the configured certificate source.
         let mut kept = IdentityStore::open(&data, keyring.clone()).unwrap();
         assert_eq!(kept.current().unwrap().thumbprint(), second);
         assert!(

@@ -55,10 +55,10 @@ use crate::{
     tls::{CurrentIdentity, IdentityError, TlsIdentity},
 };
 
-/// Why this node cannot use a certificate or execute a step, and how to fix it.
+/// Why this node cannot use or replace a certificate, and how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configured source cannot be read, or its content is invalid.
+    /// The configured certificate source cannot be read, or its content is invalid.
     #[error(transparent)]
     Source(#[from] IdentityError),
     /// The certificate cannot be used for this node.
@@ -73,19 +73,19 @@ pub enum Error {
     /// The cluster command failed for another reason.
     #[error("cluster request failed: {0}")]
     Cluster(String),
-    /// The step must wait: there is no leader, or this node has not applied the change yet.
+    /// The certificate update must be retried later: there is no leader, or this node has not applied the change yet.
     #[error("the cluster currently has no leader")]
     Waits,
 }
 
-/// Result of reading the source.
+/// Result of reading the configured certificate source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PollResult {
-    /// The source contains the same certificate as before.
+    /// The configured certificate has not changed.
     Unchanged,
-    /// The source contains a new certificate. This node presents it as soon as the other nodes know it.
+    /// A new certificate is configured. This node presents it as soon as the other nodes know it.
     Taken,
-    /// The source contains a new certificate, which must wait until the replacement in progress finishes.
+    /// A new certificate is configured, but cannot be used until the replacement in progress finishes.
     Waiting,
 }
 
@@ -109,25 +109,25 @@ pub struct OwnCertificate {
     current: Arc<CurrentIdentity>,
     sealing: Arc<SealingKey>,
     clock: Arc<dyn Clock>,
-    /// The source's certificate, if this node does not present it yet.
+    /// The certificate read from the configured source, if this node does not present it yet.
     candidate: Mutex<Option<Arc<TlsIdentity>>>,
-    /// Locked while the source is read and checked.
+    /// Locked while the configured certificate source is read and checked.
     looking: tokio::sync::Mutex<()>,
     /// The certificate that the cluster refused, the registry revision at that time, and the reason. Retrying at the
     /// same revision would only fail again.
     refused: Mutex<Option<(Thumbprint, u64, String)>>,
-    /// The error from the last step, so that the same error is logged only once.
+    /// The last certificate update error, kept so that the same error is logged only once.
     told: Mutex<Option<String>>,
-    /// Whether the source was valid when it was last read.
+    /// Whether the configured certificate source was valid when it was last read.
     sound: AtomicBool,
     wake: Notify,
 }
 
-/// Interval between steps if nothing wakes the loop earlier.
+/// How often to check for pending certificate updates if nothing wakes the loop earlier.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl OwnCertificate {
-    /// Creates the state; [`OwnCertificate::run`] does the work.
+    /// Creates the handle for this node's certificate. Call [`OwnCertificate::run`] to keep the certificate up to date.
     #[must_use]
     pub fn new(
         consensus: Arc<Consensus>,
@@ -153,7 +153,8 @@ impl OwnCertificate {
         })
     }
 
-    /// Executes the steps that the log and the source require, until the node stops.
+    /// Keeps this node's certificate in sync with the cluster log and the configured certificate source. Runs until the
+    /// node stops.
     pub async fn run(self: Arc<Self>) {
         let mut changes = self.consensus.registry_changes();
         loop {
@@ -165,7 +166,8 @@ impl OwnCertificate {
                 Err(error) => self.tell(&error.to_string()),
             }
             if failed {
-                // Sleep even if the failed step wrote to the log, which would wake this loop at once.
+                // Always sleep after a failure. The failed step may have written to the log, which would otherwise wake
+                // this loop immediately.
                 tokio::time::sleep(STEP_INTERVAL).await;
             }
             tokio::select! {
@@ -176,7 +178,7 @@ impl OwnCertificate {
         }
     }
 
-    /// Reads the source now.
+    /// Reads the configured certificate source now.
     ///
     /// # Errors
     /// The source cannot be read, or its certificate cannot be used for this node. The old certificate stays in use.
@@ -215,12 +217,12 @@ impl OwnCertificate {
         }
     }
 
-    /// Records whether the source is valid. Returns whether this has changed.
+    /// Records whether the configured certificate source is valid. Returns whether this has changed.
     fn sound(&self, sound: bool) -> bool {
         self.sound.swap(sound, Ordering::Relaxed) != sound
     }
 
-    /// Returns the configured source.
+    /// Returns the configured certificate source.
     #[must_use]
     pub fn source(&self) -> &Source {
         &self.source
@@ -235,12 +237,12 @@ impl OwnCertificate {
 
 /// Returns the identity that a node starts with, together with its other stored identities.
 ///
-/// A member starts with the certificate in its data folder. If the source has changed while the node was down, the node
-/// switches to the new certificate only after startup, because the other nodes do not know it yet. A passive node
-/// starts with the certificate in the source.
+/// A member starts with the certificate in its data folder. If the configured certificate has changed while the node
+/// was down, the node switches to the new certificate only after startup, because the other nodes do not know it yet. A
+/// passive node starts with the configured certificate.
 ///
 /// # Errors
-/// The source contains no usable identity, and, if the node is a member, neither does the data folder.
+/// Fails if there is no usable identity in the configured certificate source or, for a member, in the data folder.
 pub fn begin(
     kept: &mut IdentityStore,
     found: Result<TlsIdentity, IdentityError>,

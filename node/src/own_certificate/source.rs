@@ -57,7 +57,8 @@ impl Source {
     /// Reads the certificate and key. Blocks the thread.
     ///
     /// # Errors
-    /// The first problem, and how to fix it. The message never contains any content from the source.
+    /// Fails if the certificate or key is unreadable or invalid. The message describes the first problem and how to fix
+    /// it, and never includes the data that was read.
     pub fn read(&self) -> Result<TlsIdentity, IdentityError> {
         match self {
             Self::Pem { certificate, key } => TlsIdentity::load(certificate, key),

@@ -1,4 +1,5 @@
-//! Decides and executes the next step for this node's certificate, based on the log and the source.
+//! Determines and executes the next step in updating this node's certificate, based on the cluster log and the
+//! configured certificate source.
 //!
 //! Every step can be repeated, and everything that determines the next step is stored in the log or on this node's
 //! disk. A node that was killed at any point therefore resumes where it left off.
@@ -29,7 +30,7 @@ use crate::{
 
 /// The purpose label used to encrypt private keys during a replacement. Decryption requires the same label.
 const PURPOSE: &str = "server certificate key";
-/// Timeout for a command proposed by a step.
+/// Timeout for a cluster command proposed during a certificate update.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait for peer channels to reconnect with a new certificate.
 const CHANNELS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,9 +57,9 @@ fn context(replacement: &[u8], node: NodeId) -> Vec<u8> {
 /// Why the node switches to a different identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum From {
-    /// The configured source contains it.
+    /// The configured certificate source contains a new identity.
     Source,
-    /// The cluster requires it.
+    /// The cluster is replacing this node's certificate.
     Replacement,
 }
 
@@ -84,7 +85,7 @@ impl OwnCertificate {
         self.forget(&registry, me)
     }
 
-    /// Presents the source's certificate at once, because no other node knows this node yet.
+    /// Presents the configured certificate at once, because no other node knows this node yet.
     fn take_without_a_cluster(&self) -> Result<(), Error> {
         let Some(found) = self.candidate.lock().take() else { return Ok(()) };
         self.present(&found, From::Source)
@@ -92,7 +93,8 @@ impl OwnCertificate {
 
     // ---- replacement ----
 
-    /// Activates the replacement when it is due. All members check this, but only the leader proposes it.
+    /// Activates the certificate replacement when it is due. All members run this check, but only the leader proposes
+    /// the activation.
     async fn activate_if_due(
         &self,
         registry: &Registry,
@@ -129,7 +131,8 @@ impl OwnCertificate {
             self.report_error(running, node, error).await?;
         }
         swapped?;
-        // The last report revokes the old certificates. Before that, all channels must use the new certificate.
+        // The old certificates are revoked once the last node reports its swap, so all channels must switch to the new
+        // certificate first.
         self.consensus.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
         self.report(running, node, Report::Swapped(Done {})).await
     }
@@ -190,9 +193,9 @@ impl OwnCertificate {
         self.propose(Command::ReportCertificateReplacement(report)).await
     }
 
-    // ---- the source ----
+    // ---- configured certificate source ----
 
-    /// Presents the source's certificate as soon as the other nodes know it.
+    /// Presents the configured certificate as soon as the other nodes know it.
     async fn follow_source(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
         let Some(found) = self.candidate.lock().clone() else { return Ok(()) };
         let thumbprint = found.thumbprint();
@@ -270,7 +273,7 @@ impl OwnCertificate {
         Ok(())
     }
 
-    // ---- replacement and source ----
+    // ---- shared helpers ----
 
     /// If the cluster no longer recognizes the current certificate, switches to a stored one that it does recognize.
     fn heal(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {

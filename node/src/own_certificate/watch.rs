@@ -1,4 +1,4 @@
-//! Watches for file changes and SIGHUP, and reloads the source.
+//! Watches for file changes and SIGHUP, and reloads the configured certificate source.
 
 use std::{collections::BTreeSet, ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
@@ -18,12 +18,12 @@ use super::{OwnCertificate, PollResult};
 const SETTLE: Duration = Duration::from_millis(200);
 /// Maximum number of consecutive debounce delays.
 const SETTLE_TIMES_MAX: usize = 4;
-/// How long an invalid source may take to become valid before an error is logged.
+/// Grace period before an invalid certificate source is logged as an error.
 const SECOND_LOOK: Duration = Duration::from_millis(500);
 /// How often the files are read even if no change was reported. Not every file system reports changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Watches the source until the node stops.
+/// Watches the configured certificate source until the node stops.
 pub async fn watch(own: Arc<OwnCertificate>) {
     let (sender, mut changes) = mpsc::channel(1);
     let files = own.watched();
@@ -104,7 +104,8 @@ fn watcher(files: &[PathBuf], sender: mpsc::Sender<()>) -> notify::Result<Recomm
     Ok(watcher)
 }
 
-/// Returns whether an event may have changed the source. Reads, and changes to other files, do not count.
+/// Returns whether an event may have changed the configured certificate source. Reads, and changes to other files, do
+/// not count.
 fn matters(event: &notify::Event, names: &BTreeSet<OsString>) -> bool {
     let written = AccessKind::Close(AccessMode::Write);
     if matches!(event.kind, EventKind::Access(kind) if kind != written) {

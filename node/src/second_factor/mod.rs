@@ -6,7 +6,7 @@
 //! session token (32 random bytes, hex)    ── SHA-256 ──> digest in the log
 //! ```
 //!
-//! This module neither counts wrong codes nor refuses used ones. The cluster group does ([`crate::cluster`]).
+//! Counting wrong codes and rejecting reused ones is the job of [`crate::cluster`].
 //!
 //! **Invariant:** this module reads neither a clock nor a random number generator. Callers pass in time and random bytes.
 

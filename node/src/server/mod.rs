@@ -69,7 +69,7 @@ const CONSENSUS_END: Duration = Duration::from_secs(5);
 /// Runs a node until `shutdown` completes.
 ///
 /// # Errors
-/// The reason why the node could not start, or why it failed.
+/// Fails if the node cannot start, or hits a fatal error while running.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     fault::arm().map_err(anyhow::Error::msg)?;
     if let Err(error) = crypto::memory::harden() {
@@ -175,7 +175,7 @@ struct Storage {
     store: Arc<Rocks>,
     room: Arc<Room>,
     keyring: Arc<Keyring>,
-    /// Whether the keyring was opened with the next master key.
+    /// Whether the keyring was opened with the next master key, as happens during a master key rotation.
     by_next: bool,
     sealing: Arc<SealingKey>,
     kept: IdentityStore,
@@ -414,7 +414,7 @@ fn warn_of_dates(identity: &TlsIdentity) {
         tracing::error!(
             thumbprint = %identity.thumbprint(),
             "this node's certificate has EXPIRED: clients are refused until you replace the file or run `rookery cert \
-             server replace`; the admin socket and peer connections still work"
+             server replace`. The admin socket and peer connections still work"
         );
     }
 }
@@ -441,8 +441,7 @@ fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admi
         let Some(certificate) = certificate else { return false };
         let registry = consensus.registry();
         if consensus.is_any_member(&certificate.thumbprint) {
-            // This node's registry may be outdated and not contain the member yet. In that case, the known thumbprint
-            // is sufficient.
+            // This node's registry may not contain the member yet. In that case, the known thumbprint is sufficient.
             let registered = registry.certificate(&certificate.thumbprint);
             return registered.is_none_or(|registered| *registered.der == *certificate.der);
         }

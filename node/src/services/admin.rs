@@ -218,17 +218,17 @@ impl Service {
     async fn reason(&self, state: &State) -> String {
         let reason = match state {
             State::Passive(why) => why,
-            State::Joining => "it is joining a cluster and waiting for the cluster state",
+            State::Joining => "the node is joining a cluster and waiting for the cluster state",
             State::Removed => {
-                "it was removed from its cluster; its data folder can no longer be used"
+                "the node was removed from its cluster; its data folder can no longer be used"
             }
             State::Member if health::serves(self.0.engine.as_ref()).await => "",
             State::Member => {
                 let status = self.0.engine.status_local().await;
                 if status.disk_full && !status.disk_reserve_held {
-                    "its disk is full, so its certificate registry may be stale"
+                    "the node's disk is full, so its certificate registry may be stale"
                 } else {
-                    "it cannot reach a leader, so its certificate registry may be stale"
+                    "the node cannot reach a leader, so its certificate registry may be stale"
                 }
             }
         };
@@ -236,7 +236,7 @@ impl Service {
     }
 }
 
-/// Returns the thumbprint of the only registered certificate with this prefix. A complete thumbprint is returned
+/// Expands a prefix to the thumbprint of the one registered certificate that matches it. A full thumbprint is returned
 /// without a lookup.
 fn complete(registry: &Registry, text: &str) -> Result<Thumbprint, Status> {
     if let Ok(thumbprint) = text.parse() {

@@ -29,7 +29,7 @@ pub(in crate::services) fn grants<'a>(
     named.collect()
 }
 
-/// Returns the entry of a registered certificate.
+/// Returns the API message for a registered certificate's entry: the primary and its secondaries.
 pub(in crate::services) fn entry(
     found: &cluster::Certificate,
     registry: &Registry,
@@ -39,7 +39,7 @@ pub(in crate::services) fn entry(
     shown(&all, registry, at)
 }
 
-/// Builds the entry from a record returned by a command.
+/// Builds the API message from a certificate record returned by a command.
 pub(in crate::services) fn record(
     record: log::CertificateRecord,
     registry: &Registry,

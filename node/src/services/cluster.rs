@@ -30,7 +30,7 @@ use crate::{
     services::{Services, propose, request_id, unexpected_outcome},
 };
 
-/// Name of the cluster group in requests. A database with this name works, but its group cannot be selected by name.
+/// Name of the cluster group in requests. A database may have the same name, but its group cannot be selected by name.
 const CLUSTER_GROUP: &str = "cluster";
 
 service! {
@@ -45,7 +45,7 @@ impl Service {
         let Call { context, .. } = call;
         let status = self.0.engine.status_local().await;
         let nodes = self.members(&context.registry).into_iter();
-        // Only joining nodes need the other fields.
+        // Clear the fields that only joining nodes need.
         let public = |node| Node { incarnation: Vec::new(), other_thumbprints: Vec::new(), ..node };
         let nodes = nodes.map(public).collect();
         Ok(GetTopologyResponse {
@@ -232,7 +232,7 @@ impl Service {
         .status()
     }
 
-    /// Returns the leader of a group as known to this node, or 0.
+    /// Returns the ID of a group's leader, or 0 if this node does not know it.
     async fn leader(&self, group: GroupId) -> u64 {
         let status = self.0.engine.status_local().await;
         let groups = status.groups.iter();

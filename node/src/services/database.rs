@@ -238,7 +238,7 @@ fn database_of(outcome: log::cluster_outcome::Outcome) -> Result<log::DatabaseRe
     }
 }
 
-/// Returns the caller's access to a database. `None`: the database must stay hidden.
+/// Returns the caller's access to a database, or `None` if the caller may not see the database.
 fn access(context: &CallContext, record: &log::DatabaseRecord) -> Option<Access> {
     context.registration()?.access(DatabaseId(record.id))
 }

@@ -135,7 +135,7 @@ impl Service {
         context.registry.nodes().map(|node| NodeId(node.id)).collect()
     }
 
-    /// Returns the nodes on which connections are closed.
+    /// Returns the nodes on which to close connections.
     fn nodes_of(
         &self,
         asked: &CloseConnectionsRequest,
@@ -178,7 +178,8 @@ impl Service {
         nodes.into_iter().map(answer).collect()
     }
 
-    /// Returns the certificate as the target of a `Cut` action, for the certificate rules.
+    /// Describes the certificate as a target, so that the certificate rules can decide whether the caller may close its
+    /// connections.
     fn target(&self, thumbprint: &Thumbprint, context: &CallContext) -> Target {
         let target = context.registry.target_of(thumbprint, context.thumbprint(), context.at);
         let loaded = *thumbprint == self.0.node.identity.load().thumbprint();
@@ -247,8 +248,8 @@ fn silent(answer: NodeAnswer, why: &Silence) -> NodeAnswer {
     NodeAnswer { answered: false, why: why.to_string(), ..answer }
 }
 
-/// Returns the certificates whose connections are selected. A primary selects its whole entry; any other certificate
-/// selects only itself.
+/// Returns the certificates whose connections match a thumbprint. A primary matches itself and its secondaries; any
+/// other certificate matches only itself.
 fn entry(thumbprint: &Thumbprint, registry: &Registry) -> Vec<Thumbprint> {
     let named = registry.certificate_details(thumbprint);
     match named.filter(|named| !named.is_secondary()) {
@@ -270,7 +271,7 @@ fn note(thumbprint: &Thumbprint, context: &CallContext) -> &'static str {
     }
 }
 
-/// The position after which a page begins: a node, and a connection on it.
+/// A pagination cursor: the node and connection after which the next page starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Place {
     node: NodeId,
@@ -388,7 +389,10 @@ mod tests {
             .iter()
             .map(|it| (it.node.as_str(), it.answered, it.connections, it.why.as_str()))
             .collect();
-        assert_eq!(told, [("n1", true, 1, ""), ("n2", false, 0, "it did not respond in time")]);
+        assert_eq!(
+            told,
+            [("n1", true, 1, ""), ("n2", false, 0, "the node did not respond in time")]
+        );
     }
 
     #[test]

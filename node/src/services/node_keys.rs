@@ -1,8 +1,8 @@
 //! Administration of this node's keys: status, rotation, and the recovery export.
 //!
-//! No function returns a key, except [`NodeKeys::export`], which lets the owner of the node's files decrypt them
-//! without the master key. The next master key is configured in `[encryption.next]`, which is read again for each
-//! rotation. Requests never contain a key or a key file path.
+//! No function returns a key, except [`NodeKeys::export`], whose recovery key decrypts the data folder without the
+//! master key. The next master key is configured in `[encryption.next]`, which is read again for each rotation.
+//! Requests never contain a key or a key file path.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ const EXPORTED_KEY: &[u8] = b"recovery export";
 /// An error from a key operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configuration names no next master key, or it cannot be read.
+    /// No next master key is configured, or the configuration cannot be read.
     #[error("{0}")]
     Configuration(String),
     /// The next master key is already in use.
@@ -72,7 +72,7 @@ pub struct Parts {
     pub by_next: bool,
     /// The key for decrypting secrets that were encrypted for this node.
     pub sealing: Arc<SealingKey>,
-    /// The sentinel.
+    /// The sentinel file, which detects a truncated log.
     pub sentinel: Arc<Sentinel>,
     /// The node's certificates.
     pub own: Arc<OwnCertificate>,
@@ -94,7 +94,7 @@ impl NodeKeys {
     /// Sets up key administration and resumes unfinished rotations.
     ///
     /// # Errors
-    /// The rotation thread cannot be started, or the configuration names no master key.
+    /// Fails if the rotation thread cannot be started, or the configuration names no master key.
     pub fn start(parts: Parts) -> Result<Arc<Self>, Error> {
         let Parts { config, store, keyring, by_next, sealing, sentinel, own } = parts;
         tell_of_memory();
@@ -121,8 +121,9 @@ impl NodeKeys {
     /// the key comes from a command.
     ///
     /// # Errors
-    /// [`Error::Configuration`], [`Error::SameKey`], [`Error::Crypto`]: the current master key stays in use.
-    /// [`Error::Storage`]: the keyring on disk may need either key, so both must stay configured.
+    /// [`Error::Configuration`], [`Error::SameKey`] or [`Error::Crypto`] if the next key cannot be used. The current
+    /// master key then stays in use. [`Error::Storage`] if the keyring cannot be written. The file on disk may then
+    /// need either key, so both must stay configured.
     pub fn rotate_master(&self) -> Result<RotateMasterKeyResponse, Error> {
         let mut source = self.source.lock();
         let config = self.configured()?;
@@ -151,7 +152,7 @@ impl NodeKeys {
     /// Creates a new data key and starts to re-encrypt all data with it. Returns false if a rotation is already running.
     ///
     /// # Errors
-    /// [`Error::Storage`]: this node has no key for the group, or the keyring cannot be written.
+    /// [`Error::Storage`] if this node has no key for the group, or the keyring cannot be written.
     pub fn rotate(&self, subject: Subject) -> Result<bool, Error> {
         Ok(self.rotation.rotate(subject)?)
     }
@@ -165,7 +166,7 @@ impl NodeKeys {
     /// Returns the status of all keys.
     ///
     /// # Errors
-    /// [`Error::Storage`]: the store cannot be read.
+    /// [`Error::Storage`] if the store cannot be read.
     pub fn status(&self, name: impl Fn(GroupId) -> String) -> Result<GetKeyStatusResponse, Error> {
         let progress = self.rotation.progress();
         let keys = self.keyring.keys();
@@ -195,8 +196,8 @@ impl NodeKeys {
     /// the file, the recovery key for the file, and the ID of the current master key.
     ///
     /// # Errors
-    /// [`Error::Exported`] if an export has already been created and `force` is false; [`Error::Crypto`],
-    /// [`Error::Storage`].
+    /// [`Error::Exported`] if an export has already been created and `force` is false; [`Error::Crypto`] if the export
+    /// cannot be created; [`Error::Storage`] if the store cannot be read or written.
     pub fn export(&self, force: bool) -> Result<(Vec<u8>, Zeroizing<String>, KeyId), Error> {
         let _no_rotation = self.source.lock();
         if !force && self.exported()?.is_some() {
@@ -215,7 +216,7 @@ impl NodeKeys {
     /// Returns the time of the last export and the ID of its master key.
     ///
     /// # Errors
-    /// [`Error::Storage`].
+    /// [`Error::Storage`] if the store cannot be read.
     pub fn exported(&self) -> Result<Option<(Timestamp, String)>, Error> {
         let Some(note) = self.store.get(SPACE, EXPORTED_KEY)? else { return Ok(None) };
         let parsed = note.split_first_chunk::<8>().map(|(at, master)| {
@@ -271,7 +272,7 @@ impl NodeKeys {
 /// Returns the sources of the current and the next master key.
 ///
 /// # Errors
-/// [`Error::Configuration`]: no master key is configured.
+/// [`Error::Configuration`] if no master key is configured.
 pub fn sources(
     encryption: &Encryption,
 ) -> Result<(MasterKeySource, Option<MasterKeySource>), Error> {
@@ -294,7 +295,7 @@ fn source(configured: Configured<'_>) -> MasterKeySource {
     }
 }
 
-/// Returns the remaining steps after a master key rotation.
+/// Returns instructions for the steps that the administrator must still take after a master key rotation.
 fn settle_advice(in_use: &MasterKeySource, configured: &MasterKeySource) -> String {
     format!(
         "next: in [encryption], replace {configured} with {in_use}, and delete [encryption.next]. Keep the old key \

@@ -70,7 +70,7 @@ pub(in crate::services) fn grants(
     parsed.collect()
 }
 
-/// Returns the revision in an etag, or 0 for any revision.
+/// Parses an etag into a revision. An empty etag yields 0, which matches any revision.
 pub(in crate::services) fn revision(etag: &str) -> Result<u64, Status> {
     match etag {
         "" => Ok(0),

@@ -1,7 +1,7 @@
 //! Node certificates and their cluster-wide replacement.
 //!
-//! The private keys of a replacement are in memory only briefly. They are encrypted for each node before anything is
-//! proposed, and the plaintext is zeroized together with the request.
+//! The new private keys are in memory only briefly. They are encrypted for each node before anything is proposed, and
+//! the plaintext is zeroized together with the request.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -101,7 +101,7 @@ pub trait Read: Send + Sync {
     /// Returns the value of a key.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the record fails authentication; [`Error::Engine`].
+    /// [`Error::Corrupt`] if the record fails authentication; [`Error::Engine`] if the read fails.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
     /// Calls `visit` for each record from `from` (inclusive) to `to`, in ascending order, until it returns `Break`.
@@ -173,7 +173,7 @@ pub trait Store: Read + 'static {
     /// Applies a batch atomically.
     ///
     /// # Errors
-    /// [`Error::Engine`]. After this error, it is unknown whether the batch was written, and the node must stop.
+    /// [`Error::Engine`] if the write fails. The batch may or may not have been written, and the node must stop.
     fn write(&self, batch: Batch, durability: Durability) -> Result<()>;
 
     /// Returns a consistent view of the current data. Later writes do not change it.

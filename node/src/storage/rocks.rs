@@ -169,7 +169,7 @@ impl Rocks {
     /// startup.
     ///
     /// # Errors
-    /// [`Error::Engine`].
+    /// [`Error::Engine`] if the flush fails.
     pub fn flush(&self) -> Result<()> {
         let mut handles = vec![column_family(&self.inner.database, "default")?];
         for table in TABLES {
@@ -189,7 +189,7 @@ impl Rocks {
     /// Compacts a keyspace, which removes deleted records from the SST files.
     ///
     /// # Errors
-    /// [`Error::Engine`].
+    /// [`Error::Engine`] if the column family is missing.
     pub fn compact(&self, space: Space) -> Result<()> {
         let handle = column_family(&self.inner.database, space.table.name())?;
         let prefix = prefix(space);
@@ -230,7 +230,7 @@ fn create(folder: &Path, store: &Path, keyring: &Keyring, env: &rocksdb::Env) ->
     match sentinel::newest(folder, keyring)? {
         Some(sentinel) if sentinel.sequence > sentinel::FIRST_SEQUENCE => {
             return Err(Error::Folder(format!(
-                "{} is missing, but the sentinel in {SENTINEL_FOLDER} shows that it existed; restore it from a copy, \
+                "{} is missing, but the sentinel in {SENTINEL_FOLDER} shows that it existed. Restore it from a copy, \
                  or delete the whole data folder and rejoin the cluster",
                 store.display()
             )));

@@ -32,7 +32,7 @@ pub const RESERVE_FILE: &str = "reserve";
 /// The writes that are allowed with the current free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Votes and heartbeats only, because the reserve is used up.
+    /// Votes and heartbeats only, because the reserved disk space is used up.
     None,
     /// Votes and heartbeats, plus revocations and writes that free space.
     Low,
@@ -57,16 +57,16 @@ pub struct Look {
     pub level: Level,
     /// Free bytes that this process can use.
     pub free_bytes: u64,
-    /// True if the reserve is allocated.
+    /// True if the reserve file is allocated.
     pub reserve_held: bool,
 }
 
 /// The free space monitor for one data folder.
 pub struct Room {
     folder: PathBuf,
-    /// R in the module documentation. 0 disables the checks.
+    /// Size of the disk space reserve in bytes (R in the module documentation). 0 disables the checks.
     reserve_bytes: u64,
-    /// True if the reserve is allocated. Locked while the file is changed.
+    /// True if the reserve file is allocated. Locked while the file is changed.
     held: Mutex<bool>,
     level: AtomicU8,
     free_bytes: AtomicU64,
@@ -136,7 +136,7 @@ impl Room {
         self.reserve_bytes / 2
     }
 
-    /// Returns true if the reserve is allocated, or if none is configured.
+    /// Returns true if the reserve file is allocated, or if none is configured.
     #[must_use]
     pub fn reserve_held(&self) -> bool {
         self.reserve_bytes == 0 || *self.held.lock()
@@ -185,7 +185,8 @@ impl Room {
         Ok(Look { level, free_bytes: free, reserve_held: self.reserve_held() })
     }
 
-    /// Releases the reserve if there is not enough free space for a write of this size. Call it before each write.
+    /// Releases the reserved disk space if there is not enough free space for a write of this size. Call it before each
+    /// write.
     ///
     /// # Errors
     /// Same as for [`Room::look`].
@@ -205,7 +206,7 @@ impl Room {
         let margin = self.reserve_bytes / 8;
         let before = self.level();
         if !held {
-            // Returning to a higher level needs more free space.
+            // To prevent flapping, require extra free space before returning to a higher level.
             let least = if before == Level::None { 2 * margin } else { margin };
             return if free >= least { Level::Low } else { Level::None };
         }
@@ -230,7 +231,7 @@ impl Room {
             Level::None => tracing::error!(
                 free_mib,
                 folder = %self.folder.display(),
-                "the data folder's file system is full and the reserve is used up: revocations are refused too"
+                "the data folder's file system is full, including the reserved space: revocations are now refused"
             ),
         }
     }
@@ -259,7 +260,7 @@ fn free_bytes(folder: &Path) -> io::Result<u64> {
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
-/// Returns true if all blocks of the reserve are allocated.
+/// Returns true if all blocks of the reserve file are allocated.
 fn is_allocated(path: &Path, bytes: u64) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(found.is_file() && found.len() == bytes && found.blocks() * 512 >= bytes),

@@ -62,7 +62,7 @@ pub struct Progress {
     pub resealed: u64,
 }
 
-/// A callback that reseals the data that uses the node's own data key but is stored outside the tables.
+/// A callback that reseals data stored outside the tables but encrypted with the node's own data key.
 pub type ResealCallback = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// Rotates keys in the background. Dropping this value stops the background thread.
@@ -119,7 +119,7 @@ impl Rotation {
     /// retried.
     ///
     /// # Errors
-    /// [`Error::NoKey`]; [`Error::Folder`] if the keyring cannot be written.
+    /// [`Error::NoKey`] if the group has no data key; [`Error::Folder`] if the keyring cannot be written.
     pub fn rotate(&self, subject: Subject) -> Result<bool> {
         let mut state = self.shared.state.lock();
         let store = &self.shared.store;

@@ -107,14 +107,14 @@ impl Sentinel {
     ///
     /// # Errors
     /// [`Error::Folder`] if there is a store without a sentinel, no slot authenticates, or the keyring is an older
-    /// copy; [`Error::Engine`].
+    /// copy; [`Error::Engine`] if a file operation fails.
     pub fn open(folder: &Path, keyring: &Arc<Keyring>) -> Result<(Self, Option<proto::Sentinel>)> {
         if newest(folder, keyring)?.is_none() {
             let store = folder.join(STORE_FOLDER);
             let lived = store.try_exists().map_err(|error| failed("access", &store, &error))?;
             if lived {
                 return Err(Error::Folder(format!(
-                    "cannot check the log in {} for truncation: the sentinel is missing; restore `{SENTINEL_FOLDER}` \
+                    "cannot check the log in {} for truncation: the sentinel is missing. Restore `{SENTINEL_FOLDER}` \
                      from a copy, or delete the whole data folder and rejoin the cluster",
                     folder.display()
                 )));
@@ -187,7 +187,7 @@ impl Sentinel {
     /// Records the identity of the node. The change is durable on return.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn identify(&self, node: NodeId, incarnation: Incarnation) -> Result<()> {
         self.shared.change_durably(|state| {
             state.node_id = node.0;
@@ -198,16 +198,16 @@ impl Sentinel {
     /// Records the new folder age at the start of a session. The change is durable on return.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn begin_session(&self, age: FolderAge) -> Result<()> {
         self.shared.change_durably(|state| state.age = age)
     }
 
-    /// Adds a tick to the current session if logs have grown since the last tick. Returns the new folder age, or `None`
-    /// if no tick was added. The change is durable on return.
+    /// Advances the folder age by incrementing the current session's tick counter, if any Raft log has grown since the
+    /// last call. Returns the new folder age, or `None` if it is unchanged. The change is durable on return.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn tick(&self) -> Result<Option<FolderAge>> {
         if !self.shared.state.lock().grown {
             return Ok(None);
@@ -226,7 +226,7 @@ impl Sentinel {
     /// Records that this folder must not be used any more, and the reason. The change is durable on return.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn refuse(&self, why: &str) -> Result<()> {
         self.shared.change_durably(|state| state.refused = why.to_owned())
     }
@@ -234,7 +234,7 @@ impl Sentinel {
     /// Records the last applied audit log checkpoint. The change is durable on return.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn note_audit(&self, checkpoint: &AuditCheckpoint) -> Result<()> {
         self.shared.change_durably(|state| state.audit_checkpoint = Some(checkpoint.clone()))
     }
@@ -242,7 +242,7 @@ impl Sentinel {
     /// Records the last log IDs and votes of the groups that a synced batch has changed. Does not wait for the disk.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn record(&self, groups: impl IntoIterator<Item = SentinelGroup>) -> Result<()> {
         let mut state = self.shared.state.lock();
         state.update(groups);
@@ -254,7 +254,7 @@ impl Sentinel {
     /// new last log ID.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn record_durably(&self, groups: impl IntoIterator<Item = SentinelGroup>) -> Result<()> {
         self.shared.change_durably(|state| state.update(groups))
     }
@@ -262,7 +262,7 @@ impl Sentinel {
     /// Removes a group from the sentinel. The change is durable on return. Call it before the group's data is deleted.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn forget(&self, group: GroupId) -> Result<()> {
         self.shared.change_durably(|state| {
             state.groups.remove(&group.0);

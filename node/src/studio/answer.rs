@@ -35,7 +35,7 @@ pub fn see(path: &str) -> Response {
     Redirect::to(path).into_response()
 }
 
-/// Returns a standalone page with a short message, for requests from unidentified visitors.
+/// Returns a standalone page with a short message, for requests from unidentified users.
 pub fn alone(status: StatusCode, title: &str, why: &str) -> Response {
     let (style, _, icon) = files();
     page_with(status, &StandalonePage { style, icon, title, why })
@@ -50,7 +50,7 @@ struct StandalonePage<'a> {
     why: &'a str,
 }
 
-/// Returns a bare error response with a short message, which `guard` later renders as a page.
+/// Returns a bare error response with a short message, which the `guard` middleware later renders as a page.
 pub fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
     let mut response = status.into_response();
     response.extensions_mut().insert(ErrorMessage(why));
@@ -61,7 +61,7 @@ pub fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
 #[derive(Debug, Clone, Copy)]
 pub struct ErrorMessage(pub &'static str);
 
-/// Returns an error page with a short message, inside the page frame.
+/// Returns an error page with a short message, inside the shared page layout.
 pub fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Response {
     let wrong = FormError::plain(frame, why, !status.is_server_error());
     page_with(status, &RefusedPage { frame, title, wrong })
@@ -80,13 +80,13 @@ impl ErrorPage {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, ""))
     }
 
-    /// Returns a `map_err` adapter for read-only calls. If the visitor requested a change, the page says that nothing
-    /// was changed.
+    /// Returns a `map_err` adapter for read-only calls. If such a call fails while preparing a change, the error page
+    /// says that nothing was changed.
     pub fn before_change(frame: &Frame) -> impl Fn(Status) -> Box<Self> + '_ {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, "").unsent())
     }
 
-    /// Returns a `map_err` adapter for form submissions. The request ID lets the visitor resubmit the form without
+    /// Returns a `map_err` adapter for form submissions. The request ID lets the user resubmit the form without
     /// applying the change twice.
     pub fn of_form<'a>(frame: &'a Frame, request_id: &'a str) -> impl Fn(Status) -> Box<Self> + 'a {
         move |status| Self::told(frame, &status, FormError::of(frame, &status, request_id))

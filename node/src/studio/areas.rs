@@ -15,14 +15,14 @@ pub struct Area {
     pub page: &'static str,
     /// The path prefix shared by all its pages.
     pub begins: &'static str,
-    /// The operation that a visitor needs permission for; empty if no permission is required.
+    /// The permission (operation name) required to open this section; empty if it is open to all users.
     pub operation: &'static str,
     /// The metrics label for its pages.
     pub label: &'static str,
     routes: fn() -> Router<Contract>,
 }
 
-/// All areas in menu order. The overview must be first: its prefix matches every page, and [`of`] searches from the
+/// All sections in menu order. The overview must be first: its prefix matches every page, and [`of`] searches from the
 /// end.
 pub const AREAS: [Area; 6] = [
     Area {
@@ -75,12 +75,12 @@ pub const AREAS: [Area; 6] = [
     },
 ];
 
-/// Returns the routes of all areas.
+/// Returns the routes of all sections.
 pub fn routes() -> Router<Contract> {
     AREAS.iter().fold(Router::new(), |router, area| router.merge((area.routes)()))
 }
 
-/// Returns the area that a path belongs to, or `None` for paths outside the Studio.
+/// Returns the section that a path belongs to, or `None` for paths outside the Studio.
 #[must_use]
 pub fn of(path: &str) -> Option<&'static Area> {
     AREAS.iter().rev().find(|area| path.starts_with(area.begins))

@@ -158,8 +158,8 @@ impl Row {
         let recorded = self.it.operation.as_str();
         let is_enabled = !self.it.asked.iter().any(|it| it.name == "disabled");
         match (recorded, self.outcome()) {
-            // One permission covers both operations. The record of a denied request does not show which one was
-            // requested.
+            // Enabling and disabling share one permission and are logged under the same name. For a denied request, the
+            // two cannot be distinguished.
             ("disable-certificate" | "disable-admin-certificate", "applied" | "refused")
                 if is_enabled =>
             {
@@ -213,7 +213,7 @@ impl Row {
         hex::encode(&self.it.actor)
     }
 
-    /// Returns the target as text, without its thumbprint if it is a certificate.
+    /// Returns the target's display text, omitting any certificate thumbprint.
     #[must_use]
     pub fn kind(&self) -> &str {
         match self.certificate() {
@@ -239,7 +239,7 @@ impl Row {
         words::short(self.certificate().unwrap_or_default())
     }
 
-    /// Returns the reason, and the number of identical events that the record combines.
+    /// Returns the reason, followed by a repeat count if the record covers several identical events.
     #[must_use]
     pub fn why(&self) -> String {
         let times =
@@ -247,7 +247,7 @@ impl Row {
         format!("{}{times}", self.it.reason)
     }
 
-    /// Formats the number of changed records omitted from the audit record.
+    /// Formats the number of changes that were omitted from this audit record.
     #[must_use]
     pub fn left_out(&self) -> String {
         words::several(self.it.changes_left_out, "changed record")

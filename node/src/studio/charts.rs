@@ -29,7 +29,7 @@ pub struct Chart {
     pub id: &'static str,
     /// The title.
     pub title: &'static str,
-    /// A summary in one sentence, also for screen readers.
+    /// A one-sentence summary, which also serves as the screen reader description.
     pub summary: String,
     /// The label of the highest grid line; the lowest is 0.
     pub top: String,

@@ -99,7 +99,7 @@ impl Page {
     }
 }
 
-/// Returns all nodes. Operators and above also see their groups; other visitors see only names and addresses.
+/// Returns all nodes. Raft group status is included for Operators and above; other users get only names and addresses.
 pub(super) async fn members(calls: &Calls, frame: &Frame) -> Result<(String, Members), Status> {
     let mut cluster = calls.cluster();
     if frame.may("view-cluster-status") {
@@ -136,11 +136,11 @@ struct TokenPage {
     frame: Frame,
     token: String,
     expires: String,
-    /// The address at which the new node reaches this one.
+    /// The address that the joining node uses to reach this node.
     address: String,
 }
 
-/// The lifetime of a new token.
+/// The form that creates a join token with a given lifetime.
 #[derive(Debug, Deserialize)]
 pub struct NewToken {
     minutes: u64,

@@ -1,5 +1,5 @@
-//! Gzip compression (RFC 1952). Assets are compressed once per process, and pages only if their length reveals no
-//! secrets.
+//! Gzip compression (RFC 1952). Assets are compressed once per process, while pages are compressed only if the
+//! resulting size cannot leak secrets.
 //!
 //! BREACH (Gluck, Harris, Prado, 2013) infers a secret from the length of compressed responses. A malicious site makes
 //! the victim's browser request a page repeatedly. That page contains the secret alongside attacker-controlled text. An
@@ -56,14 +56,14 @@ pub fn mark(headers: &mut HeaderMap) {
     headers.remove(header::CONTENT_LENGTH);
 }
 
-/// Compresses a page if its length reveals no secrets. Returns every other response unchanged.
+/// Compresses a page if the resulting size cannot leak secrets (BREACH). Returns other responses unchanged.
 pub async fn where_harmless(asked: &Parts, response: Response) -> Response {
     if !is_harmless(asked, &response) {
         return response;
     }
     let (mut head, body) = response.into_parts();
     let Ok(content) = axum::body::to_bytes(body, usize::MAX).await else {
-        // Pages are rendered before they are sent, so reading them is not expected to fail.
+        // The page is already fully rendered in memory, so reading the body should not fail.
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
     head.headers.append(header::VARY, HeaderValue::from_static("accept-encoding, sec-fetch-site"));

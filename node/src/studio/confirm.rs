@@ -8,7 +8,7 @@ use super::{outcome::FormError, visit::Frame};
 #[derive(Template)]
 #[template(path = "confirm.html")]
 pub struct Confirm {
-    /// The page frame.
+    /// The data for the shared page layout.
     pub frame: Frame,
     /// The parent pages for the breadcrumb: path and name.
     pub above: Vec<(String, String)>,

@@ -90,7 +90,7 @@ pub enum ReadError {
 /// Reads a form body, enforcing the common size and time limits.
 ///
 /// # Errors
-/// The body is too large or did not arrive.
+/// Returns a [`ReadError`] if the body is too large, is truncated or times out.
 pub async fn whole(body: Body) -> Result<Vec<u8>, ReadError> {
     let reading = read(body, limits::STUDIO_FORM_BYTES_MAX, limits::STUDIO_FORM_BYTES_DRAINED);
     let read = tokio::time::timeout(limits::STUDIO_FORM_TIME_MAX, reading).await;

@@ -100,7 +100,7 @@ impl BareError {
         (is_error && !has_page).then_some(Self { status, why, allow })
     }
 
-    /// Returns the page for this error. Visitors without access get the page that explains why.
+    /// Returns the page for this error. Users without access get the page that explains why.
     async fn page(self, mut asked: Parts, contract: &Contract) -> Response {
         let mut page = match Visit::from_request_parts(&mut asked, contract).await {
             Err(refusal) => refusal,

@@ -19,7 +19,7 @@ pub enum Grade {
 }
 
 impl Grade {
-    /// Returns the CSS class for a note with this severity.
+    /// Returns the CSS class for a message box with this severity.
     #[must_use]
     pub fn class(self) -> &'static str {
         match self {
@@ -130,7 +130,7 @@ fn of_node(status: &NodeStatus, now: i64) -> Vec<Trouble> {
     all
 }
 
-/// Returns the groups without a leader, and the groups whose states differ at the same log index.
+/// Reports Raft groups that have no leader, or whose replicas have different states at the same log index.
 fn of_groups(nodes: &[NodeStatus]) -> Vec<Trouble> {
     let mut groups: BTreeMap<&str, Vec<&GroupStatus>> = BTreeMap::new();
     for group in nodes.iter().flat_map(|status| &status.groups) {

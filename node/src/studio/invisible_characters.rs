@@ -42,7 +42,8 @@ pub fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
     out
 }
 
-/// Returns the same text as one string, for titles and attributes: `⟨U+202E⟩` for a character that cannot be shown.
+/// Like [`pieces`], but returns a single string for titles and attributes. Invisible characters appear as code points,
+/// such as `⟨U+202E⟩`.
 #[must_use]
 pub fn plain(text: &str, chars_max: usize) -> String {
     let show = |piece: Piece| match piece.odd {

@@ -66,10 +66,10 @@ struct Page {
     length: String,
 }
 
-/// Redirects visitors without a session to the login page.
+/// Redirects users without a session to the login page.
 ///
-/// Browsers do not send the session cookie if the request comes from another site (SameSite=Strict). The visitor may
-/// still be logged in, so the response is a page that requests the same URL again, this time with the cookie.
+/// Browsers do not send the session cookie if the request comes from another site (SameSite=Strict). The user may still
+/// be logged in, so the response is a page that requests the same URL again, this time with the cookie.
 pub fn ask(parts: &Parts) -> Response {
     let site = parts.headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
     let reads = matches!(parts.method, Method::GET | Method::HEAD);
@@ -97,7 +97,7 @@ struct ReloadPage {
     to: String,
 }
 
-/// Returns the main page of the area that a path belongs to.
+/// Returns the landing page of the Studio section that contains `path`.
 pub fn area(path: &str) -> &'static str {
     if path.starts_with(second_factor::PATH) {
         return second_factor::PATH;

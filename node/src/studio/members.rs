@@ -13,22 +13,22 @@ pub const CLUSTER: &str = "cluster";
 pub struct Members {
     /// The status of each node, as reported by the node itself or by others.
     pub nodes: Vec<NodeStatus>,
-    /// Whether the visitor may see more than names and addresses.
+    /// Whether the user may see node status, rather than only node names and addresses.
     pub seen: bool,
 }
 
-/// How a node's state compares with its peers'.
+/// The result of comparing a node's state hash with those of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Agreement {
     /// Another node has the same state at the same index.
     Equal,
     /// Another node has a different state at the same index. This must never happen.
     Different,
-    /// No other node is at this index.
+    /// No other node is at the same log index, so the state cannot be compared.
     Alone,
 }
 
-/// A group, combined from the reports of all nodes.
+/// The status of a Raft group, aggregated from all nodes' reports.
 pub struct Group {
     /// `cluster`, or the name of a database.
     pub name: String,
@@ -55,7 +55,7 @@ impl Group {
 }
 
 impl Members {
-    /// Returns a group as one node reports it.
+    /// Returns the status of a Raft group as reported by `node`.
     #[must_use]
     pub fn group<'a>(node: &'a NodeStatus, name: &str) -> Option<&'a GroupStatus> {
         node.groups.iter().find(|group| group.group == name)
@@ -134,7 +134,7 @@ impl Members {
         self.nodes.iter().find(|status| id_of(status) == id)
     }
 
-    /// Returns whether a node leads the cluster group, according to the highest term.
+    /// Returns whether a node is the cluster group's leader in the highest reported term.
     #[must_use]
     pub fn leads(&self, node: &NodeStatus) -> bool {
         let newest = self.all(CLUSTER).max_by_key(|group| (group.term, group.leader_id != 0));

@@ -1,4 +1,4 @@
-//! Membership changes, each with its consequences: voters, quorum, and databases that lose a replica. The RPC decides
+//! Pages for membership changes. Each previews the effect on voters, quorum and database replicas. The RPC decides
 //! whether a change is allowed; the page shows any error.
 
 use axum::{extract::Query, http::StatusCode};
@@ -87,7 +87,7 @@ impl Action {
         }
     }
 
-    /// Returns the operation that the visitor needs permission for.
+    /// Returns the permission (operation name) that this change requires.
     #[must_use]
     pub fn operation(self) -> &'static str {
         match self {
@@ -185,8 +185,8 @@ impl Action {
             ),
             Self::Remove => {
                 told.push(
-                    "Its certificate is revoked and its connections are closed. To join again, it needs an empty data folder \
-                     and a new join token."
+                    "Its certificate will be revoked and its connections closed. To join again, it needs an empty \
+                     data folder and a new join token."
                         .to_owned(),
                 );
                 told.push(then.remaining());
@@ -211,8 +211,9 @@ fn replicas(node: &NodeStatus, members: &Members) -> String {
     lost.sort_unstable();
     lost.dedup();
     match lost.as_slice() {
-        [] if members.seen => "No database is known to have a replica on it.".to_owned(),
-        [] => "Databases with a replica on it lose this replica, which is not replaced.".to_owned(),
+        [] if members.seen => "No database is known to have a replica on this node.".to_owned(),
+        [] => "Databases with a replica on this node lose that replica, which is not replaced."
+            .to_owned(),
         [one] => format!("The database {one} loses a replica, which is not replaced."),
         many => {
             format!("These databases lose a replica, which is not replaced: {}.", many.join(", "))
@@ -244,7 +245,7 @@ pub async fn form(visit: Visit, Query(change): Query<Change>) -> Answer {
     })
 }
 
-/// Returns the page for a change, or `None` if the node does not exist.
+/// Returns the confirmation page for a membership change, or `None` if the node does not exist.
 fn shown(
     frame: &Frame,
     members: &Members,

@@ -8,9 +8,9 @@
 //! | file | content |
 //! | --- | --- |
 //! | [`contract`] | in-process calls with the connection's identity |
-//! | [`visit`] | the visitor, their permissions and the frame around every page, or the page for visitors without access |
+//! | [`visit`] | the user, their permissions and the shared page layout, or the page for users without access |
 //! | [`guard`] | accepts only same-origin changes, turns every error into a page, sets the headers |
-//! | [`compress`] | gzip, if the length of a page reveals no secrets |
+//! | [`compress`] | gzip compression, unless the compressed size could leak secrets |
 //! | [`visible`] | the escaper for every `{{ … }}`: reveals characters that are hidden or change the text direction |
 //! | [`log_in`], [`second_factor`] | sessions for certificates with a second factor; creating and removing one |
 //! | [`answer`], [`outcome`] | pages and errors as HTTP responses; what a page says if a request failed |
@@ -20,10 +20,10 @@
 //! | [`words`] | formatting of dates, names and numbers |
 //! | [`charts`], [`health`] | charts of the last hour, and problems, for the overview |
 //! | [`invisible_characters`] | document text, with invisible characters made visible |
-//! | [`rights`] | the visitor's permissions in one database |
+//! | [`rights`] | the user's permissions in one database |
 //! | [`form_body`] | forms with a size limit |
-//! | [`areas`] | the areas: the main menu, their paths and routes |
-//! | the others | one area each: a handler reads its query or form, makes calls, and fills a template |
+//! | [`areas`] | the top-level sections: menu entries, paths and routes |
+//! | the others | one section each: a handler reads its query or form, makes calls, and fills a template |
 //!
 //! **Invariant:** untrusted text reaches a page only through askama's escaping. No template marks text as safe.
 //!

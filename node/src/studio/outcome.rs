@@ -8,7 +8,7 @@
 //!
 //! Some changes are not idempotent. Their forms contain a `request_id` ([`Frame::request_id`]), which is sent with the
 //! call. The cluster applies the change once, and returns the same result if the form is submitted again. If the result
-//! is unknown, visitors can therefore safely resubmit the form. After a rejection, the form gets a new ID, because the
+//! is unknown, users can therefore safely resubmit the form. After a rejection, the form gets a new ID, because the
 //! cluster stores rejections like other results.
 
 use tonic::{Code, Status};
@@ -21,7 +21,7 @@ const REUSED: &str = "REQUEST_ID_REUSED";
 /// `Unavailable` error reasons that guarantee nothing was written.
 const UNWRITTEN: [&str; 3] = ["NO_LEADER", "NOT_LEADER", "AUTHORIZATION_STALE"];
 
-/// What is known about a change that did not succeed.
+/// The outcome of a change whose RPC returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Refused,
@@ -70,11 +70,11 @@ pub struct FormError {
     pub why: String,
     /// The stable reason code; may be empty.
     pub reason: String,
-    /// The page that shows the current state.
+    /// The path of a page where the user can check the current state.
     pub look: &'static str,
     /// Whether the form can be resubmitted without applying the change twice.
     pub once: bool,
-    /// `None` if no change was requested.
+    /// The outcome of the requested change; `None` for read-only requests.
     outcome: Option<Outcome>,
 }
 
@@ -118,7 +118,7 @@ impl FormError {
         Self { why, once: false, ..self }
     }
 
-    /// Creates an error that did not come from an RPC. `is_known` means that nothing can have changed.
+    /// Creates an error that did not come from an RPC. Set `is_known` if it is certain that nothing was changed.
     #[must_use]
     pub fn plain(frame: &Frame, why: &str, is_known: bool) -> Self {
         let outcome = if is_known { Outcome::Refused } else { Outcome::Unknown };

@@ -20,14 +20,14 @@ use super::{
 };
 use crate::limits;
 
-/// Maximum number of notices on the page. The most urgent ones are shown.
+/// Maximum number of certificate expiry notifications on the page. The most urgent ones are shown.
 const NOTICES_SHOWN: usize = 10;
-/// Maximum number of notices that are loaded. The RPC sorts them by thumbprint, so all must be loaded to find the most
-/// urgent ones.
+/// Maximum number of expiry notifications to load. The RPC sorts them by thumbprint, so all must be loaded to find the
+/// most urgent ones.
 const NOTICES_MAX: usize = 10_000;
 /// Maximum number of databases on the page.
 const DATABASES_SHOWN: usize = 12;
-/// Page size for listing notices and databases.
+/// Page size for listing notifications and databases.
 const PAGE_SIZE: u32 = limits::PAGE_SIZE_MAX as u32;
 
 #[derive(Template)]
@@ -123,7 +123,7 @@ struct DatabaseRow {
 
 impl DatabaseRow {
     fn of(it: Database, frame: &Frame) -> Self {
-        // Visitors below Operator get a link to the database's documents.
+        // Without Operator clearance, link to the database's documents instead of its details page.
         let page = match frame.may("view-database-record") {
             true => "/studio/database",
             false => "/studio/documents",
@@ -150,8 +150,8 @@ impl Overview {
         self.frame.may("view-cluster-status")
     }
 
-    /// Returns the link to the full notice list. Empty if all notices are already shown or the visitor may not see the
-    /// list.
+    /// Returns the link to the full notification list; empty if all notifications are already shown or the user may not
+    /// see the list.
     fn all_notices(&self) -> &'static str {
         let is_all = self.notices.len() == self.noticed.number && !self.noticed.more;
         match is_all || !self.frame.may("list-certificates") {
@@ -233,7 +233,7 @@ fn activity(metrics: &[NodeMetrics], hour: Hour) -> Activity {
     }
 }
 
-/// Returns all nodes, with their status if the visitor may see it.
+/// Returns all nodes, with their status if the user may see it.
 async fn nodes(calls: &Calls, frame: &Frame) -> Result<Vec<NodeStatus>, Status> {
     if frame.may("view-cluster-status") {
         let asked = GetStatusRequest { local_only: false };
@@ -253,7 +253,7 @@ async fn metrics(calls: &Calls, frame: &Frame) -> Result<Option<Vec<NodeMetrics>
     Ok(Some(told.into_inner().nodes))
 }
 
-/// Returns the databases up to a limit, and whether there are more.
+/// Loads a bounded list of databases. Also returns whether the list was truncated.
 async fn databases(calls: &Calls) -> Result<(Vec<Database>, bool), Status> {
     let (mut all, mut page_token) = (Vec::new(), String::new());
     loop {
@@ -267,7 +267,7 @@ async fn databases(calls: &Calls) -> Result<(Vec<Database>, bool), Status> {
     }
 }
 
-/// Returns the notices up to a limit, and whether there are more.
+/// Loads a bounded list of expiry notifications. Also returns whether the list was truncated.
 async fn notices(calls: &Calls) -> Result<(Vec<Notification>, bool), Status> {
     let (mut all, mut page_token) = (Vec::new(), String::new());
     loop {

@@ -1,4 +1,4 @@
-//! The page for visitors without access. It distinguishes five reasons, and explains what to do in each case.
+//! The access-denied page. It distinguishes five causes and explains how to fix each one.
 
 use askama::Template;
 use axum::{
@@ -9,7 +9,7 @@ use rookery_proto::security::v1::WhoAmIResponse;
 
 use super::{answer, words};
 
-/// Why a visitor has no access, and what to do.
+/// The reason that a user was denied access, and how to fix it.
 #[derive(Template)]
 #[template(path = "not-let-in.html")]
 pub struct Refusal<'a> {
@@ -22,7 +22,7 @@ pub struct Refusal<'a> {
 }
 
 impl<'a> Refusal<'a> {
-    /// Returns the reason, or `None` if the visitor has access.
+    /// Returns why the user is denied access, or `None` if they have access.
     #[must_use]
     pub fn of(who: &'a WhoAmIResponse) -> Option<Self> {
         let (title, why, what_to_do) = refused(who)?;

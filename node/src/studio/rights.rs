@@ -1,4 +1,4 @@
-//! The visitor's permissions in one database, loaded before a page shows its buttons.
+//! The user's permissions on one database. Pages use them to decide which buttons to enable.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,12 @@ use rookery_proto::security::v1::ExplainRequest;
 
 use super::{answer::ErrorPage, contract::Calls, visit::Frame};
 
-/// The operations on one database, and whether the visitor may perform them.
+/// The operations on one database, and whether the user may perform them.
 pub struct Rights(BTreeMap<String, Option<String>>);
 
 impl Rights {
-    /// Loads the permissions for a database. If the visitor has no access, the result is the same as for a missing database.
+    /// Loads the permissions for a database. If the user has no access, the result is the same as for a missing
+    /// database.
     pub async fn on(calls: &Calls, frame: &Frame, database: &str) -> Result<Self, Box<ErrorPage>> {
         let asked = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
         let told = calls.trust().explain(asked).await.map_err(ErrorPage::before_change(frame))?;

@@ -1,4 +1,4 @@
-//! Creating, confirming and removing a second factor, for the visitor's own certificate or one that they may edit.
+//! Creating, confirming and removing a second factor, for the user's own certificate or one that they may edit.
 //!
 //! The secret and the recovery codes exist only in the response that shows them, which is neither cached nor
 //! compressed. The second factor becomes active when its holder enters the first code while connected with that
@@ -22,7 +22,7 @@ use super::{
     words,
 };
 
-/// The path of the visitor's own second-factor page.
+/// The path of the user's own second-factor page.
 pub const PATH: &str = "/studio/second-factor";
 
 /// Width of the quiet zone around a QR code, in modules (ISO/IEC 18004, 5.3.8).
@@ -32,18 +32,18 @@ const QUIET_MODULES: usize = 4;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct FactorQuery {
-    /// The thumbprint; empty for the visitor's own certificate.
+    /// The thumbprint; empty for the user's own certificate.
     t: String,
 }
 
 /// The view model for a second factor.
 struct FactorView {
-    /// Empty for the visitor's own certificate.
+    /// The certificate thumbprint; empty for the user's own certificate.
     thumbprint: String,
     name: String,
     confirmed: bool,
     pending: bool,
-    /// The operation required to manage this second factor; empty for the visitor's own.
+    /// The permission required to manage this second factor; empty if it is the user's own.
     operation: &'static str,
 }
 
@@ -85,7 +85,7 @@ impl FactorView {
         format!("{PATH}{page}{}", words::query(&[("t", &self.thumbprint)]))
     }
 
-    /// Returns why the visitor may not change it; empty if they may.
+    /// Returns why the user may not change this second factor; empty if they may.
     fn why_not<'a>(&self, frame: &'a Frame) -> &'a str {
         if self.is_own() { "" } else { frame.why_not(self.operation) }
     }
@@ -117,7 +117,7 @@ pub struct NewFactor {
     pub uri: String,
     /// `uri` as a QR code.
     pub qr: Option<Qr>,
-    /// Recovery codes. Each opens one session.
+    /// Single-use recovery codes.
     pub recovery_codes: Vec<String>,
 }
 
@@ -182,7 +182,7 @@ pub async fn enrol(
     Ok(answer::page(&Secret { frame, whose, made }))
 }
 
-/// Creates a second factor for a certificate. An empty `thumbprint` selects the visitor's own certificate.
+/// Creates a second factor for a certificate. An empty `thumbprint` selects the user's own certificate.
 ///
 /// # Errors
 /// Returns the gRPC status if the call fails.
@@ -191,7 +191,7 @@ pub async fn ask(calls: &Calls, thumbprint: &str) -> Result<NewFactor, tonic::St
     Ok(NewFactor::new(calls.second_factor().enrol(asked).await?.into_inner()))
 }
 
-/// The form for entering the first code.
+/// The form that activates a second factor with its first authenticator code.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct First {

@@ -35,7 +35,7 @@ impl Escaper for Visible {
 fn hides(letter: char, before: char) -> bool {
     match letter {
         '\t' | '\n' | '\r' => false,
-        // Many scripts and emoji need joiners and variation selectors. After an ASCII character, they only make
+        // Many writing systems and emoji need joiners and variation selectors. After an ASCII character, they only make
         // different names look the same.
         '\u{200c}' | '\u{200d}' | '\u{fe00}'..='\u{fe0f}' => before.is_ascii(),
         '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' => true, // Control characters.

@@ -1,4 +1,4 @@
-//! The current visitor, their permissions, and the frame shared by all pages.
+//! The current user, their permissions, and the layout shared by all pages.
 //!
 //! | extractor | requires |
 //! | --- | --- |
@@ -6,7 +6,7 @@
 //! | [`EnrolmentVisit`] | the same, or a certificate that must first enrol a second factor |
 //! | [`Arrival`] | a registered and valid certificate; the second factor is not checked |
 //!
-//! Visitors without access get a page with the reason, or are redirected to the login page. Every call that a handler
+//! Users without access get a page with the reason, or are redirected to the login page. Every call that a handler
 //! makes checks the permissions again.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -32,32 +32,32 @@ use super::{
     second_factor, words,
 };
 
-/// Every page shows a warning when the visitor's certificate expires in fewer than this many days. The next constant is
-/// the threshold for an urgent warning.
+/// Every page shows a warning when the user's certificate expires in fewer than this many days. `DAYS_LEFT_BAD` is the
+/// threshold for an urgent warning.
 const DAYS_LEFT_WARN: i64 = 30;
 const DAYS_LEFT_BAD: i64 = 3;
 const DAYS_OF_A_YEAR: i64 = 365;
 
-/// A registered visitor with a valid certificate.
+/// An extractor for a user with a valid, registered certificate. It does not check the second factor.
 pub struct Arrival {
-    /// gRPC clients that use the visitor's identity.
+    /// gRPC clients that use the user's identity.
     pub calls: Calls,
-    /// The visitor.
+    /// The user's identity.
     pub who: WhoAmIResponse,
 }
 
-/// A visitor with access.
+/// An extractor for a fully authenticated user, including any second factor.
 pub struct Visit {
-    /// gRPC clients that use the visitor's identity.
+    /// gRPC clients that use the user's identity.
     pub calls: Calls,
-    /// The page frame.
+    /// The data for the shared page layout.
     pub frame: Frame,
 }
 
-/// A visitor with access, or one who must create a second factor first. The latter has no permissions yet.
+/// Like [`Visit`], but also accepts a user who has no permissions until they enrol a second factor.
 pub struct EnrolmentVisit(pub Visit);
 
-/// The layout shared by all pages: menu, visitor and notice.
+/// The data for the layout shared by all pages: menu, current user and success notice.
 #[derive(Clone)]
 pub struct Frame(Arc<Inner>);
 
@@ -82,7 +82,7 @@ struct Right {
 }
 
 impl Frame {
-    /// Returns a frame for a visitor without permissions.
+    /// Returns a frame for a user without permissions.
     #[cfg(test)]
     pub(super) fn for_tests() -> Self {
         Self::around_nothing(false)
@@ -99,7 +99,7 @@ impl Frame {
         Self::of_one(changes, WhoAmIResponse::default(), &[])
     }
 
-    /// Returns a frame for this visitor, who may perform these operations.
+    /// Returns a test frame for the user `who`, with permission for the operations in `may`.
     #[cfg(test)]
     fn of_one(changes: bool, who: WhoAmIResponse, may: &[&str]) -> Self {
         let right =
@@ -116,13 +116,13 @@ impl Frame {
         }))
     }
 
-    /// Returns a frame for this visitor, who may perform these operations.
+    /// Returns a test frame for the user `who`, with permission for the operations in `may`.
     #[cfg(test)]
     pub(super) fn for_visitor(who: WhoAmIResponse, may: &[&str]) -> Self {
         Self::of_one(false, who, may)
     }
 
-    /// Returns the visitor.
+    /// Returns the current user's identity.
     #[must_use]
     pub fn who(&self) -> &WhoAmIResponse {
         &self.0.who
@@ -135,13 +135,13 @@ impl Frame {
         id.get(..8).unwrap_or(id)
     }
 
-    /// Returns the display name of the visitor's clearance.
+    /// Returns the display name of the user's clearance.
     #[must_use]
     pub fn clearance(&self) -> &'static str {
         words::clearance(self.0.who.clearance)
     }
 
-    /// Returns whether the visitor may perform an operation. Unknown operations are not allowed.
+    /// Returns whether the user may perform an operation. Unknown operations are not allowed.
     #[must_use]
     pub fn may(&self, operation: &str) -> bool {
         self.0.rights.get(operation).is_some_and(|right| right.allowed)
@@ -156,7 +156,7 @@ impl Frame {
             .map_or("This node does not support the operation.", |right| &right.why_not)
     }
 
-    /// Returns the state of the visitor's second factor, and whether one is required.
+    /// Returns the state of the user's second factor, and whether one is required.
     #[must_use]
     pub fn second_factor(&self) -> &GetSecondFactorStatusResponse {
         &self.0.second_factor
@@ -192,7 +192,7 @@ impl Frame {
         self.0.notice.as_deref()
     }
 
-    /// Returns the main page of the current area, which shows the state after a change.
+    /// Returns the current section's landing page, where the user can check the result of a change.
     #[must_use]
     pub fn area(&self) -> &'static str {
         log_in::area(&self.0.path)
@@ -204,7 +204,7 @@ impl Frame {
         uuid::Uuid::now_v7().to_string()
     }
 
-    /// Formats the time until the visitor's certificate expires.
+    /// Formats the time until the user's certificate expires.
     #[must_use]
     pub fn days(&self) -> String {
         match self.0.who.days_left {
@@ -249,8 +249,8 @@ impl Frame {
         &areas::AREAS
     }
 
-    /// Returns whether this page belongs to the given area. Some pages, such as the second-factor page, are not in any
-    /// area.
+    /// Returns whether this page belongs to the given menu section. Some pages, such as the second-factor page, are not
+    /// in any section.
     #[must_use]
     pub fn is_in(&self, area: &Area) -> bool {
         let found = areas::of(&self.0.path);
@@ -268,7 +268,7 @@ impl FromRequestParts<Contract> for Arrival {
         let who = who.map_err(|status| unreachable(parts, &status))?.into_inner();
         if !who.thumbprint.is_empty() && !is_known(&who) {
             // A node that has not joined a cluster treats every certificate as unknown. This call fails on such a node,
-            // so the visitor sees the real cause instead.
+            // so the user sees the real cause instead.
             second_factor_status(&calls).await.map_err(|status| unreachable(parts, &status))?;
         }
         match Refusal::of(&who) {
@@ -308,7 +308,7 @@ impl FromRequestParts<Contract> for EnrolmentVisit {
 const LOG_IN_FIRST: &str = "SECOND_FACTOR_REQUIRED";
 const NOT_ENROLLED: &str = "SECOND_FACTOR_NOT_ENROLLED";
 
-/// Redirects visitors who must first log in or create a second factor. Otherwise returns the "node unavailable" page.
+/// Redirects users who must first log in or create a second factor. Otherwise returns the "node unavailable" page.
 fn turned_away(parts: &Parts, status: &Status) -> Response {
     match answer::reason(status).as_str() {
         LOG_IN_FIRST => log_in::ask(parts),

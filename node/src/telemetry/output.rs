@@ -41,8 +41,8 @@ struct Buffer {
     is_writing: bool,
 }
 
-/// Returns a separate file for standard error. The standard library's handle would hold a lock while it waits for a
-/// slow reader.
+/// Returns a separate file handle for standard error. The standard library's handle would hold a lock while it waits
+/// for a slow reader.
 pub(super) fn standard_error() -> io::Result<File> {
     Ok(File::from(io::stderr().as_fd().try_clone_to_owned()?))
 }

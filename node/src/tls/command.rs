@@ -15,7 +15,7 @@ const OUTPUT_BYTES_MAX: usize = 64 * 1024;
 /// Runs a command and returns its output.
 ///
 /// # Errors
-/// The command cannot be started, fails, prints more than 64 KiB, or is killed because it takes longer than 30 s.
+/// Fails if the command cannot be started, exits with an error, prints more than 64 KiB, or runs longer than 30 s.
 pub fn run_for_identity(words: &[String]) -> Result<Zeroizing<Vec<u8>>, IdentityError> {
     let unfit = |from: String, why: String| IdentityError::Unfit { from, why };
     let (program, arguments) = words

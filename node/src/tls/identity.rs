@@ -40,7 +40,7 @@ pub enum IdentityError {
     Exposed {
         /// The file.
         path: PathBuf,
-        /// What is wrong, worded to follow the path in the message.
+        /// What is wrong. The error message prints this text directly after the path.
         why: String,
     },
     /// The file has the wrong content.
@@ -48,7 +48,7 @@ pub enum IdentityError {
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong, worded to follow the path in the message.
+        /// What is wrong. The error message prints this text directly after the path.
         why: &'static str,
     },
     /// A file or command does not provide a usable certificate and key.
@@ -77,8 +77,8 @@ impl TlsIdentity {
     /// Creates an identity from a chain (leaf first) and a private key in DER (PKCS#8, SEC1 or PKCS#1).
     ///
     /// # Errors
-    /// The chain is empty or too long, the certificate is malformed or too large, the key type is not supported, or the
-    /// key belongs to a different certificate.
+    /// Fails if the chain is empty or too long, the certificate is malformed or too large, the key type is not
+    /// supported, or the key belongs to a different certificate.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: Zeroizing<Vec<u8>>,
@@ -115,7 +115,8 @@ impl TlsIdentity {
     /// and have mode 0600 or stricter. A symbolic link must not point outside its folder.
     ///
     /// # Errors
-    /// A file cannot be read, the key file violates a rule above, or the content is refused ([`TlsIdentity::new`]).
+    /// Fails if a file cannot be read, the key file violates a rule above, or the content is refused
+    /// ([`TlsIdentity::new`]).
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let pem = read_bounded(certificate, Access::Public)?;
         let chain = CertificateDer::pem_slice_iter(&pem)
@@ -180,7 +181,7 @@ pub struct CurrentIdentity {
     others: ArcSwap<Vec<Arc<TlsIdentity>>>,
 }
 
-/// Suffix of a server name that requests a certificate.
+/// Suffix of the SNI names that peers use to request a specific certificate.
 const EXPECTED_SUFFIX: &str = ".certificate.invalid";
 
 /// Returns the server name that a peer uses to request one of a node's certificates (RFC 6066). No host name ends with
@@ -207,7 +208,7 @@ impl CurrentIdentity {
         self.others.store(Arc::new(others));
     }
 
-    /// Returns the identity for an attempt to reach a peer: the current one first, then the others in turn.
+    /// Returns the identity to present on the given connection attempt: the current one first, then the others in turn.
     #[must_use]
     pub fn for_attempt(&self, attempt: usize) -> Arc<TlsIdentity> {
         let others = self.others.load();
@@ -282,7 +283,7 @@ fn read_key(path: &Path) -> Result<Zeroizing<Vec<u8>>, IdentityError> {
     }
 }
 
-/// Reads a file that must be as private as a key file.
+/// Reads a secret file, with the same ownership and permission checks as for a key file.
 ///
 /// # Errors
 /// The same as for the key file of [`TlsIdentity::load`].

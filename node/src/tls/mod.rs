@@ -117,7 +117,7 @@ pub fn peer_port_config(
 /// handshakes.
 ///
 /// # Errors
-/// The provider has no cipher suite for these versions.
+/// Fails if the provider has no cipher suite for these versions.
 pub fn server_config(
     identity: &Arc<CurrentIdentity>,
     certificate: ClientCertificate,
@@ -142,7 +142,7 @@ pub fn server_config(
 /// hold the key of an `expected` certificate.
 ///
 /// # Errors
-/// The provider has no cipher suite for TLS 1.3.
+/// Fails if the provider has no cipher suite for TLS 1.3.
 pub fn pinned_client_config(
     identity: Arc<TlsIdentity>,
     expected: &[Thumbprint],

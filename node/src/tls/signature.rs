@@ -24,11 +24,11 @@ const SCHEMES: &[SignatureScheme] = &[
 ];
 
 impl TlsIdentity {
-    /// Signs a message. To prevent reuse of the signature, the message must begin with a line that no other kind of
-    /// message and no TLS handshake uses.
+    /// Signs a message. To prevent reuse of the signature, the message must begin with a domain separator: a line that
+    /// is not used by any other message type or by TLS.
     ///
     /// # Errors
-    /// The key supports none of the schemes.
+    /// Fails if the key supports none of the schemes.
     pub fn sign(&self, message: &[u8]) -> Result<SchemeSignature, rustls::Error> {
         let unfit = || {
             rustls::Error::General(

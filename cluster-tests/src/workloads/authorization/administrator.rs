@@ -92,7 +92,7 @@ impl Administrator {
     }
 }
 
-/// Returns whether a change with this error may have been applied, or may succeed on another node.
+/// Returns whether a change that failed with this error may have been applied, or may succeed on another node.
 fn may_be_made(status: &Status) -> bool {
     matches!(
         status.code(),

@@ -18,7 +18,7 @@ use crate::{authorization_history::Moment, identity::Identity};
 /// Lifetime of each certificate.
 const LIFETIME: Duration = Duration::from_secs(4);
 /// Window around the expiry time in which requests may be allowed or denied. Nodes and this process use the same clock,
-/// so the window only has to cover the duration of a decision.
+/// so the window only has to cover the time needed to authorize a request.
 const TOLERANCE: Duration = Duration::from_millis(500);
 /// How long requests continue after the certificate has expired.
 const AFTER: Duration = Duration::from_millis(1_500);

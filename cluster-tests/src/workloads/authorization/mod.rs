@@ -48,7 +48,7 @@ use administrator::Administrator;
 use requester::{DecidedRequest, UnknownWrite, Way};
 use rights::Rights;
 
-/// ID of the document that holders read.
+/// ID of the document that certificate holders read.
 const PLANTED: &str = "planted";
 
 /// The client listener of a node, and the certificate that it must present.
@@ -82,7 +82,7 @@ pub struct Plan {
     pub changes_per_second: Option<f64>,
     /// Whether to delete and recreate a database repeatedly.
     pub databases: bool,
-    /// Whether to include certificates that expire. Not possible while wall clocks jump.
+    /// Whether to include certificates that expire. Must be false if the run changes wall clocks.
     pub expiry: bool,
 }
 
@@ -206,10 +206,11 @@ impl Administrators {
         self.shared.pace.set(changes_per_second);
     }
 
-    /// Stops the administrators, and determines which unknown writes were applied. Every fault must have ended.
+    /// Stops the administrators, and determines which writes without a response were applied. All faults must be healed
+    /// first.
     ///
     /// # Errors
-    /// A change was refused permanently, or the outcome of an unknown write cannot be determined.
+    /// A change was refused permanently, or the outcome of a write cannot be determined.
     pub async fn finish(self) -> Result<Decisions> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut told = Vec::new();
@@ -246,5 +247,5 @@ pub(crate) fn ways() -> [Way; 6] {
 
 /// How long requests are sent before a change.
 pub(crate) const BEFORE: Duration = Duration::from_millis(60);
-/// How long requests continue after the acknowledgement of a change.
+/// How long requests continue after the change is acknowledged.
 pub(crate) const AFTER: Duration = Duration::from_millis(110);

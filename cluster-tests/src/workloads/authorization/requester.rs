@@ -24,13 +24,13 @@ use crate::{
     probes::{Call, Target},
 };
 
-/// Timeout for one request. A request that times out has no decision.
+/// Timeout for one request. A request that times out counts as neither allowed nor denied.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// Delay between requests on one connection.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Longer delay, used while a change is slow because it is waiting for an unresponsive node.
 const PAUSE_LONG: Duration = Duration::from_millis(120);
-/// Number of requests on a connection after which a change counts as slow.
+/// A change counts as slow once a connection has sent this many requests while waiting for it.
 const SOON: usize = 25;
 /// Number of connections that send requests during one change.
 const AT_ONCE: usize = 4;
@@ -62,7 +62,7 @@ impl Way {
     }
 }
 
-/// A request with a decision.
+/// A request that was allowed or denied.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DecidedRequest {
     pub way: Way,
@@ -100,7 +100,7 @@ struct Connection {
     way: Way,
     node: usize,
     sender: Sender,
-    /// Time at which its last response was read.
+    /// Time at which the last response on this connection was read.
     consumed: Moment,
 }
 
@@ -267,7 +267,7 @@ impl Connection {
     }
 }
 
-/// Determines which unknown writes were applied. They count as allowed, at an unknown time.
+/// Determines which writes without a response were applied, and records those as allowed at an unknown time.
 pub(super) async fn look_up(shared: &SharedState, told: &mut CertificateHistory) -> Result<()> {
     for lost in std::mem::take(&mut told.lost) {
         let mut found = None;

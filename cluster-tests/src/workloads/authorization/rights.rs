@@ -24,7 +24,7 @@ pub(crate) struct Rights {
     pub operator: bool,
     /// Whether the database exists.
     pub database: bool,
-    /// Access to the database. It is deleted together with the database.
+    /// The certificate's access level. The grant is deleted together with the database.
     pub access: Option<Access>,
 }
 
@@ -52,7 +52,7 @@ impl Rights {
     }
 }
 
-/// A change request with its request ID. Sending it again is a retry.
+/// A change request with its request ID. The ID makes it safe to retry.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
     Register(UploadCertificateRequest),
@@ -68,12 +68,12 @@ pub(crate) enum Change {
 pub(crate) struct Subject<'a> {
     pub identity: &'a Identity,
     pub database: &'a str,
-    /// Whether its administrator also deletes and recreates the database.
+    /// Whether the certificate's administrator also deletes and recreates the database.
     pub makes_database: bool,
 }
 
 impl Subject<'_> {
-    /// Returns a random change to the permissions `now`, and the resulting permissions.
+    /// Returns a random change to the current permissions (`now`), and the resulting permissions.
     pub fn change(&self, dice: &mut StdRng, now: Rights) -> (Change, Rights) {
         if self.makes_database {
             return self.change_of_database(dice, now);

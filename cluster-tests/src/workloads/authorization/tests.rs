@@ -22,8 +22,8 @@ fn ms(moment: u64) -> Moment {
     Duration::from_millis(moment)
 }
 
-/// Builds a history with the permissions `before` from the beginning, and a change to `after` that is invoked at 10 s
-/// and acknowledged at 10.1 s.
+/// Builds a history in which the permissions change from `before` to `after`. The change is invoked at 10 s and
+/// acknowledged at 10.1 s.
 fn told(before: Rights, after: Rights, asked: &[DecidedRequest]) -> Decisions {
     let changed = |rights, invoked, acknowledged| RightsChange {
         rights,

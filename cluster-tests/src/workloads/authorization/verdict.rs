@@ -28,7 +28,8 @@ pub struct Decisions {
 pub struct Gate {
     /// Minimum number of acknowledged changes that revoked a permission.
     pub revocations_min: u64,
-    /// Minimum number of requests on each node that started within 100 ms before or after such an acknowledgement.
+    /// Minimum number of requests on each node that started within 100 ms before or after a revocation was
+    /// acknowledged.
     pub near_min_by_node: u64,
 }
 
@@ -44,13 +45,13 @@ pub struct Span {
 /// The coverage and statistics of a run.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Report {
-    /// Certificates with an administrator.
+    /// Number of certificates that the workload managed.
     pub certificates: u64,
     /// Acknowledged changes.
     pub changes: u64,
     /// Acknowledged changes that revoked a permission.
     pub revocations: u64,
-    /// Requests with a decision.
+    /// Number of requests that were allowed or denied.
     pub requests: u64,
     /// Writes without a response that were applied.
     pub visible_writes: u64,
@@ -70,7 +71,7 @@ pub enum Verdict {
     Passed(Report),
     /// The run is inconclusive: there is no violation, but the coverage is insufficient.
     Rejected {
-        /// Reasons.
+        /// Reasons why the run is inconclusive.
         reasons: Vec<String>,
         /// Coverage and statistics.
         report: Report,
@@ -92,7 +93,7 @@ pub struct UnexplainedDecision {
     /// True if the request was wrongly allowed, which breaks a promise. False if it was denied because a grant took
     /// effect late.
     pub allowed: bool,
-    /// Description.
+    /// Description of the decision.
     pub what: String,
 }
 
@@ -125,8 +126,8 @@ impl Decisions {
             self.cover(told, modes, &mut report);
             for way in ways() {
                 let found = self.check(told, way, true);
-                // A check reports only the first violation. If this is a late grant, also look for requests that were
-                // allowed after a revocation, which is more serious.
+                // A check reports only the first violation. If that is a denial caused by a late grant, also look for
+                // requests that were allowed after a revocation, which is more serious.
                 let is_denial = found.as_ref().is_some_and(|what| !what.request.allowed);
                 let hidden = is_denial.then(|| self.check(told, way, false)).flatten();
                 let found = found.into_iter().chain(hidden);
@@ -151,7 +152,7 @@ impl Decisions {
         }
     }
 
-    /// Checks the decisions for one request type. Without `denials`, checks only allowed requests.
+    /// Checks the decisions for one request type. If `denials` is false, checks only allowed requests.
     fn check(
         &self,
         told: &CertificateHistory,
@@ -164,7 +165,8 @@ impl Decisions {
             .iter()
             .filter(|asked| asked.way == way && (denials || asked.allowed))
             .partition(|asked| {
-                // The leader authorizes writes again. Forwarded requests are authorized by the node that receives them.
+                // Some requests are authorized a second time: writes by the leader, and forwarded requests by the node
+                // they are forwarded to.
                 let is_decided_there = self.holders.contains(&asked.node) || way == Way::Stream;
                 is_decided_there
                     && way != Way::Write
@@ -270,7 +272,7 @@ fn near(asked: &DecidedRequest, revocations: &[Revocation], modes: &[Mode], repo
         let mode = mode_at(modes, asked.start).to_owned();
         *report.near.entry((mode, asked.node)).or_default() += 1;
     }
-    // Ignore decisions that may come from a grant before or after the revocation.
+    // Ignore decisions that may reflect an earlier or later permission change instead of this revocation.
     if asked.end > revocation.to || !asked.allowed && asked.end < revocation.invoked {
         return;
     }

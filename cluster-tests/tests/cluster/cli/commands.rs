@@ -11,8 +11,8 @@ use super::{desk, shell, shell_command};
 /// Maximum time until a long-running command prints its first line.
 const OUTPUT_LIMIT: Duration = Duration::from_secs(60);
 
-/// Exit code and command, in this order. `$NODE` is the folder of the first node. A `-` marks long-running commands,
-/// which must print a line and are then stopped.
+/// Each row has the expected exit code, followed by the command. `$NODE` is the first node's folder. A `-` marks
+/// long-running commands, which must print a line and are then stopped.
 const ROWS: &str = r#"
 0 rookery context import admin.zip
 0 rookery context list

@@ -17,7 +17,7 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     for line in blocks("README.md")?.concat() {
         if line.starts_with("rookery start") {
-            // The nodes are already running, but not at the addresses in the document.
+            // The nodes are already running, but not at the addresses used in the documentation.
             fs::copy(&cluster.package, folder.join("pki/admin/admin.zip"))?;
             continue;
         }
@@ -43,7 +43,7 @@ async fn operations(cluster: &mut Cluster, number: usize, block: &[String]) -> R
     anyhow::ensure!(made.code == 0, "{made:?}");
     let last = cluster.nodes.len() - 1;
     let folder = cluster.nodes[last].folder.clone();
-    // Delete the contexts saved by the previous reader.
+    // Delete the CLI contexts saved by the previous block.
     let contexts = folder.join("config");
     if contexts.exists() {
         fs::remove_dir_all(&contexts)?;
@@ -58,7 +58,7 @@ async fn operations(cluster: &mut Cluster, number: usize, block: &[String]) -> R
         problems.extend(reader.run(&folder, line).await?);
     }
     if !cluster.nodes[last].running() {
-        // The commands in the document have changed the node's master key.
+        // The documented commands have changed the node's master key.
         fs::rename(folder.join("new.key"), folder.join("master.key"))?;
         cluster.nodes[last].start()?;
         cluster.ready().await?;

@@ -282,7 +282,8 @@ fn only_self_demotion_requires_confirmation() {
     }
 }
 
-/// Returns the targets of the matrix: those of part B.3, and every change of clearance by an edit or an overwrite.
+/// Returns the targets to test: those in part B.3 of the specification, plus every clearance change that an edit or
+/// overwrite can make.
 fn matrix_targets(action: Action) -> Vec<(String, Target)> {
     let mut targets = Vec::new();
     let mut add = |words: &str, target: Target| targets.push((words.to_owned(), target));

@@ -31,7 +31,7 @@ pub(in crate::cli) struct Package {
     out: Option<PathBuf>,
 }
 
-/// A new certificate.
+/// Arguments for `rookery cert generate`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Generate {
     /// Name of the certificate holder
@@ -46,7 +46,7 @@ pub(in crate::cli) struct Generate {
     key: KeyArgs,
 }
 
-/// A new certificate with the permissions of an existing one.
+/// Arguments for `rookery cert clone`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Clone {
     /// Certificate to copy from: name, thumbprint or thumbprint prefix (at least 8 digits)

@@ -14,7 +14,7 @@ use crate::cli::{
     output::{column, wide},
 };
 
-/// Accepts the same files and passwords as `upload`.
+/// Arguments for `rookery cert inspect`, which accepts the same files and passwords as `upload`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Inspect {
     /// PEM, DER or PKCS#12 file (.pfx, .p12) with one or more certificates; `-` for stdin

@@ -14,7 +14,7 @@ use crate::cli::{
 /// Certificates per page.
 const PAGE_SIZE: u32 = 500;
 
-/// Filters; an entry must match all of them.
+/// Arguments for `rookery cert list`. An entry must match all filters.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct List {
     /// Filter by clearance

@@ -1,4 +1,4 @@
-//! `rookery cert upload`: registers existing certificates. Only their public part is needed.
+//! `rookery cert upload`: registers existing certificates. Their private keys are not needed.
 
 use std::path::PathBuf;
 

@@ -94,7 +94,7 @@ pub(in crate::cli) fn load(certificate: &Path, key: &Path) -> Result<Credential>
     Ok(Credential { der, key_pem: Secret::new(key_pem) })
 }
 
-/// Reads the first certificate of a PEM file and returns its DER.
+/// Reads the first certificate in a PEM file and returns it as DER.
 pub(in crate::cli) fn certificate(path: &Path) -> Result<Vec<u8>> {
     let pem = std::fs::read(path).map_err(|e| CommandError::file(path, &e))?;
     let der = CertificateDer::from_pem_slice(&pem)
@@ -114,7 +114,7 @@ pub(in crate::cli) struct Package {
 pub(in crate::cli) struct PackageInfo<'a> {
     /// The CA used to verify servers, in PEM format.
     pub(in crate::cli) ca_pem: &'a str,
-    /// host:port of the client listeners.
+    /// The nodes' client addresses, as `host:port`.
     pub(in crate::cli) addresses: &'a [String],
     /// Node certificate thumbprints.
     pub(in crate::cli) nodes: &'a [Thumbprint],

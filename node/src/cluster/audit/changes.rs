@@ -1,4 +1,4 @@
-//! Converts log messages to readable names and values: what a command requested, and what it changed.
+//! Converts commands and state changes to readable names and values for the audit log.
 //!
 //! Field names come from the protobuf descriptors, so new commands and records need no code here. The type of a field
 //! decides how it is shown: numbers and text as they are, bytes only for thumbprints and IDs, certificates as their
@@ -36,7 +36,7 @@ const UNTOLD: &[&str] = &["revision", "registry_revision"];
 /// Key prefixes of the records that belong to the audit log itself.
 const OWN_KINDS: &[u8] = &[0x1c, 0x1d, 0x1e];
 
-/// Byte fields that are shown in hex: identities, never secrets.
+/// Byte fields that are shown in hex. They contain identifiers, never secrets.
 const SHOWN_BYTES: &[&str] = &[
     "thumbprint",
     "thumbprints",
@@ -123,7 +123,7 @@ fn target(command: &DynamicMessage) -> String {
     String::new()
 }
 
-/// Derives the target type from a message name: `CreateDatabase` is about a database, `RevokeJoinToken` about a join
+/// Derives the target type from a message name: `CreateDatabase` targets a database, and `RevokeJoinToken` a join
 /// token.
 fn thing(message: &str) -> String {
     let mut words: Vec<String> = Vec::new();
@@ -139,7 +139,7 @@ fn thing(message: &str) -> String {
     words.split_first().map_or_else(String::new, |(_, rest)| rest.join(" "))
 }
 
-/// Returns the changes that a command made, and the number of changed records that are not listed.
+/// Returns the changes that a command made, and the number of changed records omitted from the list.
 pub(super) fn of(
     changed: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     state: &Overlay<'_>,

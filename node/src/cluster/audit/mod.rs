@@ -7,10 +7,10 @@
 //! Commands need no audit code of their own: all their state changes are recorded automatically. Denials, and actions
 //! that are not commands, are written with separate commands ([`RecordDenials`], [`RecordAction`]).
 //!
-//! Old records are pruned up to a checkpoint, the anchor. The anchor stays, so the remaining chain starts after a
-//! record that a node has signed. Administrative records up to the anchor are kept longer, within separate limits, so
-//! that refusals and denials cannot displace them. Every record contains the sequence number and hash of the last
-//! administrative record before it, which links these records.
+//! Old records are pruned up to a checkpoint, the anchor. That checkpoint is kept, so the remaining chain starts from a
+//! signed hash. Administrative records up to the anchor are kept longer, within separate limits, so that refusals and
+//! denials cannot displace them. Every record contains the sequence number and hash of the last administrative record
+//! before it, so administrative records form their own chain.
 //!
 //! **Invariant:** the text in audit records is part of the replicated state: the names of fields and records may change
 //! only with a new `Command` version.
@@ -51,13 +51,13 @@ const STALE_CHECKPOINT: &str = "AUDIT_CHECKPOINT_STALE";
 /// Limits for the stored audit records.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Retention {
-    /// Maximum number of records after the anchor.
+    /// Maximum number of records after the anchor (the checkpoint up to which the log has been pruned).
     pub records_max: u64,
     /// Maximum size of the records after the anchor, in bytes as stored.
     pub bytes_max: u64,
-    /// Maximum number of administrative records up to the anchor.
+    /// Maximum number of administrative records retained from the pruned part of the log.
     pub older_max: u64,
-    /// Maximum size of the administrative records up to the anchor, in bytes as stored.
+    /// Maximum stored size, in bytes, of the administrative records retained from the pruned part of the log.
     pub older_bytes_max: u64,
 }
 
@@ -276,8 +276,8 @@ fn hash(bytes: &[u8]) -> Result<Hash, Error> {
 /// Prunes the chain if it exceeds its limits: deletes all records up to the first checkpoint after the anchor, except
 /// administrative ones, which have separate limits. This checkpoint becomes the new anchor and is kept.
 ///
-/// Each log entry prunes at most up to one checkpoint, so the work for an entry is bounded by the distance between
-/// checkpoints.
+/// Each log entry advances the anchor by at most one checkpoint, so the work per entry is bounded by the distance
+/// between checkpoints.
 fn prune(state: &mut Overlay<'_>, head: &mut AuditHead, retention: Retention) -> Result<(), Error> {
     let kept = head.sequence.saturating_sub(head.anchor_sequence);
     if kept <= retention.records_max && head.bytes <= retention.bytes_max {
@@ -307,7 +307,8 @@ fn prune(state: &mut Overlay<'_>, head: &mut AuditHead, retention: Retention) ->
     prune_older(state, head, retention)
 }
 
-/// Deletes the oldest administrative records if they exceed their limits. Deletes about as many as the last pruning added.
+/// Deletes the oldest administrative records from the pruned part of the log until the rest fit within the retention
+/// limits.
 fn prune_older(
     state: &mut Overlay<'_>,
     head: &mut AuditHead,

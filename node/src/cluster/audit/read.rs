@@ -23,7 +23,7 @@ pub struct AuditChunk {
 /// Returns the head of the chain; `None` before the first record.
 ///
 /// # Errors
-/// [`Error::Storage`] and [`Error::Corrupt`].
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
 pub fn audit_head(read: &dyn Read, space: Space) -> Result<Option<AuditHead>, Error> {
     records::find(read, space, &[])
 }
@@ -31,7 +31,7 @@ pub fn audit_head(read: &dyn Read, space: Space) -> Result<Option<AuditHead>, Er
 /// Returns the hash of a record; `None` if the record was pruned and is not the anchor.
 ///
 /// # Errors
-/// [`Error::Storage`] and [`Error::Corrupt`].
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
 pub fn audit_hash(read: &dyn Read, space: Space, sequence: u64) -> Result<Option<Vec<u8>>, Error> {
     let found: Option<AuditRecord> = records::find(read, space, &sequence.to_be_bytes())?;
     if let Some(record) = found {
@@ -44,7 +44,7 @@ pub fn audit_hash(read: &dyn Read, space: Space, sequence: u64) -> Result<Option
 /// Returns the checkpoint for a record.
 ///
 /// # Errors
-/// [`Error::Storage`] and [`Error::Corrupt`].
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
 pub fn audit_checkpoint(
     read: &dyn Read,
     space: Space,
@@ -57,7 +57,7 @@ pub fn audit_checkpoint(
 /// of the log.
 ///
 /// # Errors
-/// [`Error::Storage`] and [`Error::Corrupt`].
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
 pub fn audit_chunk(read: &dyn Read, space: Space, after: u64) -> Result<AuditChunk, Error> {
     let mut chunk = AuditChunk::default();
     let from = after.saturating_add(1).to_be_bytes();
@@ -85,7 +85,7 @@ pub fn audit_chunk(read: &dyn Read, space: Space, after: u64) -> Result<AuditChu
 /// `head` must be from the same store.
 ///
 /// # Errors
-/// [`Error::Storage`] and [`Error::Corrupt`].
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
 pub fn audit_before(
     read: &dyn Read,
     space: Space,
@@ -109,8 +109,8 @@ pub fn audit_before(
     Ok(found)
 }
 
-/// Returns administrative records up to the anchor, newest first. Follows the links between them, because any number of
-/// pruned records may be in between.
+/// Returns the administrative records retained from the pruned part of the log, newest first. Follows their back links,
+/// because their sequence numbers can have large gaps.
 fn older_before(
     read: &dyn Read,
     space: Space,

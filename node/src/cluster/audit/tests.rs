@@ -391,7 +391,7 @@ fn denials_and_node_actions_are_recorded_as_such() {
     let started = fixture.last();
     assert_eq!(started.outcome(), AuditOutcome::Started);
     assert_eq!((started.operation.as_str(), started.target.as_str()), ("promote-node", "node 1"));
-    // Only a node may record actions on behalf of the owner of its files.
+    // Only a node may record an action on behalf of a local administrator.
     let local = RecordAction { on_behalf_of: "uid 0".into(), ..action };
     assert_eq!(refused(&fixture.by_root(C::RecordAction(local.clone()))), "NOT_A_MEMBER");
     assert_eq!(refused(&fixture.by_node(C::RecordAction(local))), "");
@@ -504,7 +504,7 @@ fn retention_limits_bytes_as_well_as_records() {
     fixture.walk().outcome.unwrap();
 }
 
-/// Returns a log with a few administrative changes, and then more denials than are kept.
+/// Returns a log with a few administrative changes, followed by enough denials to exceed the retention limit.
 fn flooded() -> Fixture {
     let mut fixture = Fixture::formed();
     fixture.cluster.retention = Retention { records_max: 100, ..ALL };

@@ -4,7 +4,7 @@ use rookery_proto::log::v1::SetCertificateState;
 
 use super::*;
 
-/// Returns an upload of several certificates under the name of the first one.
+/// Returns an upload of several certificates, named after the first one.
 pub(super) fn put_all(names: &[&str], clearance: u32, grants: &[(&str, u32)]) -> PutCertificate {
     let secondaries = names[1..].iter().map(|name| der(name)).collect();
     PutCertificate { secondaries, ..put_inner(names[0], clearance, grants) }
@@ -29,7 +29,7 @@ fn shown(replica: &Replica, name: &str) -> String {
     format!("{} {} {:?}{disabled}", it.name, it.clearance, replica.grants(name))
 }
 
-/// Returns a replica with three nodes, and carol's entry: carol, x, n4.
+/// Returns a replica with three nodes and a registry entry with the primary carol and the secondaries x and n4.
 fn with_an_entry() -> Replica {
     let mut replica = Replica::populated();
     let put = put_all(&["carol", "x", "n4"], USER, &[("sales", 1)]);
@@ -260,7 +260,7 @@ fn an_administrator_counts_while_one_of_its_certificates_is_valid() {
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["expired", "x"], ADMIN, &[])));
     replica.ok(Cert("root"), delete("root2"));
-    // x is still valid, although the primary has expired. So root is not the last Cluster Admin.
+    // The primary has expired but its secondary x is still valid, so root is not the last Cluster Admin.
     replica.ok(Cert("x"), delete("root"));
     replica.no(Cert("n1"), delete("expired"), "LAST_CLUSTER_ADMIN", "");
     replica.no(Cert("n1"), clear("expired", USER), "LAST_CLUSTER_ADMIN", "");

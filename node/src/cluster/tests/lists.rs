@@ -119,7 +119,7 @@ fn queries() -> Vec<Query> {
 
 #[test]
 fn paginated_lists_match_the_model() {
-    // One registry that is small enough to sort, and one that is too large for that.
+    // Cover both strategies: sorting the matches (small registry) and walking an index (large registry).
     for entries in [300, limits::LIST_SORTED_MAX as u64 * 3] {
         let registry = registry(entries);
         let small = entries == 300;

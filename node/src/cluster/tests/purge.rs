@@ -43,7 +43,7 @@ fn a_purge_removes_expired_certificates_that_the_caller_may_delete() {
     replica.no(Node, purge(10), "CLEARANCE_TOO_LOW", "");
     replica.no(Cert("op"), purge(0), "INVALID_ARGUMENT", "limit");
     replica.no(Cert("op"), purge(1_001), "INVALID_ARGUMENT", "limit");
-    // An Operator cannot delete entries above Operator.
+    // An Operator cannot delete entries with a higher clearance.
     assert_eq!(purged(&mut replica, Cert("op"), 1_000), (vec!["expired", "expired2"], false, 2));
     assert_eq!(purged(&mut replica, Cert("op"), 1_000), (vec![], false, 2));
     assert_eq!(purged(&mut replica, Cert("root"), 1_000), (vec!["expired3", "expired4"], false, 0));
@@ -102,16 +102,16 @@ fn a_purge_removes_expired_secondaries_and_fully_expired_entries() {
 
 #[test]
 fn a_purge_keeps_the_caller_members_and_the_last_administrators() {
-    // The caller's own entry.
+    // The caller's own entry is kept.
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), upload(put_all(&["carol", "expired"], OPERATOR, &[])));
     assert_eq!(purged(&mut replica, Cert("carol"), 10), (vec![], false, 1));
     assert_eq!(purged(&mut replica, Cert("op"), 10), (vec!["expired"], false, 0));
-    // A member's expired certificate.
+    // A member's expired certificate is kept.
     let mut replica = Replica::empty();
     replica.ok(Node, form_command(form(&["n1", "expired"], &["root"])));
     assert_eq!(purged(&mut replica, Cert("root"), 10), (vec![], false, 1));
-    // All Cluster Admins, if none has a valid certificate.
+    // If no Cluster Admin has a valid certificate, all of them are kept.
     let mut replica = Replica::empty();
     replica.ok(Node, form_command(form(&["n1"], &["expired", "expired2"])));
     replica.ok(Cert("n1"), put("expired3", USER, &[]));

@@ -329,7 +329,7 @@ fn the_reserve_is_only_for_revoking_existing_rights() {
     check("root", enable("stock", false), false, true);
     check("root", drop_database("nothing"), false, true);
     check("root", put("x", USER, &[]), false, true);
-    // A node proposes these commands on behalf of the holder.
+    // A node proposes these commands on behalf of the certificate holder.
     check("n1", code("alice"), true, false);
     check("n1", wrong("alice"), true, false);
     check("n1", code("bob"), false, false);
@@ -395,7 +395,7 @@ fn only_members_vouch_for_codes_and_hold_the_secret() {
     }
 }
 
-/// Holders manage their own second factor. For others, the edit rules apply.
+/// Holders may manage their own second factor. Managing anyone else's requires permission to edit that certificate.
 #[test]
 fn second_factors_of_others_follow_the_rules_about_edits() {
     for (by, whose, reason) in [

@@ -237,7 +237,7 @@ fn nodes_swap_only_once_the_new_certificates_are_valid() {
         assert_eq!(registry.replacement().unwrap().swap_unix_ms, begins);
         replica.check_records();
     }
-    // Until then the replacement can be aborted.
+    // The replacement can be aborted until all new certificates are valid.
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), begin(start(1, ["future", "future", "future"])));
     for (node, name) in [(1, "n1"), (2, "n2"), (3, "n3")] {
@@ -268,7 +268,7 @@ fn nodes_swap_without_all_confirmations_within_three_days_of_expiry() {
     let reason = replica.registry().replacement().unwrap().swap_reason.clone();
     assert_eq!(reason, "a current certificate expires within 3 days");
     replica.no(Cert("root"), abort(1), "REPLACEMENT_SWAPPING", "");
-    // Node 3 swaps when it returns. Until then its old certificate stays valid.
+    // Node 3 swaps when it comes back online. Until then its old certificate stays valid.
     for (node, name) in [(1, "n1"), (2, "n2")] {
         replica.ok_at(Cert(name), last_days, swapped(1, node));
     }

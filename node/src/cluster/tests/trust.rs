@@ -335,7 +335,7 @@ fn renewal_requires_an_active_certificate_with_the_same_key_and_issuer() {
     // Only the issuer's name is compared, not its key, because possession of the private key authenticates the holder.
     replica.ok(Cert("n1"), renew(&line.until(2050)));
 
-    // An expired certificate has no permissions to pass on.
+    // An expired certificate cannot be renewed.
     let old = Lineage::new("CA one");
     replica.ok(Cert("op"), put_der(&old.until(2024), USER, &[]));
     replica.no(Cert("n1"), renew(&old.until(2050)), "RENEWAL_REFUSED", "");
@@ -526,7 +526,7 @@ fn a_renewed_certificate_lasts_no_longer_than_the_registered_one() {
     replica.ok(Cert("root"), set(policy(SAME_KEY, false)));
     replica.ok(Cert("root"), put_der(&line.between(2024, 2026), USER, &[])); // Valid for two years.
     replica.no(Cert("n1"), renew(&line.between(2025, 2035)), "RENEWAL_REFUSED", "");
-    // An earlier start date does not extend the next renewal.
+    // Backdating a renewed certificate does not increase the lifetime allowed for the next renewal.
     replica.ok(Cert("n1"), renew(&line.between(1990, 2027)));
     replica.no(Cert("n1"), renew(&line.between(2025, 2035)), "RENEWAL_REFUSED", "");
 }
@@ -556,7 +556,7 @@ fn recording_a_use_does_not_change_the_revision() {
     assert_eq!(registry.revision, before.revision, "etags stay");
     let alice = registry.last_use(&thumb("alice")).unwrap();
     assert_eq!((alice.at, alice.node), (Timestamp(NOW - 60_000), NodeId(2)));
-    // Later times are clamped to the log entry's timestamp. No use is stored for unregistered certificates.
+    // Times in the future are clamped to the log entry's timestamp. Usage of unregistered certificates is not recorded.
     assert_eq!(registry.last_use(&thumb("root")).unwrap().at, Timestamp(NOW));
     assert_eq!(registry.last_use(&thumb("x")), None);
     // An older use from another node is ignored; a newer one is stored.

@@ -1,5 +1,5 @@
-//! The command for local administration. With it, the owner of a node's files can restore access without a certificate
-//! if no administrator is left.
+//! The local administration command. It lets the owner of a node's files restore access, without a certificate, when no
+//! administrator is left.
 //!
 //! The author is the node's own certificate, because the node received the command on its admin socket. The command can
 //! register and delete certificates with the permissions of a Cluster Admin, but it cannot change members'

@@ -1,4 +1,4 @@
-//! Renewal of certificates with the same key and issuer, and the tombstones for revoked keys that prevent it.
+//! Automatic renewal of certificates with the same key and issuer. Tombstones prevent renewal with a revoked key.
 //!
 //! ```text
 //! unknown certificate ─► policy? ─► dates? ─► tombstone? ─► sibling: same key, same issuer, valid ─► its clearance?
@@ -13,8 +13,8 @@
 //! shares the permissions and the second factor of this entry, and is disabled and deleted with it. An entry keeps at
 //! most [`limits::RENEWALS_PER_KEY_MAX`] secondaries with the same key: those that expire last.
 //!
-//! A renewal never changes other entries. Uploading a certificate with another holder's public key can do no more than
-//! block renewals with that key.
+//! A renewal never changes other entries. Uploading a certificate with another holder's public key can at worst block
+//! renewals with that key.
 //!
 //! **Invariant:** after a certificate is deleted or disabled, no certificate with its key is accepted again unless an
 //! administrator registers it. Exception: deleting an expired certificate that already has a successor does not block
@@ -62,8 +62,8 @@ fn refused(why: &str) -> Refusal {
 /// registry's policy.
 ///
 /// # Errors
-/// `RENEWAL_REFUSED` with the first rule that forbids the renewal; `INVALID_ARGUMENT` or `LIMIT_EXCEEDED` for an
-/// invalid certificate.
+/// `RENEWAL_REFUSED` if a rule forbids the renewal (the first such rule is reported); `INVALID_ARGUMENT` or
+/// `LIMIT_EXCEEDED` for an invalid certificate.
 pub fn renewable(registry: &Registry, der: &[u8], at: Timestamp) -> Result<Renewable, Refusal> {
     let policy = registry.policy();
     if policy.renewal == Renewal::Explicit {
@@ -115,7 +115,7 @@ pub fn renewable(registry: &Registry, der: &[u8], at: Timestamp) -> Result<Renew
     Ok(Renewable { parsed, sibling: Arc::clone(sibling), key, leaves })
 }
 
-/// Returns the total lifetime of the entry's primary. Only administrators can register primaries.
+/// Returns the lifetime that an administrator approved for this entry: the validity period of its primary.
 fn accepted_life_ms(registry: &Registry, sibling: &Certificate) -> i64 {
     registry
         .certificate(&sibling.primary)
@@ -202,8 +202,8 @@ impl Command for RenewCertificate {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Refuses to delete the registration of a declared well-known admin: without it, the certificate would be a
-    /// Cluster Admin again.
+    /// Refuses to delete the registration of a declared well-known admin: without the registration, the certificate
+    /// would be a Cluster Admin again.
     pub(in crate::cluster) fn not_declared(&self, gone: &Certificate) -> Result<(), Refusal> {
         if !self.registry.is_declared(&gone.registration.thumbprint) {
             return Ok(());
@@ -262,7 +262,7 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    /// Returns all certificates of the entry that this one belongs to.
+    /// Returns all certificates in the same entry as `thumbprint`.
     fn whole_entry(&self, thumbprint: &Thumbprint) -> Vec<Arc<Certificate>> {
         let named = self.registry.certificate_details(thumbprint);
         named.map_or_else(Vec::new, |named| self.registry.entry(named).cloned().collect())

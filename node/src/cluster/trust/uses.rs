@@ -20,7 +20,8 @@ pub const THRESHOLDS: [u32; 4] = [30, 14, 3, 0];
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
-/// Returns the last threshold that a certificate has passed; `None` if more than 30 days are left.
+/// Returns the most recent expiry notice threshold that a certificate has crossed; `None` if more than 30 days are
+/// left.
 #[must_use]
 pub fn expiry_threshold(not_after: Timestamp, at: Timestamp) -> Option<u32> {
     if not_after < at {
@@ -51,8 +52,8 @@ impl Command for RecordUse {
         Trace::None
     }
 
-    /// Stores the latest use of each certificate. A node's clock may be ahead, so later times are clamped to the log
-    /// entry's timestamp.
+    /// Stores the latest use of each certificate. A node's clock may be ahead, so times in the future are clamped to
+    /// the log entry's timestamp.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let author = &*state.actor()?;
         let node = own_node(author, self.node_id)?;

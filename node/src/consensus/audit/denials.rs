@@ -109,7 +109,7 @@ impl Default for Actor {
 }
 
 impl Actor {
-    /// Returns whether the actor gets a record even if the budgets are used up.
+    /// Returns whether the actor is due its hourly audit record, which is written even if the budgets are exhausted.
     fn is_due(&self, now: Duration) -> bool {
         self.itemised
             .is_none_or(|last| now.saturating_sub(last) >= limits::DENIALS_ACTOR_ITEMISED_WITHIN)
@@ -250,7 +250,7 @@ impl DenialCounts {
         counted.map(|counted| counted.first).min()
     }
 
-    /// Removes and returns the oldest denial, which may be the summary of those that were not itemised.
+    /// Removes and returns the oldest denial. This may be the summary record for denials that were only counted.
     fn take_oldest(&mut self, actor: Option<Thumbprint>) -> Option<log::Denial> {
         let oldest = self.denials.iter().min_by_key(|(_, counted)| counted.first);
         let oldest = oldest.map(|(denial, counted)| (denial.clone(), *counted));

@@ -37,12 +37,12 @@ pub(in crate::consensus) struct ClusterTime {
     /// The time announced by the last leader that this node followed.
     followed: Mutex<Option<ClockSample>>,
     floor: AtomicI64,
-    /// Whether this node is the leader and its time is agreed ([`Moment::agreed`]).
+    /// Whether this node is the leader and enough clocks confirm its time ([`Moment::agreed`]).
     in_force: AtomicBool,
     telling: Mutex<Announcement>,
 }
 
-/// A time that was computed from the known clocks.
+/// A cluster time computed from the members' clock readings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::consensus) struct Moment {
     /// The time.
@@ -56,9 +56,9 @@ pub(in crate::consensus) struct Moment {
 enum Announcement {
     /// This node is not the leader, or no node has requested the time yet.
     No,
-    /// The leader has been waiting for more clocks since this moment on its boot clock.
+    /// The leader is waiting for more clock readings. Contains the start of the wait, on the boot clock.
     Waits(Duration),
-    /// The leader announces the time as long as it is the leader.
+    /// This node announces the time for as long as it remains the leader.
     Yes,
 }
 
@@ -121,7 +121,7 @@ impl ClusterTime {
         self.floor.fetch_max(seen.0, Ordering::Relaxed);
     }
 
-    /// Records whether the time that this node now uses is an agreed time that it computed as leader.
+    /// Records whether this node computed its current time as the leader, with confirmation from enough clocks.
     pub(in crate::consensus) fn goes_by(&self, agreed_as_leader: bool) {
         self.in_force.store(agreed_as_leader, Ordering::Relaxed);
     }

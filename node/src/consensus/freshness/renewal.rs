@@ -48,8 +48,8 @@ impl Consensus {
                     .unwrap_or(u32::MAX),
             });
             let answer = self.ask_peer(leader, body, limits::PEER_ANSWER_TIMEOUT).await;
-            // A timeout or a broken connection does not count as a response. An error from the leader does, for example
-            // while the leader waits for more clocks.
+            // An error from the leader counts as a response, for example when the leader is waiting for more clock
+            // readings. A timeout or a broken connection does not.
             if !matches!(answer, Err(Error::Timeout | Error::NoLeader)) {
                 self.freshness.answered(t0, self.lease());
             }
@@ -62,7 +62,8 @@ impl Consensus {
             let lease = self.freshness.agreed_lease(self.lease(), promised);
             let time = crate::names::Timestamp(answer.leader_unix_ms);
             self.cluster_time.follow(time, self.clock.boot());
-            // Only the leader itself knows whether its time is agreed. All other nodes treat it as unconfirmed.
+            // Only the leader knows whether enough clocks confirm its time. All other nodes treat the time as
+            // unconfirmed.
             (answer.commit_index, Moment { time, agreed: false }, lease)
         };
         let heard = self.clock.boot();

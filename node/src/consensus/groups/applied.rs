@@ -74,7 +74,7 @@ impl AppliedRecord {
         bytes
     }
 
-    /// Returns the current generation and its content.
+    /// Decodes an `applied` record into the current generation and the remaining fields.
     fn decode(bytes: &[u8]) -> Result<(u32, Self), &'static str> {
         let (version, rest) = bytes.split_first().ok_or("is empty")?;
         if *version != VERSION {
@@ -116,7 +116,7 @@ impl GroupState {
     /// its data key.
     ///
     /// # Errors
-    /// Storage errors, or a malformed record.
+    /// Fails if the store cannot be accessed or a record is malformed.
     pub fn open(store: Arc<dyn Store>, group: GroupId) -> Result<Arc<Self>, MachineError> {
         let (generation, applied) = read_record(&*store, group)?;
         let leftover = staged_generation(&*store, group)?;
@@ -200,7 +200,7 @@ impl GroupState {
         read_record(&*self.store, self.group).map(|(_, applied)| applied)
     }
 
-    /// Writes the changes from a run of entries, together with the new position.
+    /// Writes the changes from a batch of entries, together with the new applied position.
     ///
     /// The write does not need a sync: see `state_machine`.
     pub(in crate::consensus) fn advance(
@@ -259,7 +259,7 @@ impl GroupState {
         Ok(fault_point!("snapshot-receive-after").map_err(storage::Error::file)?)
     }
 
-    /// Deletes a received generation, unless another snapshot has already done so.
+    /// Deletes the generation that holds a received snapshot, unless a later snapshot transfer has already deleted it.
     pub(in crate::consensus) fn discard(&self, generation: u32) -> Result<(), storage::Error> {
         let mut slot = self.staging.lock();
         let mut batch = Batch::default();

@@ -46,13 +46,13 @@ pub trait Watermarks: Send + 'static {
     /// Records that these logs will be truncated to the given length. Returns when this record is durable.
     ///
     /// # Errors
-    /// After any error, the node must stop.
+    /// Fails if the lengths cannot be written. The node must then stop.
     fn before_cut(&mut self, groups: Vec<SentinelGroup>) -> storage::Result<()>;
 
     /// Records that these logs are synced up to the given length.
     ///
     /// # Errors
-    /// After any error, the node must stop.
+    /// Fails if the lengths cannot be written. The node must then stop.
     fn synced(&mut self, groups: Vec<SentinelGroup>) -> storage::Result<()>;
 }
 
@@ -71,7 +71,7 @@ impl Watermarks for Arc<Sentinel> {
 pub(in crate::consensus) enum Mark {
     /// The sentinel does not need to record anything for this job.
     None,
-    /// The end of the log does not change. Once the job is synced, the log has this vote.
+    /// The job saves this vote and leaves the log's length unchanged.
     Voted(SentinelGroup),
     /// Once the job is synced, the log ends here.
     Appended(SentinelGroup),
@@ -86,10 +86,12 @@ pub(in crate::consensus) struct Job {
     pub(in crate::consensus) changes: Vec<Change>,
     pub(in crate::consensus) durability: Durability,
     pub(in crate::consensus) mark: Mark,
-    /// Called from the committer's thread once the changes are as durable as requested, or have failed.
+    /// Called from the committer's thread once the changes have been written with the requested durability, or the
+    /// write has failed.
     pub(in crate::consensus) done: Completion,
-    /// Skips `done` if a later append to the same log succeeds in the same write. openraft treats the last position as
-    /// covering all earlier ones, and a second notification within a microsecond delays both by a millisecond.
+    /// Whether to skip `done` if a later append to the same log succeeds in the same write. openraft treats the last
+    /// position as covering all earlier ones, and a second notification within a microsecond delays both by a
+    /// millisecond.
     pub(in crate::consensus) implied_by_later: bool,
 }
 
@@ -212,7 +214,7 @@ impl Drop for Committer {
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
-            // If the thread panicked, the alarm has already reported it.
+            // If the thread panicked, `Alarm` has already reported it.
             let _ = thread.join();
         }
     }

@@ -46,7 +46,7 @@ pub(in crate::consensus) struct Rest {
 }
 
 impl Rest {
-    /// Returns whether the timers are stopped.
+    /// Returns whether the group's Raft timers are stopped.
     pub(in crate::consensus) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
@@ -63,7 +63,7 @@ impl Group {
         self.rest.was_used.store(true, Ordering::Relaxed);
     }
 
-    /// Starts the timers.
+    /// Restarts the group's Raft timers.
     pub(in crate::consensus) fn wake(&self) {
         self.note_use();
         self.set_rest(false);
@@ -94,7 +94,8 @@ struct Process {
 }
 
 impl Presence {
-    /// Records the process that opened a stream to this node. A new session means that the node was restarted.
+    /// Records the session ID of a peer that opened a stream to this node. A new session ID means that the peer has
+    /// restarted.
     pub(in crate::consensus) fn note_process(&self, node: NodeId, age: Option<&FolderAge>) {
         let Some(session) = age.and_then(|age| age.sessions.last()) else { return };
         let mut nodes = self.nodes.lock();
@@ -130,7 +131,7 @@ struct Position {
 }
 
 impl Consensus {
-    /// Stops the timers of idle databases, and starts them again. Runs until the node stops.
+    /// Stops the Raft timers of idle databases, and restarts them on activity. Runs until the node stops.
     pub(in crate::consensus) async fn rest_idle_databases(&self) {
         if self.config.raft.idle_ms == 0 {
             return;
@@ -180,8 +181,8 @@ impl Consensus {
             return self.last_appends.is_heard(leader, lease)
                 && self.presence.runs_for(leader, idle);
         }
-        // The leader keeps sending heartbeats until the followers have stopped their timers. It does not wait for a
-        // node that is offline: the timers start again when that node is back.
+        // The leader keeps sending heartbeats until the followers have stopped their Raft timers. It does not wait for
+        // a node that is offline: the timers start again when that node is back.
         let answers = |node| {
             types::answered_within(metrics, node, lease)
                 || self.presence.answered_within(NodeId(node), lease)

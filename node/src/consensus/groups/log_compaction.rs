@@ -16,8 +16,8 @@
 //!
 //! **Invariant:** at most [`limits::LOG_ENTRIES_HELD_MAX`] entries that a snapshot covers are kept. More are kept only
 //! while a follower is receiving a snapshot, and only as long as the free disk space is at least
-//! [`limits::LOG_HELD_ROOM_MIN`] and twice what writes need. No entries are kept for a follower that has not responded
-//! for longer than `hold`: it gets a snapshot when it returns.
+//! [`limits::LOG_HELD_ROOM_MIN`] and at least twice the minimum required for ordinary writes. No entries are kept for a
+//! follower that has not responded for longer than `hold`: it gets a snapshot when it returns.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -178,7 +178,8 @@ pub(in crate::consensus) async fn keep_purged(
                     || sent.needs_entries(*node, now)
             };
             let followers = || metrics.replication.iter().flatten();
-            // While a follower is receiving a snapshot, keep all entries after it, no matter how fast writes arrive.
+            // While a follower is receiving a snapshot, keep all entries after the snapshot, as long as there is enough
+            // free disk space.
             let whole = followers().any(|(node, _)| sent.needs_entries(*node, now))
                 && room.free_bytes() >= limits::LOG_HELD_ROOM_MIN.max(2 * room.needed_bytes());
             let matched = followers().filter(|(node, _)| answers(node));

@@ -106,7 +106,7 @@ impl LogStore {
     /// Opens the log of a group. The log of a new group is empty. The group must already have its data key.
     ///
     /// # Errors
-    /// Storage errors, or malformed records (`InvalidData`).
+    /// Fails if the store cannot be read, or with `InvalidData` if a record is malformed.
     pub fn open(
         store: Arc<dyn Store>,
         group: GroupId,
@@ -363,7 +363,7 @@ impl Log {
         Ok((batch.changes, tail.position(self.group), next_index(last)))
     }
 
-    /// Records that the entries below an index are in the store. The oldest may now be dropped from memory.
+    /// Records that all entries below index `next` are in the store, so that they can be evicted from memory.
     fn written(&self, next: u64) {
         let mut tail = self.tail.lock();
         // The log may have been truncated in the meantime. Entries that were appended after that are not written yet.
@@ -495,7 +495,7 @@ impl RaftLogStorage<Types> for LogStore {
         fault_point!("log-append-before")?;
         let (changes, position, next) = self.log.take(entries)?;
         let log = Arc::downgrade(&self.log);
-        // Every other kind of callback must be invoked, because each has its own receiver.
+        // Only `Notify` callbacks may be skipped. Any other callback has its own receiver and must be invoked.
         let implied_by_later = matches!(callback, IOFlushed::Notify(_));
         let done = Box::new(move |result: io::Result<()>| {
             if result.is_ok()

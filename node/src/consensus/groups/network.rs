@@ -75,7 +75,7 @@ pub struct GroupNetwork {
 pub struct CommitNotices(Arc<Notify>);
 
 impl CommitNotices {
-    /// Sends the notices that are currently delayed, because a follower needs the commit for a read.
+    /// Sends any delayed commit notices now, because a follower needs the commit index to serve a read.
     pub fn release(&self) {
         self.0.notify_waiters();
     }
@@ -310,7 +310,7 @@ struct InFlightAppend {
 struct Requests<S> {
     /// `None` after the end of the stream.
     stream: Option<S>,
-    /// Whether the first append was returned. The first append shows whether the follower's log matches, so it is never
+    /// Whether the first append has been yielded. That append shows whether the follower's log matches, so it is never
     /// delayed.
     begun: bool,
     held: Option<(AppendEntriesRequest<Types>, Instant)>,
@@ -535,8 +535,8 @@ impl Network {
             answer = answer => answer,
             () = channel.closed() => return Err(rpc_error(CallError::Closed).into()),
         };
-        // If the source failed, the peer only reports a truncated stream. Check the source's error first, because it is
-        // the root cause.
+        // If reading the snapshot failed, the peer only reports a truncated stream. Check for a read error first,
+        // because it is the root cause.
         match reading.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(error),

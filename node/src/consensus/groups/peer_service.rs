@@ -65,22 +65,24 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
     /// No member has this certificate.
-    #[error("its certificate does not belong to a cluster member")]
+    #[error("the peer's certificate does not belong to a cluster member")]
     NotAMember,
     /// The Hello names a different cluster.
-    #[error("it claims to belong to another cluster")]
+    #[error("the peer claims to belong to another cluster")]
     OtherCluster,
     /// The node named in the Hello does not own the certificate.
-    #[error("its node ID does not match its certificate")]
+    #[error("the peer's node ID does not match its certificate")]
     OtherNode,
     /// The node's data folder is not the one that the cluster knows.
-    #[error("its data folder is not the one registered for that node")]
+    #[error("the peer's data folder is not the one registered for that node")]
     OtherIncarnation,
     /// This node does not belong to a cluster.
     #[error("this node does not belong to a cluster")]
     NotFormed,
     /// The node's data folder was rolled back to an older copy.
-    #[error("its data folder was rolled back to an older copy: it was previously seen at {0}")]
+    #[error(
+        "the peer's data folder was rolled back to an older copy: it was previously seen at {0}"
+    )]
     RolledBack(KnownFolder),
 }
 
@@ -95,7 +97,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// incarnation).
     ///
     /// # Errors
-    /// The reason for the refusal, which is logged.
+    /// A [`PeerRefusal`] if the peer is not admitted. The reason is logged.
     fn admit(&self, thumbprint: &Thumbprint, hello: &Hello) -> Result<NodeId, PeerRefusal>;
     /// Returns whether the node is still a member with this certificate. Called for every frame, so it must be cheap.
     fn still_member(&self, node: NodeId, thumbprint: &Thumbprint) -> bool;
@@ -125,7 +127,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     async fn forward(&self, from: NodeId, request: peer::ForwardRequest) -> peer::ForwardResponse;
     /// Returns this node's status.
     async fn status(&self) -> peer::StatusResponse;
-    /// Records the current age of a peer's data folder.
+    /// Records the folder age that a peer reported, for rollback detection.
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest);
     /// Records that a leader sent a heartbeat, an append or a presence message.
     fn heard_leader(&self, node: NodeId);
@@ -140,7 +142,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Handles a probe, in which a node with an empty data folder asks whether the cluster has been formed.
     ///
     /// # Errors
-    /// The gRPC status that is returned to the node.
+    /// Returns a gRPC status for the caller if the probe is refused.
     fn probe(
         &self,
         thumbprint: &Thumbprint,
@@ -251,7 +253,7 @@ impl<H: PeerHandler> PeerService<H> {
         })
     }
 
-    /// Closes a node's previous stream. If the certificate changed, pending calls get a drain timeout to finish.
+    /// Closes a node's previous stream. If the certificate changed, pending calls get a grace period to finish.
     /// Otherwise the stream closes immediately.
     fn supersede(&self, node: NodeId, renews: bool) -> CancellationToken {
         let ends = CancellationToken::new();
@@ -531,7 +533,7 @@ async fn feed_appends(raft: Raft, mut queue: mpsc::Receiver<Append>, answers: An
     // Respond to the remaining appends, or the leader would wait for them until it times out.
     queue.close();
     while let Some(Append { call, .. }) = queue.recv().await {
-        answer(&answers, call, Err(stopped(&"it no longer accepts appends"))).await;
+        answer(&answers, call, Err(stopped(&"the group no longer accepts appends"))).await;
     }
 }
 
@@ -589,7 +591,7 @@ fn append_response(
             (Kind::HigherVote, Some(vote_to(&vote)))
         }
         Some(Err(error)) => return Err(stopped(&error)),
-        None => return Err(stopped(&"its append stream ended")),
+        None => return Err(stopped(&"the append stream ended")),
     };
     let response = peer::AppendResponse { result: kind.into(), matching: None, higher_vote };
     Ok(channel_response::Body::Append(response))

@@ -12,7 +12,7 @@ use crate::{consensus::Error, limits};
 
 type Waiter = oneshot::Sender<Result<u64, Shared>>;
 
-/// The error from a round, cloned for each of its readers.
+/// The error from a read index request, cloned for each read that was waiting for it.
 #[derive(Debug, Clone)]
 enum Shared {
     NoLeader,
@@ -52,7 +52,7 @@ impl From<Shared> for Error {
     }
 }
 
-/// Batches a group's reads into rounds.
+/// Batches a group's concurrent reads into rounds that each share one read index request.
 #[derive(Debug, Clone)]
 pub struct ReadRounds {
     waiting: mpsc::Sender<Waiter>,
@@ -82,7 +82,7 @@ impl ReadRounds {
     /// Returns the index that must be applied before serving a read that starts now.
     ///
     /// # Errors
-    /// Any error from the round; [`Error::Timeout`] at the deadline.
+    /// Fails if the read index request fails, or with [`Error::Timeout`] if the deadline expires.
     pub async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         let asked = async {

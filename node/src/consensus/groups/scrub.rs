@@ -69,7 +69,7 @@ fn fatal(found: &Result<Finding, MachineError>) -> Option<String> {
     match found {
         Ok(Finding::Whole(_)) => None,
         Ok(Finding::Other(index)) => Some(format!(
-            "its records do not match the stored state hash at log index {index}. {WHAT_TO_DO}"
+            "the records do not match the stored state hash at log index {index}. {WHAT_TO_DO}"
         )),
         Err(error) => Some(format!("{error}. {WHAT_TO_DO}")),
     }

@@ -75,7 +75,7 @@ pub type Snapshot = openraft::alias::SnapshotOf<crate::consensus::types::Types, 
 /// `vote` is the sender's vote. `committed` is the group's highest committed position known to this node.
 ///
 /// # Errors
-/// [`Error::Refused`].
+/// [`Error::Refused`] if the metadata is incomplete, inconsistent, or conflicts with `vote` or `committed`.
 pub fn check_meta(
     meta: &SnapshotMeta,
     vote: &Vote,
@@ -140,7 +140,8 @@ impl SnapshotSource {
     /// A chunk has at most [`limits::SNAPSHOT_CHUNK_BYTES_MAX`] bytes plus one record.
     ///
     /// # Errors
-    /// [`Error::Storage`]; [`Error::Refused`] for an oversized record, which no receiver would accept.
+    /// [`Error::Storage`] if the state cannot be read; [`Error::Refused`] if a record is too large for any receiver to
+    /// accept.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let (mut chunk, from) = match std::mem::replace(&mut self.next, Next::End) {
             Next::Header => (self.header()?, Vec::new()),
@@ -160,8 +161,8 @@ impl SnapshotSource {
         Ok(Some(chunk))
     }
 
-    /// Returns the trailer: the number of chunks, and the SHA-256 of all of them. Complete once `next_chunk` has
-    /// returned `None`.
+    /// Returns the trailer: the number of chunks, and their combined SHA-256 hash. The values are final once
+    /// `next_chunk` has returned `None`.
     #[must_use]
     pub fn trailer(&self) -> (u64, [u8; 32]) {
         (self.chunks, self.digest.clone().finalize().into())
@@ -252,8 +253,8 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // This has no effect after installation. If the store fails here, it also fails for the committer, which stops
-        // the node. The generation is then deleted at the next startup.
+        // Discarding is a no-op once the snapshot is installed. A storage error here will also hit the committer, which
+        // stops the node. The generation is then deleted at the next startup.
         if let Err(error) = self.state.discard(self.generation) {
             tracing::warn!(group = %self.state.group(), %error, "an unfinished snapshot could not be deleted");
         }
@@ -273,7 +274,7 @@ impl StagedSnapshot {
         self.applied.meta()
     }
 
-    /// Makes the snapshot the state of the group.
+    /// Replaces the group's state with this snapshot.
     pub(in crate::consensus) fn install(
         self,
         state: &Arc<GroupState>,
@@ -314,7 +315,7 @@ impl SnapshotSink {
     /// Starts receiving a snapshot for a group, discarding any other snapshot that the group is receiving.
     ///
     /// # Errors
-    /// [`Error::Storage`].
+    /// [`Error::Storage`] if the store cannot be written.
     pub fn begin(state: &Arc<GroupState>) -> Result<Self, Error> {
         Ok(Self {
             staging: state.stage()?,
@@ -329,8 +330,8 @@ impl SnapshotSink {
     /// Stores all records of a chunk, or none. Writes to the disk, so it may block.
     ///
     /// # Errors
-    /// [`Error::Refused`] for a malformed chunk; [`Error::Superseded`]; [`Error::Storage`]. After an error, the
-    /// snapshot cannot be continued.
+    /// [`Error::Refused`] if the chunk is malformed; [`Error::Superseded`] if another snapshot has started to arrive;
+    /// [`Error::Storage`] if the write fails. The transfer cannot continue after an error.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), Error> {
         if chunk.len() > limits::SNAPSHOT_MESSAGE_BYTES_MAX {
             return Err(Error::Refused("has a chunk that is too large"));
@@ -357,11 +358,10 @@ impl SnapshotSink {
         self.staging.state.write_staged(self.staging.generation, records)
     }
 
-    /// Verifies the whole snapshot: the number of chunks, the SHA-256 of all of them, the metadata that was announced,
-    /// and the sender's state hash of the records.
+    /// Verifies the whole snapshot against the sender's chunk count, SHA-256 digest, metadata and state hash.
     ///
     /// # Errors
-    /// [`Error::Refused`]. The received data is then deleted.
+    /// [`Error::Refused`] if any check fails. The received data is then deleted.
     pub fn finish(
         self,
         chunks: u64,

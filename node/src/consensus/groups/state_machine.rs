@@ -82,7 +82,8 @@ pub trait Machine: Send + Sync + 'static {
     /// Applies one command. A refusal is also returned as `Applied`.
     ///
     /// # Errors
-    /// Only errors that must stop the group on this node.
+    /// Fails if the command cannot be processed, for example after a storage error. The group must then stop on this
+    /// node.
     fn apply(
         &self,
         index: u64,
@@ -96,7 +97,7 @@ pub trait Machine: Send + Sync + 'static {
     /// Loads the state at group startup and after a snapshot is installed.
     ///
     /// # Errors
-    /// Only errors that must stop the group on this node.
+    /// Fails if the state cannot be loaded. The group must then stop on this node.
     fn reload(&self, read: &dyn Read, space: Space) -> Result<(), MachineError>;
 }
 
@@ -112,13 +113,13 @@ impl StateMachine {
     /// state.
     ///
     /// # Errors
-    /// Storage errors, or a malformed record.
+    /// Fails if the store cannot be accessed or a record is malformed.
     pub fn new(state: Arc<GroupState>, machine: Arc<dyn Machine>) -> Result<Self, MachineError> {
         let applied = state.record()?;
         Ok(Self { machine, state, applied })
     }
 
-    /// Applies a run of entries: steps 1 to 4 of the module documentation.
+    /// Applies a batch of entries: steps 1 to 4 of the module documentation.
     fn apply_run(&mut self, run: Vec<EntryResponder<Types>>) -> Result<(), MachineError> {
         fault_point!("apply-before").map_err(storage::Error::file)?;
         let store = Arc::clone(self.state.store());
@@ -238,8 +239,8 @@ fn answer(replies: Vec<(Option<ApplyResponder<Types>>, Outcome)>) {
     }
 }
 
-/// Waits for the next entry, and returns it with all others that are ready, up to the size limit of a run. The result
-/// is empty at the end of the stream.
+/// Waits for the next entry, and returns it with all others that are ready, up to the batch size limit. The result is
+/// empty at the end of the stream.
 async fn next_run<S>(entries: &mut S) -> io::Result<Vec<EntryResponder<Types>>>
 where
     S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin,

@@ -819,8 +819,8 @@ async fn an_entry_that_cannot_be_understood_stops_the_group_and_changes_nothing(
     assert_eq!(state.progress(), before);
 }
 
-/// All nodes have the same entry and run the same code. If such an entry stopped one node, it would stop all of them
-/// after every restart.
+/// All nodes have the same entry and run the same code. If an entry that cannot be applied stopped one node, it would
+/// stop them all, and again after every restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poisoned_entry_is_refused_and_changes_nothing() {
     let clean = Data::new();

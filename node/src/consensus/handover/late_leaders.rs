@@ -51,8 +51,8 @@ impl LateAnswers {
         }
     }
 
-    /// Returns whether the voters that get timely responses no longer form a majority. A voter counts as late after
-    /// [`limits::ANSWERS_LATE`], excluding any time before this node became leader.
+    /// Returns whether this leader can no longer respond in time to a majority of the voters. A voter counts as late
+    /// once its freshness responses have been late for [`limits::ANSWERS_LATE`] under this leader.
     fn are_too_many(&self, voters: &BTreeSet<u64>, led_since: Duration, now: Duration) -> bool {
         let followers = self.followers.lock();
         let late = followers.iter().filter(|(node, late)| {

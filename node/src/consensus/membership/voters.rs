@@ -129,7 +129,7 @@ impl Consensus {
     /// Builds a snapshot of a group, so that its log can be purged. Returns the index that the snapshot covers.
     ///
     /// # Errors
-    /// [`Error::Stopped`]; [`Error::Timeout`].
+    /// [`Error::Timeout`] if the deadline expires; [`Error::Stopped`] if the group has stopped.
     pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<u64, Error> {
         let group = self.group(group)?;
         let applied = group.state.applied().0;

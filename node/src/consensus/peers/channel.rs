@@ -49,22 +49,22 @@ use crate::{
     tls::{CurrentIdentity, TlsIdentity},
 };
 
-/// Metadata key used when refusing a node whose data folder was rolled back. The value is the folder's newest session
-/// known to the refusing peer.
+/// Metadata key used when refusing a node whose data folder was rolled back. The value is the newest session that the
+/// refusing peer has seen from that folder.
 pub const SEEN_FOLDER: &str = "rookery-seen-folder-bin";
 
 /// The identity that this node presents to its peers.
 #[derive(Debug)]
 pub struct PeerIdentity {
-    /// The ID of its cluster.
+    /// The cluster ID.
     pub cluster_id: String,
-    /// Its node ID.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// The incarnation of its data folder.
+    /// The incarnation of this node's data folder.
     pub incarnation: Incarnation,
-    /// Its certificate and key.
+    /// This node's certificate and key.
     pub tls: Arc<CurrentIdentity>,
-    /// The ages of its own data folder and those of others.
+    /// The folder ages of this node and its peers, for rollback detection.
     pub ages: Arc<Ages>,
 }
 
@@ -194,7 +194,7 @@ impl Channels {
             [] => None,
             bytes => Some(
                 Incarnation::from_bytes(bytes)
-                    .map_err(|_| Malformed("invalid member incarnation"))?,
+                    .map_err(|_| Malformed("a member has an invalid data folder ID"))?,
             ),
         };
         Ok(Target { node, address: address.clone(), incarnation })
@@ -222,7 +222,7 @@ struct Target {
 
 #[derive(Clone)]
 enum State {
-    /// The first connection attempt, or the first one after the stream ended. Callers wait for it.
+    /// The first connection attempt after startup or a disconnect is in progress. Callers wait for its result.
     Connecting,
     Up(Arc<Link>),
     /// The last attempt failed. The next one follows automatically.
@@ -299,7 +299,7 @@ impl Channel {
     /// Sends a call and waits for its response until `deadline`.
     ///
     /// # Errors
-    /// See [`CallError`].
+    /// A [`CallError`] if the peer is unreachable, refuses the call, or does not respond.
     pub async fn call(
         &self,
         body: channel_request::Body,
@@ -398,8 +398,8 @@ impl Dialler {
             && link.seen.is_none_or(|seen| self.certificates.load().contains(&seen))
     }
 
-    /// Reads responses until the stream ends. Replaces the stream after a certificate change. Returns why the last
-    /// stream ended.
+    /// Reads responses until the stream closes. Replaces the stream after a certificate change. Returns why the last
+    /// stream closed.
     async fn serve(
         &self,
         (mut link, mut answers): OpenStream,
@@ -438,7 +438,7 @@ impl Dialler {
         }
     }
 
-    /// Waits until a certificate has changed, then opens a stream with the current ones, which replaces `link`.
+    /// Waits for a certificate change, then opens a replacement for `link` with the current certificates.
     async fn successor(&self, link: &Link) -> OpenStream {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
@@ -626,7 +626,7 @@ impl Link {
         Ok((call, answer))
     }
 
-    /// Passes responses to their callers until the stream ends. Returns why it ended.
+    /// Passes responses to their callers until the stream closes. Returns the reason for the closure.
     async fn read(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> &'static str {
         loop {
             let ChannelResponse { call, body } = match answers.message().await {

@@ -1,4 +1,4 @@
-//! The members to which this node keeps channels, and their addresses.
+//! Maintains this node's channels to the other members.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Consensus {
-    /// Opens channels to all other current members, and closes all others.
+    /// Opens channels to the other current members, and closes channels to former members.
     pub(in crate::consensus) fn refresh_channels(&self) {
         let (registry, identity) = (self.registry(), self.identity());
         let me = identity.node_id;

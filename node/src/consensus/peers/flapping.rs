@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// The times at which the last two streams of a channel broke, oldest first.
+/// The times of a channel's last two disconnects, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Disconnects(Mutex<[Option<Instant>; 2]>);
 

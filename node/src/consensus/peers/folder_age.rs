@@ -4,8 +4,9 @@
 //! running after the copy was made, so they remember the age of the folder ([ADR
 //! 18](../../../docs/adr/0018-folders-that-were-rolled-back.md)):
 //!
-//! 1. Each time a node starts, it begins a session, which has a random ID and a number. While logs grow, the session
-//!    counts ticks. Both are saved durably in the sentinel before they are sent to another node.
+//! 1. Each time a node starts, it begins a session, which has a random ID and a number. The session has a tick counter,
+//!    which increases every second while the Raft logs grow. The session and its counter are saved durably in the
+//!    sentinel before they are sent to another node.
 //! 2. A node sends its newest sessions in every Hello, and after each tick.
 //! 3. Peers save the newest session and tick of each folder durably.
 //! 4. A folder that does not contain the remembered session, or has fewer ticks in it, is an older copy. The peer
@@ -43,14 +44,15 @@ pub struct KnownFolder {
 }
 
 impl KnownFolder {
-    /// Returns `None` for an age without sessions.
+    /// Returns the newest session in `age`, or `None` if it has no sessions.
     fn of(incarnation: &[u8], age: &FolderAge) -> Option<Self> {
         let session = age.sessions.last()?.clone();
         let number = age.first_number.checked_add(age.sessions.len() as u64 - 1)?;
         Some(Self { incarnation: incarnation.to_vec(), number, session })
     }
 
-    /// Step 4: returns whether a folder of this age contains the session, with at least as many ticks.
+    /// Step 4: returns whether `age` contains this session with the same or a higher tick count. If not, the folder was
+    /// rolled back.
     fn is_known_to(&self, age: &FolderAge) -> bool {
         let Some(at) = self.number.checked_sub(age.first_number) else {
             return true; // The session predates all reported ones, so the check is inconclusive.
@@ -87,13 +89,13 @@ impl std::fmt::Display for KnownFolder {
     }
 }
 
-/// The age of this node's folder, and the last known ages of the others.
+/// This node's folder age and the last known folder ages of its peers, used to detect rollbacks.
 pub struct Ages {
     own: Mutex<FolderAge>,
     seen: Mutex<BTreeMap<NodeId, KnownFolder>>,
-    /// The nodes whose records must be written.
+    /// The peers whose folder ages have changed but are not persisted yet.
     changed: Mutex<BTreeSet<NodeId>>,
-    /// Notified when records must be written.
+    /// Notified when there are folder ages to persist.
     pub(in crate::consensus) wanted: Notify,
     on_rolled_back: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -105,11 +107,11 @@ impl std::fmt::Debug for Ages {
 }
 
 impl Ages {
-    /// Reads the saved ages of other folders. `on_rolled_back` is called if a peer proves that this node's own folder
-    /// is an older copy.
+    /// Loads the peers' saved folder ages. `on_rolled_back` is called if a peer proves that this node's own folder is
+    /// an older copy.
     ///
     /// # Errors
-    /// Storage errors, or a malformed record.
+    /// Fails if the store cannot be accessed or a record is malformed.
     pub fn load(
         read: &dyn Read,
         own: FolderAge,
@@ -139,7 +141,7 @@ impl Ages {
         })
     }
 
-    /// Creates the age of a new folder that no other node has seen. For tests of other modules.
+    /// Creates an instance for a new data folder that no peer has seen. Used by tests in other modules.
     #[must_use]
     pub fn fresh() -> Arc<Self> {
         Arc::new(Self {
@@ -151,21 +153,21 @@ impl Ages {
         })
     }
 
-    /// Returns the age that this node reports.
+    /// Returns the folder age that this node reports to its peers.
     #[must_use]
     pub fn own(&self) -> FolderAge {
         self.own.lock().clone()
     }
 
-    /// Updates the age after a tick, which is already durable in the sentinel.
+    /// Sets this node's folder age. The caller must first persist it in the sentinel.
     pub fn grow(&self, age: FolderAge) {
         *self.own.lock() = age;
     }
 
-    /// Performs steps 3 and 4 for a folder that reports its age.
+    /// Checks a peer's reported folder age for a rollback, and remembers it (steps 3 and 4).
     ///
     /// # Errors
-    /// The remembered session, if the folder is an older copy.
+    /// Returns the peer's last known session if its folder was rolled back.
     pub fn hear(
         &self,
         node: NodeId,
@@ -201,21 +203,21 @@ impl Ages {
         }
         (self.on_rolled_back)(format!(
             "this data folder was rolled back to an older copy: node {by} has seen it at {seen}, which is later than \
-             its current state. A node that lost acknowledged writes must not vote or hold replicas: remove it \
+             its current state. A node that lost acknowledged writes must not vote or hold replicas. Remove it \
              (`rookery cluster remove`), delete the data folder, and rejoin with a join token"
         ));
     }
 
-    /// Encodes the remembered session, to be sent when refusing a peer.
+    /// Encodes a peer's last known session, which is sent with the refusal as proof of the rollback.
     #[must_use]
     pub fn proof(seen: &KnownFolder) -> Vec<u8> {
         seen.encode()
     }
 
-    /// Writes the changed records. Blocks.
+    /// Persists the folder ages that have changed. Blocks the thread.
     ///
     /// # Errors
-    /// Storage errors.
+    /// Fails if the store cannot be written.
     pub fn write(&self, store: &dyn Store) -> storage::Result<()> {
         let changed = std::mem::take(&mut *self.changed.lock());
         let mut batch = Batch::default();
@@ -232,7 +234,7 @@ impl Ages {
     }
 }
 
-/// Adds a session to the age of a folder, and removes the oldest sessions above the limit.
+/// Adds a session to a folder age, dropping the oldest sessions if the limit is exceeded.
 #[must_use]
 pub fn next_session(mut age: FolderAge, id: [u8; 16]) -> FolderAge {
     age.sessions.push(FolderSession { id: id.to_vec(), ticks: 0 });
@@ -259,7 +261,7 @@ mod tests {
         age
     }
 
-    /// Reports a sequence of ages to a peer, and checks which one it refuses.
+    /// Reports a sequence of folder ages to a peer, and checks which one it refuses.
     fn check(ages: &[&FolderAge], refused_at: Option<usize>) {
         let peer = Ages::fresh();
         let refused = ages.iter().position(|age| peer.hear(NodeId(2), &FOLDER, Some(age)).is_err());
@@ -272,8 +274,8 @@ mod tests {
         let grown = ticked(first.clone(), 5);
         let second = session(grown.clone(), 2);
         check(&[&first, &grown, &grown, &second, &ticked(second.clone(), 1)], None);
-        // A copy taken during the first session is started after the peer has seen the second. The copy's own second
-        // session differs from the original's.
+        // Start from a copy taken during the first session, after the peer has seen the second session. The copy begins
+        // a second session of its own, which differs from the original's.
         let copy = session(grown.clone(), 9);
         check(&[&first, &second, &copy], Some(2));
         // Restarting the copy more times makes no difference.

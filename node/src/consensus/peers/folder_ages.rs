@@ -1,11 +1,12 @@
-//! Reports the age of this node's data folder to other members, and saves the ages of their folders.
+//! Reports this node's folder age to the other members, and persists theirs.
 
 use rookery_proto::peer::v1::{FolderAgeRequest, channel_request};
 
 use crate::{consensus::Consensus, limits, names::NodeId};
 
 impl Consensus {
-    /// Steps 1 and 2 of `folder_age`: adds a tick for every second in which logs grew, and reports it.
+    /// Steps 1 and 2 of `folder_age`: advances this node's folder age once a second while its Raft logs grow, and
+    /// reports it to the peers.
     pub(in crate::consensus) async fn grow_old(&self) {
         loop {
             tokio::time::sleep(limits::FOLDER_TICK_INTERVAL).await;
@@ -20,12 +21,12 @@ impl Consensus {
                 self.ask_peer(node, body, limits::PEER_ANSWER_TIMEOUT)
             };
             let peers = self.channels().map(|channels| channels.members()).unwrap_or_default();
-            // Members that cannot be reached learn the age from the next Hello.
+            // Unreachable members get the new folder age in the next Hello.
             drop(futures::future::join_all(peers.into_iter().map(tell)).await);
         }
     }
 
-    /// Step 3 of `folder_age`: writes changed ages. Runs until the node stops.
+    /// Step 3 of `folder_age`: persists the peers' folder ages when they change. Runs until the node stops.
     pub(in crate::consensus) async fn remember_ages(&self) {
         loop {
             self.ages.wanted.notified().await;

@@ -60,7 +60,7 @@ impl From<CallError> for Error {
 /// Returns the certificate that identifies `author` in a forwarded call.
 ///
 /// # Errors
-/// [`Error::NotLeader`] if the author has no certificate. Only this node can then serve the call.
+/// [`Error::NotLeader`] if the author has no certificate. Such a call cannot be forwarded.
 pub(in crate::consensus) fn client(author: Author) -> Result<Thumbprint, Error> {
     author.thumbprint().ok_or(Error::NotLeader)
 }

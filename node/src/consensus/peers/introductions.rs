@@ -40,7 +40,7 @@ pub struct Introductions {
     pub wanted: Notify,
 }
 
-/// A member, the member that vouches for it, and when this node learned of it, on its boot clock.
+/// An introduced member, the member that vouches for it, and the time of the introduction on this node's boot clock.
 #[derive(Debug)]
 struct Entry {
     member: Member,
@@ -66,8 +66,8 @@ impl Introductions {
         members.iter().map(|(id, entry)| (*id, entry.member.clone())).collect()
     }
 
-    /// Deletes the introductions of members that this node now knows directly, of members that were removed, and of
-    /// members whose voucher is no longer a member.
+    /// Deletes an introduction if this node now knows the member directly, the member was removed, or the node that
+    /// vouched for it is no longer a member.
     pub(in crate::consensus) fn settle(&self, registry: &Registry, known: &Members<'_>) {
         self.members.lock().retain(|id, entry| {
             let pending = !known.contains(*id) && !registry.is_removed(*id);

@@ -77,7 +77,7 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Returns a node of the registry as a [`Member`].
+/// Converts a node's registry record to a [`Member`].
 pub(in crate::consensus) fn member_of(registry: &Registry, id: NodeId) -> Option<Member> {
     registry.node(id).map(|record| member(record))
 }
@@ -183,7 +183,7 @@ mod tests {
         let (now, before) = (new.thumbprint(), old.thumbprint());
         replica.check(&me, 1, &now, &before);
 
-        // The beginning of the log contains the first certificates, and node 2.
+        // The start of the log still contains the original certificates and node 2.
         let form = FormCluster {
             cluster_id: me.cluster_id.clone(),
             nodes: vec![record("n1", 1), record("n2", 2)],
@@ -201,7 +201,7 @@ mod tests {
         let registry = replica.cluster.registry();
         assert!(!Members::new(&registry, &me).contains(NodeId(2)));
 
-        // After the node's own registration, only the registry counts.
+        // Once the node has applied its own registration, it uses only the registry.
         let token = CreateJoinToken {
             id: "t".into(),
             secret_digest: vec![7; 32],

@@ -1,4 +1,4 @@
-//! Calls to all nodes about their own connections and metrics, which are not replicated.
+//! Fans out calls to all nodes to access their connections and metrics, which are not replicated.
 //!
 //! 1. The node that received the call authorizes the caller, and forwards the call to the other nodes with the caller's
 //!    thumbprint.
@@ -50,19 +50,19 @@ pub trait Local: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
     /// There is no channel to the node.
-    #[error("it cannot be reached")]
+    #[error("the node cannot be reached")]
     Unreachable,
     /// The node did not respond in time.
-    #[error("it did not respond in time")]
+    #[error("the node did not respond in time")]
     Late,
     /// The node's registry is stale, so it cannot currently authorize calls.
-    #[error("it cannot currently confirm that its certificate registry is up to date")]
+    #[error("the node cannot currently confirm that its certificate registry is up to date")]
     Stale,
     /// The node runs a different version, or is starting or stopping.
-    #[error("it could not process the request")]
+    #[error("the node could not process the request")]
     Failed,
     /// The node refused the call.
-    #[error("it refused the request: {0}")]
+    #[error("the node refused the request: {0}")]
     Refused(String),
 }
 
@@ -121,7 +121,7 @@ pub fn serve(local: &dyn Local, permit: &Permit, call: &Call) -> Result<LocalAns
 /// Parses the certificates in a local call.
 ///
 /// # Errors
-/// Malformed thumbprints, or more than [`limits::ENTRY_CERTIFICATES_MAX`].
+/// Fails if a thumbprint is malformed, or if there are more than [`limits::ENTRY_CERTIFICATES_MAX`].
 pub fn thumbprints(named: &[Vec<u8>]) -> Result<Vec<Thumbprint>, Error> {
     let malformed = || Error::refused("INVALID_ARGUMENT", "the certificates are malformed");
     if named.len() > limits::ENTRY_CERTIFICATES_MAX {

@@ -4,10 +4,10 @@
 //! command is refused. Before the leader writes a command to the log, it applies three rules:
 //!
 //! 1. A second-factor command that would change nothing is answered from the registry, without a log entry.
-//! 2. Each certificate has a budget for commands that are refused or concern only their author. Once it is used up,
+//! 2. Each certificate has a budget for commands that are refused or affect only the caller. Once it is used up,
 //!    further commands are refused, and recorded like denied calls.
-//! 3. On a full disk, only commands that revoke existing permissions may use the reserve, and only administrators'
-//!    commands may use the last of it.
+//! 3. On a full disk, only commands that revoke existing permissions may use the reserved disk space. Once that space
+//!    runs low, only administrators' commands may use it.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +33,7 @@ use crate::{
 const RATE: Rate =
     Rate { burst: limits::INEFFECTIVE_COMMANDS_BURST, refill: limits::INEFFECTIVE_COMMANDS_REFILL };
 
-/// The budgets of rule 2.
+/// Per-certificate rate limits for commands that are refused or affect only the caller (rule 2).
 #[derive(Default)]
 pub(in crate::consensus) struct IneffectiveCommands {
     budgets: Mutex<BTreeMap<Thumbprint, Budget>>,
@@ -68,22 +68,24 @@ impl IneffectiveCommands {
 pub(in crate::consensus) enum Gate {
     /// The command is answered without a log entry.
     Answered(Box<Applied>),
-    /// The command may be written to the log. [`Consensus::settle`] handles the token once the outcome is known.
-    /// Members need no token.
+    /// The command may be written to the log. Pass the rate limit token to [`Consensus::settle`] once the outcome is
+    /// known. Cluster members are not rate-limited and get no token.
     Open(Option<Token>),
 }
 
-/// A token that was taken for a command.
+/// A rate limit token that was charged for a command.
 pub(in crate::consensus) struct Token {
     author: Thumbprint,
     is_self_service: bool,
 }
 
 impl Consensus {
-    /// Applies rules 1 and 2.
+    /// Screens a command before it reaches the log: responds directly to no-ops (rule 1) and enforces the rate limit
+    /// (rule 2).
     ///
     /// # Errors
-    /// The refusal, which the caller records for the audit log.
+    /// [`Error::Refused`] if the command is refused, for example by the rate limit. The caller records the refusal in
+    /// the audit log.
     pub(in crate::consensus) async fn gate(
         &self,
         group: &Group,
@@ -109,8 +111,8 @@ impl Consensus {
         Err(Error::Refused(Box::new(too_many())))
     }
 
-    /// Returns the token to the budget, unless the command was refused by the state machine, concerned only its author,
-    /// or timed out.
+    /// Refunds the command's rate limit token. There is no refund if the state machine refused the command, the command
+    /// affected only the caller, or it timed out.
     pub(in crate::consensus) fn settle(
         &self,
         token: Option<Token>,
@@ -127,8 +129,8 @@ impl Consensus {
         }
     }
 
-    /// Applies rule 1. Returns `None` if the command needs a log entry. This is also the case for a request ID that
-    /// already has a result, because the state machine returns that result.
+    /// Rule 1: returns the response to a command that would change nothing, or `None` if the command needs a log entry.
+    /// Also returns `None` if the request ID has a stored result, so that the state machine can return that result.
     async fn idle_answer(
         &self,
         group: &Group,

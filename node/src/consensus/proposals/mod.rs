@@ -41,11 +41,12 @@ use crate::{
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 impl Consensus {
-    /// Proposes a permitted command to the cluster group and waits until it is applied here. A revocation also waits
+    /// Proposes an authorized command to the cluster group and waits until it is applied here. A revocation also waits
     /// until no node authorizes calls with an older registry.
     ///
     /// # Errors
-    /// [`Error::Refused`] comes from the state machine. After [`Error::Timeout`] the outcome is unknown.
+    /// [`Error::Refused`] if the state machine refuses the command; [`Error::Timeout`] if the deadline expires, in
+    /// which case the outcome is unknown.
     pub async fn propose_cluster(
         &self,
         permit: Permit,
@@ -68,7 +69,7 @@ impl Consensus {
         Ok(applied)
     }
 
-    /// Proposes a permitted command to a database group and waits until the leader has applied it.
+    /// Proposes an authorized command to a database group and waits until the leader has applied it.
     ///
     /// # Errors
     /// Same as for [`Consensus::propose_cluster`].
@@ -199,7 +200,7 @@ impl Consensus {
         holders.node_ids.get(turn % count).map(|id| NodeId(*id)).ok_or(Error::NoLeader)
     }
 
-    /// Proposes on this node, which should lead the group. If it does not, openraft returns an error.
+    /// Proposes a command locally. openraft returns an error if this node is not the group's leader.
     pub(super) async fn propose_here(
         &self,
         author: Author,
@@ -356,8 +357,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Refuses a join without a valid token or with an unsuitable certificate before it reaches the log, because
-    /// anybody can send such a request.
+    /// Refuses a join request with an invalid token or an unsuitable certificate. Anybody can send such a request, so
+    /// it is checked before it reaches the log.
     async fn check_token(
         &self,
         group: &Group,
@@ -439,7 +440,7 @@ impl Consensus {
     ///
     /// `term` is the term of the entry. If this node has not recorded its leadership in that term, either it has not
     /// yet noticed that it is the leader, or another leader wrote the entry. In both cases, this node does not know
-    /// which promises exist. It then waits until every possible promise has expired.
+    /// which leases have been granted, so it waits until every possible lease has expired.
     pub(super) async fn wait_revoked(
         &self,
         before: &Registry,
@@ -477,7 +478,7 @@ impl Consensus {
         drop(join_all(asked).await); // Other nodes get the change through replication.
     }
 
-    /// Waits until `node` has applied `index`, or until every promise to it has expired.
+    /// Waits until `node` has applied `index`, or until every freshness lease granted to it has expired.
     async fn wait_confirmed(&self, node: NodeId, index: u64) {
         let over = self.promises.over(node, self.lease());
         loop {

@@ -57,12 +57,13 @@ impl<R: Read> BackupReader<R> {
     /// Reads and authenticates the header and compares it with the expected backup. Reads no content.
     ///
     /// # Errors
-    /// [`BackupError`] inside an [`io::Error`]; errors from `input`.
+    /// Returns a [`BackupError`] wrapped in an [`io::Error`] if the header is invalid or does not match `key` or
+    /// `expected`. Also fails if `input` cannot be read.
     pub fn open(mut input: R, key: &BackupKey, expected: ExpectedBackup<'_>) -> io::Result<Self> {
         let mut bytes = [0; BACKUP_HEADER_BYTES];
         input.read_exact(&mut bytes).map_err(|error| {
             let short = error.kind() == io::ErrorKind::UnexpectedEof;
-            let malformed = BackupError::Malformed("it is shorter than a header");
+            let malformed = BackupError::Malformed("the file is shorter than a header");
             if short { malformed.into() } else { error }
         })?;
         let header = BackupHeader::parse(&bytes)?;
@@ -89,12 +90,12 @@ impl<R: Read> BackupReader<R> {
     /// Returns the proof that the whole backup was read.
     ///
     /// # Errors
-    /// [`BackupError::Failed`] if the backup was not read to its end; the error of an earlier `read`.
+    /// [`BackupError::Failed`] if the backup was not read to its end. If an earlier `read` failed, returns that error.
     pub fn finish(self) -> io::Result<WholeBackup> {
         match self.state {
             State::End if self.given == self.buffer.len() => Ok(WholeBackup::new(self.header)),
             State::End | State::Chunks => {
-                Err(BackupError::Failed("it was not read completely".to_owned()).into())
+                Err(BackupError::Failed("the file was not read completely".to_owned()).into())
             }
             State::Failed(error) => Err(error.into()),
         }

@@ -127,7 +127,7 @@ fn truncated_stream_is_refused() {
     assert_eq!(refused(border(1), &written, "one chunk"), BackupError::CutOff(0));
     assert_eq!(refused(border(2), &written, "two chunks"), BackupError::CutOff(1));
     let header = &stream[..BACKUP_HEADER_BYTES - 1];
-    let short = BackupError::Malformed("it is shorter than a header");
+    let short = BackupError::Malformed("the file is shorter than a header");
     assert_eq!(refused(header, &written, "half a header"), short);
 }
 

@@ -34,7 +34,8 @@ impl<W: Write> BackupWriter<W> {
     /// Begins a full backup of a database, which starts a new chain.
     ///
     /// # Errors
-    /// [`BackupError::ChunkBytes`], [`BackupError::Random`]; errors from `out` while the header is written.
+    /// [`BackupError::ChunkBytes`] if the chunk size is out of range; [`BackupError::Random`] if the random number
+    /// generator fails. Also fails if the header cannot be written to `out`.
     pub fn full(
         out: W,
         key: &BackupKey,
@@ -84,7 +85,7 @@ impl<W: Write> BackupWriter<W> {
     /// the caller must fsync, and the [`WholeBackup`] that the next incremental backup requires.
     ///
     /// # Errors
-    /// Errors from `out`, including those from earlier writes. After an error, the stream is not a valid backup.
+    /// Fails if this or any earlier write to `out` failed. After an error, the stream is not a valid backup.
     pub fn finish(mut self) -> io::Result<(W, WholeBackup)> {
         self.usable()?;
         self.put_chunk(true)?;

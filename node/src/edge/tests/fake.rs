@@ -41,7 +41,7 @@ use crate::{
 pub(super) enum Mood {
     Serving,
     Stale,
-    /// Stale because its disk is full.
+    /// The registry is stale because the disk is full.
     Full,
     Passive,
     /// Proposals and reads do not complete before the deadline.

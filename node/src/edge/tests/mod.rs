@@ -154,7 +154,7 @@ impl Fixture {
         self.connect(Some(&self.root)).await
     }
 
-    /// Registers a certificate as the administrator.
+    /// Registers a certificate, using the administrator's credentials.
     async fn register(&self, who: &TlsIdentity, clearance: Clearance, grants: &[(&str, Access)]) {
         let grants = grants.iter().map(|(database, access)| security::Grant {
             database: (*database).to_owned(),

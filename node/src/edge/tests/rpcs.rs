@@ -1,4 +1,4 @@
-//! Calls every RPC in the contract with every clearance.
+//! Calls every RPC in the API with every clearance.
 
 use tonic::Code;
 

@@ -200,7 +200,7 @@ async fn every_response_is_a_page_with_security_headers() {
     is_guarded(root.get("/studio/assets/nothing.css").await.has(404, "File not found"), false);
 }
 
-/// Requests that any website can make a browser send with the user's certificate: without a content type, or with one
+/// Tests the requests that any website can trigger with the user's certificate: those with no content type, or with one
 /// that needs no CORS preflight.
 #[tokio::test(flavor = "multi_thread")]
 async fn browser_requests_cannot_reach_grpc_services() {

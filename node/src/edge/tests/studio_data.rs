@@ -344,7 +344,7 @@ async fn large_document_is_offered_as_a_download_and_oversized_form_is_rejected(
     let file = root.get("/studio/document/download?db=sales&id=large").await;
     assert_eq!((file.http, file.text), (200, large));
 
-    // First a document that is too large, but within the size limit for forms. Then a form that is too large.
+    // First send an oversized document that still fits in a form, then an oversized form.
     let ten = format!("{{\"a\":\"{}\"}}", "x".repeat(10 * 1024 * 1024));
     let refused = root.put("ten", &ten, "").await;
     refused.check(
@@ -406,7 +406,11 @@ async fn access_is_granted_and_removed_on_the_database_page() {
     let asked = send(give("read-write", &etag, "")).await;
     asked.check(
         200,
-        &["grants the holder more permissions", "Read/Write", "Nothing was changed"],
+        &[
+            "grants the holder more permissions",
+            "Read/Write",
+            "Your changes have not been saved yet",
+        ],
         &[],
     );
     assert!(holds("none").await, "it waits for the confirmation");
@@ -432,7 +436,7 @@ async fn access_is_granted_and_removed_on_the_database_page() {
         let asked = send(give(access, &etag, "")).await;
         asked.check(
             200,
-            &[words, "Nothing was changed yet", "s access</span>"],
+            &[words, "Your changes have not been saved yet", "s access</span>"],
             &["more permissions"],
         );
         assert!(!holds(held).await, "it waits for the confirmation");

@@ -1,4 +1,4 @@
-//! Tests that the seeds reach their commands, and that `judge` detects violations.
+//! Tests that the seeds exercise the intended commands, and that `judge` detects violations.
 
 use std::{collections::BTreeSet, panic::catch_unwind};
 

@@ -1,5 +1,5 @@
-//! The audit service: list, follow, verify and export the audit log. The service itself writes only a record of each
-//! export.
+//! The audit service: list, follow, verify and export the audit log. The service is read-only, except that it records
+//! each export.
 
 mod filter;
 mod walks;
@@ -157,7 +157,7 @@ impl Service {
     }
 }
 
-/// Returns the items of a queue, followed by the error if the task failed.
+/// Streams the items that a task sends to a queue. If the task fails, its error is the last item.
 fn answers<T: Send + 'static>(
     queue: mpsc::Receiver<T>,
     ended: oneshot::Receiver<Result<(), Status>>,
@@ -168,7 +168,7 @@ fn answers<T: Send + 'static>(
             Ok(Err(status)) => Some(Err(status)),
             Err(_) => Some(Err(convert::internal(
                 "The stream ended unexpectedly",
-                "its task has stopped",
+                "the streaming task has stopped",
             ))),
         }
     });

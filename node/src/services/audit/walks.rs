@@ -1,4 +1,4 @@
-//! Scans of the whole audit log: the result of a verification, and the lines of an export.
+//! Full scans of the audit log, for verification and export.
 
 use std::{sync::Arc, time::Duration};
 
@@ -68,7 +68,7 @@ pub(super) fn told(node_id: u64, walk: AuditWalk, heads: Vec<PeerHead>) -> Verif
 /// An export that is ready to be written.
 pub(super) struct Export {
     pub(super) view: AuditView,
-    /// The certificate and key that sign the last line.
+    /// The certificate and key used to sign the export's last line.
     pub(super) own: Arc<TlsIdentity>,
     pub(super) node_id: u64,
     pub(super) at: Timestamp,
@@ -148,13 +148,14 @@ pub(super) fn send(
     to: &mpsc::Sender<ExportResponse>,
     patience: Duration,
 ) -> Result<bool, Status> {
-    // A message contains one chunk and the rest of the previous one. This is far below the maximum message size.
+    // A message holds at most one chunk plus any lines left over from the previous chunk, so it stays far below the
+    // size limit.
     let sent = to.send_timeout(ExportResponse { lines: std::mem::take(lines) }, patience);
     match Handle::current().block_on(sent) {
         Ok(()) => Ok(true),
         Err(SendTimeoutError::Closed(_)) => Ok(false),
         Err(SendTimeoutError::Timeout(_)) => {
-            Err(super::too_slow("Restart the export and read it without pausing."))
+            Err(super::too_slow("Run the export again and write the output directly to a file."))
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Limits concurrent code checks on this node: one per certificate, with an overall maximum.
 //!
-//! The log counts wrong codes for all nodes, but only after each check. Without this limit, a caller could try
-//! thousands of codes before the first one is counted, and fill the log with the results.
+//! Wrong codes are counted cluster-wide through the log, but only after each check completes. Without this limit, a
+//! caller could try thousands of codes before the first one is counted, and fill the log with the results.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,8 +1,8 @@
 //! The second-factor service: enroll, confirm, log in, log out, remove and status.
 //!
 //! Codes are checked here, with the leader's time, because only the service can decrypt the secret. The result takes
-//! effect through the log: a correct code proposes a new session, and a wrong code proposes incrementing the failure
-//! counter.
+//! effect through the log: the service proposes a new session if the code is correct, and an increment of the failure
+//! counter if it is wrong.
 
 pub mod code_checks;
 
@@ -193,7 +193,7 @@ fn managed<'c>(
     Ok(target)
 }
 
-/// The proof that opens a session.
+/// The credential that the caller presents to open a session.
 enum Proof {
     Code(second_factor::Code),
     Recovery([u8; 32]),
@@ -265,7 +265,7 @@ async fn open_session(
     deadline: Instant,
 ) -> Result<NewSession, Status> {
     let _one_at_a_time = services.code_checks.begin(holder).ok_or_else(busy)?;
-    // The registry must not be read any earlier, because it must include the result of the previous check.
+    // Read the registry only now, so that it includes the result of the previous code check.
     let fresh = services.engine.fresh(deadline).await.map_err(convert::status)?;
     let record = in_force(&fresh, &holder, &wish)?;
     let secrets = Secrets::new(services.engine.as_ref(), &services.node.sealing);
@@ -348,7 +348,7 @@ fn matching(
     };
     kept.secret.zeroize();
     match found {
-        // The code was used before. The log would refuse it too, but this check avoids the log entry.
+        // The code was used before. The state machine would also refuse it, but failing here saves a log entry.
         Some((_, true)) => Err(convert::refusal(cluster::used())),
         Some((proof, false)) => Ok(Some(proof)),
         None => Ok(None),

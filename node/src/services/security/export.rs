@@ -19,7 +19,7 @@ use crate::{
 /// if it is not the registered one.
 ///
 /// # Errors
-/// The password is invalid, or the node is busy.
+/// Fails if the password is invalid, or the node is busy.
 pub async fn server_certificates(
     edge: &Edge,
     context: &CallContext,

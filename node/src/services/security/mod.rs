@@ -52,8 +52,8 @@ service! {
 
 impl Service {
     /// Generates a certificate. The private key exists only in the response, which cannot be replayed: a retry would
-    /// create a different key, so the log refuses a retry with the same request ID. If the response is lost, delete the
-    /// certificate and generate another one.
+    /// create a different key, so the state machine refuses a retry with the same request ID. If the response is lost,
+    /// delete the certificate and generate another one.
     pub async fn generate_certificate(
         &self,
         call: Call<GenerateCertificateRequest>,
@@ -382,7 +382,7 @@ impl Service {
         self.shown_outcome(outcome, context)
     }
 
-    /// Returns a registered certificate, for a call that changes it.
+    /// Looks up the registered certificate that a call wants to change.
     fn find_to_change(
         &self,
         thumbprint: &Thumbprint,
@@ -396,8 +396,8 @@ impl Service {
         found
     }
 
-    /// If the caller may not manage Cluster Admin certificates, returns the same error for an unknown certificate as
-    /// for a Cluster Admin certificate. Otherwise the caller could find out which certificates exist.
+    /// Reports an unknown certificate with the same error as a Cluster Admin certificate, unless the caller may manage
+    /// those. This keeps the caller from probing which certificates exist.
     fn unknown_is_no_different(&self, action: Action, context: &CallContext) -> Result<(), Status> {
         let above = Target { clearance: Some(Clearance::ClusterAdmin), ..Target::default() };
         self.0.allowed(context, action, &above)
@@ -430,7 +430,7 @@ impl Service {
             || *thumbprint == self.0.node.identity.load().thumbprint()
     }
 
-    /// Returns the entry of a registered certificate as a target for the rules.
+    /// Converts a registered certificate's entry to the target that the certificate rules check.
     fn target(&self, named: &cluster::Certificate, context: &CallContext) -> Target {
         let registry = &context.registry;
         let target = registry.target(named, context.thumbprint(), context.at);

@@ -1,5 +1,5 @@
 //! Issues a certificate and creates the package for its holder. The private key is either created here and stored only
-//! in the package, or it stays with the author of a certificate signing request and never reaches this node.
+//! in the package, or it stays with the client that sent a certificate signing request and never reaches this node.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ const LIFE_MIN: Duration = Duration::from_secs(60);
 pub struct PackageRequest {
     /// The display name.
     pub name: CertificateName,
-    /// The end of validity.
+    /// When the certificate expires.
     pub not_after: Timestamp,
     /// The key to certify.
     pub key: Key,
@@ -61,8 +61,8 @@ pub struct CertificatePackage {
 /// Returns the key to certify.
 ///
 /// # Errors
-/// The certificate request or the password is invalid, or options for a PFX file were combined with a certificate
-/// request.
+/// Fails if the certificate request or the password is invalid, or options for a PFX file were combined with a
+/// certificate request.
 pub fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
     let password = password(std::mem::take(&mut asked.password))?;
     let password = (!password.expose().is_empty()).then_some(password);
@@ -82,10 +82,10 @@ pub fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
     SigningRequest::parse(&csr).map(Key::Of).map_err(|why| convert::invalid("csr", why))
 }
 
-/// Returns the end of validity, from the lifetime or the end time in the request.
+/// Computes the certificate's expiry time from the requested lifetime or end time.
 ///
 /// # Errors
-/// Both were given, or the value is out of range: one minute to 20 years from now.
+/// Fails if the request sets both, or if the expiry is not between one minute and 20 years from now.
 pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<Timestamp, Status> {
     let (least, most) = (LIFE_MIN.as_secs(), limits::CERTIFICATE_LIFE_MAX.as_secs());
     let after = |life: Duration| {
@@ -121,7 +121,8 @@ pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<T
 /// Parses the password for a PFX file. It may be empty.
 ///
 /// # Errors
-/// The password is too long, or it contains characters that cannot be typed or that a PFX file does not support.
+/// Fails if the password is too long, or it contains characters that cannot be typed or that a PFX file does not
+/// support.
 pub fn password(text: String) -> Result<Secret, Status> {
     let chosen = Secret::new(text);
     let invalid = |why: &str| Err(convert::invalid("password", why));
@@ -144,7 +145,7 @@ pub fn password(text: String) -> Result<Secret, Status> {
 /// Creates the key, certificate and package. The certificate has no permissions until it is registered.
 ///
 /// # Errors
-/// The node's own certificate cannot sign, or the random number generator failed.
+/// Fails if the node's own certificate cannot sign, or the random number generator failed.
 pub async fn make(
     edge: &Edge,
     context: &CallContext,
@@ -163,7 +164,7 @@ pub async fn make(
     made.map_err(|error| convert::internal("Could not create the certificate package", error))
 }
 
-/// Information about the cluster for a package.
+/// Cluster details to include in a certificate package.
 struct Cluster {
     addresses: Vec<String>,
     node_thumbprints: Vec<Thumbprint>,

@@ -13,7 +13,8 @@ use crate::{
 /// Reads an upload in PEM, DER or PKCS#12. Zeroizes the bytes and the password afterwards.
 ///
 /// # Errors
-/// INVALID_ARGUMENT for `certificate` or `password`; RESOURCE_EXHAUSTED if too many PKCS#12 files are waiting.
+/// INVALID_ARGUMENT if `certificate` or `password` is invalid; RESOURCE_EXHAUSTED if too many PKCS#12 files are
+/// waiting.
 pub async fn read(edge: &Edge, certificate: Vec<u8>, password: String) -> Result<Upload, Status> {
     let (certificate, password) = (Zeroizing::new(certificate), Zeroizing::new(password));
     if password.len() > limits::PKCS12_PASSWORD_BYTES_MAX {
@@ -30,7 +31,8 @@ pub async fn read(edge: &Edge, certificate: Vec<u8>, password: String) -> Result
 /// Validates every certificate in an upload, starting with the primary.
 ///
 /// # Errors
-/// INVALID_ARGUMENT for `certificate`. If the upload has several certificates, the message names the invalid one.
+/// INVALID_ARGUMENT on the `certificate` field if validation fails. If the upload has several certificates, the message
+/// names the invalid one.
 pub fn judge(
     upload: &Upload,
     usage: Usage,

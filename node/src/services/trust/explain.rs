@@ -62,7 +62,7 @@ fn database<'a>(asked: &'a str, context: &CallContext) -> Result<Option<Database
     Ok(Some(Database { asked, id: found.map(|record| DatabaseId(record.id)), enabled }))
 }
 
-/// Explains the operations in the request for one certificate.
+/// Explains whether a certificate may perform each of the requested operations.
 pub fn explain(
     asked: &ExplainRequest,
     subject: Thumbprint,

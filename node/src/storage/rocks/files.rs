@@ -44,7 +44,7 @@ impl Rocks {
     /// Rewrites logs and tables with the newest key. Takes as long as reading and writing the whole store.
     ///
     /// # Errors
-    /// [`crate::storage::Error::Engine`].
+    /// [`crate::storage::Error::Engine`] if the storage fails.
     pub fn rewrite_files(&self) -> Result<()> {
         self.flush()?;
         let mut options = CompactOptions::default();

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
-/// The numbers of the active readers.
+/// The sequence numbers of the active readers.
 #[derive(Default)]
 pub(super) struct Readers {
     state: Mutex<State>,
@@ -41,7 +41,7 @@ impl Readers {
         self.state.lock().next
     }
 
-    /// Returns how many active readers have a lower number.
+    /// Returns how many active readers started before reader `number`.
     pub(super) fn before(&self, number: u64) -> usize {
         self.state.lock().open.range(..number).count()
     }

@@ -80,7 +80,7 @@ impl Rocks {
     /// Creates a new data key for a group. All later writes use it.
     ///
     /// # Errors
-    /// [`Error::NoKey`]; [`Error::Engine`] if the keyring cannot be written.
+    /// [`Error::NoKey`] if the group has no data key; [`Error::Engine`] if the keyring cannot be written.
     pub fn rotate_key(&self, group: GroupId) -> Result<()> {
         let _alone = self.inner.gate.write();
         self.inner.keyring(self.inner.keyring.rotate(group))
@@ -90,7 +90,7 @@ impl Rocks {
     ///
     /// # Errors
     /// [`Error::Corrupt`] if a record fails authentication; the record is not changed. [`Error::NoKey`] if the group
-    /// was deleted in the meantime. [`Error::Engine`], after which all further writes fail.
+    /// was deleted in the meantime. [`Error::Engine`] if the storage fails. No further writes are accepted after that.
     pub fn reseal_step(&self, group: GroupId, walk: &mut Walk) -> Result<Step> {
         let Some(table) = TABLES.get(walk.table).copied() else { return Ok(Step::Finished) };
         let handle = column_family(&self.inner.database, table.name())?;
@@ -107,7 +107,8 @@ impl Rocks {
     /// not run at the same time as [`Rocks::reseal_step`].
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if a record contains no key version; [`Error::NoKey`], [`Error::Engine`].
+    /// [`Error::Corrupt`] if a record contains no key version; [`Error::NoKey`] if the group has no data key;
+    /// [`Error::Engine`] if a read fails.
     pub fn older_records(&self, group: GroupId) -> Result<OldKeyUsage> {
         let newest = self.inner.newest(group)?;
         let line = self.inner.readers.next();
@@ -135,11 +136,11 @@ impl Rocks {
     /// readers.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sync or the keyring write fails. No further writes are accepted after that.
     pub fn destroy_older_keys(&self, unused: &UnusedKeys) -> Result<usize> {
         let readers = self.inner.readers.before(unused.line);
         if readers == 0 {
-            // Otherwise a power cut could restore records that are sealed with an older key.
+            // Sync first, or a power failure could bring back records that are sealed with a destroyed key.
             self.inner.database.flush_wal(true).map_err(|error| self.inner.fail(&error))?;
             self.inner.keyring(self.inner.keyring.destroy_older(unused.group))?;
         }

@@ -58,7 +58,7 @@ impl Verification {
     }
 }
 
-/// Authenticates the whole store and a data folder's sentinel with its keyring. Changes nothing.
+/// Authenticates a data folder's entire store and its sentinel, using the folder's keyring. Changes nothing.
 ///
 /// # Errors
 /// [`Error::Engine`] if the folder cannot be read at all. Errors in the data are not returned here, but listed in the

@@ -9,7 +9,7 @@ impl Sentinel {
     /// Rewrites all slots, so that they are sealed with the newest data key. The change is durable on return.
     ///
     /// # Errors
-    /// [`Error::Engine`], after which all further writes fail.
+    /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
     pub fn reseal(&self) -> Result<()> {
         // Each durable write replaces the oldest slot, so `SLOTS` writes replace them all.
         (0..SLOTS).try_for_each(|_| self.record_durably([]))

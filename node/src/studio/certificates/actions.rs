@@ -1,5 +1,5 @@
-//! The actions that a visitor may perform on a certificate, so that pages can disable buttons and give the reason.
-//! Covers the operation table (`authz`) and the certificate rules that depend only on the target. The RPCs check all
+//! The actions that a user may perform on a certificate, so that pages can disable buttons and give the reason. This
+//! module checks the `authz` permissions and the rules that depend only on the target certificate. The RPCs check all
 //! rules again.
 //!
 //! Not checked here: whether this is the last Cluster Admin certificate, because that depends on all other certificates.
@@ -19,13 +19,13 @@ pub enum Act {
     Edit,
     /// Generate another certificate with the same permissions.
     Clone,
-    /// Disable it.
+    /// Disable the certificate.
     Disable,
-    /// Enable it again.
+    /// Re-enable the certificate.
     Enable,
-    /// Delete its entry.
+    /// Delete the certificate's registry entry.
     Delete,
-    /// Close its open connections.
+    /// Close the certificate's open connections.
     Cut,
 }
 
@@ -36,7 +36,7 @@ type Operations = (&'static str, &'static str);
 const DISABLE: Operations = ("disable-certificate", "disable-admin-certificate");
 
 impl Act {
-    /// Returns all operations that the visitor needs permission for to perform this action.
+    /// Returns the permissions (operation names) that this action requires.
     fn operations(self) -> &'static [Operations] {
         match self {
             Self::Edit => &[("edit-certificate", "edit-admin-certificate")],
@@ -47,7 +47,7 @@ impl Act {
         }
     }
 
-    /// Returns why visitors cannot perform this action on their own certificate; empty if they can.
+    /// Returns why users cannot perform this action on their own certificate; empty if they can.
     fn to_oneself(self) -> &'static str {
         match self {
             Self::Disable => "You cannot disable your own certificate (rule B3.own).",
@@ -93,12 +93,12 @@ pub fn is_high(clearance: i32) -> bool {
     [Clearance::ClusterAdmin, Clearance::ClusterNode].map(i32::from).contains(&clearance)
 }
 
-/// Returns the operation for certificates with this clearance.
+/// Selects the operation in the pair that applies to certificates with this clearance.
 fn named(operations: Operations, clearance: i32) -> &'static str {
     if is_high(clearance) { operations.1 } else { operations.0 }
 }
 
-/// Returns why the visitor may not perform the action on certificates with this clearance; empty if they may.
+/// Returns why the user may not perform the action on certificates with this clearance; empty if they may.
 #[must_use]
 pub fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
     let needed = act.operations().iter().map(|it| named(*it, clearance));
@@ -107,7 +107,7 @@ pub fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
 }
 
 impl CertificateView {
-    /// Returns why the visitor may not perform the action on this certificate, including the rule ID; empty if no rule
+    /// Returns why the user may not perform the action on this certificate, including the rule ID; empty if no rule
     /// checked here forbids it.
     #[must_use]
     pub fn why_not(&self, act: Act) -> String {
@@ -125,14 +125,14 @@ impl CertificateView {
         forbidding.map_or_else(String::new, |(_, why)| (*why).to_owned())
     }
 
-    /// Returns whether the visitor's own certificate is in this entry.
+    /// Returns whether the user's own certificate is in this entry.
     #[must_use]
     pub fn is_own(&self) -> bool {
         let own = self.frame.who().thumbprint.as_str();
         self.thumbprints().any(|it| it == own)
     }
 
-    /// Returns whether the visitor is an Operator viewing their own certificate, and so may change only its name.
+    /// Returns whether the user is an Operator viewing their own certificate, and so may change only its name.
     #[must_use]
     pub fn is_own_of_an_operator(&self) -> bool {
         self.is_own() && self.frame.who().clearance == i32::from(Clearance::Operator)
@@ -149,7 +149,8 @@ impl CertificateView {
 
     /// Asks the cluster whether a node uses the certificate, and records the result.
     pub async fn asked_of_nodes(self, calls: &Calls) -> Result<Self, Status> {
-        // Nodes use only certificates with this clearance. Visitors who may not view those cannot manage them either.
+        // Nodes use only Cluster Node certificates. Also skip the lookup if the user may not view node certificates,
+        // because such a user cannot manage them anyway.
         let concerns = self.it.clearance == i32::from(Clearance::ClusterNode);
         if !concerns || !self.frame.may("view-server-certificate-replacement") {
             return Ok(self);
@@ -217,7 +218,7 @@ mod tests {
             Clearance::ClusterNode,
             "B3.member B3.generate-node B3.member B3.member B3.member B3.member",
         );
-        // The operation table is checked first. The required operation depends on the target's clearance.
+        // Permissions are checked first. The required permission depends on the target's clearance.
         let ordinary: Vec<&str> =
             operations.iter().copied().filter(|it| !it.contains("admin")).collect();
         let operator = Frame::for_visitor(own, &ordinary);

@@ -1,12 +1,11 @@
 //! The read-only confirmation page for certificate changes.
 //!
 //! 1. The page shows the changes, and contains the submitted form as hidden fields.
-//! 2. Another hidden field holds the confirmation: a digest of the visitor, the version that the change was compared
-//!    with, every form field, and whether the page warned that the visitor loses permissions.
+//! 2. Another hidden field holds the confirmation: a digest of the user, the version that the change was compared with,
+//!    every form field, and whether the page warned that the user loses permissions.
 //! 3. If any of these differ when the form is submitted, the page asks again.
 //!
-//! The digest is neither a secret nor an access control. It ensures that visitors confirm only the change that was
-//! shown.
+//! The digest is neither a secret nor an access control. It ensures that users confirm only the change that was shown.
 
 use askama::Template;
 use axum::{http::StatusCode, response::Response};
@@ -23,9 +22,9 @@ use crate::studio::{answer, visit::Frame};
 const CONFIRMED: &str = "confirmed";
 /// The button that leads back to the form.
 const CHANGE: &str = "change";
-/// The field that holds the version from when the form was opened.
+/// The form field that holds the certificate's etag at the time the form was opened.
 const FROM: &str = "from";
-/// The field that holds the version the change was compared against.
+/// The form field that holds the etag of the version used to compute the displayed changes.
 const ETAG: &str = "etag";
 
 /// Form fields that are not part of the registration.
@@ -40,18 +39,18 @@ pub enum ConfirmReason {
     Stale,
     /// An entry is overwritten.
     Overwrites,
-    /// The visitor loses permissions.
+    /// The user loses permissions.
     OwnLoss,
 }
 
-/// The confirmation in a submitted form.
+/// Whether and how the user confirmed a submitted change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consent {
     /// This change has not been confirmed.
     Nothing,
-    /// The visitor confirmed the change shown.
+    /// The user confirmed the change shown.
     Yes,
-    /// The visitor confirmed the change shown, after a warning that they would lose permissions.
+    /// The user confirmed the change shown, after a warning that they would lose permissions.
     YesToOwnLoss,
 }
 
@@ -68,7 +67,7 @@ impl Consent {
     }
 }
 
-/// Returns whether the visitor wants to edit the form again.
+/// Returns whether the user wants to edit the form again.
 pub fn is_to_change(fields: &Fields) -> bool {
     !fields.other(CHANGE).is_empty()
 }
@@ -128,7 +127,7 @@ struct ConfirmPage<'a> {
     confirmed: String,
     from: &'a str,
     request_id: String,
-    /// Why the visitor cannot confirm it; empty if they can.
+    /// Why the user cannot confirm the change; empty if they can.
     why_not: String,
 }
 
@@ -140,9 +139,9 @@ pub struct Question<'a> {
     pub action: &'a str,
     /// The heading, which describes the change.
     pub title: &'a str,
-    /// Why it needs confirmation.
+    /// Why the change needs confirmation.
     pub why: ConfirmReason,
-    /// What changes.
+    /// The changed fields.
     pub differences: &'a [Difference],
     /// The form as it was submitted.
     pub fields: &'a Fields,
@@ -214,7 +213,7 @@ mod tests {
             assert_eq!(Consent::of(who, version, &fields(&pairs)), expected, "{changed:?}");
         };
         check(&root, "7", &[], Consent::Yes);
-        // Control fields and line endings make no difference.
+        // Control fields and line endings do not affect the digest.
         check(&root, "7", &[("etag", "7"), ("from", "6"), ("grant:stock", "")], Consent::Yes);
         check(&root, "7", &[("request_id", "x"), ("note", "a\nb")], Consent::Yes);
         check(&root, "8", &[], Consent::Nothing);

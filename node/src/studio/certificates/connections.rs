@@ -20,13 +20,13 @@ pub struct Open {
     pub total: u64,
     /// Nodes that did not respond, with the reason.
     pub silent: Vec<String>,
-    /// Why the visitor may not close connections; empty if they may.
+    /// Why the user may not close connections; empty if they may.
     pub why_not: String,
     now: i64,
 }
 
 impl Open {
-    /// Loads the connections. Returns `None` if the visitor may not see them.
+    /// Loads the connections. Returns `None` if the user may not see them.
     pub async fn of(
         calls: &Calls,
         frame: &Frame,
@@ -50,7 +50,7 @@ impl Open {
         }))
     }
 
-    /// Returns why the visitor cannot close all connections; empty if they can.
+    /// Returns why the user cannot close all connections; empty if they can.
     #[must_use]
     pub fn why_not_all(&self) -> &str {
         match self.why_not.as_str() {

@@ -12,11 +12,11 @@ const ROWS_MAX: usize = 5;
 /// Maximum number of certificates that are counted for each state.
 const COUNTED_MAX: u32 = 100;
 
-/// Certificates in one state.
+/// A group of certificates with the same expiry state.
 pub struct ExpiryGroup {
-    /// The CSS class for the note.
+    /// The CSS class for the warning box.
     pub class: &'static str,
-    /// The first certificates in this state.
+    /// The certificates to display, at most `ROWS_MAX`.
     pub rows: Vec<Row>,
     /// A label with the number of omitted certificates; empty if all are shown.
     pub more: String,
@@ -28,9 +28,9 @@ pub struct ExpiryGroup {
 pub struct Row {
     /// The name.
     pub name: String,
-    /// The path of its page.
+    /// The path of the certificate's details page.
     pub path: String,
-    /// When it expires or expired.
+    /// The expiry time, formatted for display.
     pub when: String,
 }
 
@@ -97,7 +97,7 @@ impl Kind {
     }
 
     fn row(&self, it: &Certificate, now: i64) -> Row {
-        // An entry is in a state if any of its certificates is in that state.
+        // An entry matches if its primary or any secondary certificate is in the requested state.
         let primary = std::iter::once((&it.state, it.not_after_unix_ms));
         let others = it.secondaries.iter().map(|other| (&other.state, other.not_after_unix_ms));
         let ends = primary.chain(others).filter(|(state, _)| *state == self.word).map(|it| it.1);

@@ -1,8 +1,8 @@
 //! Editing a certificate. If the holder gains permissions or the editor loses some, the changes are shown and must be
 //! confirmed.
 //!
-//! Only changed fields are sent, so that unchanged fields cannot cause a permission error for a visitor who may edit
-//! only the name.
+//! Only changed fields are sent, so that unchanged fields cannot cause a permission error for a user who may edit only
+//! the name.
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode, response::Response};
@@ -72,7 +72,7 @@ pub async fn form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer
 pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, fields.other("t")).await?;
-    // A redisplayed form keeps its original version, because its values have not been compared with a newer one.
+    // Keep the original etag when redisplaying the form, because the user has not reviewed any newer version.
     let opened = confirm::opened_with(&fields).to_owned();
     if confirm::is_to_change(&fields) {
         return Ok(answer::page(&EditPage::of(&calls, frame, c, fields, opened).await?));

@@ -14,7 +14,7 @@ pub struct FieldError {
     pub id: &'static str,
     /// The form field label.
     pub label: String,
-    /// What is wrong.
+    /// The error message.
     pub why: String,
     /// Whether the result is unknown: the change may have been made.
     pub unknown: bool,
@@ -72,7 +72,7 @@ impl FieldError {
         Self { unknown: false, ..self }
     }
 
-    /// Finds a field by its path in the API.
+    /// Creates an error for the form field that corresponds to an API field path.
     fn named(path: &str, why: &str, grants: &[Grant]) -> Self {
         let name = path.split(['[', '.']).next().unwrap_or_default();
         let Some((_, id, label)) = FIELDS.iter().find(|it| it.0 == name) else {

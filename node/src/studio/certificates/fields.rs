@@ -60,7 +60,7 @@ impl Fields {
         }
     }
 
-    /// Returns the grants selected in the grid. Only Users have grants.
+    /// Returns the grants selected in the grid. Grants apply only to User clearance.
     pub fn grants(&self) -> Vec<Grant> {
         if self.clearance() != Clearance::User {
             return Vec::new();
@@ -222,7 +222,7 @@ pub fn differences(before: &Certificate, after: &Fields) -> Vec<Difference> {
         });
     }
     let (old, new) = (accesses(&before.grants), accesses(&after.grants()));
-    // All other clearances can access every database, so a grant adds nothing to them.
+    // Grants matter only for User clearance. All other clearances can already access every database.
     let is_user = [before.clearance, clearance].iter().all(|it| *it == i32::from(Clearance::User));
     for database in old.keys().chain(new.keys().filter(|it| !old.contains_key(*it))) {
         let (had, gets) =

@@ -59,7 +59,7 @@ struct PackagePage {
     /// The package in base64. It exists only on this page; the node does not store it.
     package: String,
     password: String,
-    /// Whether the key was generated here and is in the package. Otherwise only the creator of the signing request has the key.
+    /// Whether the package includes the private key. False if the certificate was issued from a signing request.
     with_key: bool,
     /// The requested second factor, or why it could not be created.
     second_factor: Option<Result<second_factor::NewFactor, String>>,

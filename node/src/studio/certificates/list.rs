@@ -129,7 +129,7 @@ struct List {
     due: Vec<ExpiryGroup>,
 }
 
-/// The operation for viewing the nodes' own certificates.
+/// The permission required to view node certificates.
 const SEE_SERVERS: &str = "view-server-certificate-replacement";
 
 struct Server {

@@ -1,10 +1,10 @@
-//! Certificates: who has access to the cluster, and the node certificates.
+//! Pages for managing client and node certificates.
 //!
 //! | file | content |
 //! | --- | --- |
 //! | [`list`], `due` | the list, and above it the certificates that need renewal |
 //! | [`show`], `connections` | one certificate with its open connections |
-//! | `actions` | the actions that a visitor may perform, so that pages can disable buttons |
+//! | `actions` | the actions that a user may perform, so that pages can disable buttons |
 //! | `fields`, `field_error` | registration form fields and their errors |
 //! | [`edit`], `confirm` | changes, and their confirmation |
 //! | [`generate`], [`upload`] | new certificates; `once` prevents duplicates if a form is submitted twice |
@@ -65,7 +65,7 @@ const GRANTS_SHOWN: usize = 4;
 pub struct CertificateView {
     /// The certificate.
     pub it: Certificate,
-    /// The page frame, which provides the visitor and the current time.
+    /// The shared page state, which provides the current user and time.
     frame: Frame,
     /// Whether a cluster member uses the certificate.
     is_a_members: bool,
@@ -116,7 +116,7 @@ impl CertificateView {
         state_class(&self.it.state)
     }
 
-    /// Returns whether grants have an effect: only a User needs them.
+    /// Returns whether the certificate has User clearance, the only level to which grants apply.
     #[must_use]
     pub fn is_user(&self) -> bool {
         self.it.clearance == i32::from(Clearance::User)
@@ -134,13 +134,13 @@ impl CertificateView {
         words::relative(*unix_ms, self.frame.now())
     }
 
-    /// Returns the grants that a row shows.
+    /// Returns the grants shown in the certificate's table row.
     #[must_use]
     pub fn first_grants(&self) -> &[Grant] {
         self.it.grants.chunks(GRANTS_SHOWN).next().unwrap_or_default()
     }
 
-    /// Returns the number of grants that a row leaves out.
+    /// Returns the number of grants omitted from the certificate's table row.
     #[must_use]
     pub fn more_grants(&self) -> usize {
         self.it.grants.len().saturating_sub(GRANTS_SHOWN)

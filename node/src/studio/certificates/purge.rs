@@ -1,4 +1,4 @@
-//! Purge: deletes the expired certificates that the visitor may delete.
+//! Purge: deletes the expired certificates that the user may delete.
 
 use askama::Template;
 use rookery_proto::security::v1::{
@@ -38,7 +38,7 @@ pub async fn purge(visit: Visit) -> Answer {
         .await
         .map_err(ErrorPage::on(&visit.frame))?;
     let told = page(visit, Some(done.into_inner())).await;
-    // The certificates were deleted, even if the list below cannot be loaded.
+    // The purge succeeded, so redirect instead of showing an error if the result page fails to load.
     told.or_else(|_| Ok(answer::see("/studio/certificates")))
 }
 

@@ -51,7 +51,7 @@ struct ServerPage {
     certificates: Vec<ServerCertificate>,
     progress: Option<Progress>,
     wrong: Option<FieldError>,
-    /// Whether nothing was replaced, because the nodes already use the submitted certificates.
+    /// Whether the replacement was skipped because the nodes already use the submitted certificates.
     unchanged: bool,
 }
 
@@ -209,7 +209,7 @@ pub async fn page(visit: Visit) -> Answer {
     shown(visit.calls, visit.frame, None, &[], false).await
 }
 
-/// Returns the page. `files` contains the node that each submitted file was for.
+/// Renders the server certificate page. `files` holds the target node of each uploaded file.
 async fn shown(
     calls: Calls,
     frame: Frame,
@@ -315,7 +315,7 @@ fn events(watch: Watch) -> impl Stream<Item = Result<Event, Infallible>> {
 }
 
 impl Watch {
-    /// Returns the next change, or the final event.
+    /// Waits for the next progress update, or returns the final event if the stream is ending.
     async fn next(&mut self) -> Event {
         while Instant::now() < self.until {
             let Ok((_, Some(progress))) = state(&self.calls, &self.frame).await else { break };

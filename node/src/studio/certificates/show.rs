@@ -79,7 +79,7 @@ async fn author(calls: &Calls, thumbprint: &str) -> Option<String> {
     Some(told.certificate?.name)
 }
 
-/// Returns the audit records about a certificate; empty if the visitor may not see the log.
+/// Returns the audit records about a certificate; empty if the user may not see the log.
 async fn records(calls: &Calls, frame: &Frame, thumbprint: &str) -> Result<Vec<Row>, Status> {
     if !frame.may("view-audit") {
         return Ok(Vec::new());
@@ -104,7 +104,7 @@ pub async fn cut(visit: Visit, Form(cut): Form<Cut>) -> Answer {
     let which = CertificateQuery { t: cut.t.clone() };
     let done = cut.done(&visit.calls).await.map_err(ErrorPage::on(&visit.frame))?;
     let path = format!("/studio/certificate{}", words::query(&[("t", &which.t)]));
-    // The connections were closed, even if the page cannot be loaded.
+    // The connections are already closed, so redirect instead of showing an error if the page fails to load.
     show(visit, which, Some(done)).await.or_else(|_| Ok(answer::see(&path)))
 }
 

@@ -62,9 +62,9 @@ struct UploadedCertificate {
 
 /// The registration status of an uploaded certificate.
 enum RegistrationStatus {
-    /// It is not registered.
+    /// The certificate is not registered.
     No,
-    /// It is registered in this entry.
+    /// The certificate is registered in the given entry.
     In(Box<CertificateView>),
     /// The status is unknown, or the certificate is declared in a node's configuration. Holds an explanation.
     Untold(String),
@@ -160,7 +160,7 @@ pub async fn file(visit: Visit, mut form: WithFiles) -> Answer {
     }
 }
 
-/// Returns the fields that are carried over from the file to the second step.
+/// Returns the hidden fields that pass the uploaded file's details to the second step.
 fn kept(found: &InspectCertificateResponse) -> Fields {
     let pem: String = found.certificates.iter().map(|it| pem(&it.der)).collect();
     let dropped = if found.private_key_dropped { "yes" } else { "" };
@@ -173,7 +173,7 @@ fn kept(found: &InspectCertificateResponse) -> Fields {
     Fields { others: others.collect(), ..Fields::default() }
 }
 
-/// Returns the page for the second step.
+/// Renders the second upload step, where the user chooses clearance and database access.
 async fn rights(
     calls: &Calls,
     frame: Frame,
@@ -253,7 +253,8 @@ async fn overwritten(
     let asked = GetCertificateRequest { thumbprint: first.thumbprint.clone() };
     match calls.security().get_certificate(asked).await {
         Ok(_) => found(calls, frame, &first.thumbprint).await.map(Some),
-        // A well-known admin has no entry either. The upload response explains what to do.
+        // Unregistered certificates and well-known admins have no entry to overwrite. For a well-known admin, the
+        // upload response explains what to do.
         Err(status) if [Code::NotFound, Code::FailedPrecondition].contains(&status.code()) => {
             Ok(None)
         }
@@ -261,7 +262,7 @@ async fn overwritten(
     }
 }
 
-/// Returns what an overwrite changes: everything that an edit can change, and the certificates in the entry.
+/// Returns the changes that overwriting an entry would make to its editable fields and its certificates.
 fn changes(entry: &Certificate, fields: &Fields, uploaded: &[Certificate]) -> Vec<Difference> {
     let mut changes = differences(entry, fields);
     let before: Vec<&str> = entry.secondaries.iter().map(|it| it.thumbprint.as_str()).collect();
@@ -296,8 +297,8 @@ fn asked_about(
     Question { c, action: REGISTER, title: &title, why, differences, fields }.page(frame)
 }
 
-/// Returns a request that overwrites only the entry that was shown. If somebody registers the certificate in the
-/// meantime, the visitor is asked again.
+/// Builds an upload request that can overwrite only the entry version that the user reviewed. If someone else registers
+/// the certificate in the meantime, the user must confirm again.
 fn request(
     fields: &Fields,
     overwritten: Option<&Certificate>,

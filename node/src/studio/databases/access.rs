@@ -1,5 +1,5 @@
-//! Database access: search for a User, then grant, change or revoke access. Each change edits one certificate and
-//! preserves its other grants. Granting or revoking access requires confirmation.
+//! Database access: search for a User certificate, then grant, change or revoke access. Each change edits one
+//! certificate and preserves its other grants. Granting or revoking access requires confirmation.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use crate::studio::{
     words,
 };
 
-/// Maximum number of Users in a search result.
+/// Maximum number of User certificates in a search result.
 const FOUND_MAX: u32 = 20;
 
 /// The query parameters for a search.
@@ -69,7 +69,7 @@ impl GrantPage {
     }
 }
 
-/// A User with or without access.
+/// A User certificate in the search results.
 struct User {
     it: Certificate,
     /// The access level for this database; unspecified if there is no grant.
@@ -106,7 +106,7 @@ fn access(certificate: &Certificate, database: &str) -> i32 {
     grant.map_or(0, |grant| grant.access)
 }
 
-/// `GET /studio/database/grant?db=&q=`: searches for Users by name or thumbprint prefix.
+/// `GET /studio/database/grant?db=&q=`: searches for User certificates by name or thumbprint prefix.
 pub async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
     let Visit { calls, frame } = visit;
     let found = calls.security().list_certificates(search.request()).await;
@@ -116,17 +116,17 @@ pub async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
     Ok(answer::page(&GrantPage { frame, search, users, more }))
 }
 
-/// The form that changes access.
+/// The form that changes a certificate's access to a database.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Change {
     db: String,
     /// The thumbprint.
     t: String,
     access: String,
-    /// The etag of the registration that was shown.
+    /// The registration's etag when the form was rendered.
     #[serde(default)]
     etag: String,
-    /// The etag of the registration that was shown when the change was confirmed.
+    /// The registration's etag when the confirmation page was rendered.
     #[serde(default)]
     confirmed: String,
     #[serde(default)]
@@ -200,7 +200,7 @@ pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer 
             (status, wrong)
         }
     };
-    // Show the permission error even to visitors who may not view the database.
+    // Show the permission error even to users who may not view the database.
     if status.code() == Code::PermissionDenied {
         return Err(ErrorPage::told(&visit.frame, &status, wrong));
     }
@@ -259,7 +259,7 @@ fn edit(certificate: Certificate, change: &Change, access: i32) -> EditCertifica
         clearance: certificate.clearance,
         grants: grants.into_values().collect(),
         set_grants: true,
-        // The version that was shown, or the current one if the form has no etag.
+        // Use the etag from the form, falling back to the current one.
         expected_etag: match change.etag.as_str() {
             "" => certificate.etag,
             shown => shown.to_owned(),

@@ -23,7 +23,7 @@ use crate::studio::{
     words,
 };
 
-/// Maximum number of grants to count before a deletion.
+/// Maximum number of grants counted for the delete confirmation page.
 const GRANTS_MAX: u32 = 1_000;
 
 /// The form that enables or disables a database.
@@ -103,7 +103,7 @@ impl DeletePage {
     }
 }
 
-/// What a deletion removes. Unavailable figures are left out.
+/// A summary of what deleting a database would remove. Figures that cannot be loaded are omitted.
 #[derive(Default)]
 struct DeletionImpact {
     documents: Option<String>,
@@ -155,7 +155,7 @@ pub async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> An
     Ok(answer::page(&DeletePage { frame, name: which.db, lost, wrong: false }))
 }
 
-/// The form that deletes a database, with its name as the visitor typed it.
+/// The form that deletes a database. The user must type the database name to confirm.
 #[derive(Debug, Deserialize)]
 pub struct Delete {
     db: String,

@@ -1,4 +1,4 @@
-//! The list of databases: state, nodes with their lag, documents, size.
+//! The database list, showing each database's state, replica lag, document count and size.
 
 use askama::Template;
 use axum::extract::Query;
@@ -44,7 +44,7 @@ struct Row {
     it: Database,
     enabled: bool,
     created: String,
-    /// The replicas with their lag; empty if the visitor may not see the cluster status.
+    /// The replicas with their lag; empty if the user may not see the cluster status.
     replicas: Vec<Replica>,
     /// Names of the replica nodes whose status is unknown.
     silent: Vec<String>,

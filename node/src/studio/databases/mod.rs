@@ -2,13 +2,13 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | [`list`] | all databases that the visitor may read |
+//! | [`list`] | all databases that the user may read |
 //! | [`create`] | a new database, on selected nodes or with a replica count |
 //! | [`show`] | one database: sizes, collections, replicas, Users with access |
 //! | [`access`] | granting and revoking access to one database |
 //! | [`change`] | enable, disable, delete |
 //!
-//! Visitors see what their access level permits. Calls that need Operator clearance are made only for Operators and
+//! Each user sees what their access level permits. Calls that need Operator clearance are made only for Operators and
 //! above, so that the rest of the page works for everybody. Future index pages belong in [`show`].
 
 pub mod access;
@@ -65,7 +65,7 @@ fn documents_path(database: &str) -> String {
     format!("/studio/documents{}", words::query(&[("db", database)]))
 }
 
-/// Returns all nodes with their groups; empty if the visitor may not see them, or if the call fails.
+/// Returns all nodes with their groups; empty if the user may not see them, or if the call fails.
 async fn nodes(calls: &Calls, frame: &Frame) -> Vec<NodeStatus> {
     if !frame.may("view-cluster-status") {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The database details page, limited to what the visitor may see.
+//! The database details page, limited to what the user may see.
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode};
@@ -43,14 +43,14 @@ pub struct DatabaseQuery {
 struct Show {
     frame: Frame,
     it: Database,
-    /// Only for Operators and above.
+    /// The full database record, loaded only for Operators and above.
     record: Option<DatabaseRecord>,
     rights: Rights,
     enabled: bool,
     created: String,
     counted: Option<Result<Totals, String>>,
     replicas: Vec<Replica>,
-    /// `None` if the visitor may not see certificates.
+    /// The User certificates with access to the database; `None` if the caller may not list certificates.
     holders: Option<Vec<Holder>>,
     more_holders: bool,
     wrong: Option<FormError>,
@@ -76,7 +76,7 @@ struct Totals {
     /// The singular or plural of "document".
     called: String,
     bytes: String,
-    /// The size that counts towards the limit, and the limit.
+    /// The current usage and the size limit, formatted for display.
     limit: String,
     applied: String,
     node: String,
@@ -87,7 +87,7 @@ struct Totals {
 
 struct Collection {
     name: Vec<Piece>,
-    /// The link to its documents; empty for documents without a collection.
+    /// The link to the collection's documents; empty for the row that counts documents without a collection.
     path: String,
     documents: String,
     bytes: String,
@@ -131,7 +131,7 @@ impl Totals {
     }
 }
 
-/// A User with access to the database.
+/// A User certificate with access to the database.
 struct Holder {
     thumbprint: String,
     name: String,
@@ -166,7 +166,7 @@ pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
 }
 
 /// Renders the page with the error from a failed change. If the page cannot be loaded, renders only the error, because
-/// the visitor must see the outcome.
+/// the user must see the outcome.
 pub(super) async fn after_change(
     visit: Visit,
     db: &str,
@@ -226,7 +226,7 @@ async fn shown(
     Ok(answer::page_with(code, &page))
 }
 
-/// Returns the statistics, or why they are not available. Returns `None` if the visitor may not see them.
+/// Returns the statistics, or why they are not available. Returns `None` if the user may not see them.
 async fn count(
     calls: &Calls,
     rights: &Rights,
@@ -257,7 +257,8 @@ async fn record(calls: &Calls, frame: &Frame, name: &str) -> Option<DatabaseReco
     calls.databases().get_database_record(asked).await.ok()?.into_inner().record
 }
 
-/// Returns the Users with access, and whether there are more. The list is `None` if the visitor may not see certificates.
+/// Returns the User certificates with access to the database, and whether the list was truncated. The list is `None` if
+/// the caller may not view certificates.
 async fn holders(
     calls: &Calls,
     frame: &Frame,

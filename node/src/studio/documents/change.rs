@@ -1,5 +1,5 @@
 //! Creating, updating and deleting a document. Each write is conditional on the version that the form was opened with.
-//! On a conflict, the page shows both versions and lets the visitor choose.
+//! On a conflict, the page shows both versions and lets the user choose.
 
 use rookery_proto::document::v1::{
     DeleteDocumentRequest, Document, Precondition, PutDocumentRequest, precondition::Condition,
@@ -109,7 +109,7 @@ async fn refused(
         false => None,
     };
     if let Some(conflict) = &conflict {
-        // The page shows this version, so the next save is based on it.
+        // The conflict page shows the stored version, so the next save uses that version's etag.
         document.etag = conflict.now.as_ref().map_or_else(String::new, |it| it.etag.clone());
     }
     let request_id = wrong.request_id(&frame, &entered.request_id);

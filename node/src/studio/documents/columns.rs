@@ -11,7 +11,7 @@ use crate::limits;
 
 /// Maximum number of default columns.
 const DEFAULT_MAX: usize = 5;
-/// Maximum number of columns that a visitor may choose.
+/// Maximum number of columns that a user may choose.
 pub const CHOSEN_MAX: usize = 15;
 /// Maximum length of a column's path in bytes.
 const PATH_BYTES_MAX: usize = 256;
@@ -121,7 +121,7 @@ fn find<'a>(object: &'a str, path: &str) -> Option<&'a RawValue> {
     find(fields.get(name)?.get(), rest)
 }
 
-/// Returns the text of a string, and the JSON of any other value.
+/// Formats a JSON value for display: strings are unquoted, and other values are shown as JSON.
 fn shown(json: &str) -> String {
     match json.starts_with('"') {
         true => serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned()),

@@ -1,4 +1,4 @@
-//! The differences between two versions of a document, field by field, for a visitor who must choose between them.
+//! Compares two versions of a document field by field, to help the user resolve an edit conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ pub const SHOWN_MAX: usize = 50;
 pub struct Difference {
     /// The path, such as `address.city` or `tags[2]`.
     pub path: String,
-    /// The value in the visitor's version; `None` if it is missing.
+    /// The value in the user's version; `None` if it is missing.
     pub ours: Option<String>,
     /// The value in the stored version; `None` if it is missing.
     pub theirs: Option<String>,

@@ -162,8 +162,8 @@ fn first(databases: &[Database]) -> Option<String> {
     enabled.or(databases.first()).map(|it| it.name.clone())
 }
 
-/// Returns the statistics, or `None` if the visitor may not see them or the call fails or takes too long. The page
-/// works without them.
+/// Returns the statistics, or `None` if the user may not see them or the call fails or takes too long. The page works
+/// without them.
 async fn counted(calls: &Calls, rights: &Rights, asked: &PageRequest) -> Option<Totals> {
     if !rights.may("view-statistics") {
         return None;

@@ -12,9 +12,9 @@ use crate::studio::words;
 const PAGE_SIZE: u32 = 50;
 /// Maximum number of previous page tokens in a link.
 const BACK_MAX: usize = 16;
-/// Maximum total size of these tokens in bytes, because a link must fit into a request.
+/// Maximum total size of the page tokens in a link, in bytes. This keeps the URL within the request size limit.
 const BACK_BYTES_MAX: usize = 8 * 1024;
-/// The placeholder for the first page, which has no token. No token contains a dot.
+/// The placeholder for the first page, which has no token. Real tokens never contain a dot.
 const FIRST: &str = ".";
 
 /// The query parameters for a list.
@@ -40,7 +40,7 @@ pub struct PageRequest {
 }
 
 impl PageRequest {
-    /// Clears the filters and columns if the visitor has switched to a different database.
+    /// Clears the filters and columns if the user has switched to a different database.
     #[must_use]
     pub fn of_one_database(self) -> Self {
         match self.of.is_empty() || self.of.eq_ignore_ascii_case(&self.db) {
@@ -49,7 +49,7 @@ impl PageRequest {
         }
     }
 
-    /// Returns a path with these parameters for a different page.
+    /// Builds a link to another page of results, keeping the current filters and columns.
     fn at(&self, path: &str, page: &str, back: &str, rows: &str) -> String {
         let pairs = [
             ("db", self.db.as_str()),

@@ -127,7 +127,7 @@ impl Show {
         self.document.revision > 0
     }
 
-    /// Returns the operation that the visitor needs permission for in order to save.
+    /// Returns the permission (operation name) required to save the document.
     fn save(&self) -> &'static str {
         "put-document"
     }

@@ -109,7 +109,9 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
         ("grant:sales", "admin"),
     ]));
     let asked = root.send(EDIT, &entered).await;
-    asked.has(200, "This grants the holder more permissions").has(200, "Nothing was changed");
+    asked
+        .has(200, "This grants the holder more permissions")
+        .has(200, "Your changes have not been saved yet");
     let main = asked.text();
     let main = between(&main, "<main", "</main>");
     for kind in ["type=\"text\"", "type=\"radio\"", "<select", "<textarea"] {
@@ -138,7 +140,7 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
     let boss = identity("boss");
     fixture.register(&boss, Clearance::ClusterAdmin, &[]).await;
     let mut other = Browser::of(&fixture, Some(&boss)).await;
-    other.send(EDIT, &asked.hidden()).await.has(200, "Nothing was changed yet");
+    other.send(EDIT, &asked.hidden()).await.has(200, "Your changes have not been saved yet");
     assert_eq!(fixture.certificate(&t).await, before);
 
     // Going back to the form keeps the values. Confirming the values that were shown saves them.
@@ -215,7 +217,7 @@ async fn edit_sends_only_changed_fields_so_restricted_edits_succeed() {
     let t = operator.thumbprint().to_string();
     let mut browser = Browser::of(&fixture, Some(&operator)).await;
     let form = browser.get(&format!("{EDIT}?t={t}")).await;
-    form.has(200, "can only change its name (rule B3.own)");
+    form.has(200, "you can change only the name of your own certificate");
     let mut entered = form.hidden();
     entered.extend(fields(&[("name", "renamed"), ("clearance", "operator")]));
     browser.send(EDIT, &entered).await.leads_to(&format!("/studio/certificate?t={t}"));
@@ -261,7 +263,7 @@ async fn upload_reports_validity_and_ignored_content() {
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let page = "/studio/certificates/upload";
     let known = root.upload(page, &pem(&alice), &[]).await;
-    let path = format!("as <a href=\"/studio/certificate?t={}\">", alice.thumbprint());
+    let path = format!("Registered as <a href=\"/studio/certificate?t={}\">", alice.thumbprint());
     known.has(200, "Register this certificate").has(200, &path).has(200, "tag good\">valid");
     let (old, _) = dated("old", -30, -3);
     root.upload(page, &old, &[]).await.has(200, "ago and cannot be registered");
@@ -271,7 +273,10 @@ async fn upload_reports_validity_and_ignored_content() {
     let (early, key) = dated("early", 400, 800);
     let shown = root.upload(page, &format!("{early}{key}"), &[]).await;
     let dropped = "The file contained a private key";
-    shown.has(200, dropped).has(200, "It is valid from").has(200, "<td class=\"wrap\">no</td>");
+    shown
+        .has(200, dropped)
+        .has(200, "It is valid from")
+        .has(200, "<td class=\"wrap\">Not registered</td>");
     let mut form = shown.hidden();
     form.extend(fields(&[("clearance", "operator")]));
     let refused = root.send(REGISTER, &form).await;
