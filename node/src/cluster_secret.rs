@@ -259,7 +259,8 @@ impl<'a> Secrets<'a> {
 
 fn owner(record: &SecondFactorRecord) -> Result<Thumbprint, Error> {
     let owner = Thumbprint::from_bytes(&record.sealed_for);
-    Ok(owner.map_err(|_| crypto::Error::NotAuthentic("the second factor has no valid owner"))?)
+    Ok(owner
+        .map_err(|_| crypto::Error::NotAuthentic("the second factor has a malformed thumbprint"))?)
 }
 
 /// Returns the context to which an encrypted secret is bound: the cluster and the node.

@@ -136,7 +136,7 @@ impl States {
                     "group {} at index {}: n{first} has {known:.12}, n{node} has {hash:.12}",
                     group.0, group.1
                 );
-                // Report a difference only once, although the nodes keep reporting the same hashes.
+                // Nodes report the same hashes repeatedly, so record each mismatch only once.
                 if self.differ.last().is_none_or(|(_, last)| *last != what) {
                     self.differ.push((Instant::now(), what));
                 }

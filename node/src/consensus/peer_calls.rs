@@ -243,7 +243,7 @@ impl Consensus {
         member.or_else(|| self.introductions.find(id).filter(|_| !registry.is_removed(id)))
     }
 
-    /// Performs steps 2 and 3 of `freshness`.
+    /// Records the lease, confirms leadership and returns the commit index (steps 2 and 3 of `freshness`).
     async fn answer_freshness(&self, from: NodeId) -> Result<peer::FreshnessResponse, Error> {
         let received = self.clock.boot();
         let group = self.group(GroupId::CLUSTER)?;

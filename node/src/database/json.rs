@@ -24,7 +24,7 @@ pub struct InvalidJson {
     pub rule: Rule,
 }
 
-/// The rules for documents.
+/// A validation rule that a JSON document can violate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Rule {
     /// At most `limits::DOCUMENT_BYTES_MAX` bytes.

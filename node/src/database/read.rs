@@ -1,4 +1,4 @@
-//! Reads documents by ID or in pages, the collections of a database, and their sizes.
+//! Read operations: get a document, list documents, and list collections with their sizes.
 
 use std::ops::{Bound, ControlFlow};
 

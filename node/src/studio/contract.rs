@@ -46,7 +46,7 @@ impl Contract {
         Self(services)
     }
 
-    /// Returns clients that use the identity of the request's connection.
+    /// Returns gRPC clients authenticated as the user who sent the request.
     #[must_use]
     pub fn calls(&self, extensions: &Extensions, headers: &HeaderMap) -> Calls {
         Calls {

@@ -284,7 +284,7 @@ mod tests {
         // Restart from a copy taken partway through the last session that the peer saw.
         let earlier = session(ticked(first.clone(), 3), 9);
         check(&[&first, &grown, &earlier], Some(2));
-        // A folder is still valid if peers have missed many of its sessions.
+        // A data folder stays valid even if peers missed many of the node's restarts.
         check(&[&first, &(20..40).fold(grown, session)], None);
     }
 

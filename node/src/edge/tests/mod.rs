@@ -176,7 +176,7 @@ impl Fixture {
     }
 }
 
-/// Opens an HTTP/2 connection to a server with this certificate.
+/// Opens an HTTP/2 connection to `server`, using `who` as the client certificate.
 async fn connect(
     address: SocketAddr,
     server: &TlsIdentity,
