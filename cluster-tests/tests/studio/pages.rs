@@ -202,8 +202,8 @@ pub const PAGES: &[Page] = &[
         Nothing,
         &[
             ("Create", Server("create-database")),
-            ("Documents of sales sales", Nothing),
-            ("Documents of other other", Nothing),
+            ("Documents in sales sales", Nothing),
+            ("Documents in other other", Nothing),
         ],
     ),
     page(
