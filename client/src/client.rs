@@ -193,7 +193,8 @@ impl Client {
         let address = self.candidates().into_iter().next();
         match address {
             Some(address) => self.channel_to(&address).map_err(Attempt::into_error),
-            None => Err(Attempt::no_address("the context has no addresses").into_error()),
+            None => Err(Attempt::no_address("no node addresses are configured in this context")
+                .into_error()),
         }
     }
 
@@ -231,8 +232,9 @@ impl Client {
             let mut candidates = self.candidates();
             candidates.retain(|address| !unfit.contains(address));
             if candidates.is_empty() {
-                let last =
-                    told.unwrap_or_else(|| Attempt::no_address("the context has no addresses"));
+                let last = told.unwrap_or_else(|| {
+                    Attempt::no_address("no node addresses are configured in this context")
+                });
                 return Err(give_up(kind, ambiguous, last));
             }
             for (position, address) in candidates.iter().enumerate() {

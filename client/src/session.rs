@@ -67,7 +67,7 @@ impl Session {
         });
         let kept = kept.filter(|session| session.expires_unix_ms > now_unix_ms());
         if kept.is_none() {
-            let _ = fs::remove_file(&path); // The file is useless now. The next login writes a new one.
+            let _ = fs::remove_file(&path); // Best effort: the next login overwrites the file anyway.
         }
         kept
     }

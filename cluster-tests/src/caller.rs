@@ -1,4 +1,4 @@
-//! A gRPC client for one node and one identity, and the authorization decision that a status implies.
+//! A gRPC client that calls one node as one identity, plus helpers that classify responses as allowed or denied.
 
 use std::fmt;
 

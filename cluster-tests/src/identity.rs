@@ -15,7 +15,8 @@ pub struct Identity {
     pub name: String,
     /// Certificate chain sent in the handshake, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
-    /// Private key of the leaf certificate. It does not match if [`Identity::stolen_by`] created this identity.
+    /// Private key of the leaf certificate. Identities created by [`Identity::stolen_by`] deliberately have the wrong
+    /// key.
     pub key: PrivateKeyDer<'static>,
 }
 

@@ -272,8 +272,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Opens one session as `identity` for each combination of a line in `lines` and a node index in `places`. The
-    /// sessions keep sending requests, with a delay of `pause` between them.
+    /// Opens a session as `identity` to each node in `places`, for each [`Line`] in `lines`. The sessions keep sending
+    /// requests, with a delay of `pause` between them.
     ///
     /// # Errors
     /// The first request of a session is refused.

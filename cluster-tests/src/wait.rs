@@ -1,4 +1,4 @@
-//! Conditions with deadlines: tests wait for a condition, never for a fixed time.
+//! Polls a condition until a deadline, so that tests do not have to sleep for a fixed time.
 
 use std::time::{Duration, Instant};
 

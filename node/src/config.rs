@@ -552,7 +552,7 @@ pub fn parse(text: &str, path: &Path, overrides: &Overrides) -> Result<LoadedCon
                 origin,
                 key,
                 problem,
-                advice: "compare it with `rookery config show`".to_owned(),
+                advice: "run `rookery config show` to see the available settings".to_owned(),
             }),
         }
     }

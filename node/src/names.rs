@@ -303,7 +303,7 @@ impl DatabaseName {
             && (stem.starts_with("com") || stem.starts_with("lpt"))
             && stem.ends_with(|c: char| ('1'..='9').contains(&c));
         if device || Self::RESERVED.contains(&stem) || key.starts_with("_internal") {
-            return invalid("is reserved");
+            return invalid("is reserved; choose another name");
         }
         Ok(Self { given: given.to_owned(), key })
     }

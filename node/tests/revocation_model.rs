@@ -43,11 +43,12 @@ const NODES: usize = 3;
 const LEASE: u8 = 2;
 /// The safety margin for clock drift in ticks.
 const MARGIN: u8 = 1;
-/// The initial time of all clocks. More than L plus the margin, so that the first leader does not have to wait.
+/// The initial time on all clocks. It exceeds the lease plus the margin, so the first leader has no earlier leases to
+/// wait for.
 const START: u8 = LEASE + MARGIN + 1;
 /// Marks a revocation in a log entry. The other bits are the term.
 const REVOCATION: u8 = 0x80;
-/// Maximum number of log entries: the initial entry and one revocation for each leader.
+/// Maximum number of log entries: each leader writes an initial entry and at most one revocation.
 const LOG_MAX: usize = 6;
 
 const S3: &str = "no request that starts after the acknowledgement is allowed";
@@ -149,7 +150,8 @@ struct Pending {
     index: u8,
 }
 
-/// The state of step 5: when the lease promised to each node expires, and which nodes have confirmed the revocation.
+/// A leader's state while it waits to acknowledge a revocation: when each node's lease expires, and which nodes have
+/// confirmed the revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Waiting {
     over: [u8; NODES],
@@ -165,7 +167,7 @@ struct Node {
     /// The commit index that this node knows. Entries up to here are applied.
     commit: u8,
     fresh_until: u8,
-    /// Step 6: when this node became the leader.
+    /// The time at which this node became the leader.
     since: u8,
     promised: [u8; NODES],
     pending: [Option<Pending>; NODES],
@@ -283,8 +285,8 @@ impl State {
         self.clock(node) < self.nodes[node].fresh_until
     }
 
-    /// Returns whether a node would allow a request now. Freshness is checked first, and then the registry is read. A
-    /// registry never loses a revocation, so reading it later cannot allow more.
+    /// Returns whether a node would allow a request now. Freshness is checked first, and then the registry is read.
+    /// Revocations are never undone, so the model can treat both steps as one without missing a violation.
     fn allows(&self, node: usize) -> bool {
         self.is_fresh(node) && !self.nodes[node].has_revoked()
     }
@@ -552,8 +554,8 @@ impl Protocol {
         }
     }
 
-    /// Returns whether a node will never allow a request again: it has applied the revocation, and reads its registry
-    /// after the freshness check.
+    /// Returns whether a node is certain to deny all future requests, because it has applied the revocation. This is
+    /// not guaranteed with [`Fault::RegistryBeforeCheck`].
     fn is_out(&self, node: &Node) -> bool {
         node.has_revoked() && !self.has(Fault::RegistryBeforeCheck)
     }

@@ -90,7 +90,7 @@ const LONG_FILES: &[(&str, &str)] = &[
 
 /// Libraries that only some modules may use, and the reason.
 const FENCES: &[(&str, &[&str], &str)] = &[
-    // telemetry needs the name to set openraft's log level.
+    // The `telemetry` module mentions openraft only to set its log level.
     ("openraft", &["consensus", "telemetry"], "only consensus may depend on the Raft library"),
     ("rocksdb", &["storage"], "only storage may depend on the storage engine"),
     ("rookery_aead", &["crypto"], "only crypto may use the AEAD"),
@@ -141,7 +141,7 @@ fn code(text: &str) -> String {
 fn is_test(path: &Path) -> bool {
     path.components().any(|part| {
         let name = part.as_os_str().to_str().unwrap_or_default();
-        // `fuzzing` has code for fuzz targets, compiled only for tests and for `fuzz/`.
+        // The `fuzzing` module counts as test code, because it is compiled only for tests and fuzz targets.
         name == "tests" || name == "tests.rs" || name.ends_with("_tests.rs") || name == "fuzzing"
     })
 }

@@ -156,8 +156,8 @@ async fn retries_reuse_the_request_id_and_report_the_outcome_from_the_log() {
     check(&["conflict"], "conflict", 1).await;
     check(&["denied"], "denied", 1).await;
     check(&["stale", "hang"], "ok", 3).await;
-    // The first attempt may have been applied. Only a retry that reaches the Raft log reveals the outcome. A retry that
-    // fails an earlier permission or limit check does not.
+    // After a timeout, the first attempt may have been applied. The outcome stays unknown unless a retry reaches the
+    // Raft log. A retry that is rejected by a permission or limit check does not get that far.
     check(&["hang", "conflict"], "conflict", 2).await;
     check(&["hang", "denied"], "unknown-outcome", 2).await;
     check(&["hang", "hang", "hang", "hang", "hang"], "unknown-outcome", 4).await;

@@ -155,8 +155,7 @@ fn generated() -> Vec<Line> {
         .collect()
 }
 
-/// Returns a document that consists of unique words. Like the names of databases and certificates, these words must not
-/// be readable on any disk.
+/// Returns a document made of distinctive marker words. The disk scan checks that they never appear in plaintext.
 fn planted() -> Line {
     Line {
         id: "planted-id-curlew".into(),
@@ -499,7 +498,7 @@ fn search_the_disks(
         "orders/00".into(),
     ];
     markers.extend(PEOPLE.iter().map(|(person, _)| certificate_name(person)));
-    // The cluster must not store the private keys of generated certificates either.
+    // Also search the disks for the private keys of generated certificates, which the cluster must never store.
     markers
         .extend(people.values().filter_map(|who| Some(who.key_pem().lines().nth(1)?.to_owned())));
     let control = cluster.folder().join("control");

@@ -10,8 +10,7 @@ use cluster_tests::chaos::failover::{figures, measure};
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// Number of times to kill the database leader; the cluster group leader is then killed once for every five of
-    /// these
+    /// Number of times to kill the database leader; the cluster group leader is killed one-fifth as often
     #[arg(long, default_value_t = 50)]
     kills: usize,
 }

@@ -104,7 +104,8 @@ fn control(it: ElementRef<'_>) -> Control {
 fn choice_hint(it: ElementRef<'_>) -> String {
     let beside = it.parent().and_then(ElementRef::wrap);
     let hint = beside.and_then(|beside| beside.select(&selector(".hint")).next().map(words));
-    // The hint first describes the choice. Its last sentence says why the choice is disabled.
+    // The hint starts with a description of the option. Extract only the last sentence, which says why the option is
+    // disabled.
     hint.and_then(|hint| hint.find("Needs ").map(|at| hint[at..].to_owned())).unwrap_or_default()
 }
 

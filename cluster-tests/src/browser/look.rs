@@ -15,8 +15,8 @@ const SHIFT_MAX: f64 = 0.01;
 pub struct Findings {
     /// Problems, one sentence each.
     pub problems: Vec<String>,
-    /// Lowest contrast ratio of any text. Ratios for large text are multiplied by 1.5, because their minimum in WCAG is
-    /// lower.
+    /// Lowest contrast ratio of any text. WCAG requires less contrast for large text, so those ratios are multiplied by
+    /// 1.5 to make them comparable.
     pub contrast_lowest: f64,
     /// Number of text elements that were measured.
     pub texts: u64,

@@ -180,7 +180,7 @@ impl Site {
         }
         let request = request.body(Full::new(body))?;
         // The node may close the reused connection just as the request is sent. Like a browser, retry the request on a
-        // new one.
+        // new connection.
         let reused = match self.open_connection().await {
             Some(mut open) => {
                 open.send_request(request.clone()).await.ok().map(|answer| (open, answer))

@@ -37,7 +37,7 @@ const CLIENT_PORT: u16 = 7443;
 const PEER_PORT: u16 = 7444;
 const OPS_PORT: u16 = 7445;
 const PROXY_API_PORT: u16 = 8474;
-/// First proxy port of each node. This port forwards to node 0, the next one to node 1, and so on.
+/// First of the consecutive proxy ports in each node's namespace. Port `PROXY_PORT + i` forwards to node `i`.
 const PROXY_PORT: u16 = 21_000;
 /// Number of log entries between snapshots. It is low, so that snapshots are created, sent and installed all the time.
 const SNAPSHOT_AFTER: &str = "50";
@@ -158,7 +158,7 @@ impl Arena {
     /// The group has no leader.
     pub async fn cast(&mut self, group: Group) -> Result<Cast> {
         let leader = self.cluster.leader(name_of(group)).await?;
-        // The spare node may be the leader, but faults only affect original members. Use node 0 instead.
+        // Faults only target the original members, so target node 0 if the spare node is the leader.
         let leader = if leader < MEMBERS { leader } else { 0 };
         let followers = (0..MEMBERS).filter(|at| *at != leader).collect();
         Ok(Cast { leader, followers })
@@ -410,7 +410,7 @@ impl Arena {
             .await;
             deleted && created
         };
-        // If other faults prevent completion, the next attempt to recreate the database finishes the job.
+        // If other faults interrupt this step, the next attempt to recreate the database completes it.
         let took_place = tokio::time::timeout(CHANGE_LIMIT, work).await.unwrap_or(false);
         self.effects.recreations.note(took_place);
         Ok(())

@@ -58,8 +58,8 @@ impl Clocks {
             format!("FAKETIME_TIMESTAMP_FILE={}", self.file(clock).display()),
             // Fake only the wall clock.
             "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
-            // Read the offset file on every call, so that changes apply at once. Share no memory with other nodes. Keep
-            // file times real.
+            // Read the offset file on every call, so that changes apply at once. Disable libfaketime's shared memory,
+            // and do not fake file timestamps.
             "FAKETIME_NO_CACHE=1".to_owned(),
             "FAKETIME_DISABLE_SHM=1".to_owned(),
             "NO_FAKE_STAT=1".to_owned(),

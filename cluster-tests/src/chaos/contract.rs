@@ -1,4 +1,5 @@
-//! Checks a run's observations against promises S5 and L1 to L3 in `docs/testing.md`.
+//! Checks a run's observations against the state consistency (S5) and liveness (L1 to L3) promises in
+//! `docs/testing.md`.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +48,7 @@ pub struct Coverage {
     pub refused: Vec<(String, usize)>,
 }
 
-/// Counts of calls to isolated nodes that failed as promise L3 requires, by outcome.
+/// Counts of failed calls to isolated nodes, by outcome. Isolated nodes are required to refuse calls (promise L3).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Refusals {
     /// The node responded with UNAVAILABLE.
@@ -61,7 +62,7 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// Returns the number of refusals that came from a node.
+    /// Returns the number of calls that a node explicitly refused, excluding client-side failures.
     #[must_use]
     pub fn told(&self) -> usize {
         self.unavailable + self.deadline
@@ -133,7 +134,8 @@ pub fn judge(
     (judged, violations)
 }
 
-/// Successive intervals of one step with the same healthy majority, or with the same isolated nodes.
+/// A sequence of consecutive intervals within one step, during which the healthy majority (or the set of isolated
+/// nodes) stays the same.
 struct Run {
     from: Instant,
     to: Instant,

@@ -1,5 +1,5 @@
-//! Counts the cluster changes requested during fault injection, such as joins, and how many of them succeeded. If all
-//! changes of one type failed, the run has not tested this type.
+//! Counts the cluster changes requested during fault injection, such as joins, and how many of them succeeded. A type
+//! of change counts as tested only if it succeeded at least once.
 
 use std::path::Path;
 

@@ -159,8 +159,8 @@ impl Kind {
         )
     }
 
-    /// Returns the minimum and maximum duration in milliseconds. Most kinds that kill or isolate a single node last at
-    /// least 4 s, because writes may be unavailable for 3.4 s before promise L1 is broken.
+    /// Returns the minimum and maximum duration in milliseconds. Most faults that kill or isolate a single node last at
+    /// least 4 s, so that they outlast the longest permitted write outage (3.4 s).
     fn hold_ms(self) -> (u64, u64) {
         match self {
             Self::KillFollower

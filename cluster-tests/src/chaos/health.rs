@@ -36,9 +36,9 @@ pub struct Health {
     /// Links with faults, separately for packet faults and proxy faults.
     packets: BTreeMap<(usize, usize), Link>,
     proxies: BTreeMap<(usize, usize), Link>,
-    /// Whether no promise applies at the moment, so that requests may succeed or be refused. This is the case while the
-    /// membership changes, while packets are lost at random, and while data is sent in tiny pieces (the extra system
-    /// calls slow down the machine that all nodes share).
+    /// Whether the availability checks are suspended, so that requests may either succeed or fail. This is the case
+    /// while the membership changes, while packets are lost at random, and while data is sent in tiny pieces (the extra
+    /// system calls slow down the machine that all nodes share).
     open: bool,
 }
 
@@ -69,8 +69,8 @@ impl Health {
             }
             Action::Clock(..) | Action::Recreate | Action::Transfer(..) => {}
             Action::Impair(from, to, fate) => {
-                // Packet loss (F29) delays heartbeats less than other messages. The leader may therefore keep its role
-                // although writes take too long.
+                // Random packet loss can slow writes badly without triggering an election, because enough heartbeats
+                // still get through. Do not require writes to succeed in this case.
                 self.open |= matches!(fate, Fate::Lose(_));
                 let link = match fate {
                     Fate::Drop => Link::Cut,
@@ -92,8 +92,8 @@ impl Health {
         }
     }
 
-    /// Marks the start of healing. From now on, all links and processes may work again, but do not count as healthy
-    /// yet.
+    /// Marks the start of healing. Links and processes may start working again, but do not count as healthy until
+    /// [`Health::healed`] is called.
     pub fn healing(&mut self) {
         for link in self.packets.values_mut().chain(self.proxies.values_mut()) {
             *link = Link::Impaired;

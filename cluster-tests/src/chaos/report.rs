@@ -252,7 +252,7 @@ fn spread(times: &[Duration]) -> [Option<Duration>; 3] {
 mod tests {
     use super::*;
 
-    /// Returns a report with just enough coverage, and the minimum coverage that it meets.
+    /// Returns a report and a set of coverage thresholds that the report only just meets.
     fn enough() -> (Report, Gate) {
         let totals = Totals {
             documents: 100,

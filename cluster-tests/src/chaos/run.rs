@@ -296,7 +296,7 @@ impl Run<'_> {
             broken("logs", format!("{why:#}"));
         }
         if report.violations.is_empty() {
-            // A failure here only leaves unneeded logs behind.
+            // Ignore the error: at worst, some unneeded logs are left behind.
             let _ = std::fs::remove_dir_all(&kept);
         } else {
             let kept = kept.display();
@@ -328,7 +328,7 @@ fn warnings(arena: &Arena) -> Vec<String> {
 /// Copies the logs of the nodes to a folder that outlives the cluster.
 fn keep_logs(arena: &Arena, seed: u64) -> PathBuf {
     let folder = std::env::temp_dir().join(format!("rookery-chaos-{seed}"));
-    let _ = std::fs::create_dir_all(&folder); // If this fails, the copies fail too, and the folder does not exist.
+    let _ = std::fs::create_dir_all(&folder); // Best effort: if this fails, the logs are not kept.
     for node in &arena.cluster.nodes {
         let _ = std::fs::copy(node.log(), folder.join(format!("{}.log", node.name)));
     }

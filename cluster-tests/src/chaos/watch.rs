@@ -33,8 +33,8 @@ const CANARY_DOCUMENTS: u64 = 20;
 /// Maximum time for a node to refuse a call that has no deadline, on a busy machine.
 pub const REFUSAL_LIMIT: Duration = Duration::from_secs(6);
 const PROBE_PAUSE: Duration = Duration::from_millis(120);
-/// The calls that probes make. All of them need a fresh registry, and none has a deadline. Canaries always set a
-/// deadline, so the write here checks that nodes also refuse writes without one.
+/// The calls that probes make. All of them need a fresh registry, and none has a deadline. The write is included
+/// because canary writes always have a deadline, and writes without one must be tested too.
 const PROBES: [Call; 4] = [Call::Read, Call::StaleRead, Call::Write, Call::Topology];
 /// The document that probes read.
 pub const PLANTED: &str = "planted";
@@ -166,7 +166,7 @@ impl Watch {
         let (seen, stop) = (Arc::new(Observations::default()), Arc::new(AtomicBool::new(false)));
         let mut tasks = Vec::new();
         for node in 0..MEMBERS {
-            // Separate connections, so that no client waits for another.
+            // Give each client its own connection, so that they cannot block each other.
             tasks.push(tokio::spawn(canary(
                 node,
                 arena.cluster.admin(node)?,

@@ -19,8 +19,8 @@ use crate::{
 
 /// Number of document clients.
 const CLIENTS: usize = 32;
-/// Document operations per second across all clients. Two cores can sustain this rate during fault injection, so that
-/// recovery times do not include queueing delay.
+/// Document operations per second across all clients. The rate is low enough for two cores to sustain during faults, so
+/// queueing does not inflate the recovery times.
 pub const PACE: f64 = 260.0;
 /// Document operations per second for unoptimised binaries on a busy machine.
 pub const BRIEF_PACE: f64 = 170.0;
@@ -28,7 +28,7 @@ pub const BRIEF_PACE: f64 = 170.0;
 const CHANGES_PER_SECOND: f64 = 10.0;
 /// Number of certificates whose permissions change, each with its own administrator.
 const CERTIFICATES: usize = 16;
-/// Minimum number of requests per node that must start close to a revocation.
+/// Minimum number of requests per node that must start at about the time a revocation is acknowledged.
 const NEAR_MIN: u64 = 50;
 
 /// Progress so far.

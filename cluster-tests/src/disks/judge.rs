@@ -32,7 +32,7 @@ use crate::{
 const START_LIMIT: Duration = Duration::from_secs(15);
 const DATABASES: [&str; 2] = ["ledger", "archive"];
 
-/// A node that was killed, with all the data that clients had read from it.
+/// A killed node, together with the data that it served before it was killed.
 pub struct Specimen {
     /// The node's cluster. All its processes have exited.
     cluster: Cluster,
@@ -168,7 +168,7 @@ impl Specimen {
         }
         match admin.audit().verify(VerifyRequest {}).await {
             Ok(answer) if answer.get_ref().intact => Ok(Verdict::Whole),
-            // The audit log itself reports that it is broken, and where.
+            // Verification detected the damage to the audit log, which counts as a proper refusal.
             Ok(_broken) => Ok(Verdict::Withheld(Code::DataLoss)),
             Err(status) => self.withheld(node, &status).await,
         }

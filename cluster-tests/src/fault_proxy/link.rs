@@ -40,7 +40,7 @@ pub(super) struct Link {
     stream: Stream,
     toxics: watch::Receiver<Toxics>,
     random: SmallRng,
-    /// For each toxic, by name: whether it affects this link. This is decided once, at random.
+    /// Whether each toxic affects this link, keyed by toxic name. Decided at random, once per toxic.
     drawn: BTreeMap<String, bool>,
     passed: u64,
     began: Instant,

@@ -292,8 +292,8 @@ impl Connection {
     }
 }
 
-/// Runs both directions. The halves are borrowed, because owned halves would shut the connection down gracefully before
-/// a reset.
+/// Forwards data in both directions. Uses borrowed stream halves, because dropping an owned half would close the
+/// connection gracefully before it could be reset.
 async fn links(
     client: &mut TcpStream,
     server: &mut TcpStream,

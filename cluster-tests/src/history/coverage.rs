@@ -44,7 +44,7 @@ impl Counts {
 pub struct Coverage {
     /// All operations.
     pub all: Counts,
-    /// Operations by the mode in which they started. Every mode of the run has an entry.
+    /// Operation counts for each mode (phase of the run). An operation belongs to the mode in which it started.
     pub modes: BTreeMap<String, Counts>,
     /// Applied batches.
     pub batches: u64,

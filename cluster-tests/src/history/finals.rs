@@ -85,8 +85,8 @@ fn left(step: &Step) -> Option<(Option<Value>, bool)> {
 }
 
 fn by_times(steps: &[Step], last: Option<Value>) -> Option<Mismatch<'_>> {
-    // A missing document may never have existed. If several writes explain the final state, the check uses the one that
-    // ended last, because it excludes the fewest other writes.
+    // If the document is absent, the initial state is also a possible explanation. If several writes could explain the
+    // final state, use the one that ended last, which is the most lenient choice.
     let initial = last.is_none().then_some((Moment::ZERO, None));
     let writers = steps.iter().filter(|step| left(step).is_some_and(|(state, _)| state == last));
     let explained = writers.map(|step| (step.ret, Some(step))).chain(initial);

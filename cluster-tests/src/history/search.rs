@@ -81,7 +81,7 @@ pub enum SearchResult {
     NoOrder {
         /// Maximum number of operations with a known outcome that could be ordered.
         explained: usize,
-        /// Candidates for the next operation, none of which fits.
+        /// The operations that could have come next. None of them is consistent with the state at that point.
         stuck: Vec<Step>,
     },
     /// The search reached a limit.
@@ -250,10 +250,11 @@ impl<'a> Search<'a> {
         candidates
     }
 
-    /// Chooses the first candidate after `after` that fits. Returns false if no candidate fits.
+    /// Chooses the next candidate, starting past `after`, that is valid in the current state. Returns false if there is
+    /// no such candidate.
     fn forward(&mut self, after: Option<usize>) -> bool {
         let candidates = self.candidates();
-        // If an operation fits and does not change the state, no alternatives need to be tried.
+        // If an operation is valid in the current state and leaves it unchanged, no alternatives need to be tried.
         if after.is_none() {
             for &at in candidates.iter().filter(|at| **at < self.known.len()) {
                 if self.known[at].apply(self.state) == Some(self.state) {

@@ -93,7 +93,7 @@ pub struct Timeline {
     pub keys: Vec<Vec<Step>>,
 }
 
-/// What is known about one value.
+/// The operation that wrote a value, and the outcome of that write.
 #[derive(Debug, Clone, Copy)]
 struct ValueOrigin {
     /// Index in the history of the operation that wrote the value.

@@ -338,8 +338,8 @@ fn place(log: &Log<'_>, step: &Step, floor: Place) -> Result<Place, &'static str
     }
 }
 
-/// Returns the first position at or after `floor` at which the document may be absent, for a step that ended at
-/// `step.ret`.
+/// Returns the first position at or after `floor` at which the document may be absent. Only considers deletions that
+/// started before `step` ended.
 fn absent(log: &Log<'_>, step: &Step, floor: Place) -> Option<Place> {
     let stands = log.at(floor.revision());
     let is_absent = stands.is_none_or(|(_, placed)| placed.state.is_none());

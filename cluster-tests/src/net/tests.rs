@@ -98,7 +98,7 @@ fn network_of_a_killed_run_is_removed_by_the_next_run() {
     let launcher = network.launcher(0);
     let mut child =
         Command::new(&launcher[0]).args(&launcher[1..]).args(["sleep", "60"]).spawn().unwrap();
-    // Until the launcher has moved it, the process still belongs to the test's own namespace.
+    // Wait for the launcher to move the process from the test's namespace into the target namespace.
     let is_inside = || {
         let of_child = std::fs::metadata(format!("/proc/{}/ns/net", child.id())).unwrap().ino();
         of_child == std::fs::metadata(&namespace).unwrap().ino()
@@ -110,7 +110,7 @@ fn network_of_a_killed_run_is_removed_by_the_next_run() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(is_inside(), "the launcher did not enter the namespace");
-    // Simulates kill -9 of the test run: nothing is removed, and the lock is free.
+    // Simulate a test run killed with SIGKILL: the lock is released, but the network is not cleaned up.
     let Network { block, .. } = &network;
     block.unlock_for_tests();
     std::mem::forget(network);

@@ -126,7 +126,7 @@ async fn mixed(client: &mut Client, slot: usize, target: &Target, drawn: u32) {
     let first = client.dice.random_range(0..target.keys.len());
     let mut writes = Vec::with_capacity(target.keys.len());
     for (place, key) in target.keys.iter().enumerate() {
-        // At least one write is a put, because its value reveals the log position of the batch.
+        // Include at least one put, so that a later read of its value reveals the batch's log position.
         let change = match client.dice.random_range(0..10) {
             _ if place == first => Change::Put(value),
             0..5 => Change::Put(value),

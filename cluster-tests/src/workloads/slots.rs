@@ -20,8 +20,8 @@ const GROUPS: usize = 6;
 /// Number of clients in a team. Each team shares a set of conditional documents. Searches stay small with up to 6
 /// clients.
 const TEAM: usize = 4;
-/// Number of operations that a write with an unknown outcome counts as. Such a write is expensive to check, because it
-/// remains a candidate until the end of the search.
+/// The weight of a write with an unknown outcome, relative to a normal operation. Such a write is expensive to check,
+/// because it remains a candidate until the end of the search.
 const UNKNOWN_WEIGHT: u32 = 60;
 
 /// A document or group in use.

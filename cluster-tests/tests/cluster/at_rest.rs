@@ -167,8 +167,8 @@ async fn plant(cluster: &mut Cluster) -> Result<Vec<String>> {
             .map(word)
             .collect();
     markers.push(key_line);
-    // The end of the join token, which is part of a pinned certificate hash. Neither the secret nor the hashes of a
-    // token may be stored in plain text.
+    // Use the end of the join token (part of a pinned certificate hash) as a marker. Neither the token's secret nor its
+    // hashes may be stored in plaintext.
     markers.push(token[token.len() - 20..].to_owned());
     Ok(markers)
 }

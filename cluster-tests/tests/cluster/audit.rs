@@ -455,8 +455,8 @@ async fn audit_records_of_acknowledged_actions_survive_a_leader_kill() -> Result
 /// audit record has to be written first.
 #[tokio::test(flavor = "multi_thread")]
 async fn action_is_refused_if_it_cannot_be_audited() -> Result<()> {
-    // The registry stays fresh for longer than the leader is isolated, so the calls can only fail because of the
-    // missing audit record.
+    // How long the leader is isolated. Its registry stays fresh for longer than this, so calls can fail only because
+    // their audit records cannot be written.
     const ALONE: Duration = Duration::from_secs(3);
     let mut cluster = Cluster::start_with(3, &[("authorization.freshness_ms", "30000")]).await?;
     let leader = cluster.leader("cluster").await?;

@@ -18,9 +18,8 @@ const DATABASE: &str = "ledger";
 const WRITERS: usize = 4;
 const REFUSAL_LIMIT: Duration = Duration::from_secs(10);
 
-/// The old copy has recorded the same node startups as the current folder, as if a snapshot of a running virtual
-/// machine had been restored. Peers can therefore detect the rollback only by the copy's lower tick count, which grows
-/// while the node runs.
+/// Simulates restoring a snapshot of a running virtual machine. The node does not restart between the copy and the
+/// rollback, so peers can detect it only from the folder's tick counter, which increases while the node runs.
 #[tokio::test]
 async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -40,15 +39,15 @@ async fn rolled_back_folder_is_permanently_refused_and_its_node_must_rejoin() ->
     damage::copy(&cluster.nodes[victim].data(), &copy)?;
     cluster.nodes[victim].resume()?;
     load.progress(50, HEAL_LIMIT).await?;
-    tokio::time::sleep(Duration::from_secs(3)).await; // Wait for another tick, which the peers remember.
+    tokio::time::sleep(Duration::from_secs(3)).await; // Let the peers record a newer folder age.
     cluster.nodes[victim].kill()?;
     fs::remove_dir_all(cluster.nodes[victim].data())?;
     damage::copy(&copy, &cluster.nodes[victim].data())?;
 
-    // Both peers know that the folder is outdated. One of them is enough to detect it.
+    // Stop one of the two peers, to check that a single peer is enough to detect the rollback.
     cluster.nodes[0].kill()?;
     let refused = refuse(&mut cluster, victim).await?;
-    anyhow::ensure!(refused.contains("node 2 has seen it at start"), "{refused}");
+    anyhow::ensure!(refused.contains("node 2 has seen a newer state of it (start"), "{refused}");
     cluster.nodes[1].kill()?;
     let alone = refuse(&mut cluster, victim).await.context("a second start, without peers")?;
     anyhow::ensure!(alone.contains("rolled back to an older copy"), "{alone}");

@@ -173,8 +173,8 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         full.empty(node)?;
         full.says_full(node, false, NOTICE_LIMIT).await.context(role)?;
         full.cluster.ready_within(HEAL_LIMIT).await?;
-        // Other nodes learn about the freed space with their next freshness request. Until then, they treat the disk as
-        // full.
+        // Wait for the other nodes to learn that the disk has free space again. They find out when they next poll the
+        // leader.
         tokio::time::sleep(HEARD_WITHIN).await;
     }
     let written = load.finish().await?;

@@ -80,7 +80,7 @@ async fn histories_stay_consistent_while_one_node_is_killed_and_another_paused()
     eprintln!("{resolved} of them have an outcome now");
     let history = recorder.finish();
 
-    // Minimum coverage. Even a busy machine can reach it.
+    // Keep the coverage thresholds low enough for a busy machine to meet.
     let gate = authorization::Gate { revocations_min: seconds, near_min_by_node: seconds / 2 };
     eprintln!("{}", decisions.judge(&history.modes, &gate).passed()?);
     let gate =

@@ -151,7 +151,7 @@ fn configure(node: &Node, from: &str, to: &str) -> Result<()> {
 async fn old_master_key_is_not_needed_after_rotation() -> Result<()> {
     let mut cluster = Cluster::start(1).await?;
     cluster.expect_in_logs("the master key was rotated");
-    cluster.expect_in_logs("is sealed by the next master key");
+    cluster.expect_in_logs("is encrypted with the next master key");
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 1).await?;
     admin.put("sales", "a", "{}").await?;
@@ -184,7 +184,7 @@ async fn old_master_key_is_not_needed_after_rotation() -> Result<()> {
         cluster.ready().await?;
         let now = master().await?;
         assert!(now.id == done.id && now.from_next && !now.advice.is_empty(), "{now:?}");
-        assert!(cluster.nodes[0].logged("is sealed by the next master key"));
+        assert!(cluster.nodes[0].logged("is encrypted with the next master key"));
         assert_eq!(file.exists(), former_key, "a key was made");
         assert_eq!(admin.get("sales", "a").await?, b"{}");
     }
@@ -195,7 +195,7 @@ async fn old_master_key_is_not_needed_after_rotation() -> Result<()> {
     cluster.ready().await?;
     let now = master().await?;
     assert!(now.id == done.id && !now.from_next && now.advice.is_empty(), "{now:?}");
-    assert!(!cluster.nodes[0].logged("is sealed by the next master key"));
+    assert!(!cluster.nodes[0].logged("is encrypted with the next master key"));
     cluster.finish().await
 }
 
@@ -290,7 +290,11 @@ async fn a_recovery_export_opens_the_folder_under_another_master_key() -> Result
     let resealed = cluster.nodes[0].run(&reseal).await?;
     assert_eq!(resealed.code, 0, "{}", resealed.stderr);
     let stale = cluster.nodes[0].run(&verify).await?;
-    assert!(stale.code == 9 && stale.stderr.contains("sealed by master key"), "{}", stale.stderr);
+    assert!(
+        stale.code == 9 && stale.stderr.contains("encrypted with master key"),
+        "{}",
+        stale.stderr
+    );
     fs::rename(folder.join("other.key"), folder.join("master.key"))?;
     cluster.nodes[0].start()?;
     cluster.ready().await?;

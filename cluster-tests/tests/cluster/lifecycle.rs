@@ -221,7 +221,7 @@ async fn upload_of_several_certificates_creates_one_entry(cluster: &mut Cluster)
             ListCertificatesRequest { name_contains: "crew".into(), ..Default::default() };
         anyhow::ensure!(list(&node, request).await? == ["crew"], "an entry is listed once");
     }
-    // A secondary can only be managed through its primary.
+    // A secondary certificate can only be managed through its primary certificate.
     for thumbprint in [mate.thumbprint(), cook.thumbprint().to_uppercase()] {
         let refusals = [
             admin.revoke(&thumbprint).await,
@@ -576,7 +576,7 @@ async fn ones_own_certificate_is_not_weakened_by_mistake(cluster: &mut Cluster) 
         let who = node.security().who_am_i(WhoAmIRequest {}).await?.into_inner();
         anyhow::ensure!(who.clearance() == Clearance::Operator, "{who:?}");
     }
-    // On their own certificate, an Operator may change only the name.
+    // Operators may rename their own certificate, but not change anything else about it.
     edit(
         &caller,
         EditCertificateRequest { name: "second mate".into(), ..edit_request(&second.thumbprint()) },

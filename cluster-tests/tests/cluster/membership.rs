@@ -67,8 +67,8 @@ async fn node_that_joins_by_snapshot_has_the_same_decisions_and_state() -> Resul
     anyhow::ensure!(snapshot > 0, "no snapshot was built");
 
     let fourth = start_passive(&mut cluster, "n4").await?;
-    // The new node has the default settings, so it creates no snapshot of its own for a long time. If it has a
-    // snapshot, another node sent it.
+    // With the default settings, the new node will not create a snapshot during this test. Any snapshot that it has
+    // must therefore have come from another node.
     let token = cluster.join_token(60).await?;
     let output = cluster.join(fourth, 0, &token).await?;
     anyhow::ensure!(output.code == 0, "{output:?}");
@@ -207,7 +207,8 @@ async fn lagging_follower_catches_up_by_snapshot() -> Result<()> {
         ..Default::default()
     };
     writer.documents().delete_document(delete).await?;
-    // From now on, the stopped node creates no snapshots of its own. If it has a snapshot, another node sent it.
+    // Prevent the stopped node from creating its own snapshots, so that any new snapshot must have come from another
+    // node.
     cluster.nodes[behind].set("raft.snapshot_after_entries", "10000");
     cluster.nodes[behind].start()?;
     cluster.ready_within(HEAL_LIMIT).await?;
@@ -329,7 +330,8 @@ async fn a_wiped_node_neither_elects_itself_nor_forms_a_cluster_and_says_why() -
     cluster.nodes[0].start()?;
     never_leads(&cluster, 0).await?;
 
-    // When the other nodes are back, the wiped node learns that the cluster expects a different incarnation.
+    // When the other nodes are back, the wiped node learns that its data folder is not the one that the cluster has on
+    // record.
     cluster.nodes[1].start()?;
     cluster.nodes[2].start()?;
     let survivor = cluster.admin(1)?;

@@ -42,8 +42,8 @@ async fn connections_of_a_certificate_are_listed_and_closed_from_any_node() -> R
     }
     let third = cluster.admin(2)?;
 
-    // Ask the node that has none of these connections. Wait until the connections that were used for the registration
-    // are closed.
+    // List the connections through a node that serves none of them. Retry until the connections used for registration
+    // have closed.
     let listed = eventually("the two streams alone are open", SOON, async || {
         let listed = list(&third, &watcher, 0, "").await?;
         let nodes: Vec<_> = listed.connections.iter().map(|it| it.node.as_str()).collect();
@@ -484,7 +484,7 @@ async fn forward_as_member(
     };
     let node = &cluster.nodes[0];
     let member = &cluster.nodes[1].identity;
-    // The real second node reconnects after a while, and its stream then replaces this one. In this case, try again.
+    // The real second node may reconnect and displace the stream that impersonates it. Retry if that happens.
     eventually("the first node answers", SOON, async || {
         let channel = connection::channel(node.addresses.peer, node.certificate(), Some(member))?;
         let frames = [

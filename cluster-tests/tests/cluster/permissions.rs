@@ -1,8 +1,8 @@
 //! Calls every RPC with every kind of certificate on every node, and writes all decisions to a golden file.
 //!
-//! The table is built from the contract, so an RPC without a row fails. Each row contains the rule from the
-//! specification, and the observed decisions must match it. The golden file is meant for human review. It also shows
-//! what the rule does not define: the reasons for denials, and the status of allowed calls.
+//! The list of RPCs comes from the protobuf files, and the test fails if an RPC has no row in the table. Each row
+//! contains the rule from the specification, and the observed decisions must match it. The golden file is meant for
+//! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -217,7 +217,7 @@ fn rows() -> Vec<Row> {
     for method in ["Channel", "InstallSnapshot", "Probe"] {
         add("/rookery.peer.v1.PeerService/", method, "", Absent);
     }
-    // Not part of the Rookery contract, but authorized in the same way.
+    // These standard gRPC services are not part of the Rookery API, but are authorized in the same way.
     add("/grpc.health.v1.Health/", "Check", "", Public);
     for version in ["v1", "v1alpha"] {
         let service = format!("/grpc.reflection.{version}.ServerReflection/");

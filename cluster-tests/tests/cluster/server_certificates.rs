@@ -55,8 +55,8 @@ fn for_node(node: &str, identity: &Identity) -> NewServerCertificate {
     NewServerCertificate { node: node.to_owned(), content: pem(identity), password: String::new() }
 }
 
-/// Starts a replacement. Retries until every node has registered its sealing key, because the private keys are
-/// encrypted with it.
+/// Starts a certificate replacement. The new private keys are encrypted with each node's sealing key, so this retries
+/// until all nodes have registered theirs.
 async fn replace(
     admin: &Caller,
     request: ReplaceServerCertificatesRequest,
@@ -252,7 +252,8 @@ async fn rotation_under_load_fails_no_request_and_every_node_presents_the_new_ce
         node.start()?;
     }
     cluster.ready().await?;
-    // A new node replays the log from the start, where the nodes still had certificates that are now revoked.
+    // Add a new node. It replays the log from the start, including entries with node certificates that have since been
+    // revoked.
     let fourth = start_passive(&mut cluster, "n4").await?;
     let token = cluster.join_token(60).await?;
     let output = cluster.join(fourth, 0, &token).await?;
@@ -387,7 +388,7 @@ async fn future_certificates_are_activated_when_they_become_valid() -> Result<()
     let (mut waits, mut installed) = (0, false);
     loop {
         let status = status(&admin).await?;
-        let asked = wall_ms(); // Read the time after the response, so that the reported state is older.
+        let asked = wall_ms(); // Read the clock last, so that the status is no newer than this time.
         if status.phase != "installing" {
             anyhow::ensure!(asked >= begins, "at {asked}, before {begins}: {status:?}");
             break;

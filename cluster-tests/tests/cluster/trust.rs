@@ -403,7 +403,7 @@ async fn a_well_known_admin_works_everywhere_while_a_node_declares_it() -> Resul
     .await?;
     let page = pages[0].get("/studio/certificates").await?.has(200, "Registered certificates")?;
     anyhow::ensure!(!page.text.contains(HEADING), "the page still names it");
-    // The list may show the removal slightly before the restarted node receives the acknowledgement.
+    // Retry, because the list can show the admin as removed shortly before the removal takes effect on every node.
     for caller in callers.iter().chain(&cluster.everywhere(Some(&breakglass))?) {
         eventually("the withdrawal is known", HEAL_LIMIT, async || {
             let outcome = topology(caller).await;

@@ -172,7 +172,8 @@ async fn checker_detects_missing_and_unexpected_data() -> Result<()> {
         println!("`{folder}` of an earlier time: {verdict:?}");
         let good = match folder {
             "store" => matches!(verdict, Verdict::Refused(_)),
-            // An older sentinel contains a smaller minimum log length, so the node accepts the longer log.
+            // Restoring an old sentinel file is harmless: it records a minimum log length, which the current log
+            // exceeds.
             _ => verdict == Verdict::Whole,
         };
         anyhow::ensure!(good, "{folder}: {verdict:?}");

@@ -1,5 +1,5 @@
-//! Malicious text, and requests that no Studio page sends. Pages must show the text unchanged. The requests must be
-//! refused and change nothing.
+//! Tests malicious text and forged requests. Pages must display the text literally. Forged requests must be refused and
+//! have no effect.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -362,7 +362,7 @@ async fn stale_versions(world: &World) -> Result<()> {
         let text = answer.text();
         let escaped = shows.replace('"', "&#34;");
         anyhow::ensure!(text.contains(&escaped), "{path} has lost {shows:?}");
-        // Pages that preserve the input offer to save it again.
+        // Pages that keep the user's input let the user resubmit it.
         let notice = if shows.is_empty() { NOT_CHANGED } else { NOT_SAVED };
         anyhow::ensure!(text.contains(notice), "{path} does not say {notice:?}");
         if path == "/studio/document" {

@@ -1,5 +1,4 @@
-//! The Studio from the user's point of view: in a browser, with every kind of certificate, and with requests that no
-//! page sends.
+//! End-to-end tests of the Studio: in a browser, with every kind of certificate, and with forged requests.
 //!
 //! | module | what it covers |
 //! | --- | --- |

@@ -244,8 +244,8 @@ impl Walk {
         let told = self.rights.of(name, needs);
         let (reason, required) =
             told.map_or(("", ""), |it| (it.reason.as_str(), it.required.as_str()));
-        // A redisplayed form states the reason in prose. If the target's clearance is too high for the user to manage,
-        // the text names that clearance.
+        // When a rejected form is shown again, it explains the denial in prose instead of with a reason code. If the
+        // user may not manage the target, the text mentions the target's clearance.
         let above = reason == "CLEARANCE_TOO_LOW"
             && ["MANAGE_FORBIDDEN", "or ask a Cluster Admin"]
                 .iter()

@@ -1,4 +1,4 @@
-//! Three nodes with data, and a user of every kind.
+//! The shared test fixture: a three-node cluster with sample data and one user of each kind.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 

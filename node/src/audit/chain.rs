@@ -50,9 +50,9 @@ impl Start {
 /// Counts of verified records and checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WalkCounts {
-    /// Number of records after the anchor.
+    /// Number of records after the anchor (the point up to which the log was pruned).
     pub records: u64,
-    /// Number of administrative records up to the anchor.
+    /// Number of administrative records retained from the pruned part of the log.
     pub older: u64,
     /// Number of checkpoints with a matching hash.
     pub checkpoints: u64,
@@ -90,13 +90,13 @@ impl Chain {
         if !is_first(start.anchor, start.hash) || !is_first(start.older_anchor, start.older_hash) {
             return Err(ChainError::at(
                 0,
-                "the chain does not start with the genesis hash of this cluster",
+                "the audit log has the wrong initial hash: it was modified or belongs to another cluster",
             ));
         }
         if start.older_anchor > start.anchor {
             return Err(ChainError::at(
                 0,
-                "the older administrative records start after the anchor",
+                "the audit log is inconsistent: administrative records were pruned beyond the recorded pruning point",
             ));
         }
         Ok(Self {
@@ -161,7 +161,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Verifies an administrative record at or before the anchor.
+    /// Verifies an administrative record retained from the pruned part of the log.
     fn older(&mut self, next: &AuditRecord) -> Result<(), ChainError> {
         let at = next.sequence;
         if at <= self.at {
@@ -170,14 +170,18 @@ impl Chain {
         if !next.administrative {
             return Err(ChainError::at(
                 at,
-                "precedes the anchor but is not an administrative record",
+                "is in the pruned part of the audit log, which may contain only administrative records",
             ));
         }
         let previous = Hash::try_from(next.previous.as_slice());
-        let previous = previous.map_err(|_| ChainError::at(at, "has a malformed previous hash"))?;
+        let previous = previous
+            .map_err(|_| ChainError::at(at, "contains a malformed hash of the previous record"))?;
         let hash = record::hash(&previous, next);
         if at == self.anchor && hash != self.hash {
-            return Err(ChainError::at(at, "does not match the anchor of the chain"));
+            return Err(ChainError::at(
+                at,
+                "does not match the hash that was saved when the audit log was pruned",
+            ));
         }
         self.link(next, hash)?;
         self.walked.older += 1;
@@ -255,10 +259,13 @@ impl Chain {
             return Err(ChainError::at(self.last + 1, why));
         }
         if self.last > sequence || self.hash != hash {
-            return Err(ChainError::at(self.last, "does not match the expected end of the chain"));
+            return Err(ChainError::at(
+                self.last,
+                "is not the expected last record of the audit log",
+            ));
         }
         if !self.anchor_sealed {
-            let why = "no checkpoint covers the last pruned record";
+            let why = "the checkpoint for the last pruned audit record is missing";
             return Err(ChainError::at(self.anchor, why));
         }
         Ok(self.walked)

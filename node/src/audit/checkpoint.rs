@@ -37,9 +37,9 @@ pub struct Ending {
     pub anchor_sequence: u64,
     /// Sequence number of the last pruned administrative record; 0 if none was pruned.
     pub older_anchor: u64,
-    /// Number of records after the anchor.
+    /// Number of records after the anchor (the point up to which the log was pruned).
     pub records: u64,
-    /// Number of administrative records up to the anchor.
+    /// Number of administrative records retained from the pruned part of the log.
     pub older: u64,
     /// Number of checkpoints.
     pub checkpoints: u64,

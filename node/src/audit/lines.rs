@@ -246,7 +246,7 @@ impl From<Record> for AuditRecord {
         Self {
             sequence: line.sequence,
             at_unix_ms: line.at_unix_ms,
-            // An unknown outcome becomes 0, and then the hash does not match.
+            // Map an unknown outcome to 0. The record then fails hash verification.
             outcome: outcome_of(&line.outcome).map_or(0, |it| it as i32),
             operation: line.operation,
             target: line.target,

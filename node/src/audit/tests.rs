@@ -318,7 +318,7 @@ fn chain_of_another_cluster_or_with_an_unsigned_anchor_fails() {
     let mut lines = export(25, &node);
     lines[0] = lines[0].replace("0f0e0d0c", "1f0e0d0c");
     assert_eq!(verified(&lines, &[&node]).unwrap_err().sequence, 0);
-    // An export without the first twelve records, with a new start that no node has signed.
+    // An export with its first twelve records removed and a forged, unsigned starting point.
     let honest = export(25, &node);
     let text = |line: &str, field: &str| {
         line.split(&format!("\"{field}\":\"")).nth(1).unwrap().split('"').next().unwrap().to_owned()
@@ -331,5 +331,5 @@ fn chain_of_another_cluster_or_with_an_unsigned_anchor_fails() {
     let mut lines = vec![String::from_utf8(begin).unwrap().trim_end().to_owned()];
     lines.extend_from_slice(&honest[twelfth + 1..]);
     let wrong = verified(&lines, &[&node]).unwrap_err();
-    assert!(wrong.why.contains("no checkpoint covers"), "{wrong}");
+    assert!(wrong.why.contains("checkpoint for the last pruned"), "{wrong}");
 }

@@ -81,7 +81,7 @@ pub struct Target {
     pub sets_grants: bool,
     /// Whether an edit sets the note or the owner.
     pub sets_remarks: bool,
-    /// Whether the target is the entry of the caller's own certificate.
+    /// Whether the target entry contains the caller's own certificate.
     pub is_self: bool,
     /// Whether the target is the last Cluster Admin, meaning that no other is enabled and valid for at least another
     /// day.
@@ -284,7 +284,7 @@ impl Attempt<'_> {
             return Err(self.forbidden(
                 "B3.clearance",
                 "a clearance",
-                "A new certificate requires a clearance. Specify one.",
+                "Specify a clearance level for the new certificate.",
             ));
         }
         Ok(())

@@ -347,7 +347,7 @@ mod tests {
             assert_eq!((told.reason, &told.have), (Some(denied.reason), &denied.have));
             match operation.rule() {
                 ServerRule::SetupOnly => assert_eq!(told.remedies, []),
-                // The decision accepts any certificate; `apply` checks the token.
+                // Authorization accepts any certificate here, because the join token is checked later, in `apply`.
                 ServerRule::JoinToken => {
                     assert_eq!(told.remedies.last(), Some(&Remedy::ShowToken));
                 }

@@ -25,7 +25,7 @@ pub enum ServerRule {
     Member,
     /// Any certificate, registered or not, and a valid join token. `apply` checks the token.
     JoinToken,
-    /// No certificate is sufficient. Only the owner of a server's files can do this, and only during setup.
+    /// Allowed only during setup, and only for the owner of the server's files. No certificate grants this permission.
     SetupOnly,
 }
 
@@ -357,8 +357,8 @@ operations! {
         "B2.23" ConfigureStorage "configure-storage" Admin "Configures compression and refresh.";
         "B2.24" ConfigureDatabase "configure-database" Admin "Reads and writes the database's settings.";
         "B2.25" ViewConfiguration "view-configuration" Read "Shows the client configuration.";
-        // Rows 26 and 27 (replication through a hub) have no operation: a hub accepts the certificates on its own list,
-        // without a grant.
+        // Rows 26 and 27 of the specification (replication through a hub) are omitted, because a hub uses its own list
+        // of certificates instead of grants.
         "B2.28" KillOperation "kill-operation" ReadWrite "Stops a running query or operation.";
         "B2.29" ViewOperations "view-operations" Read "Shows running operations.";
         "B2.30" DatabaseDebugPackage "database-debug-package" ReadFiltered "Creates a debug package for the database.";

@@ -17,11 +17,11 @@ pub const SKEW_MS: i64 = 60_000;
 pub enum State {
     /// The certificate may be used.
     Valid,
-    /// An administrator disabled it.
+    /// The certificate was disabled by an administrator.
     Disabled,
-    /// Its validity starts more than [`SKEW_MS`] from now.
+    /// The certificate's validity period starts more than [`SKEW_MS`] from now.
     NotYetValid,
-    /// It has expired.
+    /// The certificate has expired.
     Expired,
 }
 

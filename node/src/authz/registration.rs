@@ -7,7 +7,7 @@ use crate::{
     names::{DatabaseId, NodeId, Thumbprint, Timestamp},
 };
 
-/// A registered certificate, with everything that a decision depends on.
+/// A registered certificate, with all the data needed to authorize its calls.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Registration {
     /// SHA-256 of the DER.

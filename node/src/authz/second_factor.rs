@@ -50,13 +50,13 @@ pub enum Gap {
 pub(super) enum Demand {
     /// No requirement. Used for operations that open a session or report what the caller is missing.
     Nothing,
-    /// The token of the current session, if it has one. This prevents an attacker from ending the session with only a
-    /// stolen certificate.
+    /// Requires the session token, if the current session has one. This prevents an attacker from ending the session
+    /// with only a stolen certificate.
     Token,
-    /// A valid session, if the caller has a second factor. Callers without a second factor are accepted, so that they
-    /// can enroll.
+    /// Requires a valid session if the caller has a second factor. Callers without a second factor are accepted, so
+    /// that they can enroll.
     SessionIfEnrolled,
-    /// A valid session. Callers without the required second factor are refused.
+    /// Requires a valid session. Callers without the required second factor are refused.
     Session,
 }
 

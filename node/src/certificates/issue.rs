@@ -17,8 +17,8 @@ use crate::{
     names::Timestamp,
 };
 
-/// Maximum length of a common name (RFC 5280, ub-common-name). Longer names are truncated, because nothing depends on
-/// them.
+/// Maximum length of a common name (RFC 5280, ub-common-name). Longer names are truncated, which is safe because they
+/// do not identify the holder.
 const COMMON_NAME_CHARS_MAX: usize = 64;
 /// Last second of the year 9999, the latest date that X.509 can express.
 const LAST_SECOND: i64 = 253_402_300_799;
@@ -150,7 +150,7 @@ fn common_name(name: &str) -> Result<DistinguishedName, Error> {
     let name: String = name.trim().chars().take(COMMON_NAME_CHARS_MAX).collect();
     if name.is_empty() || name.chars().any(char::is_control) {
         return Err(Error::Request(
-            "the common name must contain only visible characters".to_owned(),
+            "the common name must not be empty or contain control characters".to_owned(),
         ));
     }
     let mut distinguished = DistinguishedName::new();

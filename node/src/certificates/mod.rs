@@ -107,7 +107,9 @@ pub enum InputError {
     #[error("no certificate in the PKCS#12 file matches its private key; export them together")]
     KeyMismatch,
     /// The upload contains more certificates than a registry entry can hold.
-    #[error("the file contains more than {0} certificates; include only one holder's certificates")]
+    #[error(
+        "the file contains more than {0} certificates; use a separate file for each user or service"
+    )]
     TooManyCertificates(usize),
     /// The upload contains the same certificate more than once.
     #[error("the file contains the same certificate twice; remove the duplicate")]
@@ -149,7 +151,7 @@ pub enum InputError {
     },
     /// The PKCS#12 file contains too many elements, such as bags.
     #[error(
-        "the PKCS#12 file contains too many {0} (maximum {1}); include only one holder's certificates"
+        "the PKCS#12 file contains too many {0} (maximum {1}); export it again with only the certificates you need"
     )]
     Pkcs12TooMany(&'static str, usize),
     /// The PKCS#12 file needs a password, and none was given.
@@ -238,7 +240,7 @@ pub enum Error {
     #[error("cannot issue a certificate: {0}")]
     Request(String),
     /// The issuer's certificate or key is unusable, or the two do not match.
-    #[error("the issuer cannot sign: {0}")]
+    #[error("the signing certificate or key cannot be used: {0}")]
     Issuer(String),
     /// Signing or encoding failed.
     #[error("could not issue the certificate")]

@@ -579,8 +579,8 @@ fn invalid_issue_requests_are_refused_with_a_reason() {
     };
     let key = ca.key_pem.expose();
     let table = [
-        (issue(request(" "), key), "visible characters"),
-        (issue(request("a\nb"), key), "visible characters"),
+        (issue(request(" "), key), "control characters"),
+        (issue(request("a\nb"), key), "control characters"),
         (issue(IssueRequest { not_after: Timestamp(0), ..request("a") }, key), "expire before"),
         (issue(IssueRequest { not_before: Timestamp(-DAY), ..request("a") }, key), "1970 and 9999"),
         (

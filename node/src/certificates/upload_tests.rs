@@ -301,7 +301,7 @@ fn openssl_files_are_read_with_every_key_type_and_protection() {
             for password in ["secret", "", "pässwörd 日本"] {
                 let odd = protection == "600,000 rounds" || algorithm != "ECDSA P-256";
                 if odd && password != "secret" {
-                    continue; // Slow, and it covers nothing new.
+                    continue; // Skip this combination: it is slow and adds no coverage.
                 }
                 let out = format!("pass:{password}");
                 let make = ["pkcs12", "-export", "-in", "cert.pem", "-inkey", "key.pem"];

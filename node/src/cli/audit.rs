@@ -52,7 +52,7 @@ pub(super) enum Verb {
         #[arg(long, value_name = "SEQUENCE")]
         after: Option<u64>,
     },
-    /// Verify the hash chain in the audit log or an exported file (exit 9: damaged)
+    /// Verify the hash chain in the audit log or an exported file (exits with code 9 if verification fails)
     Verify {
         /// Exported file to verify offline
         #[arg(long, value_name = "FILE")]
@@ -71,10 +71,10 @@ pub(super) enum Verb {
 
 #[derive(Debug, Args)]
 pub(super) struct FilterArgs {
-    /// Show only records newer than this age, such as 30m or 7d
+    /// Show only records newer than this duration, such as 30m or 7d
     #[arg(long, value_parser = duration, value_name = "AGE")]
     since: Option<Duration>,
-    /// Show only records older than this age, such as 1h
+    /// Show only records older than this duration, such as 1h
     #[arg(long, value_parser = duration, value_name = "AGE")]
     until: Option<Duration>,
     /// Filter by actor: part of the name, or a thumbprint prefix (at least 8 digits)

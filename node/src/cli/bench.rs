@@ -50,7 +50,7 @@ pub(super) struct Bench {
     /// Stop after this many operations instead of after a fixed duration
     #[arg(long)]
     count: Option<u64>,
-    /// Target rate in operations per second (open loop)
+    /// Target rate in operations per second, independent of response times
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Number of distinct documents

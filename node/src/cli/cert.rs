@@ -59,7 +59,7 @@ pub(super) enum Verb {
     Generate(generate::Generate),
     /// Show the certificates in a file without registering them
     Inspect(inspect::Inspect),
-    /// Register existing certificates; all certificates in a file form one entry
+    /// Register existing certificates; those in the same file share one name and the same permissions
     Upload(upload::Upload),
     /// Generate a new certificate, copying clearance, database access, note and owner from an existing one
     Clone(generate::Clone),
@@ -110,7 +110,7 @@ pub(super) struct Edit {
     /// New clearance
     #[arg(long, value_enum)]
     clearance: Option<ClearanceArg>,
-    /// Replace the database access: NAME:r, NAME:rw or NAME:admin
+    /// Replace all database permissions with these: NAME:r, NAME:rw or NAME:admin
     #[arg(long = "db", value_parser = grant, value_name = "NAME:ACCESS", value_delimiter = ',')]
     databases: Vec<proto::Grant>,
     /// Remove all database access

@@ -19,7 +19,7 @@ pub(super) enum Verb {
     Show,
     /// Replace the certificates of all nodes without downtime
     Replace(Replace),
-    /// Show the progress of the current replacement, or the result of the last one (exit 9: a node has an error)
+    /// Show the status of the current or last certificate replacement (exits with code 9 if a node reports an error)
     Status {
         /// Refresh until the replacement has finished
         #[arg(long)]

@@ -48,7 +48,7 @@ pub(super) struct Dev {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Folder for keys and data; an existing playground in it is reused
+    /// Folder for keys and data; reuses the cluster from an earlier run if there is one
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Keep the folder and the context on exit

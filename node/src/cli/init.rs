@@ -62,10 +62,10 @@ pub(super) struct Init {
     /// Additional host name or IP address to include in every node certificate; repeatable
     #[arg(long, value_name = "HOST")]
     san: Vec<String>,
-    /// IP address to listen on [default: loopback for nodes on loopback addresses, otherwise 0.0.0.0]
+    /// IP address to listen on [default: 0.0.0.0, or loopback if the node's client and peer hosts are both localhost]
     #[arg(long)]
     listen: Option<IpAddr>,
-    /// Data folder to set in the generated configuration, relative to the configuration file
+    /// Path to each node's data folder, relative to its configuration file
     #[arg(long, default_value = "data")]
     data: PathBuf,
     /// Do nothing if the output folder has already been fully initialized
@@ -131,7 +131,10 @@ impl Init {
             None => plan.package(),
         };
         if self.if_missing && marker.exists() {
-            super::message(&format!("Nothing to do: {} is already complete", self.out.display()));
+            super::message(&format!(
+                "Nothing to do: {} is already initialized",
+                self.out.display()
+            ));
             let rows = plan.nodes.iter().map(|n| plan.written(n)).collect::<Result<Vec<_>>>()?;
             return session.out.list(COLUMNS, "name", &rows);
         }

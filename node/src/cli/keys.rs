@@ -33,7 +33,7 @@ pub(super) enum Verb {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("subject").required(true), group = ArgGroup::new("place").required(true))]
 pub(super) struct Rotate {
-    /// Rotate the master key to the one configured in the node's [encryption.next]
+    /// Switch to the master key set in the [encryption.next] section of the node's configuration
     #[arg(long, group = "subject")]
     master: bool,
     /// Rotate a database's data key; existing data is re-encrypted in the background

@@ -102,7 +102,7 @@ struct Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a secure playground on this machine, with its own keys, nodes and context
+    /// Start a secure local cluster for development and testing
     Dev(dev::Dev),
     /// Create keys, certificates and configuration for a new cluster or an additional node
     Init(init::Init),
@@ -112,12 +112,12 @@ enum Command {
     Bootstrap(server::Bootstrap),
     /// Join this node to an existing cluster
     Join(server::Join),
-    /// Check whether a node is ready (exit 0: ready, 8: not ready)
+    /// Check whether a node is ready (exits with code 0 if ready, 8 if not)
     Health(server::Health),
     /// Check or show a node's configuration
     #[command(subcommand)]
     Config(server::ConfigVerb),
-    /// Manage saved connections (addresses and certificate)
+    /// Manage contexts (saved cluster addresses and client certificates)
     #[command(subcommand)]
     Context(contexts::Verb),
     /// Show your identity, clearance and database access
@@ -131,7 +131,7 @@ enum Command {
     /// Administer a local node without a certificate, e.g. to recover lost access
     #[command(subcommand)]
     Admin(admin::Verb),
-    /// Manage second factors (authenticator codes) and log in with them
+    /// Set up two-factor authentication, or log in with a one-time code
     #[command(subcommand)]
     SecondFactor(second_factor::Verb),
     /// Manage databases
@@ -143,7 +143,7 @@ enum Command {
     /// Read, verify and export the audit log
     #[command(subcommand)]
     Audit(audit::Verb),
-    /// Show request rates and latencies per node (exit 8: a node did not respond)
+    /// Show request rates and latencies per node (exits with code 8 if a node does not respond)
     Metrics(monitoring::Metrics),
     /// Show and rotate node encryption keys
     #[command(subcommand)]
@@ -289,7 +289,7 @@ impl Session {
         let (verb, doing) = action.words();
         if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
             return Err(CommandError::usage(format!(
-                "Not {doing} {object}: no terminal to confirm on. Use --yes"
+                "Not {doing} {object}: confirmation requires a terminal. Use --yes to skip the prompt"
             )));
         }
         let confirmed = dialoguer::Confirm::new()

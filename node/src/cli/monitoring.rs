@@ -18,7 +18,7 @@ const PAGE_SIZE: u32 = 500;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// List open connections on all nodes (exit 8: a node did not respond)
+    /// List open connections on all nodes (exits with code 8 if a node does not respond)
     Connections(Connections),
     /// Close a certificate's connections; clients can reconnect unless the certificate is disabled
     Cut(Cut),
@@ -48,7 +48,7 @@ pub(super) struct Cut {
 /// Per-node request rates and latencies
 #[derive(Debug, Args)]
 pub(super) struct Metrics {
-    /// Time range, at most 1h
+    /// How far back to report, such as 10m (at most 1h)
     #[arg(long, value_parser = duration, default_value = "1m", value_name = "TIME")]
     last: Duration,
     /// Show only the connected node

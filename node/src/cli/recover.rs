@@ -20,7 +20,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Check every record in a data folder without changing it (exit 9: damaged records)
+    /// Check every record in a data folder without changing it (exits with code 9 if any are damaged)
     VerifyStore {
         /// Data folder of the stopped node
         #[arg(long, value_name = "DIR")]
@@ -127,7 +127,7 @@ fn verify_store(session: &mut Session, data: &Path, with: &CurrentKeyArgs) -> Re
     }
     let more = found.failures - found.listed.len() as u64;
     let message = format!(
-        "{} failures ({more} of them not listed); {records} records passed verification",
+        "verification found {} errors ({more} not shown); {records} records passed verification",
         found.failures
     );
     Err(CommandError::check(message))
@@ -198,8 +198,10 @@ impl CurrentKeyArgs {
         open: impl FnOnce(&Path, &MasterKeySource, KeyId) -> crypto::Result<Arc<Keyring>>,
     ) -> crypto::Result<Arc<Keyring>> {
         let Some(sealed_by) = Keyring::sealed_by(data)? else {
-            let found = "no file `keyring`".to_owned();
-            return Err(crypto::Error::KeyringMissing { folder: data.to_owned(), found });
+            return Err(crypto::Error::Folder(format!(
+                "{} has no keyring; check the path, or restore the file `keyring` from a copy",
+                data.display()
+            )));
         };
         let source = source(
             &self.master_key,

@@ -161,13 +161,14 @@ fn logged_in(
         row = row.with("recovery_codes_left", left);
     }
     match &context.folder {
-        // Without a new token there is nothing to store, and an older token is no longer valid.
+        // The new session has no token, so delete the stored one, which is no longer valid.
         Some(folder) if token.is_empty() => SessionToken::forget(folder)?,
         Some(folder) => SessionToken::new(&token, expires_unix_ms).keep(folder)?,
         None if token.is_empty() => {}
         None => {
             super::message(
-                "This context is not saved in a folder. Set ROOKERY_SESSION to the session token.",
+                "The session cannot be saved because this context is not stored in a folder. Set ROOKERY_SESSION to \
+                 the session token.",
             );
             row = row.with("session", token.as_str());
         }

@@ -327,7 +327,7 @@ fn own_address(config: &Config) -> String {
 /// The `rookery config` subcommands.
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigVerb {
-    /// Check a configuration and the files it references (exit 9: invalid)
+    /// Check a configuration and the files it references (exits with code 9 if invalid)
     Check {
         #[command(flatten)]
         file: ConfigFile,

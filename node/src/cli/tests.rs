@@ -271,7 +271,7 @@ fn destructive_commands_require_yes_without_a_terminal() {
     };
     let refused = session(false).confirm(Action::Delete, "database \"sales\"").unwrap_err();
     assert_eq!(refused.exit, Exit::Usage);
-    let words = "Not deleting database \"sales\": no terminal to confirm on. Use --yes";
+    let words = "Not deleting database \"sales\": confirmation requires a terminal. Use --yes to skip the prompt";
     assert_eq!(refused.to_string(), words);
     session(true).confirm(Action::Delete, "database \"sales\"").unwrap();
 }

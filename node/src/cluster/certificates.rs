@@ -49,7 +49,7 @@ impl Command for PutCertificate {
         if let Some(registered) = registered.filter(|_| self.overwrite).map(Arc::clone) {
             return state.overwrite_certificate(actor, self, &collection, &registered);
         }
-        expect_revision(self.expected_revision, 0)?; // If a revision is expected, the entry to overwrite was deleted.
+        expect_revision(self.expected_revision, 0)?; // Fails if the entry to overwrite has been deleted.
         let action = if self.generated { Action::Generate } else { Action::Upload };
         let is_a_members = |(_, parsed): (String, &ParsedCertificate)| {
             state.registry.member(&parsed.thumbprint).is_some()
@@ -357,7 +357,7 @@ pub fn is_primary(named: &Certificate) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format!(
-        "this certificate is a secondary of {} and cannot be managed separately; specify the primary certificate \
+        "this is a secondary certificate and cannot be managed separately; specify its primary certificate ({}) \
          instead",
         named.primary
     );
@@ -402,7 +402,7 @@ pub(super) fn may_narrow(before: &Registry, edit: &EditCertificate) -> bool {
         .ok()
         .and_then(|thumbprint| before.certificate(&thumbprint));
     match registered {
-        // `apply` refuses the edit at any other revision, so `old` is exactly the record that would be changed.
+        // The edit is applied only if the revision still matches, so it is safe to compare it against `old`.
         Some(old) if old.revision == edit.expected_revision => narrows(before, old, edit),
         Some(_) | None => true,
     }

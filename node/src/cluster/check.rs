@@ -91,7 +91,7 @@ pub(super) fn check_put(put: &PutCertificate, path: &str) -> Result<Collection, 
     grants(&put.grants).map_err(under)?;
     remarks(Some(&put.note), Some(&put.owner)).map_err(under)?;
     if put.generated && (put.overwrite || !put.secondaries.is_empty()) {
-        let why = "a generated certificate cannot overwrite an entry or have secondaries";
+        let why = "a generated certificate cannot overwrite an existing registration or have secondary certificates";
         return Err(under(invalid("generated", why)));
     }
     collection(put).map_err(under)
@@ -154,7 +154,7 @@ pub(super) fn replacement_id(id: &[u8]) -> Result<(), Refusal> {
 pub(super) fn address(field: impl Into<String>, address: &str) -> Result<(), Refusal> {
     let fail = |why: &str| Err(invalid(field, why));
     if address.len() > limits::ADDRESS_BYTES_MAX {
-        return fail("is too long");
+        return fail(&format!("must not be longer than {} bytes", limits::ADDRESS_BYTES_MAX));
     }
     let Some((host, port)) = address.rsplit_once(':') else {
         return fail("must be host:port");
@@ -212,17 +212,20 @@ pub(super) fn check_administrator(
 ) -> Result<(), Refusal> {
     let collection = check_put(administrator, path)?;
     if !collection.secondaries.is_empty() {
-        let why = "initial certificates cannot have secondaries";
+        let why = "secondary certificates cannot be registered while creating a cluster";
         return Err(invalid(format!("{path}secondaries"), why));
     }
     if clearance("clearance", administrator.clearance)? != Clearance::ClusterAdmin {
         return Err(invalid(
             format!("{path}clearance"),
-            "initial certificates must have Cluster Admin clearance",
+            "the administrators of a new cluster must have Cluster Admin clearance",
         ));
     }
     if !administrator.grants.is_empty() {
-        return Err(invalid(format!("{path}grants"), "no databases exist yet"));
+        return Err(invalid(
+            format!("{path}grants"),
+            "must be empty when creating a cluster; Cluster Admins can access all databases",
+        ));
     }
     if !taken.insert(("certificate", collection.primary.thumbprint.as_bytes().to_vec())) {
         return Err(invalid(format!("{path}der"), "is specified twice"));

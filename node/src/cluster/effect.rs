@@ -68,7 +68,7 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
     use cluster_command::Command as C;
     let database = |name: &str| registry.database(&DatabaseName::parse(name).ok()?);
     let certificate = |bytes: &[u8]| registry.certificate(&Thumbprint::from_bytes(bytes).ok()?);
-    // For all other commands, `Command::revokes` decides.
+    // Commands that are not listed here fall back to `Command::revokes`.
     #[allow(clippy::wildcard_enum_match_arm)]
     match &command.command {
         Some(C::EndSession(end)) => author
@@ -88,7 +88,8 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
         }
         Some(C::DeleteDatabase(delete)) => database(&delete.name).is_some(),
         Some(C::RemoveNode(remove)) => registry.node(NodeId(remove.node_id)).is_some(),
-        // Any holder of a registered key can trigger a renewal, and renewals add permissions.
+        // A renewal does not count as a revocation: it adds permissions, and any holder of a registered key can trigger
+        // one.
         Some(C::RenewCertificate(_)) => false,
         _ => takes_rights_away(registry, command),
     }

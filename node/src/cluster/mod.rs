@@ -142,7 +142,7 @@ impl Cluster {
         let working = self.working.lock();
         let published = self.published.load_full();
         if published.revision == working.revision && published.same_uses(&working) {
-            return published; // Only last-use data can change without a new revision.
+            return published; // Neither the revision nor the last-use data has changed.
         }
         let next = Arc::new(working.clone());
         self.published.store(Arc::clone(&next));
@@ -302,8 +302,8 @@ struct ApplyContext<'a, 'o> {
     actor: Option<Arc<Registration>>,
     changed: bool,
     retention: audit::Retention,
-    /// Whether the command is a renewal. A certificate evicted by a renewal gets no tombstone, because its key stays in
-    /// use.
+    /// Whether the command is a certificate renewal. If a renewal evicts an older certificate, their shared key must
+    /// not be marked as revoked.
     renews: bool,
 }
 

@@ -185,7 +185,12 @@ impl Command for CreateJoinToken {
             Ok(())
         })?;
         if records::get::<JoinTokenRecord>(state.overlay, self.id.as_bytes())?.is_some() {
-            return Err(refusal_at("ALREADY_EXISTS", "id", "this ID is already in use").into());
+            return Err(refusal_at(
+                "ALREADY_EXISTS",
+                "id",
+                "a join token with this ID already exists",
+            )
+            .into());
         }
         if open >= limits::JOIN_TOKENS_MAX {
             let message = format!(

@@ -23,7 +23,7 @@ use crate::{
 };
 
 impl ApplyContext<'_, '_> {
-    /// Overwrites an entry. `registered` is the registration of the certificate that the upload names as its primary.
+    /// Overwrites an existing entry. `registered` is the current registration of the upload's primary certificate.
     pub(super) fn overwrite_certificate(
         &mut self,
         actor: &Registration,

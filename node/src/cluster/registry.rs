@@ -41,7 +41,7 @@ pub struct Registry {
     members_by_thumbprint: OrdMap<Thumbprint, OrdSet<NodeId>>,
     replacement: Option<Arc<CertificateReplacement>>,
     pub(super) trust: Trust,
-    /// Keyed by the primary of the entry, because all certificates of an entry share one second factor.
+    /// Keyed by primary certificate, because all certificates in an entry share one second factor.
     second_factors: OrdMap<Thumbprint, Arc<SecondFactorRecord>>,
     sessions_by_end: OrdSet<(Timestamp, Thumbprint)>,
     cluster_secrets: OrdMap<u64, Arc<ClusterSecretRecord>>,
@@ -91,7 +91,8 @@ impl Registry {
             && !self.is_well_known(&registration.thumbprint)
     }
 
-    /// Returns the primary of the entry that a certificate belongs to; the certificate itself if it is not registered.
+    /// Returns the thumbprint of the primary certificate in this certificate's entry. An unregistered thumbprint is
+    /// returned unchanged.
     #[must_use]
     pub fn primary(&self, thumbprint: &Thumbprint) -> Thumbprint {
         self.certificates.get(thumbprint).map_or(*thumbprint, |certificate| certificate.primary)
@@ -195,8 +196,8 @@ impl Registry {
         &self.entries
     }
 
-    /// Returns whether this certificate is the primary of the last Cluster Admin entry: no other Cluster Admin has a
-    /// certificate that is valid now and for at least [`limits::ADMINISTRATOR_LASTS`].
+    /// Returns whether this is the primary certificate of the last remaining Cluster Admin. Other Cluster Admins count
+    /// only if they have a certificate that is valid now and stays valid for at least [`limits::ADMINISTRATOR_LASTS`].
     #[must_use]
     pub fn is_last_cluster_admin(&self, thumbprint: &Thumbprint, at: Timestamp) -> bool {
         let admins = self.entries.of_clearance(Clearance::ClusterAdmin);
@@ -291,8 +292,8 @@ impl Registry {
         self.members_of(thumbprint).next()
     }
 
-    /// Returns the members that have this certificate: as their current one, their next one, or an old one that is not
-    /// revoked yet.
+    /// Returns the members that own this certificate, whether it is their current certificate, their next one, or an
+    /// old one that is not revoked yet.
     pub fn members_of(&self, thumbprint: &Thumbprint) -> impl Iterator<Item = &NodeRecord> {
         let ids = self.members_by_thumbprint.get(thumbprint);
         ids.into_iter().flatten().filter_map(|id| self.node(*id)).map(|node| &**node)
@@ -389,7 +390,7 @@ impl Registry {
                 Arc::make_mut(&mut certificate.registration).second_factor = facts;
             }
         }
-        // `entries` contains a copy of the primary.
+        // Update `entries` too, because it holds its own copy of the primary certificate.
         self.entries.remove(&before);
         if let Some(after) = self.certificates.get(primary) {
             self.entries.insert(after);
@@ -453,8 +454,8 @@ impl Registry {
     }
 }
 
-/// Returns the time until which another Cluster Admin's certificate must remain valid for a Cluster Admin to be
-/// deleted.
+/// Returns the cutoff for the last-admin check. A Cluster Admin can be deleted only if another one stays valid until
+/// this time.
 pub(super) fn administrator_until(at: Timestamp) -> Timestamp {
     let lasts = i64::try_from(limits::ADMINISTRATOR_LASTS.as_millis()).unwrap_or(i64::MAX);
     Timestamp(at.0.saturating_add(lasts))

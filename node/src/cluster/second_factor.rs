@@ -50,7 +50,7 @@ fn millis(duration: std::time::Duration) -> i64 {
 
 fn check_sealed(sealed: &[SealedFor]) -> Result<(), Refusal> {
     if sealed.is_empty() {
-        return Err(invalid("sealed", "must be sealed for at least one node"));
+        return Err(invalid("sealed", "must contain an encrypted secret for at least one node"));
     }
     if sealed.len() > limits::NODES_MAX {
         return Err(too_many("sealed", limits::NODES_MAX));
@@ -59,7 +59,7 @@ fn check_sealed(sealed: &[SealedFor]) -> Result<(), Refusal> {
         !one.sealed.is_empty() && one.sealed.len() <= limits::SEALED_SECRET_BYTES_MAX
     };
     if !sealed.iter().all(fits) {
-        return Err(invalid("sealed", "contains a malformed sealed secret"));
+        return Err(invalid("sealed", "contains a malformed encrypted secret"));
     }
     if !sealed.is_sorted_by(|a, b| a.node_id < b.node_id) {
         return Err(invalid("sealed", "must be sorted by node ID, without duplicates"));
@@ -69,7 +69,7 @@ fn check_sealed(sealed: &[SealedFor]) -> Result<(), Refusal> {
 
 fn check_content(sealed: &[u8]) -> Result<(), Refusal> {
     if sealed.is_empty() || sealed.len() > limits::SECOND_FACTOR_BYTES_MAX {
-        return Err(invalid("sealed", "is not a valid sealed second factor"));
+        return Err(invalid("sealed", "is not a valid encrypted second-factor secret"));
     }
     Ok(())
 }
@@ -246,8 +246,8 @@ impl Command for OpenSession {
                 }
                 false => (
                     "SECOND_FACTOR_NOT_ENROLLED",
-                    "this second factor is not active yet; confirm it with a first code (`rookery second-factor \
-                     confirm`)",
+                    "this second factor is not active yet; confirm it with a code from your authenticator app \
+                     (`rookery second-factor confirm`)",
                 ),
             };
             return Err(refusal(reason, message).into());
@@ -457,7 +457,11 @@ impl ApplyContext<'_, '_> {
         let holder = Thumbprint::from_bytes(thumbprint).ok();
         let primary = holder.map(|thumbprint| self.registry.primary(&thumbprint));
         if !primary.is_some_and(|it| self.registry.is_in_force(&it, self.entry.at)) {
-            return Err(refusal("NOT_FOUND", "the certificate is not active").into());
+            return Err(refusal(
+                "NOT_FOUND",
+                "the certificate is unregistered, disabled, expired or not yet valid",
+            )
+            .into());
         }
         let record = self.factor(thumbprint)?;
         match lock_left_ms(&record, self.entry.at.0) {

@@ -109,8 +109,8 @@ impl Command for RetireNodeCertificates {
         check::thumbprint(&self.keep).map(drop)
     }
 
-    /// Revokes all certificates of a node except `keep`, which the node presents and all other nodes know. If a
-    /// replacement is in progress, the node's new certificate is also kept.
+    /// Revokes all of a node's certificates except `keep`, the one that it currently presents and that all its peers
+    /// recognize. If a replacement is in progress, the node's new certificate is also kept.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let keep = check::thumbprint(&self.keep)?;
@@ -149,7 +149,7 @@ impl Command for StartCertificateReplacement {
             if node.sealed_key.is_empty() || node.sealed_key.len() > limits::SEALED_KEY_BYTES_MAX {
                 return Err(check::invalid(
                     field("sealed_key"),
-                    "is not a valid sealed private key",
+                    "is not a valid encrypted private key",
                 ));
             }
             let fresh = ReplacementNode {
@@ -288,7 +288,7 @@ impl Command for AbortCertificateReplacement {
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let Some(mut replacement) = state.running(&self.id) else {
-            let message = "this server certificate replacement is not in progress";
+            let message = "no server certificate replacement with this ID is in progress";
             return Err(refusal("NOT_FOUND", message).into());
         };
         if replacement.phase() == Phase::Swapping {
@@ -400,7 +400,7 @@ impl ApplyContext<'_, '_> {
         Some(CertificateReplacement::clone(running))
     }
 
-    /// Returns the certificate that the replacement in progress assigns to a node.
+    /// Returns the new certificate assigned to a node by the ongoing replacement.
     fn target_of(&self, node: u64) -> Option<Thumbprint> {
         let running = self.registry.replacement().filter(|it| is_running(it))?;
         let node = running.nodes.iter().find(|it| it.node_id == node)?;
@@ -422,7 +422,8 @@ impl ApplyContext<'_, '_> {
         self.not_well_known(&parsed.thumbprint)?;
         let details = self.registry.certificate_details(&parsed.thumbprint);
         if details.is_some_and(|it| it.is_secondary() || !it.entry.secondaries.is_empty()) {
-            let message = "this certificate belongs to an entry with several certificates; delete that entry first";
+            let message = "this certificate is already registered together with other certificates; delete that \
+                registration first";
             return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
         }
         let known = self.registry.node(id).map_or(0, |node| node.other_thumbprints.len());
@@ -516,7 +517,7 @@ impl ApplyContext<'_, '_> {
         self.forget_unless_a_members(&node.thumbprint)
     }
 
-    /// Revokes a node certificate that no member uses any more. If other members share it, assigns it to one of them.
+    /// Revokes a node certificate unless another member still uses it, in which case it is reassigned to that member.
     pub(super) fn forget_unless_a_members(&mut self, thumbprint: &[u8]) -> Result<(), Stop> {
         let thumbprint = check::thumbprint(thumbprint)?;
         let Some(registered) = self.registry.certificate(&thumbprint) else { return Ok(()) };

@@ -849,7 +849,8 @@ fn commands_that_may_revoke_rights_are_identified() {
         (join("t", "n4"), false),
         (remove(1), true),
         (rename("alice", "x"), false),
-        // Without the expected revision, the comparison could use an outdated record.
+        // Without an expected revision, the record may change before the edit is applied, so the edit counts as a
+        // possible revocation.
         (clear("alice", ADMIN), true),
         (grant("alice", &[("sales", 3), ("stock", 3)]), true),
         (clear("carol", ADMIN), true),

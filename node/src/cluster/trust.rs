@@ -287,8 +287,8 @@ impl Registry {
         self.trust.uses.get(thumbprint).copied()
     }
 
-    /// Returns whether `other` has the same last-use data. Compares only pointers, so false negatives are possible, but
-    /// false positives are not.
+    /// Returns whether `other` has the same last-use data. Only compares pointers, so it may return false even if the
+    /// data is equal.
     pub(super) fn same_uses(&self, other: &Self) -> bool {
         self.trust.uses.ptr_eq(&other.trust.uses)
     }
@@ -308,7 +308,7 @@ pub(super) fn lost_rights<'a>(
     well_known.filter(move |thumbprint| before.is_well_known(thumbprint) && !still(thumbprint))
 }
 
-/// Returns whether a certificate can be renewed now: only valid ones can.
+/// Returns whether a certificate is currently valid and can therefore be renewed.
 fn hands_on(registration: &Registration, at: Timestamp) -> bool {
     authz::state(registration, at) == authz::State::Valid
 }

@@ -3,7 +3,8 @@
 //! Each member records the highest version that it supports. The lowest of these is the cluster version. Leaders write
 //! it into every entry, and refuse commands that need a higher one.
 //!
-//! **Invariant:** the cluster version never decreases. A node can neither declare a lower one nor join with it.
+//! **Invariant:** the cluster version never decreases. A node cannot declare, or join with, a version below the cluster
+//! version.
 
 use rookery_proto::log::v1::{DeclareCommandVersion, NodeRecord, Refusal};
 

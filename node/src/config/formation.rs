@@ -210,7 +210,7 @@ fn unique(what: &str, values: impl Iterator<Item = String>) -> Result<(), String
     let mut seen = std::collections::BTreeSet::new();
     for value in values {
         if !seen.insert(value.clone()) {
-            return Err(format!("two nodes have the {what} {value}"));
+            return Err(format!("two nodes have the same {what}: {value}"));
         }
     }
     Ok(())

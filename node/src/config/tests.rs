@@ -341,11 +341,11 @@ mod formation_file {
         };
         check(&|f| f.cluster_id = "x".into(), "cluster_id must be a UUID");
         check(&|f| f.nodes.clear(), "there must be 1 to 64 nodes");
-        check(&|f| f.nodes[1].name = "N1".into(), "two nodes have the name n1");
+        check(&|f| f.nodes[1].name = "N1".into(), "two nodes have the same name: n1");
         check(&|f| f.nodes[1].name = "n 2".into(), "node 2 (n 2): node name may contain only");
         check(
             &|f| f.nodes[0].client_address = "n2:7443".into(),
-            "two nodes have the client_address",
+            "two nodes have the same client_address",
         );
         check(&|f| f.nodes[0].peer_address = "n1".into(), "node 1 (n1): peer_address has no port");
         check(

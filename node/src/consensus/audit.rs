@@ -101,7 +101,10 @@ impl AuditView {
     pub fn start(&self) -> Result<Start, ChainError> {
         let hash = |bytes: &[u8]| {
             let wrong = |_| {
-                ChainError::at(self.head.anchor_sequence, "the anchor's hash is not a SHA-256 hash")
+                ChainError::at(
+                    self.head.anchor_sequence,
+                    "the hash saved when the audit log was pruned is not a valid SHA-256 hash",
+                )
             };
             Hash::try_from(bytes).map_err(wrong)
         };
@@ -293,8 +296,8 @@ impl Consensus {
             return Ok(());
         }
         if !self.cluster_time.is_to_last() {
-            // A checkpoint with a wrong time could not be corrected: once it is applied, no node accepts an earlier
-            // time.
+            // Do not checkpoint an unconfirmed time. Checkpoints set a permanent lower bound on the cluster time, so a
+            // wrong value could not be corrected.
             tracing::debug!("postponing the audit log checkpoint until the node clocks agree");
             return Ok(());
         }

@@ -42,7 +42,7 @@ pub(super) struct FullDisks {
 }
 
 impl FullDisks {
-    /// Step 1, on the leader: records the free space level that a node reported.
+    /// Records the free space level reported by a node. Called on the leader.
     pub(super) fn report(&self, node: NodeId, level: Level, now: Duration) {
         let mut reported = self.reported.lock();
         match level {
@@ -51,8 +51,8 @@ impl FullDisks {
         };
     }
 
-    /// Step 1, on the leader: returns the nodes that recently reported a free space level of `most` or lower. Nodes
-    /// without a recent report are not included.
+    /// Returns the nodes that recently reported a free space level of `most` or lower. Nodes without a recent report
+    /// are not included.
     fn reported(&self, most: Level, now: Duration) -> BTreeSet<NodeId> {
         let reported = self.reported.lock();
         let counts = |(level, at): &(Level, Duration)| {
@@ -61,7 +61,7 @@ impl FullDisks {
         reported.iter().filter(|(_, report)| counts(report)).map(|(node, _)| *node).collect()
     }
 
-    /// Step 1, on all other nodes: stores the leader's list of nodes with full disks.
+    /// Stores the leader's list of nodes with full disks. Called on followers.
     pub(super) fn hear(&self, full: impl Iterator<Item = NodeId>) {
         *self.heard.lock() = full.take(limits::NODES_MAX).collect();
     }
@@ -91,7 +91,7 @@ impl Consensus {
         full
     }
 
-    /// Step 2: refuses a proposal that might not fit on disk.
+    /// Refuses a proposal that might not fit on disk (step 2 in the module documentation).
     ///
     /// # Errors
     /// A `DISK_FULL` refusal if too few voters have space; [`Error::NotLeader`] if this node's disk is full but a
@@ -123,7 +123,8 @@ impl Consensus {
         let full: Vec<NodeId> = self.full_nodes().intersection(&voters).copied().collect();
         let majority_has_room = voters.len() - full.len() > voters.len() / 2;
         if level == Level::Low && majority_has_room {
-            // Step 4 is about to transfer leadership to another node. The call is retried until then.
+            // This node is about to transfer leadership because its disk is full. The caller retries until the new
+            // leader takes over.
             return Err(Error::NotLeader);
         }
         if level == Level::Low {
@@ -143,8 +144,8 @@ impl Consensus {
         )))
     }
 
-    /// Step 3: returns whether this node accepts entries from a group's leader. `commands` is true if any of the
-    /// entries is a command.
+    /// Returns whether this node has enough disk space to accept entries from a group's leader. `commands` is true if
+    /// any of the entries is a command.
     pub(super) fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
         // Always accept membership changes and a new leader's first entry. They take only a few bytes, and even reads
         // would fail without them.
@@ -168,7 +169,7 @@ impl Consensus {
         voters.len() - full > voters.len() / 2
     }
 
-    /// Step 4: if this node's disk is full, transfers leadership of all its groups to other nodes.
+    /// If this node's disk is full, transfers leadership of all its groups to other nodes.
     pub(super) async fn hand_over_for_want_of_room(&self) {
         if !self.is_full() {
             return;
@@ -213,7 +214,7 @@ impl Consensus {
     }
 }
 
-/// Step 2 for revocations: refuses them unless a majority of the voters still has reserved disk space.
+/// Refuses a revocation unless a majority of the voters still have reserved disk space.
 fn check_reserves(voters: &BTreeSet<NodeId>, exhausted: &BTreeSet<NodeId>) -> Result<(), Error> {
     let exhausted: Vec<NodeId> = exhausted.intersection(voters).copied().collect();
     if voters.len() - exhausted.len() > voters.len() / 2 {

@@ -82,15 +82,16 @@ fn millis(time: Duration) -> i64 {
 }
 
 impl Freshness {
-    /// Step 4: makes the registry fresh until `t0 + lease`. The cluster time was `leader_wall` at about `now`.
+    /// Marks the registry as fresh until `t0 + lease` (step 4 in the module documentation). `leader_wall` is the
+    /// approximate cluster time at `now`.
     pub fn renew(&self, t0: Duration, lease: Duration, leader_wall: Timestamp, now: Duration) {
         self.wall_offset.store(leader_wall.0.saturating_sub(millis(now)), Ordering::Relaxed);
         self.until.fetch_max(nanos(t0 + lease), Ordering::Release);
         self.changed.send_replace(());
     }
 
-    /// Returns the lease duration for step 4: this node's configured duration, capped at what the leader promised in
-    /// step 2.
+    /// Returns the effective lease duration: the shorter of this node's configured duration and the one that the leader
+    /// promised.
     pub fn agreed_lease(&self, own: Duration, promised: Duration) -> Duration {
         if own != promised
             && self.other_lease.swap(nanos(promised), Ordering::Relaxed) != nanos(promised)
@@ -164,8 +165,8 @@ struct PromiseState {
 }
 
 impl Promises {
-    /// Step 6: records `now` as the start of this node's leadership in `term`. Has no effect if that term or a later
-    /// one is already recorded.
+    /// Records `now` as the start of this node's leadership in `term`. Has no effect if that term or a later one is
+    /// already recorded.
     pub fn lead(&self, term: u64, now: Duration) {
         let mut state = self.state.lock();
         if state.term < term {
@@ -173,7 +174,7 @@ impl Promises {
         }
     }
 
-    /// Step 2: records that the registry of `node` may be fresh until `received + lease`.
+    /// Records a lease granted to `node`, which may treat its registry as fresh until `received + lease`.
     pub fn promise(&self, node: NodeId, received: Duration, lease: Duration) {
         let mut state = self.state.lock();
         let until = state.until.entry(node).or_default();

@@ -132,8 +132,8 @@ impl Consensus {
     }
 }
 
-/// Begins a data folder session (steps 1 and 5 of `folder_age`). Fails if a peer has already proved that the folder is
-/// an older copy.
+/// Records this startup in the data folder, for rollback detection (see `folder_age`). Fails if a peer has already
+/// proved that the folder is an older copy.
 fn begin_session(parts: &Parts) -> Result<Ages, Error> {
     let expected = parts.expected.as_ref();
     if let Some(why) = expected.map(|expected| &expected.refused).filter(|why| !why.is_empty()) {
@@ -146,7 +146,7 @@ fn begin_session(parts: &Parts) -> Result<Ages, Error> {
     let ages = Ages::load(parts.store.as_ref(), age, move |why| {
         // The process exits even if the sentinel cannot store the reason.
         if let Err(error) = sentinel.refuse(&why) {
-            tracing::error!(%error, "failed to record in the sentinel file why this data folder was rejected");
+            tracing::error!(%error, "failed to save the reason for rejecting this data folder");
         }
         on_fatal(why);
     })?;
@@ -167,9 +167,9 @@ fn check_folder(
         return Ok(());
     }
     Err(crate::storage::Error::Folder(format!(
-        "the store in the data folder belongs to node {}, but the sentinel belongs to node {}. Files from different \
-         folders or points in time were mixed. Restore the whole folder, or remove the node from the cluster and \
-         rejoin with an empty data folder",
+        "the store in the data folder belongs to node {}, but the log integrity files belong to node {}. Files from \
+         different folders or points in time were mixed. Restore the whole folder, or remove the node from the \
+         cluster and rejoin with an empty data folder",
         identity.node_id, expected.node_id
     ))
     .into())

@@ -117,7 +117,8 @@ pub struct Consensus {
     store: Arc<dyn Store>,
     room: Arc<Room>,
     full_disks: disk_space::FullDisks,
-    /// The followers that get freshness responses too late while this node leads the cluster group.
+    /// Tracks which followers report slow lease renewals, so that this node can give up leadership of the cluster group
+    /// if it cannot keep up.
     late_answers: handover::late_leaders::LateAnswers,
     last_appends: groups::lost_leaders::LastAppends,
     presence: groups::idle::Presence,
@@ -144,7 +145,7 @@ pub struct Consensus {
     introductions: Introductions,
     /// Nodes that this leader added as learners and will promote to voters.
     taking_in: parking_lot::Mutex<std::collections::BTreeSet<NodeId>>,
-    /// Held while this node becomes a member.
+    /// Serializes attempts to bootstrap or join a cluster.
     becoming: tokio::sync::Mutex<()>,
     last_stamp: AtomicI64,
     /// The clocks of the members, from which the leader computes the cluster time.
@@ -287,7 +288,7 @@ impl Consensus {
         })
     }
 
-    /// Returns the lease L: how long a registry stays fresh after it is confirmed.
+    /// Returns the lease duration: how long a registry stays fresh after the leader confirms it.
     fn lease(&self) -> Duration {
         Duration::from_millis(self.config.authorization.freshness_ms)
     }

@@ -253,8 +253,8 @@ impl Consensus {
         self.note_leadership(GroupId::CLUSTER);
         self.time_to_tell()?;
         self.promises.promise(from, received, self.lease());
-        // This node must confirm the index as the leader. An index from another leader would not be covered by the
-        // promise above.
+        // This node granted the lease above, so it must confirm the index itself. Another leader would not know about
+        // that lease.
         let commit_index = self.lead_read_index(&group).await?;
         let lease_ms = u32::try_from(self.lease().as_millis()).unwrap_or(u32::MAX);
         Ok(peer::FreshnessResponse {
@@ -380,7 +380,7 @@ pub(super) fn decide_proposal(
     let caller = fresh.registry.caller(Some(*author));
     let revision = fresh.registry.revision;
     match &proposal.command {
-        // A command without a kind comes from a newer version.
+        // If the command type is missing, the command comes from a newer version that this build cannot decode.
         Some(proposal::Command::Cluster(command))
             if proposal.group == GroupId::CLUSTER.0 && command.command.is_some() =>
         {

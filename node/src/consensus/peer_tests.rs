@@ -919,7 +919,7 @@ async fn slow_member_gets_enough_time_and_no_duplicate_appends() {
 async fn a_conflict_ends_the_pipeline_where_it_happened() {
     let (pair, _listener, _) = last_first(8, &[5], Duration::ZERO).await;
     let mut network = network(&pair, SHORT).await;
-    // A leader's input stays open. This must not delay the responses.
+    // Keep the input stream open, as a real leader does. Responses must still arrive without delay.
     let input = stream::iter((1..=9).map(raft_append)).chain(stream::pending());
     let option = RPCOption::new(Duration::from_millis(150));
     let answers = network.stream_append(input, option).await.unwrap();

@@ -184,7 +184,7 @@ async fn write(nodes: &[&Node], numbers: std::ops::Range<u64>) {
         for _ in 0..200 {
             let leader = leader(nodes).await;
             if let Ok(written) = leader.raft.client_write(command(number)).await {
-                // The response arrives before the state is written.
+                // Wait for the state to be written, which happens after the response is sent.
                 until(|| leader.state.applied().0 >= written.log_id.index).await;
                 return;
             }

@@ -295,7 +295,7 @@ pub fn append_from(
             .vote
             .as_ref()
             .map(vote_from)
-            .ok_or(Malformed("the append request has no vote"))?,
+            .ok_or(Malformed("the append request is missing the `vote` field"))?,
         prev_log_id: append.previous.as_ref().map(log_id_from),
         leader_commit: append.committed.as_ref().map(log_id_from),
         entries: append.entries.into_iter().map(entry_from).collect::<Result<_, _>>()?,

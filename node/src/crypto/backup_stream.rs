@@ -107,7 +107,7 @@ pub enum BackupError {
     #[error("{0}")]
     Random(String),
     /// An earlier read or write failed, or the backup was not read to its end.
-    #[error("the backup has already failed: {0}")]
+    #[error("cannot continue processing the backup: {0}")]
     Failed(String),
 }
 
@@ -274,7 +274,7 @@ impl BackupHeader {
     fn following(&self) -> Result<u64, BackupError> {
         self.sequence
             .checked_add(1)
-            .ok_or(BackupError::Malformed("the chain has run out of sequence numbers"))
+            .ok_or(BackupError::Malformed("the backup chain has reached its maximum length"))
     }
 
     fn fields(&self) -> Vec<u8> {

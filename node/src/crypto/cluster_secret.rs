@@ -82,7 +82,7 @@ impl ClusterSecret {
         sealed: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>> {
         let short =
-            Error::NotAuthentic("the sealed content is too short or has an unknown version");
+            Error::NotAuthentic("the encrypted data is too short or has an unknown version");
         let Some((&VERSION, rest)) = sealed.split_first() else { return Err(short) };
         let Some((nonce, rest)) = rest.split_first_chunk::<NONCE_BYTES>() else {
             return Err(short);

@@ -125,8 +125,9 @@ fn associated_data(fields: &[u8], name: &str) -> Vec<u8> {
     [HEADER_LABEL.as_bytes(), fields, bound_name(name).as_bytes()].concat()
 }
 
-/// Returns the name that a header is bound to, or an empty string. Logs, tables and manifests are bound to their name,
-/// because it never changes. The engine renames its other files after writing them, so those are not bound to a name.
+/// Returns the file name to authenticate with the header, or an empty string if the file may be renamed. Logs, tables
+/// and manifests are bound to their name, because it never changes. The engine renames its other files after writing
+/// them, so those are not bound to a name.
 fn bound_name(name: &str) -> &str {
     let is_kept =
         name.starts_with("MANIFEST-") || matches!(name.rsplit_once('.'), Some((_, "log" | "sst")));

@@ -110,7 +110,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> Result<()> {
     if let Some(old) = old
         && let Err(error) = wipe(old)
     {
-        tracing::warn!(%error, path = %path.display(), "the replaced file could not be overwritten");
+        tracing::warn!(%error, path = %path.display(), "could not securely erase the old version of the file");
     }
     Ok(())
 }

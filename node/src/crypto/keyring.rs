@@ -287,7 +287,7 @@ impl Keyring {
         // The administrator may now delete the old master key, so check that the new one opens the file on disk.
         let written = read(&self.path)?.unwrap_or_default();
         if wrap.open(&self.path, &written)?.as_slice() != self.keys.load().content() {
-            let why = "the content differs from what was just written";
+            let why = "the data read back from disk differs from what was written";
             return Err(Error::Keyring { path: self.path.clone(), why });
         }
         Ok(())
@@ -404,9 +404,10 @@ impl Keys {
         let owner = Owner::Group(place.group);
         let versions = self.owners.get(&owner).ok_or(Error::NoKey(place.group))?;
         let version = seal::key_version(sealed)?;
-        let (_, at) = versions.iter().rfind(|(held, _)| *held == version).ok_or(
-            Error::NotAuthentic("the record refers to a key version that its group does not have"),
-        )?;
+        let (_, at) =
+            versions.iter().rfind(|(held, _)| *held == version).ok_or(Error::NotAuthentic(
+                "the record was encrypted with a key version that is not in the keyring",
+            ))?;
         seal::open(self.key(*at), place, sealed)
     }
 
@@ -521,7 +522,7 @@ impl Keys {
             return Err("the keys exceed the 2 MiB limit");
         }
         let Some((next_version, entries)) = content.split_first_chunk::<4>() else {
-            return Err("the content is too short");
+            return Err("the key data is truncated");
         };
         let next_version = u32::from_be_bytes(*next_version);
         let mut owners: BTreeMap<Owner, Vec<(u32, usize)>> = BTreeMap::new();
@@ -530,7 +531,7 @@ impl Keys {
             let (owner, version) =
                 parse_entry(entry).ok_or("the file contains an unknown entry")?;
             if version >= next_version {
-                return Err("a key version is ahead of the version counter");
+                return Err("the file contains a key version that was never issued");
             }
             let versions = owners.entry(owner).or_default();
             if versions.last().is_some_and(|(last, _)| *last >= version) {
@@ -561,7 +562,11 @@ fn parse_entry(entry: &[u8]) -> Option<(Owner, u32)> {
 }
 
 fn next_version(version: u32) -> Result<u32> {
-    let used_up = || Error::Folder("the keyring has used up its key versions".to_owned());
+    let used_up = || {
+        Error::Folder(
+            "cannot create a key: the keyring has reached the maximum key version".to_owned(),
+        )
+    };
     version.checked_add(1).ok_or_else(used_up)
 }
 

@@ -73,7 +73,8 @@ impl fmt::Display for MasterKeySource {
 pub struct MasterKey {
     key: SecretKey,
     id: KeyId,
-    /// True if this key's salt is still in `master.kdf.next`. That file is renamed once this key seals the keyring.
+    /// Whether this key's salt is still in `master.kdf.next`. The file is renamed to `master.kdf` once the keyring has
+    /// been encrypted with this key.
     pub(super) settles: bool,
 }
 

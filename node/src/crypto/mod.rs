@@ -62,7 +62,7 @@ pub enum Error {
     MasterKey(String),
     /// The keyring was sealed with a different master key.
     #[error(
-        "the keyring of this data folder was sealed by master key {expected}, but master key {given} was given; \
+        "the keyring of this data folder was encrypted with master key {expected}, but master key {given} was given; \
          nothing was changed"
     )]
     WrongMasterKey {
@@ -160,7 +160,7 @@ impl SecretKey {
         key
     }
 
-    /// Returns the key bytes. Call this rarely, because every caller is a place where the key could leak.
+    /// Returns the raw key bytes. Use sparingly, because each call site could leak the key.
     #[must_use]
     pub fn expose(&self) -> &[u8; 32] {
         self.0.bytes()

@@ -41,7 +41,7 @@ pub fn open_keyring(
             tracing::warn!(
                 master_key = %expected,
                 source = %next,
-                "the keyring is sealed by the next master key, so the rotation is complete. Set the new key in \
+                "the keyring is encrypted with the next master key, so the rotation is complete. Set the new key in \
                  [encryption] and delete [encryption.next]; this data folder no longer needs the old key"
             );
             finish(folder, &second, true)
@@ -60,8 +60,8 @@ fn finish(folder: &Path, master: &MasterKey, by_next: bool) -> Result<OpenedKeyr
 fn neither(expected: KeyId, current: Result<MasterKey>, next: Result<MasterKey>) -> Error {
     match (current, next) {
         (Ok(current), Ok(next)) => Error::MasterKey(format!(
-            "the keyring of this data folder was sealed by master key {expected}, but the current key is {} and the \
-             next one is {}; nothing was changed",
+            "the keyring of this data folder was encrypted with master key {expected}, but the current key is {} and \
+             the next one is {}; nothing was changed",
             current.id(),
             next.id()
         )),

@@ -160,7 +160,7 @@ pub(super) fn encrypt(
     buffer: &mut [u8],
 ) -> Result<[u8; TAG_BYTES]> {
     rookery_aead::encrypt(key, nonce, associated_data, buffer)
-        .ok_or(Error::NotAuthentic("the content is too long to be sealed"))
+        .ok_or(Error::NotAuthentic("the data is too large to encrypt"))
 }
 
 /// Decrypts `buffer` in place. If the tag does not match, returns an error and leaves the buffer unchanged.
@@ -275,7 +275,7 @@ mod tests {
             let mut nonces = Nonces::draw(count).unwrap();
             std::array::from_fn::<_, 3, _>(|_| nonces.take().unwrap())
         };
-        // The second batch generates one nonce in advance but takes three.
+        // The second batch preallocates only one nonce, so the other two must be generated on demand.
         let nonces = [draw(3), draw(1)].concat();
         assert_eq!(BTreeSet::from_iter(&nonces).len(), nonces.len());
     }

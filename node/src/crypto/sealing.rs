@@ -60,10 +60,9 @@ impl SealingKey {
         let path = folder.join(SEALING_KEY_FILE);
         if let Some(sealed) = read(&path)? {
             let mut opened = Zeroizing::new(keyring.keys().open(&PLACE, &sealed)?);
-            let bytes: &mut [u8; 32] = opened
-                .as_mut_slice()
-                .try_into()
-                .map_err(|_| Error::NotAuthentic("the sealing key has the wrong length"))?;
+            let bytes: &mut [u8; 32] = opened.as_mut_slice().try_into().map_err(|_| {
+                Error::NotAuthentic("the node's private encryption key has the wrong length")
+            })?;
             return Self::from_secret(SecretKey::take(bytes));
         }
         let key = Self::make()?;
@@ -108,9 +107,13 @@ impl SealingKey {
     /// # Errors
     /// [`Error::NotAuthentic`] if it was sealed for a different key, purpose or context, or was changed.
     pub fn open(&self, purpose: &str, context: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
-        let refused = || Error::NotAuthentic("the secret was not sealed for this node and purpose");
+        let refused = || {
+            Error::NotAuthentic(
+                "the secret is damaged, or was encrypted for another node or purpose",
+            )
+        };
         let [VERSION, rest @ ..] = sealed else {
-            return Err(Error::NotAuthentic("the sealed secret has an unknown version"));
+            return Err(Error::NotAuthentic("the encrypted secret has an unknown format version"));
         };
         let (encapsulated, ciphertext) =
             rest.split_at_checked(ENCAPSULATED_BYTES).ok_or_else(refused)?;
@@ -145,9 +148,9 @@ impl SealingPublicKey {
     /// # Errors
     /// [`Error::NotAuthentic`] if the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        let bytes: [u8; 32] = bytes
-            .try_into()
-            .map_err(|_| Error::NotAuthentic("a public sealing key must be 32 bytes long"))?;
+        let bytes: [u8; 32] = bytes.try_into().map_err(|_| {
+            Error::NotAuthentic("a node's public encryption key must be 32 bytes long")
+        })?;
         Ok(Self(bytes))
     }
 
@@ -165,7 +168,7 @@ impl SealingPublicKey {
     /// low order, which HPKE rejects.
     pub fn seal(&self, purpose: &str, context: &[u8], plaintext: &[u8]) -> Result<Vec<u8>> {
         random(&mut [0; 1])?; // Checked first, because the library panics without randomness.
-        let unusable = || Error::NotAuthentic("this public key cannot be used for sealing");
+        let unusable = || Error::NotAuthentic("this public key cannot be used for encryption");
         let recipient =
             <Kem as hpke::Kem>::PublicKey::from_bytes(&self.0).map_err(|_| unusable())?;
         let (encapsulated, ciphertext) = single_shot_seal::<ChaCha20Poly1305, HkdfSha256, Kem>(
@@ -194,7 +197,7 @@ impl fmt::Debug for SealingPublicKey {
 
 fn private(secret: &SecretKey) -> Result<<Kem as hpke::Kem>::PrivateKey> {
     <Kem as hpke::Kem>::PrivateKey::from_bytes(secret.expose())
-        .map_err(|_| Error::NotAuthentic("the sealing key is not an X25519 key"))
+        .map_err(|_| Error::NotAuthentic("the node's private encryption key is not an X25519 key"))
 }
 
 fn info(purpose: &str) -> Vec<u8> {
@@ -202,7 +205,9 @@ fn info(purpose: &str) -> Vec<u8> {
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    let failed = || Error::io(format!("the sealing key {} cannot be read", path.display()));
+    let failed = || {
+        Error::io(format!("the node's private encryption key {} cannot be read", path.display()))
+    };
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -81,7 +81,7 @@ impl Edge {
             parts.headers.remove(ENCODING);
         }
         let response = next.run(Request::from_parts(parts, Body::new(message))).await;
-        drop(memory); // The message was in memory until the handler returned.
+        drop(memory); // Release the reservation only now, because the handler held the message.
         Ok(response)
     }
 

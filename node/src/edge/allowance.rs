@@ -87,8 +87,8 @@ impl From<ExceededLimit> for Status {
 struct Bucket(AtomicU64);
 
 impl Bucket {
-    /// Consumes `cost` nanoseconds' worth of tokens, or returns the time to wait. A single request may overdraw the
-    /// bucket, so that requests larger than the bucket can still succeed.
+    /// Takes tokens that need `cost` nanoseconds to refill. If the bucket is empty, returns the time to wait. A single
+    /// request may overdraw the bucket, so that requests larger than the bucket can still succeed.
     fn take(&self, now: u64, cost: u64) -> Result<(), Duration> {
         const BURST: u64 = limits::CLIENT_BURST.as_nanos() as u64;
         if cost == 0 {

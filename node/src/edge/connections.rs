@@ -112,9 +112,9 @@ impl Bounds {
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// Its certificate lost permissions, or its second-factor session ended.
+    /// The client certificate lost permissions, or its second-factor session ended.
     RightsLost,
-    /// Its certificate has expired.
+    /// The client certificate has expired.
     Expired,
     /// An administrator closed the connection. The certificate keeps its permissions.
     Cut,
@@ -520,7 +520,7 @@ impl Slot {
             id: self.id,
             remote: self.remote,
             certificate,
-            opened: SystemClock.wall(), // Only for display. No decision depends on it.
+            opened: SystemClock.wall(), // For display only.
             began: Instant::now(),
             calls: AtomicU64::new(0),
             last_call_ms: AtomicU64::new(0),
@@ -671,8 +671,8 @@ mod tests {
         let connections = table(100, 100, 100);
         let hosts = [1, 2, 2, 3];
         let strangers = hosts.map(|host| stranger(&connections, &format!("10.0.0.{host}:1")));
-        // At most two unregistered clients are allowed. The third evicts the oldest connection overall. The fourth
-        // evicts the oldest from the address that has two connections.
+        // At most two unregistered clients are allowed. The third client evicts the oldest connection overall. The
+        // fourth evicts the older of two connections from the same address.
         assert_eq!(evicted(&strangers), [0, 1]);
     }
 

@@ -87,8 +87,8 @@ impl CallContext {
         self.caller().registration()
     }
 
-    /// Returns the clearance of the caller. Returns User for callers without a registration, although they have even
-    /// fewer permissions.
+    /// Returns the caller's clearance. Unregistered callers are reported as User, the lowest level, although they do
+    /// not have a User's permissions.
     #[must_use]
     pub fn clearance(&self) -> Clearance {
         self.registration().map_or(Clearance::User, |registration| registration.clearance)
@@ -320,7 +320,7 @@ pub(super) fn arrived(extensions: &Extensions) -> Result<RequestExtensions, Stat
     let connection = extensions.get::<Arc<Connection>>().cloned().ok_or_else(|| {
         convert::internal(
             "Could not identify the client connection",
-            "the request has no connection extension",
+            "the request has no connection information attached",
         )
     })?;
     let deadline = extensions

@@ -125,7 +125,7 @@ mod tests {
         check(&[1, 2, 3], &[1, 2, 3]);
         check(&[9, 1, 1, 1], &[2, 3, 1, 4]);
         check(&[2, 1, 2, 1, 1], &[2, 1, 4, 3, 5]);
-        // A preferred address keeps its connections until only preferred ones are left.
+        // Connections from preferred addresses are evicted last.
         check(&[101, 101, 101, 1], &[4, 1, 2, 3]);
     }
 

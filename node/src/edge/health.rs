@@ -123,7 +123,7 @@ fn too_many_streams() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         "LIMIT_EXCEEDED",
-        "This connection already has an open health watch. Use the existing stream.",
+        "This connection already has an open health check stream. Use the existing stream.",
     )
     .status()
 }

@@ -5,7 +5,7 @@
 //!                         └──no──► a locked map, once per minute and connection ─► RecordUse, once per interval
 //! ```
 //!
-//! The `decide` benchmark measures the fast path (the first line).
+//! The `decide` benchmark measures the fast path, in which the use has already been recorded for this minute.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

@@ -273,7 +273,8 @@ async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remo
     let unread = slot.connections().unread().clone();
     let serving = http_connection(&shared, &slot, connection, stream, is_stranger);
     tokio::select! {
-        // With HTTP/1.1, this task also sends the responses, so it must exit if they stay unread.
+        // With HTTP/1.1, responses are sent by the connection task, so close the whole connection if the client stops
+        // reading them.
         () = until_overdue(serving, unread) => {}
         () = slot.evicted() => shared.refuse("evicted"),
     }

@@ -32,7 +32,7 @@ pub struct Live {
 impl Local for Live {
     fn connections(&self, _: &Permit, asked: &LocalConnections) -> LocalConnectionsAnswer {
         let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
-        let limit = limit.min(limits::PAGE_SIZE_MAX + 1); // The extra one shows whether there is another page.
+        let limit = limit.min(limits::PAGE_SIZE_MAX + 1); // One extra item reveals if there is a next page.
         let Ok(whose) = node_calls::thumbprints(&asked.thumbprints) else {
             return LocalConnectionsAnswer::default();
         };

@@ -127,7 +127,7 @@ pub fn discard(body: Body) {
         let mut body = Limited::new(body, limits::REQUEST_BYTES_MAX);
         while let Some(Ok(_)) = body.frame().await {}
     });
-    // Most requests have already arrived completely.
+    // The body has usually arrived in full already, so spawn a task only if more data is pending.
     if rest.as_mut().now_or_never().is_none() {
         tokio::spawn(tokio::time::timeout(limits::DISCARD_TIMEOUT, rest));
     }

@@ -167,7 +167,7 @@ pub struct MeteredBody {
     rest: Bytes,
     reservation: Option<Arc<Reservation>>,
     budget: Arc<Budget>,
-    /// Deadline for reading the first message. `None` for all further messages.
+    /// Deadline for the client to read the first message. `None` for subsequent messages.
     deadline: Option<Instant>,
     is_grpc: bool,
     ended: bool,
@@ -265,7 +265,7 @@ struct UnreadMessage {
 }
 
 impl UnreadMessage {
-    /// Returns the time at which the stream is reset.
+    /// Returns the deadline for reading this message, after which the stream is reset.
     fn ends(&self, node: &NodeBudget) -> Instant {
         if node.is_low() {
             return self.since + limits::UNREAD_TIME_SHORT;

@@ -61,7 +61,7 @@ fn print(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>])
     let _ = writeln!(printed, "{group}, {MUTATED} changed inputs: {all}");
 }
 
-/// Prints the replies to commands of every kind, by every author, with short fields that often refer to registered objects.
+/// Generates commands of every kind with pseudorandom authors and fields, and prints a summary of the replies.
 fn print_kinds(printed: &mut String) {
     for kind in 1..128 {
         let mut outcomes = BTreeSet::new();

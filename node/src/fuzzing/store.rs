@@ -79,7 +79,7 @@ impl Read for Memory {
             Bound::Unbounded => false,
         };
         if empty {
-            return Ok(()); // `BTreeMap` panics on such a range; a storage engine finds nothing.
+            return Ok(()); // `BTreeMap` panics on an inverted range, whereas the real store returns nothing.
         }
         for (key, value) in records.range::<[u8], _>((Bound::Included(from), to)) {
             if visit(key, value.clone()).is_break() {

@@ -67,5 +67,5 @@ pub const DENIALS_ACTOR_ITEMISED_WITHIN: Duration = Duration::from_secs(3600);
 pub const INEFFECTIVE_COMMANDS_BURST: u32 = 512;
 /// Time to refill one token in the [`INEFFECTIVE_COMMANDS_BURST`] budget.
 pub const INEFFECTIVE_COMMANDS_REFILL: Duration = Duration::from_secs(1);
-/// Maximum number of certificates for which a leader tracks an ineffective command budget.
+/// Maximum number of certificates for which a leader tracks the [`INEFFECTIVE_COMMANDS_BURST`] rate limit.
 pub const INEFFECTIVE_COMMANDS_ACTORS_MAX: usize = 10_000;

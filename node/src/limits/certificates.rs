@@ -29,7 +29,7 @@ pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 16 * 1024;
 pub const CERTIFICATE_WORK_MAX: usize = 2;
 /// Maximum number of calls waiting to create or open a certificate or PKCS#12 file.
 pub const CERTIFICATE_WORK_WAITING_MAX: usize = 64;
-/// Maximum number of certificates that identify a node in addition to its current one.
+/// Maximum number of old or upcoming certificates that a node may have in addition to its current one.
 pub const NODE_CERTIFICATES_MAX: usize = 7;
 /// Maximum length of an error message that a node reports for a failed certificate replacement step, in characters.
 pub const NODE_ERROR_CHARS_MAX: usize = 500;

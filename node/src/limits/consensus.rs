@@ -14,8 +14,8 @@ pub const JOIN_TOKENS_MAX: usize = 100;
 pub const REQUEST_RESULT_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// How long the result of a single-document write is kept. Keeping these for a day would fill the disk.
 pub const WRITE_RESULT_KEPT: Duration = Duration::from_secs(3600);
-/// A request's result is kept for at least this many log entries, even if clocks jump. The log cannot grow by this much
-/// while a duplicate request is in transit.
+/// A request's result is kept for at least this many log entries, even if clocks jump. This is more entries than can be
+/// appended while a duplicate request is in transit.
 pub const REQUEST_RESULT_KEPT_ENTRIES: u64 = 65_536;
 /// Maximum delay before a follower is informed of a new commit index. With the delay, the next entry can usually carry
 /// the index, which saves a message.
@@ -55,8 +55,8 @@ pub const PEER_CALLS_MAX: usize = 16_384;
 /// Minimum safety margin for clock drift, added when a leader waits for a lease to expire. It also covers the time
 /// between two clock readings.
 pub const DRIFT_MARGIN: Duration = Duration::from_millis(50);
-/// Divisor for the safety margin of long leases: the margin is the lease divided by this number. Gradually adjusted
-/// (slewed) clocks drift apart by only 0.1%.
+/// The clock drift margin for a long lease is the lease duration divided by this number. The resulting 1% is well above
+/// the 0.1% by which slewed clocks can drift apart.
 pub const DRIFT_SHARE: u32 = 100;
 /// Maximum lifetime of a join token.
 pub const JOIN_TOKEN_LIFE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -132,7 +132,8 @@ pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// How long a call waits after another node has stopped the database's group. If the database was deleted, this node
 /// usually finds out within this time and can return the right error.
 pub const DELETION_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the leader waits for all nodes to apply a cluster command that revokes nothing, before responding anyway.
+/// How long the leader waits for all nodes to apply a cluster command before responding anyway. Does not apply to
+/// revocations.
 pub const GRANT_KNOWN_WAIT: Duration = Duration::from_millis(500);
 /// How long a node's full disk report stays valid. Also the minimum time between leadership transfer attempts caused by
 /// a full disk.
@@ -156,9 +157,9 @@ pub const DISK_STALL_PAUSE: Duration = Duration::from_secs(10);
 /// group election does not leave the registry stale for this long. Writes resume within two election timeouts plus a
 /// second.
 pub const STALE_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a voter's freshness responses must arrive late before the voter counts as late. The cluster leader
-/// transfers leadership once the remaining voters no longer form a majority. Shorter than [`STALE_LEADER_TIMEOUT`],
-/// because time spent in elections is not counted.
+/// How long a voter's lease renewals must keep arriving late before the leader counts that voter as unavailable. The
+/// cluster leader transfers leadership once the remaining voters no longer form a majority. Shorter than
+/// [`STALE_LEADER_TIMEOUT`], because time spent in elections is not counted.
 pub const ANSWERS_LATE: Duration = Duration::from_millis(500);
 /// Minimum time between leadership transfers caused by a stale registry or late responses.
 pub const HANDOVER_PAUSE: Duration = Duration::from_secs(5);

@@ -29,8 +29,8 @@ pub const RESERVE_MIB: std::ops::RangeInclusive<u64> = 16..=65_536;
 /// Maximum number of sessions (one per startup) that a node remembers and reports to its peers, to detect a rollback of
 /// its data folder. This allows for many restarts while a peer is unreachable.
 pub const FOLDER_SESSIONS_TOLD: usize = 64;
-/// How often a node reports its folder age to its peers while its Raft logs grow. A rollback by less than this interval
-/// is not detected.
+/// How often a node that is writing to its Raft logs reports its data folder's age to its peers, for rollback
+/// detection. A rollback by less than this interval is not detected.
 pub const FOLDER_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Default chunk size for encrypted backups, in plaintext bytes.
 pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;

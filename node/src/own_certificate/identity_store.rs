@@ -125,9 +125,9 @@ impl IdentityStore {
         self.change(self.identities.clone(), Some(thumbprint), Some(thumbprint))
     }
 
-    /// Returns whether `found`, read from the configured certificate source, is already known: it is either the last
-    /// certificate adopted from that source or the current certificate. In the second case, records `found` as adopted,
-    /// so that it is not mistaken for a new certificate after a later replacement.
+    /// Returns whether the certificate read from the configured source (`found`) is already known: either it was the
+    /// last one adopted from that source, or it is in use now. If it is in use, also marks it as adopted, so that it
+    /// does not look new after a later replacement.
     pub fn holds_nothing_new(&mut self, found: Thumbprint) -> Result<bool, crypto::Error> {
         if self.source == Some(found) {
             return Ok(true);
@@ -214,8 +214,8 @@ mod tests {
         }
         let [own, first, second] = [own, first, second].map(|identity| identity.thumbprint());
         kept.present_from_source(own).unwrap();
-        // The cluster installs another certificate, which an administrator also copies to the configured certificate
-        // source. Then the cluster installs the next one.
+        // Simulate two cluster-wide replacements. In between, an administrator copies the first new certificate to the
+        // configured certificate source.
         kept.present(first).unwrap();
         assert!(kept.holds_nothing_new(own).unwrap());
         assert!(kept.holds_nothing_new(first).unwrap());

@@ -83,7 +83,7 @@ pub enum Error {
 pub enum PollResult {
     /// The configured certificate has not changed.
     Unchanged,
-    /// A new certificate is configured. This node presents it as soon as the other nodes know it.
+    /// A new certificate is configured. This node starts using it once its peers have applied the registration.
     Taken,
     /// A new certificate is configured, but cannot be used until the replacement in progress finishes.
     Waiting,

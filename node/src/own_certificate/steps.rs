@@ -85,7 +85,8 @@ impl OwnCertificate {
         self.forget(&registry, me)
     }
 
-    /// Presents the configured certificate at once, because no other node knows this node yet.
+    /// Switches to the configured certificate immediately. The node is not in a cluster yet, so there are no peers to
+    /// notify.
     fn take_without_a_cluster(&self) -> Result<(), Error> {
         let Some(found) = self.candidate.lock().take() else { return Ok(()) };
         self.present(&found, From::Source)
@@ -118,7 +119,8 @@ impl OwnCertificate {
             self.report_error(running, node, error).await?;
         }
         let target = installed?;
-        // During the swap, any error relates to the swap itself and is cleared when the swap succeeds.
+        // Installation has succeeded, so clear any earlier installation error. Errors from the swap phase are cleared
+        // later, when the swap succeeds.
         let stale_error = !node.error.is_empty() && running.phase() != Phase::Swapping;
         if node.installed_unix_ms == 0 || stale_error {
             self.report(running, node, Report::Installed(Done {})).await?;
@@ -131,8 +133,8 @@ impl OwnCertificate {
             self.report_error(running, node, error).await?;
         }
         swapped?;
-        // The old certificates are revoked once the last node reports its swap, so all channels must switch to the new
-        // certificate first.
+        // Wait for the peer connections to reconnect with the new certificate before reporting success. Once every node
+        // has reported, the old certificates are revoked, which would break any connection still using one.
         self.consensus.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
         self.report(running, node, Report::Swapped(Done {})).await
     }
@@ -155,7 +157,8 @@ impl OwnCertificate {
         let identity = TlsIdentity::new(chain, key)?;
         if identity.thumbprint() != target {
             return Err(Error::Unfit(
-                "the new certificate does not match the announced thumbprint".to_owned(),
+                "the new certificate does not match the thumbprint recorded for this replacement"
+                    .to_owned(),
             ));
         }
         let identity = Arc::new(identity);
@@ -195,7 +198,7 @@ impl OwnCertificate {
 
     // ---- configured certificate source ----
 
-    /// Presents the configured certificate as soon as the other nodes know it.
+    /// Switches to the configured certificate once the other nodes have applied its registration.
     async fn follow_source(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
         let Some(found) = self.candidate.lock().clone() else { return Ok(()) };
         let thumbprint = found.thumbprint();
@@ -239,7 +242,7 @@ impl OwnCertificate {
         renewed
     }
 
-    /// Revokes the certificates that this node no longer presents, once all other nodes know the current one.
+    /// Revokes this node's old certificates once all other nodes have applied the registration of its current one.
     async fn retire(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
         let Some(record) = registry.node(me) else { return Ok(()) };
         let current = self.current.load().thumbprint();

@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn hotp_matches_the_rfc_4226_test_vectors() {
-        // Appendix D.
+        // Test vectors from RFC 4226, appendix D.
         let expected = [
             755_224, 287_082, 359_152, 969_429, 338_314, 254_676, 287_922, 162_583, 399_871,
             520_489,
@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn totp_matches_the_rfc_6238_test_vectors() {
-        // Appendix B, SHA-1 rows: the time in seconds, the eight-digit code, and its last six digits.
+        // SHA-1 test vectors from RFC 6238, appendix B: the time in seconds, the eight-digit code, and its last six
+        // digits.
         for (seconds, eight, six) in [
             (59, 94_287_082, "287082"),
             (1_111_111_109, 7_081_804, "081804"),

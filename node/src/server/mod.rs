@@ -441,7 +441,8 @@ fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admi
         let Some(certificate) = certificate else { return false };
         let registry = consensus.registry();
         if consensus.is_any_member(&certificate.thumbprint) {
-            // This node's registry may not contain the member yet. In that case, the known thumbprint is sufficient.
+            // Compare the full certificate if it is in the local registry. For a member that is not there yet, the
+            // thumbprint match is enough.
             let registered = registry.certificate(&certificate.thumbprint);
             return registered.is_none_or(|registered| *registered.der == *certificate.der);
         }

@@ -289,7 +289,10 @@ fn token_life(seconds: u64) -> Result<i64, Status> {
     };
     if life > limits::JOIN_TOKEN_LIFE_MAX {
         let most = limits::JOIN_TOKEN_LIFE_MAX.as_secs();
-        return Err(convert::invalid("lifetime_seconds", format!("must be at most {most}")));
+        return Err(convert::invalid(
+            "lifetime_seconds",
+            format!("must be at most {most} seconds"),
+        ));
     }
     Ok(i64::try_from(life.as_millis()).unwrap_or(i64::MAX))
 }

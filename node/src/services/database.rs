@@ -68,10 +68,10 @@ impl Service {
         let Call { message: asked, context, .. } = call;
         let most = page_size(asked.page_size)?;
         let binding = Binding::new(context.thumbprint(), "databases");
-        let after = page_start(&binding, &asked.page_token)?
-            .map(String::from_utf8)
-            .transpose()
-            .map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
+        let after =
+            page_start(&binding, &asked.page_token)?.map(String::from_utf8).transpose().map_err(
+                |_| convert::invalid("page_token", "must come from the previous page of this list"),
+            )?;
         let registry = &context.registry;
         let mut visible = registry
             .databases_by_name(after.as_deref())
@@ -181,7 +181,7 @@ impl Service {
     async fn await_leader(&self, record: &log::DatabaseRecord, context: &CallContext) {
         let until = context.deadline.min(Instant::now() + LEADER_WITHIN);
         while Instant::now() < until {
-            // Callers that may create a database may also read it. The node with the replica checks this again.
+            // Probe the database with a read on the caller's behalf. Anyone who may create a database may also read it.
             let decided = authz::decide_database(
                 context.caller(),
                 DatabaseOperation::ReadDocument,

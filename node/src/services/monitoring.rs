@@ -281,8 +281,9 @@ struct Place {
 impl Place {
     fn parse(bytes: &[u8]) -> Result<Self, Status> {
         let bytes = <[u8; 16]>::try_from(bytes).map(u128::from_be_bytes);
-        let both =
-            bytes.map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
+        let both = bytes.map_err(|_| {
+            convert::invalid("page_token", "must come from the previous page of this list")
+        })?;
         let [node, connection] = [both >> 64, both & u128::from(u64::MAX)]
             .map(|half| u64::try_from(half).unwrap_or_default());
         Ok(Self { node: NodeId(node), connection })

@@ -103,7 +103,7 @@ impl NodeKeys {
         let source = if by_next { next.unwrap_or(current) } else { current };
         let others = {
             let (folder, keyring) = (folder.clone(), keyring.clone());
-            // A weak reference, so that this closure does not keep consensus alive through the certificates.
+            // Use a weak reference. `OwnCertificate` holds the consensus layer, which this closure must not keep alive.
             let own: Weak<OwnCertificate> = Arc::downgrade(&own);
             Box::new(move || -> storage::Result<()> {
                 let failed = |error: crypto::Error| storage::Error::Folder(error.to_string());

@@ -57,7 +57,10 @@ pub(in crate::services) fn grants(
         return Err(convert::invalid("grants", why));
     }
     if grants.len() > limits::GRANTS_MAX {
-        return Err(convert::invalid("grants", format!("must be at most {}", limits::GRANTS_MAX)));
+        return Err(convert::invalid(
+            "grants",
+            format!("must not have more than {} entries", limits::GRANTS_MAX),
+        ));
     }
     let parsed = grants.iter().enumerate().map(|(place, grant)| {
         let database = DatabaseName::parse(&grant.database)

@@ -272,7 +272,8 @@ fn sealed(
         let record = registry.node(*node).ok_or_else(unexpected_outcome)?;
         let recipient = SealingPublicKey::from_bytes(&record.sealing_key).map_err(|_| {
             let message = format!(
-                "Node {} has not registered its sealing key yet. Make sure that the node is running, then retry.",
+                "Node {} has not registered its public encryption key yet. Make sure that the node is running, then \
+                 retry.",
                 record.name
             );
             convert::Answer::new(Code::FailedPrecondition, "SEALING_KEY_MISSING", message).status()

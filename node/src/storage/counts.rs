@@ -1,5 +1,4 @@
-//! Storage operation counters, for metrics. They show how many operations a write needs, which does not depend on
-//! machine speed.
+//! Storage operation counters, for metrics. They measure the cost of a write independently of the machine's speed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

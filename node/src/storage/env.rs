@@ -95,7 +95,7 @@ unsafe fn slice<'a>(bytes: *const u8, len: usize) -> &'a [u8] {
     if len == 0 {
         return &[];
     }
-    // SAFETY: the caller guarantees this.
+    // SAFETY: the caller guarantees that `bytes` points to `len` bytes that stay unchanged while the slice is in use.
     unsafe { std::slice::from_raw_parts(bytes, len) }
 }
 

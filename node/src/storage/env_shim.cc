@@ -330,7 +330,7 @@ class SequentialFile final : public rocksdb::FSSequentialFile {
   }
 
   // Returns true if a disk sector within the encrypted frame contains only zeros. If the frame covers only a part of
-  // the last sector, only this part is checked. An encrypted sector of zeros is as unlikely as a forged tag.
+  // the last sector, only this part is checked. Real ciphertext is vanishingly unlikely to be all zeros.
   bool LacksSector(std::size_t len) const {
     constexpr std::size_t kSectorBytes = 512;
     constexpr std::size_t kZerosMin = 16;

@@ -230,8 +230,8 @@ fn create(folder: &Path, store: &Path, keyring: &Keyring, env: &rocksdb::Env) ->
     match sentinel::newest(folder, keyring)? {
         Some(sentinel) if sentinel.sequence > sentinel::FIRST_SEQUENCE => {
             return Err(Error::Folder(format!(
-                "{} is missing, but the sentinel in {SENTINEL_FOLDER} shows that it existed. Restore it from a copy, \
-                 or delete the whole data folder and rejoin the cluster",
+                "{} is missing, but the files in `{SENTINEL_FOLDER}/` show that this node has stored data before. \
+                 Restore it from a copy, or delete the whole data folder and rejoin the cluster",
                 store.display()
             )));
         }
@@ -465,7 +465,7 @@ impl Drop for Watch {
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
-            // The thread does not panic. If it did, there would be nothing left to do here.
+            // Ignore the result, because there is no way to handle a panic in the watcher thread here.
             let _ = thread.join();
         }
     }
@@ -602,7 +602,7 @@ impl Inner {
                         Some(to) => full_key(*space, to),
                         None => after_prefix(&prefix(*space)).ok_or_else(|| {
                             Error::Engine(
-                                "cannot delete the key range: its prefix has no successor"
+                                "cannot delete the key range: its upper bound cannot be determined"
                                     .to_owned(),
                             )
                         })?,
@@ -731,7 +731,7 @@ fn scan(
     let mut iterator = source.iterator(&handle, options);
     iterator.seek(&from);
     while let Some((full_key, sealed)) = iterator.item() {
-        // The iterator bounds already exclude keys from other keyspaces. This is a second check.
+        // Defensive check: the iterator bounds should already exclude keys from other keyspaces.
         let Some(key) = full_key.strip_prefix(prefix.as_slice()) else { break };
         let value = inner.open(space, full_key, sealed)?;
         if visit(key, value).is_break() {

@@ -40,9 +40,10 @@ pub enum Phase {
     Queued,
     /// Records are being resealed, or files rewritten.
     Resealing,
-    /// No record uses the older key any more. This many earlier readers must finish before the key is destroyed.
+    /// No record uses the older key any more. Holds the number of readers that must finish before the key is destroyed.
     Waiting(usize),
-    /// This many files will be rewritten at the next node startup. The older key is destroyed then.
+    /// Holds the number of files that can only be rewritten at the next startup, after which the older key is
+    /// destroyed.
     NextStart(u64),
     /// The older key has been destroyed.
     Done,

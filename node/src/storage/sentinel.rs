@@ -114,8 +114,8 @@ impl Sentinel {
             let lived = store.try_exists().map_err(|error| failed("access", &store, &error))?;
             if lived {
                 return Err(Error::Folder(format!(
-                    "cannot check the log in {} for truncation: the sentinel is missing. Restore `{SENTINEL_FOLDER}` \
-                     from a copy, or delete the whole data folder and rejoin the cluster",
+                    "cannot check the log in {} for truncation: the log integrity files are missing. Restore the \
+                     `{SENTINEL_FOLDER}` folder from a copy, or delete the whole data folder and rejoin the cluster",
                     folder.display()
                 )));
             }
@@ -159,7 +159,11 @@ impl Sentinel {
                 let shared = Arc::clone(&shared);
                 move || shared.sync_until_closed()
             })
-            .map_err(|error| Error::Engine(format!("cannot start the sentinel thread: {error}")))?;
+            .map_err(|error| {
+                Error::Engine(format!(
+                    "cannot start the thread that syncs the log integrity files: {error}"
+                ))
+            })?;
         let recorded = (newest.sequence > FIRST_SEQUENCE).then_some(newest);
         Ok((Self { shared, syncer: Some(syncer) }, recorded))
     }
@@ -195,7 +199,7 @@ impl Sentinel {
         })
     }
 
-    /// Records the new folder age at the start of a session. The change is durable on return.
+    /// Records the folder age at node startup, for rollback detection. The change is durable on return.
     ///
     /// # Errors
     /// [`Error::Engine`] if the sentinel cannot be written. All later writes then fail too.
@@ -503,7 +507,9 @@ pub(super) fn newest(folder: &Path, keyring: &Keyring) -> Result<Option<proto::S
 pub(super) fn verify(folder: &Path, keyring: &Keyring) -> Result<()> {
     match newest(folder, keyring)? {
         Some(newest) => reseal::check_keyring(folder, keyring, newest.keyring_revision),
-        None => Err(Error::Folder("the sentinel is missing".to_owned())),
+        None => Err(Error::Folder(format!(
+            "the log integrity files are missing from `{SENTINEL_FOLDER}/`"
+        ))),
     }
 }
 
@@ -513,7 +519,7 @@ fn slot_path(folder: &Path, slot: usize) -> PathBuf {
 
 fn damaged(folder: &Path) -> Error {
     Error::Folder(format!(
-        "the sentinel in {} has no valid slot; it was changed or damaged. Restore it from a copy, or delete the \
+        "the log integrity files in {} were changed or damaged. Restore them from a copy, or delete the \
          whole data folder and rejoin the cluster",
         folder.join(SENTINEL_FOLDER).display()
     ))
@@ -538,7 +544,7 @@ fn seal_slot(record: &proto::Sentinel, slot: usize, keyring: &Keyring) -> Result
         .filter(|_| sealed.len() <= limits::SENTINEL_BYTES_MAX)
         .ok_or_else(|| {
             Error::Engine(format!(
-                "too many groups: the sentinel exceeds {} bytes",
+                "too many Raft groups on this node: the log integrity file would exceed {} bytes",
                 limits::SENTINEL_BYTES_MAX
             ))
         })?;
@@ -550,9 +556,11 @@ fn seal_slot(record: &proto::Sentinel, slot: usize, keyring: &Keyring) -> Result
 fn read_slot(file: &File, slot: usize, keyring: &Keyring) -> Result<Option<proto::Sentinel>> {
     let mut bytes = Vec::new();
     let bytes_max = limits::SENTINEL_BYTES_MAX as u64 + 4;
-    file.take(bytes_max)
-        .read_to_end(&mut bytes)
-        .map_err(|error| Error::Engine(format!("cannot read sentinel slot {slot}: {error}")))?;
+    file.take(bytes_max).read_to_end(&mut bytes).map_err(|error| {
+        Error::Engine(format!(
+            "cannot read the log integrity file {SENTINEL_FOLDER}/slot{slot}: {error}"
+        ))
+    })?;
     let Some((len, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let len = usize::try_from(u32::from_be_bytes(*len)).unwrap_or(usize::MAX);
     let Some(sealed) = rest.get(..len) else { return Ok(None) };
@@ -732,7 +740,10 @@ mod tests {
         let (_parent, folder, keyring) = data();
         fs::create_dir(folder.join(STORE_FOLDER)).unwrap();
         let Err(error) = Sentinel::open(&folder, &keyring) else { panic!("opened") };
-        assert!(error.to_string().contains("for truncation: the sentinel is missing"), "{error}");
+        assert!(
+            error.to_string().contains("for truncation: the log integrity files are missing"),
+            "{error}"
+        );
     }
 
     #[test]

@@ -64,9 +64,9 @@ impl<T: DeserializeOwned> FromRequest<Contract> for FormBody<T> {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum To {
-    /// The form enables it.
+    /// Enable the certificate or database.
     Enabled,
-    /// The form disables it.
+    /// Disable the certificate or database.
     Disabled,
 }
 

@@ -13,7 +13,7 @@ use crate::certificates::is_misleading;
 pub struct Piece {
     /// The text to show.
     pub text: String,
-    /// Whether the text is the code point of a character that cannot be shown.
+    /// Whether this segment is a placeholder, such as `U+202E`, for an invisible character.
     pub odd: bool,
 }
 

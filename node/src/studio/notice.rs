@@ -4,7 +4,7 @@
 //! 2. The browser follows the redirect, and the next page shows the message ([`read`]).
 //! 3. That page removes the cookie ([`remove`]), so that a reload does not show the message again.
 //!
-//! A link cannot set a cookie, so no link can make a page confirm something that did not happen.
+//! Using a cookie instead of a query parameter means that a crafted link cannot display a fake success message.
 
 use axum::{
     http::{HeaderMap, header},

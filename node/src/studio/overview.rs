@@ -191,7 +191,7 @@ pub async fn page(visit: Visit) -> Answer {
     let (hour, now) = (Hour::until(frame.now()), frame.now());
     let troubles = match frame.may("view-cluster-status") {
         true => health::troubles(&nodes, now),
-        false => Vec::new(), // This visitor may not see problems.
+        false => Vec::new(), // The user lacks permission to view the cluster status.
     };
     let noticed = PartialCount { number: notices.len(), more: more_notices };
     let counted = PartialCount { number: databases.len(), more: more_databases };

@@ -267,8 +267,8 @@ impl FromRequestParts<Contract> for Arrival {
         let who = calls.security().who_am_i(WhoAmIRequest {}).await;
         let who = who.map_err(|status| unreachable(parts, &status))?.into_inner();
         if !who.thumbprint.is_empty() && !is_known(&who) {
-            // A node that has not joined a cluster treats every certificate as unknown. This call fails on such a node,
-            // so the user sees the real cause instead.
+            // A node that has not joined a cluster reports every certificate as unknown. Make a call that fails on such
+            // a node, so that the user sees the real problem instead of "unknown certificate".
             second_factor_status(&calls).await.map_err(|status| unreachable(parts, &status))?;
         }
         match Refusal::of(&who) {

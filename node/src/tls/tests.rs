@@ -154,7 +154,8 @@ fn sessions_are_never_resumed() {
         for shown in [true, false] {
             assert!(!resumes(client_port_config(&server, true).unwrap(), versions, shown));
         }
-        // Against a server with rustls defaults, the same client does resume. This shows that the check above can fail.
+        // Against a server with rustls defaults, the same client does resume. This confirms that the check above would
+        // detect a resumed session.
         let mut default = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
             .unwrap()

@@ -182,8 +182,8 @@ async fn repeat(
         });
         let (way, node) = (line.way, line.node);
         let decision = decided(&outcome);
-        // A node closes a stream as soon as the permission is revoked, even if no request is active. The refusal may
-        // therefore date from any time after the last response.
+        // A node closes a stream as soon as the permission is revoked, even if no request is active. The denial may
+        // therefore have happened at any time since the previous response.
         let is_earlier_denial = decision == Some(false) && was_streaming;
         let start = if is_earlier_denial { line.consumed } else { start };
         line.consumed = end;
@@ -267,7 +267,7 @@ impl Connection {
     }
 }
 
-/// Determines which writes without a response were applied, and records those as allowed at an unknown time.
+/// Checks which unanswered writes were actually applied. Records them as allowed, with an unknown end time.
 pub(super) async fn look_up(shared: &SharedState, told: &mut CertificateHistory) -> Result<()> {
     for lost in std::mem::take(&mut told.lost) {
         let mut found = None;

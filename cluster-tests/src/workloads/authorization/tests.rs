@@ -1,5 +1,5 @@
-//! Tests with planted decisions: each violation is found, for every request type and node, and nothing else is
-//! reported.
+//! Tests the checker with synthetic decisions. It must find every violation, for every request type and node, and
+//! report no false positives.
 
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use crate::{
     history::{self, Mode},
 };
 
-/// Requests that start further than this from an acknowledgement are not included in [`Report::denied`] and
-/// [`Report::allowed`].
+/// Maximum time between an acknowledgement and the start of a request for that request to count towards
+/// [`Report::denied`] and [`Report::allowed`].
 const FAR: Duration = Duration::from_secs(1);
 /// Maximum number of violations in the report.
 const VIOLATIONS_MAX: usize = 20;
@@ -57,7 +57,7 @@ pub struct Report {
     pub visible_writes: u64,
     /// Requests that started within 100 ms of the acknowledgement of a revocation, by mode and node.
     pub near: BTreeMap<(String, usize), u64>,
-    /// Start times of denied requests, relative to the acknowledgement of the revocation that denies them.
+    /// Start times of denied requests, measured from when the corresponding revocation was acknowledged.
     pub denied: Option<Span>,
     /// Start times of allowed requests, relative to the acknowledgement of the next revocation. Always negative.
     pub allowed: Option<Span>,

@@ -22,7 +22,7 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
             continue;
         }
         if line.starts_with("rookery join") {
-            continue; // No node has the address in the document. `membership` tests joining.
+            continue; // The documented address is only an example. The `membership` tests cover joining.
         }
         problems.extend(reader.run(&folder, &line).await?);
     }
@@ -102,7 +102,7 @@ impl Reader {
         };
         let mut output = shell(folder, &line).await?;
         let command = line.split(" #").next().unwrap_or_default().trim_end();
-        if output.stderr.contains("no terminal to confirm on") {
+        if output.stderr.contains("confirmation requires a terminal") {
             output = shell(folder, &format!("{command} --yes")).await?;
         } else if output.stderr.contains("cannot prompt for a code without a terminal") {
             let code = self.code()?;
@@ -123,7 +123,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns an unused code. The code for the next time step is already valid.
+    /// Returns an unused one-time code. Nodes also accept the code for the next time step.
     fn code(&mut self) -> Result<String> {
         self.codes += 1;
         authenticator::code(&self.secret, self.codes - 1)

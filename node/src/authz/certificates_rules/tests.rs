@@ -257,7 +257,8 @@ fn operators_cannot_manage_or_grant_a_higher_clearance() {
 fn higher_clearance_determines_the_operation() {
     let above = Target { clearance: Some(User), requested: Some(ClusterNode), ..NONE };
     let below = Target { clearance: Some(User), requested: Some(Operator), ..NONE };
-    // `Cut` has the same operation for all targets. Only `decide` distinguishes between the targets.
+    // Skip `Cut` (closing connections): it maps to the same operation for every target, so only `decide` checks the
+    // target's clearance.
     for action in Action::ALL.into_iter().filter(|action| *action != Action::Cut) {
         assert_eq!(operation(action, &above).rule().clearance(), Some(ClusterAdmin));
         assert_eq!(operation(action, &below).rule().clearance(), Some(Operator));

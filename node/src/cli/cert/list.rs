@@ -32,7 +32,7 @@ pub(in crate::cli) struct List {
     /// Filter by state
     #[arg(long, value_enum)]
     state: Option<StateArg>,
-    /// Show only valid certificates that expire within this time, such as 30d (exit 9 if there are any)
+    /// Show only valid certificates that expire within this time, such as 30d (exits with code 9 if there are any)
     #[arg(long, value_parser = duration, value_name = "TIME")]
     expiring: Option<Duration>,
     /// Sort order

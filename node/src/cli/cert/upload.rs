@@ -26,7 +26,7 @@ pub(in crate::cli) struct Upload {
     rights: Rights,
     #[command(flatten)]
     remarks: Remarks,
-    /// If the certificate is already registered, replace its entry
+    /// If the certificate is already registered, replace its registration
     #[arg(long)]
     overwrite: bool,
     /// Fail unless the registration's current etag matches this value

@@ -190,8 +190,8 @@ fn operation_name(command: &ClusterCommand, kind: &str) -> String {
     if is_shared { kind.replace('_', "-") } else { named.name().to_owned() }
 }
 
-/// Fills in the record for an action that is not a command. Uses the action's name instead of `record-action`, and
-/// omits the log command's fields.
+/// Fills in the audit record for an action performed outside the state machine. Uses the action's name instead of
+/// `record-action`, and omits the log command's fields.
 fn of_action(record: &mut AuditRecord, action: &RecordAction) {
     record.operation = escaped(&action.operation);
     record.target = escaped(&action.target);
@@ -320,7 +320,7 @@ fn prune_older(
         let Some(oldest) = oldest.filter(|it| it.sequence <= head.anchor_sequence) else {
             return Err(Error::corrupt(
                 "audit head",
-                "its count of older records exceeds the number stored",
+                "it refers to administrative records that are missing from the audit log",
             ));
         };
         records::delete::<AuditRecord>(state, &oldest.sequence.to_be_bytes())?;
@@ -376,8 +376,12 @@ impl Command for CheckpointAudit {
 
     /// Stores a signed checkpoint if it matches the chain and is newer than the last one.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let stale =
-            || refusal(STALE_CHECKPOINT, "a newer checkpoint exists, or the record does not exist");
+        let stale = || {
+            refusal(
+                STALE_CHECKPOINT,
+                "the audit checkpoint is outdated or refers to a record that does not exist",
+            )
+        };
         let signed = self.checkpoint.as_ref().ok_or_else(stale)?;
         let mut head = records::get::<AuditHead>(state.overlay, &[])?.ok_or_else(stale)?;
         let id = signed.sequence.to_be_bytes();

@@ -238,7 +238,8 @@ fn certificates_are_disabled_and_enabled_by_the_rules() {
         replica.ok(by, switch(name, false));
         assert!(!replica.registry().certificate(&thumb(name)).unwrap().disabled);
     }
-    // A disabled Cluster Admin does not count, so root is the last one. The disabled one can always be enabled again.
+    // Disabled Cluster Admins are not counted, so root is the last remaining admin. Re-enabling the disabled admin is
+    // always allowed.
     let mut replica = Replica::populated();
     replica.ok(Cert("root"), switch("root2", true));
     replica.no(Cert("n1"), switch("root", true), last, "");

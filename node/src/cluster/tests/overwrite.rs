@@ -74,7 +74,7 @@ fn an_overwrite_replaces_the_entry_and_keeps_its_history() {
     // x is deleted, so its connections must be closed.
     assert!(registry.certificate(&thumb("x")).is_none());
     assert!(lost_rights(&before, &registry).contains(&thumb("x")));
-    // The primary of an entry remains the primary.
+    // An overwrite cannot turn a secondary certificate into the primary.
     replica.no(Cert("op"), over(&["n4"], USER), "SECONDARY_CERTIFICATE", "thumbprint");
     replica.no(Cert("op"), over(&["n4", "carol"], USER), "SECONDARY_CERTIFICATE", "thumbprint");
 }

@@ -1,4 +1,4 @@
-//! Tests for the commands that members propose about themselves.
+//! Tests for the commands that members use to update their own node records.
 
 use rookery_proto::log::v1::RegisterSealingKey;
 

@@ -201,7 +201,7 @@ fn invalid_replacements_are_refused_and_nodes_swap_when_due() {
         "certificate",
     );
     replica.no(Cert("op"), begin(good()), "CLEARANCE_TOO_LOW", "");
-    // An early activation has no effect, because the conditions are checked again.
+    // Activating the replacement too early has no effect, because `apply` rechecks the preconditions.
     replica.ok(Cert("root"), begin(good()));
     replica.ok(Cert("n1"), activate(1));
     assert_eq!(phase(&replica), Phase::Installing);

@@ -130,7 +130,7 @@ fn a_well_known_admin_is_valid_while_a_member_declares_it() {
     assert_eq!((declared[0].thumbprint, declared[0].in_force), (thumb("x"), true));
     assert_eq!(declared[0].nodes, [NodeId(1), NodeId(2)]);
 
-    // The admin keeps its permissions as long as one node declares it.
+    // A well-known admin keeps its permissions as long as at least one node declares it.
     let before = replica.registry();
     replica.ok(Cert("n1"), declare(1, &[]));
     replica.ok(Cert("x"), create("b", &[], 0));
@@ -190,7 +190,8 @@ fn any_registry_record_takes_precedence_over_a_declaration() {
         ),
     ];
     for (what, name, steps, expected) in rows {
-        // The order of registration and declaration does not matter.
+        // The result is the same whether the certificate is registered before or after it is declared as a well-known
+        // admin.
         for declared_first in [true, false] {
             let mut replica = Replica::populated();
             let registers =
@@ -214,8 +215,8 @@ fn any_registry_record_takes_precedence_over_a_declaration() {
     }
 }
 
-/// Deleting the registration of a declared thumbprint would make its holder a Cluster Admin. Registering a declared
-/// thumbprint would revoke the permissions of a Cluster Admin.
+/// A registration takes precedence over a well-known admin declaration. Deleting the registration would therefore
+/// promote its holder to Cluster Admin, and adding one would demote a Cluster Admin.
 #[test]
 fn a_declared_thumbprint_is_neither_deleted_nor_taken_over() {
     let mut replica = Replica::populated();
@@ -229,7 +230,8 @@ fn a_declared_thumbprint_is_neither_deleted_nor_taken_over() {
     let new = PutCertificate { der: der("carol"), secondaries, ..bob };
     replica.no(Cert("op"), Command::PutCertificate(new), "WELL_KNOWN", "thumbprint");
     assert!(replica.registry().is_well_known(&thumb("x")));
-    // A disabled certificate stays registered, but has no access. It can be deleted when no node declares it any more.
+    // A disabled certificate stays registered, but has no access. It can be deleted once no node lists it as a
+    // well-known admin.
     replica.ok(Cert("root"), switch("alice", true));
     replica.ok(Cert("n1"), declare(1, &["x"]));
     replica.ok(Cert("op"), delete("alice"));
@@ -516,7 +518,7 @@ fn the_five_latest_expiring_certificates_of_a_key_are_kept() {
     assert!(registered(&replica, 2040) && !registered(&replica, 2041));
     assert!((2042..=2046).all(|year| registered(&replica, year)));
     assert_eq!(lost_rights(&before, &replica.registry()), [Thumbprint::of(&line.until(2041))]);
-    // Removing a certificate to make room does not block its key.
+    // Evicting an old certificate from a full entry does not block further renewals with its key.
     replica.ok(Cert("n1"), renew(&line.until(2047)));
 }
 

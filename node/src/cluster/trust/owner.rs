@@ -30,7 +30,13 @@ impl Command for OwnerCommand {
             && self.reason.len() <= limits::OWNER_REASON_BYTES_MAX
             && self.reason.bytes().all(plain);
         if !sound {
-            return Err(check::invalid("reason", "must be a short plain-text description"));
+            return Err(check::invalid(
+                "reason",
+                format!(
+                    "must be 1 to {} printable ASCII characters",
+                    limits::OWNER_REASON_BYTES_MAX
+                ),
+            ));
         }
         match &self.command {
             Some(owner_command::Command::Put(put)) => {

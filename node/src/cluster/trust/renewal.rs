@@ -91,7 +91,9 @@ pub fn renewable(registry: &Registry, der: &[u8], at: Timestamp) -> Result<Renew
     let sibling = sibling
         .ok_or_else(|| refused("no active certificate with this key and issuer is registered"))?;
     if heirs.iter().any(|other| other.primary != sibling.primary) {
-        return Err(refused("several entries contain certificates with this key and issuer"));
+        return Err(refused(
+            "this key and issuer match more than one registration; ask an administrator to register the certificate",
+        ));
     }
     match sibling.registration.clearance {
         Clearance::User | Clearance::Operator => {}
@@ -108,7 +110,7 @@ pub fn renewable(registry: &Registry, der: &[u8], at: Timestamp) -> Result<Renew
     let life_ms = parsed.not_after.0.saturating_sub(at.0);
     if life_ms > accepted_life_ms(registry, sibling) {
         return Err(refused(
-            "its remaining validity exceeds the lifetime of the original certificate",
+            "the new certificate is valid for longer than the original was; use a shorter validity period",
         ));
     }
     let leaves = room(registry, sibling, &parsed, &key)?;
@@ -137,12 +139,13 @@ fn room(
     let leaves = match kept.first() {
         Some((not_after, first)) if kept.len() >= limits::RENEWALS_PER_KEY_MAX => {
             if parsed.not_after <= *not_after {
-                let why = "the limit of certificates for this key has been reached, and this one does not expire \
-                    later than any of them";
+                let why = "this key has the maximum number of renewed certificates; a new one must expire later than \
+                    at least one of them";
                 return Err(refused(why));
             }
             if registry.is_declared(first) {
-                let why = "a well-known admin would lose its registration and become a Cluster Admin again";
+                let why = "renewal would unregister an older certificate listed in authorization.well_known_admins, \
+                    making it a Cluster Admin; remove it from that list first";
                 return Err(refused(why));
             }
             Some(*first)
@@ -151,7 +154,10 @@ fn room(
     };
     let others = sibling.entry.secondaries.len();
     if leaves.is_none() && 1 + others >= limits::ENTRY_CERTIFICATES_MAX {
-        return Err(refused("the entry already has the maximum number of certificates"));
+        return Err(refused(
+            "the registration already has the maximum number of certificates; ask an administrator to \
+            register this one separately",
+        ));
     }
     Ok(leaves)
 }
@@ -180,7 +186,7 @@ impl Command for RenewCertificate {
     }
 
     fn revokes(&self, _: &Registry) -> bool {
-        true // It may replace an older certificate with the same key.
+        true // A renewal may evict an older certificate with the same key.
     }
 
     fn trace(&self) -> Trace {

@@ -86,7 +86,7 @@ impl Command for NoteExpiry {
             if !THRESHOLDS.contains(&notice.days) {
                 return Err(check::invalid(
                     "notices.days",
-                    "is not a valid expiry warning threshold",
+                    format!("must be one of {THRESHOLDS:?}"),
                 ));
             }
         }

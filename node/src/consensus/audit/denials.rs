@@ -276,7 +276,7 @@ fn not_itemised(actor: Option<Thumbprint>) -> Denial {
         operation: "various".to_owned(),
         reason: "NOT_ITEMISED".to_owned(),
         actor,
-        details: "too many distinct denials; these were only counted".to_owned(),
+        details: "too many denied requests to record individually".to_owned(),
         ..Denial::default()
     }
 }

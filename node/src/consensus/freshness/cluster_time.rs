@@ -37,7 +37,7 @@ pub(in crate::consensus) struct ClusterTime {
     /// The time announced by the last leader that this node followed.
     followed: Mutex<Option<ClockSample>>,
     floor: AtomicI64,
-    /// Whether this node is the leader and enough clocks confirm its time ([`Moment::agreed`]).
+    /// Whether this node is the leader and enough members' clocks agree with its time ([`Moment::agreed`]).
     in_force: AtomicBool,
     telling: Mutex<Announcement>,
 }
@@ -109,8 +109,8 @@ impl ClusterTime {
     }
 
     /// Records the time announced by the leader while this node is a follower. If this node becomes the next leader, it
-    /// has no other clock readings at first. Therefore the previous leader's time counts as two clocks for
-    /// [`limits::CLOCK_HEARD_FOR`].
+    /// has no other clock readings at first. To compensate, the previous leader's time is given the weight of two
+    /// readings for [`limits::CLOCK_HEARD_FOR`].
     pub(in crate::consensus) fn follow(&self, time: Timestamp, boot: Duration) {
         *self.followed.lock() = Some(ClockSample::now(time, boot));
         *self.telling.lock() = Announcement::No;
@@ -121,7 +121,7 @@ impl ClusterTime {
         self.floor.fetch_max(seen.0, Ordering::Relaxed);
     }
 
-    /// Records whether this node computed its current time as the leader, with confirmation from enough clocks.
+    /// Records whether this node is the leader and enough members' clocks agree with its current time.
     pub(in crate::consensus) fn goes_by(&self, agreed_as_leader: bool) {
         self.in_force.store(agreed_as_leader, Ordering::Relaxed);
     }

@@ -29,7 +29,8 @@ impl Consensus {
         }
     }
 
-    /// Performs steps 1 and 4 of `freshness`.
+    /// Asks the leader for its commit index, waits until this node has applied it, and renews the registry lease (steps
+    /// 1 and 4 of `freshness`).
     pub(in crate::consensus) async fn renew_freshness(&self) -> Result<(), Error> {
         let t0 = self.clock.boot();
         let deadline = Instant::now() + limits::PEER_ANSWER_TIMEOUT;
@@ -81,7 +82,7 @@ impl Consensus {
     pub(in crate::consensus) fn note_leadership(&self, id: GroupId) {
         let Some(group) = self.groups.find(id) else { return };
         // Role and term must come from the same metrics snapshot. Otherwise the term could belong to an election that
-        // has not been won yet, and the wait in step 6 would start too early.
+        // has not been won yet, and the wait for the previous leader's leases to expire would start too early.
         let leads_in = {
             let metrics = group.raft.metrics();
             let metrics = metrics.borrow_watched();

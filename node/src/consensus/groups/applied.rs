@@ -226,10 +226,9 @@ impl GroupState {
     /// Starts a new generation for a snapshot, discarding any other snapshot that is being received.
     pub(in crate::consensus) fn stage(self: &Arc<Self>) -> Result<Staging, snapshot::Error> {
         let mut slot = self.staging.lock();
-        let generation = slot
-            .highest
-            .checked_add(1)
-            .ok_or(snapshot::Error::Refused("generation numbers are exhausted"))?;
+        let generation = slot.highest.checked_add(1).ok_or(snapshot::Error::Refused(
+            "would exceed the maximum number of snapshots that this replica can receive",
+        ))?;
         let mut batch = Batch::default();
         if let Some(superseded) = slot.active {
             batch.delete_range(self.space_of(superseded), [], None);
@@ -321,8 +320,9 @@ fn read_record(read: &dyn Read, group: GroupId) -> Result<(u32, AppliedRecord), 
 
 fn staged_generation(read: &dyn Read, group: GroupId) -> Result<Option<u32>, MachineError> {
     let Some(bytes) = read.get(record_space(group), STAGING)? else { return Ok(None) };
-    let bytes = bytes
-        .try_into()
-        .map_err(|_| MachineError::Record { group, why: "has a malformed staging generation" })?;
+    let bytes = bytes.try_into().map_err(|_| MachineError::Record {
+        group,
+        why: "has a malformed reference to a partially received snapshot",
+    })?;
     Ok(Some(u32::from_be_bytes(bytes)))
 }

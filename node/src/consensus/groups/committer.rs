@@ -90,8 +90,7 @@ pub(in crate::consensus) struct Job {
     /// write has failed.
     pub(in crate::consensus) done: Completion,
     /// Whether to skip `done` if a later append to the same log succeeds in the same write. openraft treats the last
-    /// position as covering all earlier ones, and a second notification within a microsecond delays both by a
-    /// millisecond.
+    /// position as covering all earlier ones, and sending two notifications back to back delays both by a millisecond.
     pub(in crate::consensus) implied_by_later: bool,
 }
 
@@ -181,7 +180,8 @@ impl Committer {
         let bytes = job.changes.iter().map(bytes_of).sum::<usize>();
         let kib = (bytes / KIB + 1).min(QUEUE_KIB_MAX);
         let kib = u32::try_from(kib).unwrap_or(u32::MAX);
-        let stopped = || io::Error::other(self.failure().unwrap_or("the committer has stopped"));
+        let stopped =
+            || io::Error::other(self.failure().unwrap_or("the Raft log writer has stopped"));
         let room = Arc::clone(&self.room).acquire_many_owned(kib).await.map_err(|_| stopped())?;
         let queue = self.queue.as_ref().ok_or_else(stopped)?;
         queue.send(QueuedJob { job, bytes, room }).await.map_err(|_| stopped())
@@ -194,7 +194,7 @@ impl Committer {
         let (changes, mark) = (Vec::new(), Mark::None);
         let durability = Durability::Buffered;
         self.submit(Job { changes, durability, mark, done, implied_by_later: false }).await?;
-        heard.await.map_err(|_| io::Error::other("the committer has stopped"))?
+        heard.await.map_err(|_| io::Error::other("the Raft log writer has stopped"))?
     }
 
     pub(in crate::consensus) fn cached_bytes(&self) -> &AtomicUsize {
@@ -247,7 +247,7 @@ impl Alarm {
 impl Drop for Alarm {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.raise("the committer panicked".to_owned());
+            self.raise("the Raft log writer panicked".to_owned());
         }
     }
 }
@@ -304,7 +304,7 @@ impl Writer {
         self.alarm.failure.get().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
     }
 
-    /// Performs steps 2 to 4 of the module documentation.
+    /// Writes the changes as one batch and updates the sentinel (steps 2 to 4 of the module documentation).
     fn write(&mut self, writes: Vec<(Vec<Change>, Durability, Mark)>) -> storage::Result<()> {
         let mut batch = Batch::default();
         let mut together = Durability::Buffered;

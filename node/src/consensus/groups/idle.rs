@@ -87,7 +87,7 @@ pub(in crate::consensus) struct Presence {
 
 #[derive(Debug, Default)]
 struct Process {
-    /// The session of the node's data folder. Each restart begins a new one.
+    /// Identifies the node's current run. Changes on every restart.
     session: Vec<u8>,
     first_heard: Option<Instant>,
     last_answer: Option<Instant>,

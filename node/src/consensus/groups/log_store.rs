@@ -289,7 +289,7 @@ impl Log {
         Part { stored: from..split, recent: recent.collect(), cuts: tail.cuts }
     }
 
-    /// Returns whether the range to read from the store may have been deleted or replaced since `part` was created.
+    /// Returns whether any stored entries in `part` may have been deleted or replaced since `part` was created.
     fn changed_since(&self, part: &Part) -> bool {
         let tail = self.tail.lock();
         tail.cuts != part.cuts || tail.first > part.stored.start && !part.stored.is_empty()
@@ -388,7 +388,7 @@ impl Log {
         self.committer
             .submit(Job { changes, durability, mark, done, implied_by_later: false })
             .await?;
-        written.await.map_err(|_| io::Error::other("the committer has stopped"))?
+        written.await.map_err(|_| io::Error::other("the Raft log writer has stopped"))?
     }
 
     /// Submits a job without waiting for it. A failure stops the node.

@@ -182,7 +182,8 @@ impl Network {
             return Err(malformed("unexpected response to a vote request"));
         };
         let vote = answer.vote.as_ref().map(vote_from);
-        let vote = vote.ok_or_else(|| malformed("the response has no vote"))?;
+        let vote =
+            vote.ok_or_else(|| malformed("the peer's response is missing the `vote` field"))?;
         let last_log_id = answer.last_log_id.as_ref().map(log_id_from);
         Ok(VoteResponse::new(vote, last_log_id, answer.granted))
     }
@@ -502,9 +503,11 @@ fn append_response_from(
         Kind::HigherVote => {
             let vote = answer.higher_vote.as_ref().map(vote_from);
             vote.map(AppendEntriesResponse::HigherVote)
-                .ok_or_else(|| malformed("the peer reported a higher vote but did not include it"))
+                .ok_or_else(|| malformed("the peer reported a newer election without its term"))
         }
-        Kind::Unspecified => Err(malformed("the response has no result")),
+        Kind::Unspecified => {
+            Err(malformed("the peer's response to an append request has no result"))
+        }
     }
 }
 
@@ -550,7 +553,8 @@ impl Network {
         })?;
         transfer.taken();
         let vote = answer.into_inner().vote.as_ref().map(vote_from);
-        vote.map(SnapshotResponse::new).ok_or_else(|| malformed("the response has no vote").into())
+        vote.map(SnapshotResponse::new)
+            .ok_or_else(|| malformed("the peer's response is missing the `vote` field").into())
     }
 }
 

@@ -74,15 +74,13 @@ pub enum PeerRefusal {
     #[error("the peer's node ID does not match its certificate")]
     OtherNode,
     /// The node's data folder is not the one that the cluster knows.
-    #[error("the peer's data folder is not the one registered for that node")]
+    #[error("the peer is using a different data folder from the one it joined the cluster with")]
     OtherIncarnation,
     /// This node does not belong to a cluster.
     #[error("this node does not belong to a cluster")]
     NotFormed,
     /// The node's data folder was rolled back to an older copy.
-    #[error(
-        "the peer's data folder was rolled back to an older copy: it was previously seen at {0}"
-    )]
+    #[error("the peer's data folder was rolled back to an older copy (last known state: {0})")]
     RolledBack(KnownFolder),
 }
 
@@ -382,7 +380,7 @@ impl<H: PeerHandler> Session<H> {
         let answers = self.answers.clone();
         let outcome = tokio::select! {
             outcome = self.serve(&mut frames) => outcome,
-            () = ends.cancelled() => Err(Status::aborted("superseded by a newer stream")),
+            () = ends.cancelled() => Err(Status::aborted("this stream was closed because the peer opened a new one")),
             () = answers.closed() => Ok(()),
         };
         if let Err(status) = outcome {
@@ -418,7 +416,7 @@ impl<H: PeerHandler> Session<H> {
         use channel_request::Body;
         let ChannelRequest { call, body } = frame;
         if call == 0 {
-            return Err(Status::invalid_argument("the request has no call number"));
+            return Err(Status::invalid_argument("the request is missing its call ID"));
         }
         match body {
             None | Some(Body::Hello(_)) => {
@@ -467,7 +465,8 @@ impl<H: PeerHandler> Session<H> {
         };
         if worker.try_send(append).is_err() {
             // Waiting here would also delay the heartbeats of all other groups.
-            let error = peer_error(ErrorKind::Unspecified, "too many pending appends");
+            let error =
+                peer_error(ErrorKind::Unspecified, "too many log replication requests are pending");
             answer(&self.answers, call, Err(error)).await;
         }
     }
@@ -489,7 +488,7 @@ impl<H: PeerHandler> Session<H> {
             let error = peer_error(ErrorKind::Unspecified, "too many concurrent calls");
             return answer(&self.answers, call, Err(error)).await;
         };
-        while self.tasks.try_join_next().is_some() {} // Under load, `serve` does not remove them.
+        while self.tasks.try_join_next().is_some() {} // Reap finished tasks, as `serve` may be too busy to.
         let answers = self.answers.clone();
         self.tasks.spawn(async move {
             let _permit: OwnedSemaphorePermit = permit;
@@ -533,7 +532,7 @@ async fn feed_appends(raft: Raft, mut queue: mpsc::Receiver<Append>, answers: An
     // Respond to the remaining appends, or the leader would wait for them until it times out.
     queue.close();
     while let Some(Append { call, .. }) = queue.recv().await {
-        answer(&answers, call, Err(stopped(&"the group no longer accepts appends"))).await;
+        answer(&answers, call, Err(stopped(&"the Raft group no longer accepts log entries"))).await;
     }
 }
 
@@ -560,7 +559,7 @@ async fn feed_until_rejected(
             result = results.next(), if !calls.is_empty() => result,
             Some(Append { call, request }) = queue.recv(), if room => {
                 calls.push_back(call);
-                let _ = feed.send(request).await; // There is room. If the group has stopped, the results show it.
+                let _ = feed.send(request).await; // Never blocks. If the group has stopped, the results report it.
                 continue;
             }
             else => return FeedState::Ended,
@@ -572,7 +571,10 @@ async fn feed_until_rejected(
         }
         if !accepted {
             for call in calls {
-                let error = peer_error(ErrorKind::Unspecified, "an earlier append was rejected");
+                let error = peer_error(
+                    ErrorKind::Unspecified,
+                    "an earlier log replication request was rejected",
+                );
                 answer(answers, call, Err(error)).await;
             }
             return if rejected { FeedState::GoesOn } else { FeedState::Ended };
@@ -591,7 +593,7 @@ fn append_response(
             (Kind::HigherVote, Some(vote_to(&vote)))
         }
         Some(Err(error)) => return Err(stopped(&error)),
-        None => return Err(stopped(&"the append stream ended")),
+        None => return Err(stopped(&"the log replication stream ended")),
     };
     let response = peer::AppendResponse { result: kind.into(), matching: None, higher_vote };
     Ok(channel_response::Body::Append(response))
@@ -630,7 +632,7 @@ async fn control<H: PeerHandler>(
             Ok(Answer::Presence(peer::PresenceResponse {}))
         }
         Ask::Hello(_) | Ask::Append(_) | Ask::Forward(_) => {
-            Err(malformed(&Malformed("unexpected frame")))
+            Err(malformed(&Malformed("unexpected request type")))
         }
     }
 }
@@ -700,12 +702,16 @@ fn check_vote(
     sender: NodeId,
     committed: CommitStatus,
 ) -> Result<Vote, Malformed> {
-    let vote = vote.ok_or(Malformed("the vote is missing"))?;
+    let vote = vote.ok_or(Malformed("the Raft request is missing the `vote` field"))?;
     if vote.node_id != sender.0 {
-        return Err(Malformed("the vote does not belong to the sender"));
+        return Err(Malformed(
+            "the node ID in the Raft request does not match the node that sent it",
+        ));
     }
     if vote.committed != (committed == CommitStatus::Yes) {
-        return Err(Malformed("expected a leader's vote but got a candidate's, or vice versa"));
+        return Err(Malformed(
+            "the sender's Raft role (leader or candidate) is wrong for this type of request",
+        ));
     }
     Ok(vote_from(vote))
 }

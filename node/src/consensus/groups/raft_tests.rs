@@ -129,7 +129,7 @@ async fn stop(nodes: &Nodes, id: u64, raft: Raft, data: &Data) {
     nodes.lock().remove(&id);
     raft.shutdown().await.unwrap();
     drop(raft);
-    // openraft's tasks release the store a little later.
+    // Wait for openraft's tasks to release the store, which they do shortly after shutdown.
     until("closed", || data.is_closed()).await;
 }
 

@@ -48,7 +48,9 @@ impl Consensus {
         };
         let found = match looked.await {
             Ok(found) => found,
-            Err(error) => return tracing::error!(%group, %error, "state scrub aborted"),
+            Err(error) => {
+                return tracing::error!(%group, %error, "background integrity check aborted");
+            }
         };
         if let Ok(Finding::Whole(records)) = &found {
             tracing::debug!(%group, records, "state scrub passed");

@@ -83,10 +83,10 @@ pub fn check_meta(
 ) -> Result<(), Error> {
     let last = meta.last_log_id.as_ref().ok_or(Error::Refused("has no log position"))?;
     if meta.last_membership.log_id().as_ref() > Some(last) {
-        return Err(Error::Refused("has a membership that is newer than its log position"));
+        return Err(Error::Refused("contains a membership change made after its last log entry"));
     }
     if meta.last_membership.membership().get_joint_config().is_empty() {
-        return Err(Error::Refused("has no membership"));
+        return Err(Error::Refused("does not list the members of the Raft group"));
     }
     if last.leader_id > vote.leader_id {
         return Err(Error::Refused("has a later term than the leader that sent it"));
@@ -115,7 +115,7 @@ pub struct SnapshotSource {
 #[derive(Debug)]
 enum Next {
     Header,
-    /// The records starting at this key.
+    /// The next chunk starts with the record at this key.
     From(Vec<u8>),
     End,
 }
@@ -397,7 +397,9 @@ pub(in crate::consensus) fn copy(
     let (chunks, digest) = source.trailer();
     match sink.finish(chunks, &digest, &source.meta())? {
         SnapshotData::Incoming(staged) => Ok(staged),
-        SnapshotData::Outgoing(_) => Err(Error::Refused("is not an incoming snapshot")),
+        SnapshotData::Outgoing(_) => {
+            Err(Error::Refused("was created locally instead of being received from another node"))
+        }
     }
 }
 

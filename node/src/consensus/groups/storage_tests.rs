@@ -955,7 +955,7 @@ async fn an_interrupted_snapshot_leaves_the_old_state_and_nothing_else() {
     let (_, mut leader) = open_state(&store);
     large_state(&mut leader).await;
     let whole = chunks(&mut source(&mut leader).await).len();
-    // Crash before each write in turn: the initial write, each chunk, and the installation.
+    // Simulate a crash before each write in turn: when the transfer starts, for each chunk, and at installation.
     for writes in 0..whole + 2 {
         let to = Data::new();
         let (before, staged) = {
@@ -1039,7 +1039,7 @@ async fn incomplete_or_corrupt_snapshot_is_refused() {
         ("an added record", vec![good.clone(), vec![0, 0, 0, 1, 0, 0, 0, 1, b'c', b'c']]),
     ];
     for (what, chunks) in cases {
-        // The digest is correct even for an invalid snapshot, because the same sender produces both.
+        // Compute a correct digest for the invalid snapshot, as a malicious sender could.
         use sha2::Digest;
         let digest = sha2::Sha256::digest(chunks.concat());
         let mut sink = SnapshotSink::begin(&receiver).unwrap();

@@ -30,7 +30,8 @@ impl Consensus {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
             self.set_suspended(&flapping, false);
-            // If all links are flapping, no other leader would do better. The delay limits the number of elections.
+            // Pause before trying again. If every node's links are flapping, changing leaders does not help and would
+            // only cause repeated elections.
             tokio::time::sleep(limits::HANDOVER_PAUSE).await;
         }
     }

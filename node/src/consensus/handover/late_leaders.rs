@@ -26,7 +26,7 @@ use crate::{
     storage::Level,
 };
 
-/// The followers that get freshness responses too late while this node leads the cluster group.
+/// Tracks which followers report that this leader is too slow to renew their registry leases.
 #[derive(Debug, Default)]
 pub(in crate::consensus) struct LateAnswers {
     followers: Mutex<BTreeMap<NodeId, Late>>,
@@ -41,7 +41,8 @@ struct Late {
 }
 
 impl LateAnswers {
-    /// Records how long the responses to a follower have been late. Zero means that they arrive in time.
+    /// Records a follower's report of how long its lease renewals have been arriving late. Zero means that they are on
+    /// time.
     pub(in crate::consensus) fn report(&self, node: NodeId, unanswered: Duration, now: Duration) {
         let mut followers = self.followers.lock();
         if unanswered.is_zero() {
@@ -101,8 +102,8 @@ impl Consensus {
     pub(in crate::consensus) async fn watch_freshness(&self) {
         let mut look = tokio::time::interval(limits::STALE_LEADER_TIMEOUT / 4);
         let mut handed_over: Option<Instant> = None;
-        // The nodes to which each database was transferred since this node's registry was last fresh. If such a node
-        // transfers the database back, its registry is stale too.
+        // For each database, the nodes already tried as its new leader since this node's registry went stale. A node
+        // that hands leadership back has a stale registry too, so it is skipped.
         let mut tried: BTreeMap<GroupId, BTreeSet<u64>> = BTreeMap::new();
         loop {
             look.tick().await;

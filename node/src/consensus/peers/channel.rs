@@ -318,7 +318,7 @@ impl Channel {
         let link = self.link().await?;
         if self.suspended.load(Ordering::Relaxed) {
             return Err(unreachable(
-                "the channel is suspended because its connections keep breaking",
+                "calls to this peer are paused because the connection keeps dropping",
             ));
         }
         link.begin(body).await
@@ -726,7 +726,9 @@ fn check_hello(
     }
     let known = target.incarnation.as_ref();
     if known.is_some_and(|known| known.as_bytes().as_slice() != hello.incarnation) {
-        return Err("the peer's data folder is not the one registered for it");
+        return Err(
+            "the peer is using a different data folder from the one it joined the cluster with",
+        );
     }
     identity
         .ages

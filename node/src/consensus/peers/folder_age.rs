@@ -51,8 +51,8 @@ impl KnownFolder {
         Some(Self { incarnation: incarnation.to_vec(), number, session })
     }
 
-    /// Step 4: returns whether `age` contains this session with the same or a higher tick count. If not, the folder was
-    /// rolled back.
+    /// Returns whether `age` contains this session with the same or a higher tick count. If not, the folder was rolled
+    /// back.
     fn is_known_to(&self, age: &FolderAge) -> bool {
         let Some(at) = self.number.checked_sub(age.first_number) else {
             return true; // The session predates all reported ones, so the check is inconclusive.
@@ -129,7 +129,8 @@ impl Ages {
             ControlFlow::Continue(())
         })?;
         if damaged {
-            let why = "the record of another node's data folder is damaged".to_owned();
+            let why = "the locally stored information about another node's data folder is damaged"
+                .to_owned();
             return Err(storage::Error::Folder(why));
         }
         Ok(Self {
@@ -194,17 +195,17 @@ impl Ages {
         Ok(())
     }
 
-    /// Step 5: handles a refusal from peer `by`, which remembers session `seen`. Ignores the refusal if this folder
-    /// contains that session.
+    /// Handles a report from peer `by` that this node's data folder was rolled back. `seen` is the last session that
+    /// the peer knows of. The report is ignored if the folder contains that session.
     pub fn accused(&self, by: NodeId, seen: &[u8], own: Incarnation) {
         let Some(seen) = KnownFolder::decode(seen) else { return };
         if seen.incarnation != own.as_bytes() || seen.is_known_to(&self.own.lock()) {
             return;
         }
         (self.on_rolled_back)(format!(
-            "this data folder was rolled back to an older copy: node {by} has seen it at {seen}, which is later than \
-             its current state. A node that lost acknowledged writes must not vote or hold replicas. Remove it \
-             (`rookery cluster remove`), delete the data folder, and rejoin with a join token"
+            "this data folder was rolled back to an older copy: node {by} has seen a newer state of it ({seen}). A \
+             node that lost acknowledged writes must not vote or hold replicas. Remove it (`rookery cluster \
+             remove`), delete the data folder, and rejoin with a join token"
         ));
     }
 
@@ -325,6 +326,10 @@ mod tests {
         assert!(told.lock().is_empty());
         accuse(&session(own.clone(), 3));
         assert_eq!(told.lock().len(), 1);
-        assert!(told.lock()[0].contains("node 3 has seen it at start 2"), "{:?}", told.lock());
+        assert!(
+            told.lock()[0].contains("node 3 has seen a newer state of it (start 2"),
+            "{:?}",
+            told.lock()
+        );
     }
 }

@@ -1,12 +1,13 @@
-//! Reports this node's folder age to the other members, and persists theirs.
+//! Background jobs for rollback detection. They report the age of this node's data folder to its peers, and persist the
+//! ages that the peers report.
 
 use rookery_proto::peer::v1::{FolderAgeRequest, channel_request};
 
 use crate::{consensus::Consensus, limits, names::NodeId};
 
 impl Consensus {
-    /// Steps 1 and 2 of `folder_age`: advances this node's folder age once a second while its Raft logs grow, and
-    /// reports it to the peers.
+    /// Advances this node's folder age (see `folder_age`) once a second while its Raft logs grow, and reports it to the
+    /// peers.
     pub(in crate::consensus) async fn grow_old(&self) {
         loop {
             tokio::time::sleep(limits::FOLDER_TICK_INTERVAL).await;
@@ -26,7 +27,7 @@ impl Consensus {
         }
     }
 
-    /// Step 3 of `folder_age`: persists the peers' folder ages when they change. Runs until the node stops.
+    /// Persists the peers' folder ages when they change. Runs until the node stops.
     pub(in crate::consensus) async fn remember_ages(&self) {
         loop {
             self.ages.wanted.notified().await;

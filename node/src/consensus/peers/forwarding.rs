@@ -121,7 +121,7 @@ async fn unless_replaced<T>(
     answer: impl Future<Output = T>,
 ) -> Option<T> {
     let replaced = async {
-        // Most calls complete before the first check.
+        // Poll for a leader change. Most calls complete within one polling interval, so this is cheap.
         while leader_now().is_none_or(|now| now == leader) {
             tokio::time::sleep(limits::LEADER_LOOK_INTERVAL).await;
         }

@@ -36,7 +36,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Introductions {
     members: Mutex<BTreeMap<NodeId, Entry>>,
-    /// Notified when an unknown peer is refused. The known members are then asked about it.
+    /// Notified when an unknown peer is refused. This node then asks the known members for the current member list.
     pub wanted: Notify,
 }
 

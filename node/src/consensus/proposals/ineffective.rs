@@ -129,8 +129,8 @@ impl Consensus {
         }
     }
 
-    /// Rule 1: returns the response to a command that would change nothing, or `None` if the command needs a log entry.
-    /// Also returns `None` if the request ID has a stored result, so that the state machine can return that result.
+    /// Returns the response to a command that would change nothing, or `None` if the command needs a log entry. Also
+    /// returns `None` if the request ID has a stored result, so that the state machine can return that result.
     async fn idle_answer(
         &self,
         group: &Group,
@@ -142,7 +142,8 @@ impl Consensus {
         if matches!(cluster::idle_answer(&self.registry(), author, command), Ok(None)) {
             return Ok(None);
         }
-        // A node that has lost its leadership may not know about the session yet.
+        // Perform a linearizable read first: if this node is no longer the leader, its registry may be missing the
+        // session.
         self.linearize_cluster(deadline).await?;
         if let Ok(id) = RequestId::from_bytes(&proposal.request_id)
             && group.state.read(|read, space| results::is_kept(read, space, id))?
@@ -165,7 +166,7 @@ impl Consensus {
         }))
     }
 
-    /// Rule 3: returns whether a command may be written although the disk is full.
+    /// Returns whether a command may use the reserved space on a full disk (rule 3 in the module documentation).
     pub(in crate::consensus) fn may_use_reserve(
         &self,
         author: Author,

@@ -284,7 +284,9 @@ impl Consensus {
             Err(_) => Err(Error::Timeout),
             Ok(Ok(response)) => match response.data.0 {
                 Some(applied) => Ok((*applied, response.log_id.leader_id.term)),
-                None => Err(Error::Stopped("an entry was applied without a response".to_owned())),
+                None => Err(Error::Stopped(
+                    "a log entry was applied but returned no response".to_owned(),
+                )),
             },
             Ok(Err(RaftError::Fatal(e))) => Err(Error::Stopped(e.to_string())),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
@@ -436,7 +438,7 @@ impl Consensus {
         before.max(now)
     }
 
-    /// Step 5 of `freshness`: waits until no node can authorize calls with a registry older than `index`.
+    /// Waits until no node can authorize calls with a registry older than `index` (step 5 of `freshness`).
     ///
     /// `term` is the term of the entry. If this node has not recorded its leadership in that term, either it has not
     /// yet noticed that it is the leader, or another leader wrote the entry. In both cases, this node does not know
@@ -519,7 +521,8 @@ impl Consensus {
     }
 }
 
-/// **Invariant:** a command that `apply` cannot process never enters a log, because it would stop every node.
+/// Validates a proposal. A command that `apply` cannot process must never reach a log, because it would stop every
+/// node.
 fn check(proposal: &Proposal) -> Result<(), Error> {
     let checked = match &proposal.command {
         Some(proposal::Command::Cluster(command)) => cluster::check(command),
@@ -533,6 +536,6 @@ fn answer(applied: Applied) -> Result<Applied, Error> {
     match applied.outcome {
         Some(applied::Outcome::Refusal(refusal)) => Err(Error::Refused(Box::new(refusal))),
         Some(applied::Outcome::Cluster(_) | applied::Outcome::Database(_)) => Ok(applied),
-        None => Err(Error::Stopped("an entry was applied without an outcome".to_owned())),
+        None => Err(Error::Stopped("a log entry was applied but returned no result".to_owned())),
     }
 }

@@ -63,7 +63,8 @@ impl<R: Read> BackupReader<R> {
         let mut bytes = [0; BACKUP_HEADER_BYTES];
         input.read_exact(&mut bytes).map_err(|error| {
             let short = error.kind() == io::ErrorKind::UnexpectedEof;
-            let malformed = BackupError::Malformed("the file is shorter than a header");
+            let malformed =
+                BackupError::Malformed("the file is too short to contain a backup header");
             if short { malformed.into() } else { error }
         })?;
         let header = BackupHeader::parse(&bytes)?;
@@ -114,7 +115,7 @@ impl<R: Read> BackupReader<R> {
             return Err(self.diagnose(content_bytes, last).into());
         }
         if last && content_bytes == 0 && chunk > 0 {
-            // The writer never produces this: it does not append an empty chunk after a full one.
+            // Reject an empty final chunk that follows a full one, because the writer never produces it.
             return Err(BackupError::Chunk(chunk).into());
         }
         self.buffer.truncate(content_bytes);

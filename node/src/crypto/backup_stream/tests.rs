@@ -58,7 +58,7 @@ fn refused(stream: &[u8], written: &[u8], why: &str) -> BackupError {
 #[test]
 fn stream_format_is_stable() {
     let (stream, whole) = full(b"content");
-    // An independent implementation computed the same bytes.
+    // The expected bytes were cross-checked with an independent implementation.
     assert_eq!(
         hex::encode(&stream),
         "524f4f4b45525942011ac874ec2c92aed600000000000000070303030303030303030303030303030300000000000000\
@@ -127,7 +127,7 @@ fn truncated_stream_is_refused() {
     assert_eq!(refused(border(1), &written, "one chunk"), BackupError::CutOff(0));
     assert_eq!(refused(border(2), &written, "two chunks"), BackupError::CutOff(1));
     let header = &stream[..BACKUP_HEADER_BYTES - 1];
-    let short = BackupError::Malformed("the file is shorter than a header");
+    let short = BackupError::Malformed("the file is too short to contain a backup header");
     assert_eq!(refused(header, &written, "half a header"), short);
 }
 

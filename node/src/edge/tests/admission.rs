@@ -75,7 +75,8 @@ async fn callers_are_refused_before_their_message_is_read_and_audited_once() {
             let status = call(&client, rpc, "identity", Vec::new(), false).await;
             assert_eq!(status.code(), Code::Unauthenticated, "{rpc}");
             refused += 1;
-            // The streams of unfinished requests stay open for a while, so reconnect periodically.
+            // Reconnect periodically, because unfinished requests keep their streams open and would hit the stream
+            // limit.
             if refused % 30 == 0 {
                 client = fixture.connect(who.as_ref()).await;
             }

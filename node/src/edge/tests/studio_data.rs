@@ -157,7 +157,7 @@ async fn edit_conflict_shows_both_versions() {
     );
     let current = conflict.value("etag");
     assert_ne!(current, seen, "the next save is conditional on the version shown");
-    // Viewing the conflict changed nothing. Deleting the old version is refused in the same way.
+    // The conflicting write must not have changed the document. A delete with the outdated etag is refused too.
     let gone = [("db", "sales"), ("id", "a"), ("etag", seen.as_str())];
     let refused = root.post("/studio/document/delete", &gone).await;
     refused.check(409, &["Nothing was changed", "theirs"], &[]);

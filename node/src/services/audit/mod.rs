@@ -177,8 +177,9 @@ fn answers<T: Send + 'static>(
 
 fn sequence(position: &[u8]) -> Result<u64, Status> {
     let position = <[u8; 8]>::try_from(position);
-    let position =
-        position.map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
+    let position = position.map_err(|_| {
+        convert::invalid("page_token", "must come from the previous page of this list")
+    })?;
     Ok(u64::from_be_bytes(position))
 }
 

@@ -119,7 +119,7 @@ impl Service {
     pub async fn log_out(&self, call: Call<LogOutRequest>) -> Result<LogOutResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
-        // The access decision has already compared the call's token with this session.
+        // Authorization has already verified that the call's token belongs to this session.
         let session = context.registration().and_then(|it| it.second_factor?.session);
         let token_digest = session.and_then(|session| session.token_digest);
         let token_digest = token_digest.map_or_else(Vec::new, |digest| digest.to_vec());
@@ -223,7 +223,7 @@ fn duration_ms(seconds: u64) -> Result<u64, Status> {
         seconds if seconds <= longest => Ok(seconds * 1000),
         _ => Err(convert::invalid(
             "session_seconds",
-            format!("must be at most {longest} ({} hours)", longest / 3600),
+            format!("must be at most {longest} seconds ({} hours)", longest / 3600),
         )),
     }
 }

@@ -24,10 +24,9 @@ pub(super) fn page(
     let binding = binding(&query, context);
     let after = match page_start(&binding, &asked.page_token)? {
         None => None,
-        Some(bytes) => Some(
-            Position::from_bytes(&bytes, query.sort)
-                .ok_or_else(|| convert::invalid("page_token", "is not valid for this list"))?,
-        ),
+        Some(bytes) => Some(Position::from_bytes(&bytes, query.sort).ok_or_else(|| {
+            convert::invalid("page_token", "must come from the previous page of this list")
+        })?),
     };
     let page = context.registry.list(&query, after.as_ref(), page_size(asked.page_size)?);
     let certificates = page

@@ -396,8 +396,8 @@ impl Service {
         found
     }
 
-    /// Reports an unknown certificate with the same error as a Cluster Admin certificate, unless the caller may manage
-    /// those. This keeps the caller from probing which certificates exist.
+    /// If the caller may not manage Cluster Admin certificates, denies access to an unknown certificate as if it were
+    /// one. This keeps the caller from probing which certificates exist.
     fn unknown_is_no_different(&self, action: Action, context: &CallContext) -> Result<(), Status> {
         let above = Target { clearance: Some(Clearance::ClusterAdmin), ..Target::default() };
         self.0.allowed(context, action, &above)
@@ -447,7 +447,8 @@ impl Service {
         let log::cluster_outcome::Outcome::Certificate(record) = outcome else {
             return Err(unexpected_outcome());
         };
-        // The new certificate may have a grant for a database created after the call was authorized.
+        // Use the latest registry, because the certificate may have a grant for a database that was created after the
+        // call was authorized.
         let registry = self.0.engine.registry();
         certificate_view::record(record, &registry, context.at)
     }
@@ -457,7 +458,7 @@ fn well_known() -> Status {
     convert::Answer::new(
         tonic::Code::FailedPrecondition,
         "WELL_KNOWN",
-        "This thumbprint is a well-known admin, which is defined in the node configuration and not in the registry. \
+        "This certificate is not registered; it is a Cluster Admin because a node's configuration lists it. \
          Remove it from authorization.well_known_admins and restart the affected nodes.",
     )
     .status()

@@ -96,9 +96,10 @@ pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<T
         (seconds, 0) if (least..=most).contains(&seconds) => {
             Ok(after(Duration::from_secs(seconds)))
         }
-        (_, 0) => {
-            Err(convert::invalid("lifetime_seconds", format!("must be between {least} and {most}")))
-        }
+        (_, 0) => Err(convert::invalid(
+            "lifetime_seconds",
+            format!("must be between {least} and {most} seconds"),
+        )),
         (0, moment) if moment <= now.0 => {
             Err(convert::invalid("not_after_unix_ms", "must be in the future"))
         }

@@ -178,7 +178,9 @@ pub fn who_may(asked: &WhoMayRequest, context: &CallContext) -> Result<WhoMayRes
     let after = page_start(&binding, &asked.page_token)?
         .map(|position| Thumbprint::from_bytes(&position))
         .transpose()
-        .map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
+        .map_err(|_| {
+            convert::invalid("page_token", "must come from the previous page of this list")
+        })?;
     let size = page_size(asked.page_size)?;
     let id = match (operation, &database) {
         (Operation::Database(_), None) => {

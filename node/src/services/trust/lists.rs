@@ -31,7 +31,9 @@ impl Page {
         let after = page_start(&binding, token)?
             .map(|position| Thumbprint::from_bytes(&position))
             .transpose()
-            .map_err(|_| convert::invalid("page_token", "is not valid for this list"))?;
+            .map_err(|_| {
+                convert::invalid("page_token", "must come from the previous page of this list")
+            })?;
         Ok(Self { binding, after, size: page_size(size)? })
     }
 

@@ -54,7 +54,7 @@ pub enum Step {
 /// Whether records of a group still use its older keys.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OldKeyUsage {
-    /// This many records still use an older key.
+    /// The number of records that still use an older key.
     By(u64),
     /// No record uses an older key. Only readers that began earlier can still see such records.
     ByNone(UnusedKeys),

@@ -105,6 +105,6 @@ mod tests {
         fs::copy(other.join(KEYRING_FILE), own.join(KEYRING_FILE)).unwrap();
         let keyring = Keyring::open(&own, &master).unwrap();
         let Err(error) = Sentinel::open(&own, &keyring) else { unreachable!("opened") };
-        assert!(error.to_string().contains("has no valid slot"), "{error}");
+        assert!(error.to_string().contains("were changed or damaged"), "{error}");
     }
 }

@@ -72,7 +72,7 @@ pub fn is_to_change(fields: &Fields) -> bool {
     !fields.other(CHANGE).is_empty()
 }
 
-/// Returns the version of the certificate when the form was opened, before the first confirmation page.
+/// Returns the etag that the certificate had when the user first opened the form.
 pub fn opened_with(fields: &Fields) -> &str {
     match fields.other(FROM) {
         "" => fields.other(ETAG),

@@ -78,7 +78,8 @@ impl Fields {
         named.collect()
     }
 
-    /// Returns an error if a required field is empty. The RPC would leave an empty field unchanged.
+    /// Returns an error if a required field is empty. The RPC cannot check this, because it treats an empty field as
+    /// "no change".
     pub fn missing(&self) -> Option<FieldError> {
         if self.name.trim().is_empty() {
             return Some(FieldError::at("name", "must not be empty."));

@@ -147,7 +147,8 @@ fn the_policy_does_not_block_access_recovery() {
     replica.ok(Cert("n1"), declare(1, &["x"]));
     replica.ok(Cert("root"), demanded_of(&[ADMIN]));
     replica.no(Cert("root"), demanded_of(&[]), "SECOND_FACTOR_NOT_ENROLLED", "");
-    // A well-known admin has no entry that could hold a second factor. A member must always be able to propose commands.
+    // Well-known admins are exempt from the policy, because they have no registry entry to store a second factor in.
+    // Members are exempt because they must always be able to propose commands.
     replica.ok(Cert("x"), create("more", &[], 1));
     replica.ok(Cert("n2"), declare(2, &[]));
     replica.ok(Cert("root"), enrol("root", key));

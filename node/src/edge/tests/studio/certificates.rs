@@ -175,7 +175,7 @@ async fn going_back_to_the_form_does_not_undo_a_concurrent_change() {
     fixture.as_root().await.security().edit_certificate(theirs).await.unwrap();
     let asked = root.send(EDIT, &mine).await;
     asked.has(409, "Someone else changed this certificate").has(409, "<td class=\"wrap\">theirs");
-    // The form keeps the version that it was opened with, so the conflict is reported again.
+    // Going back to the form keeps its original, outdated etag, so resubmitting it reports the conflict again.
     let mut back = asked.hidden();
     back.extend(fields(&[("change", "yes")]));
     let mut form = root.send(EDIT, &back).await.hidden();

@@ -181,7 +181,8 @@ fn a_damaged_record_stops_a_rotation_and_the_older_key_stays() {
     assert_eq!(versions(&rocks, A).len(), 2);
 }
 
-/// An attacker combines a copy of the store taken before a deletion with the keyring as it is afterwards.
+/// Simulates an attacker who has a copy of the store from before a database was deleted, and the keyring from after the
+/// deletion.
 #[test]
 fn store_copy_cannot_be_decrypted_with_the_post_deletion_keyring() {
     let data = Data::new();
