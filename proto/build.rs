@@ -20,8 +20,18 @@ use protox::prost_reflect::{
 };
 
 /// The protobuf packages. Each one becomes a module of this crate.
-const AREAS: &[&str] =
-    &["admin", "audit", "cluster", "database", "document", "log", "monitoring", "peer", "security"];
+const AREAS: &[&str] = &[
+    "admin",
+    "audit",
+    "cluster",
+    "database",
+    "document",
+    "index",
+    "log",
+    "monitoring",
+    "peer",
+    "security",
+];
 /// The options that this build script reads. They are not part of the descriptors for clients.
 const OPTIONS: &str = "rookery/options/v1/options.proto";
 /// Default maximum request size, in KiB.
@@ -116,6 +126,7 @@ impl Options {
             (Some(server), _) if is("always") => ("always", server),
             (Some(server), _) if rpc.is_server_streaming() => ("streams", server),
             (Some(server), _) => ("server", server),
+            (None, Some(database)) if rpc.is_server_streaming() => ("database_streams", database),
             (None, Some(database)) if is("read") => ("reads", database),
             (None, Some(database)) => ("database", database),
             (None, None) if is("owner") => ("owner", "none".to_owned()),
@@ -129,7 +140,8 @@ impl Options {
 }
 
 /// The lists of RPCs that the `rpcs` macro contains for each service.
-const LISTS: [&str; 7] = ["server", "database", "reads", "always", "streams", "owner", "peer"];
+const LISTS: [&str; 8] =
+    ["server", "database", "reads", "always", "streams", "database_streams", "owner", "peer"];
 
 /// Generates the `rpcs` macro and the request traits.
 fn rpcs(contract: &Contract) -> Result<String> {
@@ -192,7 +204,7 @@ fn request(area: &str, options: &Options, rpc: &MethodDescriptor) -> Result<Stri
         None => "",
     };
     let mut code = format!("impl Request for {path} {{ {body} }}\n");
-    if input.get_field_by_name("page_token").is_some() {
+    if input.get_field_by_name("page_token").is_some() && !rpc.is_server_streaming() {
         let page = format!("{area}::v1::{}", rpc.output().name());
         writeln!(
             code,
@@ -200,7 +212,7 @@ fn request(area: &str, options: &Options, rpc: &MethodDescriptor) -> Result<Stri
              impl Page for {page} {{ fn next_page_token(&mut self) -> &mut String {{ &mut self.next_page_token }} }}"
         )?;
     }
-    if matches!(options.list, "database" | "reads") {
+    if matches!(options.list, "database" | "reads" | "database_streams") {
         let field =
             ["database", "name"].into_iter().find(|it| input.get_field_by_name(it).is_some());
         let field = field.ok_or_else(|| format!("{} has no database field", input.full_name()))?;

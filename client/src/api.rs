@@ -32,6 +32,7 @@ macro_rules! methods {
         reads { $($read_rpcs:tt)* }
         always { $($always_rpcs:tt)* }
         streams { $($stream_rpcs:tt)* }
+        database_streams { $($database_stream_rpcs:tt)* }
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {
@@ -136,7 +137,8 @@ impl Client {
         self.get_topology(cluster::GetTopologyRequest {}).await
     }
 
-    /// Stores a document without a precondition.
+    /// Stores a document without a precondition. An empty `collection` means no collection. If `id` ends in `/`, the
+    /// server appends a number.
     ///
     /// # Errors
     /// Returns an [`Error`] if the call fails.
@@ -150,10 +152,9 @@ impl Client {
         self.put_document(document::PutDocumentRequest {
             database: database.to_owned(),
             id: id.to_owned(),
-            collection: collection.to_owned(),
+            collection: Some(collection.to_owned()),
             json,
-            precondition: None,
-            request_id: String::new(),
+            ..Default::default()
         })
         .await
     }

@@ -220,6 +220,20 @@ impl Client {
         Q: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
     {
+        Ok(self.call_with_address(kind, request, send).await?.0)
+    }
+
+    /// Same as [`Client::call`], but also returns the address of the node that responded.
+    pub(crate) async fn call_with_address<Q, R, F>(
+        &self,
+        kind: Kind,
+        request: Q,
+        send: impl Fn(Channel, tonic::Request<Q>) -> F,
+    ) -> Result<(R, Arc<str>), Error>
+    where
+        Q: Clone,
+        F: Future<Output = Result<Response<R>, Status>>,
+    {
         let policy = &self.options.policy;
         let deadline = Instant::now() + self.options.timeout;
         let mut ambiguous = false;
@@ -241,7 +255,7 @@ impl Client {
                 attempt += 1;
                 let limit = left(deadline).min(policy.attempt_timeout);
                 let ended = match self.attempt(address, limit, request.clone(), &send).await {
-                    Ok(answer) => return Ok(answer),
+                    Ok(answer) => return Ok((answer, Arc::clone(address))),
                     Err(ended) => ended,
                 };
                 if ended.settles() {
@@ -311,9 +325,15 @@ impl Client {
 
     fn note_failure(&self, address: &Arc<str>, ended: &Attempt) {
         match ended {
-            Attempt::NotSent(_) | Attempt::Lost(_) | Attempt::Tls(_) | Attempt::Passive(_) => {}
-            Attempt::Busy(_) | Attempt::Answered(_) => return,
+            Attempt::NotSent(_) | Attempt::Lost(_) | Attempt::Tls(_) | Attempt::Passive(_) => {
+                self.avoid(address);
+            }
+            Attempt::Busy(_) | Attempt::Answered(_) => {}
         }
+    }
+
+    /// Makes later calls try the other nodes first.
+    pub(crate) fn avoid(&self, address: &Arc<str>) {
         let now = Instant::now();
         let ask = {
             let mut nodes = self.nodes();
@@ -364,6 +384,10 @@ impl Client {
     pub(crate) fn next_request_id(&self) -> Uuid {
         let given = self.shared.request_id.lock().unwrap_or_else(PoisonError::into_inner).take();
         given.unwrap_or_else(Uuid::now_v7)
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
     }
 
     fn nodes(&self) -> MutexGuard<'_, Nodes> {

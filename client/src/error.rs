@@ -25,7 +25,7 @@ pub struct Failure {
     pub retry_after: Option<Duration>,
 }
 
-/// Converts the status that ended a stream. Streams are not retried.
+/// Converts the status that ended a stream.
 impl From<&Status> for Error {
     fn from(status: &Status) -> Self {
         Attempt::of(status).into_error()
@@ -81,6 +81,13 @@ impl Failure {
     #[must_use]
     pub fn rule(&self) -> Option<&str> {
         self.metadata.get("rule").map(String::as_str)
+    }
+
+    /// Returns the byte offset of the error in the query text, if known.
+    #[must_use]
+    pub fn query_offset(&self) -> Option<usize> {
+        let is_in_query = self.violations.iter().any(|violation| violation.field == "query");
+        self.metadata.get("offset").filter(|_| is_in_query)?.parse().ok()
     }
 
     fn local(code: Code, message: impl Into<String>) -> Self {
@@ -169,6 +176,9 @@ pub enum Error {
     /// Any other server error, such as `UNIMPLEMENTED` or `INTERNAL`.
     #[error("{0}")]
     Server(Box<Failure>),
+    /// A query succeeded, but a result does not match the requested Rust type.
+    #[error("{0}")]
+    Decode(String),
 }
 
 impl Error {
@@ -178,11 +188,16 @@ impl Error {
         Attempt::of(status).into_error()
     }
 
-    /// Returns the details of the failure; `None` if the context is invalid or TLS failed.
+    /// Returns the error for a request that the client refuses without sending it.
+    pub(crate) fn invalid(message: String) -> Self {
+        Self::Invalid(Box::new(Failure::local(Code::InvalidArgument, message)))
+    }
+
+    /// Returns the details of the failure; `None` for context, TLS and decoding errors.
     #[must_use]
     pub fn failure(&self) -> Option<&Failure> {
         match self {
-            Self::Context(_) | Self::Tls(_) => None,
+            Self::Context(_) | Self::Tls(_) | Self::Decode(_) => None,
             Self::Unauthenticated(f)
             | Self::Denied(f)
             | Self::NotFound(f)
@@ -204,7 +219,7 @@ impl Error {
         self.failure().map_or("", |f| f.reason.as_str())
     }
 
-    /// Returns the gRPC code; `Unknown` if the context is invalid or TLS failed.
+    /// Returns the gRPC code; `Unknown` for context, TLS and decoding errors.
     #[must_use]
     pub fn code(&self) -> Code {
         self.failure().map_or(Code::Unknown, |f| f.code)
@@ -228,6 +243,7 @@ impl Error {
             Self::Timeout(_) => "timeout",
             Self::Unknown { .. } => "unknown-outcome",
             Self::Server(_) => "server",
+            Self::Decode(_) => "decode",
         }
     }
 }

@@ -18,6 +18,9 @@
 //! | [`retry`] | the retry policy: attempts, timeouts and backoff |
 //! | [`session`] | the second-factor session of a context |
 //! | [`Client`] | the calls |
+//! | [`Query`] | queries with typed parameters and results, and automatic paging |
+//! | [`Transaction`] | serializable transactions |
+//! | [`ChangeFeed`] | the changes of a database, resumed after failures |
 //! | [`admin`] | the admin socket of a node on this machine |
 //!
 //! **A write is never applied twice**: every write has a request ID, and retries reuse it. If the outcome is still
@@ -25,16 +28,23 @@
 
 pub mod admin;
 mod api;
+mod changes;
 mod client;
 mod connect;
 pub mod context;
+mod documents;
 pub mod error;
+mod query;
 pub mod retry;
 pub mod session;
 mod tls;
+mod transaction;
 
+pub use changes::ChangeFeed;
 pub use client::{Client, Options};
 pub use context::Context;
 pub use error::{Error, Failure};
+pub use query::{Query, QueryPage};
 pub use rookery_proto::{self as proto, Request};
 pub use session::Session;
+pub use transaction::Transaction;

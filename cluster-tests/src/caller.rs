@@ -6,7 +6,11 @@ use rookery_proto::{
     audit::v1::audit_service_client::AuditServiceClient,
     cluster::v1::cluster_service_client::ClusterServiceClient,
     database::v1::database_service_client::DatabaseServiceClient,
-    document::v1::{self as document, document_service_client::DocumentServiceClient},
+    document::v1::{
+        self as document, change_service_client::ChangeServiceClient,
+        document_service_client::DocumentServiceClient,
+        revision_service_client::RevisionServiceClient,
+    },
     monitoring::v1::monitoring_service_client::MonitoringServiceClient,
     security::v1::{
         Access, Clearance, Grant, UploadCertificateRequest, key_service_client::KeyServiceClient,
@@ -33,6 +37,18 @@ impl Caller {
     #[must_use]
     pub fn documents(&self) -> DocumentServiceClient<Channel> {
         DocumentServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// Returns a client for the change feed.
+    #[must_use]
+    pub fn changes(&self) -> ChangeServiceClient<Channel> {
+        ChangeServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// Returns a client for the revision service.
+    #[must_use]
+    pub fn revisions(&self) -> RevisionServiceClient<Channel> {
+        RevisionServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
     /// Returns a client for the database service.
@@ -84,6 +100,23 @@ impl Caller {
     pub async fn put(&self, database: &str, id: &str, json: &str) -> Result<String, Status> {
         let answer = self.documents().put_document(put_request(database, id, json)).await?;
         Ok(answer.into_inner().etag)
+    }
+
+    /// Applies a batch and returns the result of each write.
+    ///
+    /// # Errors
+    /// Returns the gRPC status if the call fails.
+    pub async fn batch(
+        &self,
+        database: &str,
+        writes: Vec<document::Write>,
+    ) -> Result<Vec<document::WriteResult>, Status> {
+        let request = document::BatchWriteRequest {
+            database: database.to_owned(),
+            writes,
+            request_id: request_id(),
+        };
+        Ok(self.documents().batch_write(request).await?.into_inner().results)
     }
 
     /// Returns the bytes of a document. The read is linearizable.
@@ -182,10 +215,9 @@ pub fn put_request(database: &str, id: &str, json: &str) -> document::PutDocumen
     document::PutDocumentRequest {
         database: database.to_owned(),
         id: id.to_owned(),
-        collection: String::new(),
         json: json.as_bytes().to_vec(),
-        precondition: None,
         request_id: request_id(),
+        ..Default::default()
     }
 }
 

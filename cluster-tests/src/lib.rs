@@ -15,6 +15,9 @@
 //! | [`connection`] | TLS connections and gRPC channels to one node, with a chosen certificate |
 //! | [`browser`] | headless Chromium with a client certificate, and the same pages over plain HTTPS |
 //! | [`caller`] | a gRPC client for one node and one identity, and the authorization decision that a status implies |
+//! | [`writes`] | builders for the writes of a batch |
+//! | [`indexes`] | calls that manage indexes and run queries |
+//! | [`queries`] | generated queries, compared with a reference evaluator and with PostgreSQL |
 //! | [`contract`] | every RPC in the protobuf files, and calls with raw bytes |
 //! | [`workload`] | writers that record acknowledged writes and verify that none is lost |
 //! | [`disks`] | power cuts, disks that fail, fill up or stall, and damaged data folders |
@@ -53,6 +56,7 @@ pub mod golden;
 #[cfg(feature = "faults")]
 pub mod history;
 pub mod identity;
+pub mod indexes;
 #[cfg(feature = "faults")]
 pub mod lines;
 pub mod logs;
@@ -63,7 +67,10 @@ pub mod node;
 pub mod pages;
 pub mod ports;
 pub mod probes;
+#[cfg(feature = "queries")]
+pub mod queries;
 pub mod wait;
 pub mod workload;
 #[cfg(feature = "faults")]
 pub mod workloads;
+pub mod writes;

@@ -151,7 +151,7 @@ impl Writer {
 
 /// Returns whether a failed write may succeed later or on another node: the node is down, has no quorum, or was cut
 /// off.
-fn worth_a_retry(code: Code) -> bool {
+pub(crate) fn worth_a_retry(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
 }
 

@@ -46,7 +46,11 @@ impl Database {
     /// Returns a command that writes one document, with `more` additional bytes.
     fn command(&self, more: usize) -> Command {
         let json = format!("{{\"text\":\"{}\"}}", "x".repeat(BYTES + more));
-        let put = PutDocument { collection: "Orders".into(), json: json.into_bytes() };
+        let put = PutDocument {
+            collection: Some("Orders".into()),
+            json: json.into_bytes(),
+            ..PutDocument::default()
+        };
         let write = DocumentWrite {
             id: format!("orders/{}", self.index % DOCUMENTS),
             condition: None,
@@ -57,7 +61,10 @@ impl Database {
             request_id: [[0; 8], self.index.to_be_bytes()].concat(),
             author: vec![1; 32],
             at_unix_ms: 1_800_000_000_000,
-            command: Some(command::Command::Database(DatabaseCommand { writes: vec![write] })),
+            command: Some(command::Command::Database(DatabaseCommand {
+                writes: vec![write],
+                command: None,
+            })),
             ..Command::default()
         }
     }

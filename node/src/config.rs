@@ -214,6 +214,8 @@ pub struct Raft {
     pub election_timeout_max_ms: u64,
     /// Number of new log entries that triggers a snapshot.
     pub snapshot_after_entries: u64,
+    /// Log growth that triggers a snapshot, in MiB.
+    pub snapshot_after_mib: usize,
     /// How long a node keeps log entries that a snapshot already contains. A leader also keeps entries for a follower
     /// for this long after the follower's last response. A follower that returns within this time catches up from the
     /// log; otherwise it receives a snapshot.
@@ -238,6 +240,7 @@ impl Default for Raft {
             election_timeout_min_ms: 600,
             election_timeout_max_ms: 1200,
             snapshot_after_entries: 10_000,
+            snapshot_after_mib: 256,
             hold_entries_ms: 30_000,
             idle_ms: 10_000,
         }
@@ -443,7 +446,7 @@ impl fmt::Display for Problem {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
-    #[error("{}: cannot be read: {source}; specify the configuration file with --config", path.display())]
+    #[error("cannot read {}: {source}; specify the configuration file with --config", path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -891,6 +894,13 @@ impl Config {
         }
         if raft.snapshot_after_entries == 0 {
             refuse("raft.snapshot_after_entries", "is 0".into(), "use 1 or more (typically 10000)");
+        }
+        if !limits::SNAPSHOT_AFTER_MIB.contains(&raft.snapshot_after_mib) {
+            refuse(
+                "raft.snapshot_after_mib",
+                "is out of range".into(),
+                "use 1 to 65536 (typically 256)",
+            );
         }
         if raft.hold_entries_ms > 3_600_000 {
             refuse(

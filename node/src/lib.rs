@@ -21,6 +21,7 @@ pub mod limits;
 pub mod names;
 pub mod os;
 pub mod own_certificate;
+pub mod query;
 pub mod results;
 pub mod second_factor;
 pub mod server;

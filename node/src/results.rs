@@ -14,14 +14,25 @@
 //! | --- | --- |
 //! | `70` request ID (16 bytes) | `KeptResult` |
 //! | `71` log time (8 bytes, sign flipped, big endian) request ID | empty; finds the oldest results for pruning |
+//! | `72` request ID, if it is a version 7 UUID | `KeptResult` |
+//! | `73` | the key at which the pruning of `72` continues |
+//!
+//! Version 7 UUIDs sort by time. If a result expires about an hour after the timestamp in its ID, as nearly all results
+//! of single writes do, it needs no time key (`71`) and is pruned in ID order. The cursor (`73`) skips each of the
+//! remaining results in `72` only once, so they cannot block pruning.
 //!
 //! **Invariant:** only the entry's timestamp is used, never a local clock. All replicas therefore delete the same
 //! results at the same entry.
 
-use std::ops::{Bound, ControlFlow};
+use std::{
+    ops::{Bound, ControlFlow},
+    time::Duration,
+};
 
 use prost::Message as _;
-use rookery_proto::log::v1::{Applied, Command, KeptResult, Refusal, applied, command};
+use rookery_proto::log::v1::{
+    Applied, Command, KeptResult, Refusal, applied, command, database_command,
+};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -33,7 +44,7 @@ use crate::{
 /// The command version that every build supports.
 pub const FIRST_COMMAND_VERSION: u32 = 1;
 /// The highest command version that this build supports.
-pub const COMMAND_VERSION: u32 = 1;
+pub const COMMAND_VERSION: u32 = 2;
 
 /// Returns whether this build can apply entries with this command version.
 #[must_use]
@@ -43,6 +54,8 @@ pub fn is_supported(version: u32) -> bool {
 
 const RESULT: u8 = 0x70;
 const RESULT_BY_TIME: u8 = 0x71;
+const ORDERED_RESULT: u8 = 0x72;
+const PRUNING_CURSOR: &[u8] = &[0x73];
 
 /// Why an entry could not be applied. The cause is this node's disk or software version. The node must stop; otherwise
 /// its state would diverge from the other replicas. Client errors are returned as a `Refusal` instead.
@@ -52,7 +65,7 @@ pub enum Error {
     #[error(transparent)]
     Storage(#[from] storage::Error),
     /// A record is authentic but does not match its key or format.
-    #[error("the stored {what} cannot be read: {why}")]
+    #[error("cannot process the stored {what}: {why}")]
     Corrupt {
         /// The kind of record.
         what: &'static str,
@@ -206,7 +219,7 @@ pub(crate) fn once(
         applied: Some(applied.clone()),
         digest: digest.to_vec(),
     };
-    keep(state, request_id, old.as_ref(), &kept);
+    keep(state, request_id, old.as_ref(), &kept)?;
     prune(state, index, entry.at)?;
     Ok(applied)
 }
@@ -286,12 +299,32 @@ fn decode(bytes: &[u8]) -> Result<KeptResult, Error> {
 
 /// Returns how long the result of a command is kept, in milliseconds.
 fn kept_ms(command: &Command) -> i64 {
-    let is_one_write = matches!(
+    let is_frequent = matches!(
         &command.command,
         Some(command::Command::Database(database)) if database.writes.len() == 1
+            || matches!(database.command, Some(database_command::Command::RunDue(_)))
     );
-    let kept = if is_one_write { limits::WRITE_RESULT_KEPT } else { limits::REQUEST_RESULT_KEPT };
-    i64::try_from(kept.as_millis()).unwrap_or(i64::MAX)
+    let kept = if is_frequent { limits::WRITE_RESULT_KEPT } else { limits::REQUEST_RESULT_KEPT };
+    millis(kept)
+}
+
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Returns the timestamp of a version 7 UUID (RFC 9562, section 5.7), or `None` for any other ID.
+fn id_time(id: &[u8]) -> Option<i64> {
+    let (time, rest) = id.split_first_chunk::<6>()?;
+    (rest.first()? >> 4 == 7)
+        .then(|| time.iter().fold(0, |sum, byte| (sum << 8) | i64::from(*byte)))
+}
+
+/// Returns whether a result needs a time key because its ID does not indicate when it expires.
+fn has_time_key(id: &[u8], kept: &KeptResult) -> bool {
+    id_time(id).is_none_or(|time| {
+        let skew_ms = kept.expires_unix_ms.abs_diff(time + millis(limits::WRITE_RESULT_KEPT));
+        Duration::from_millis(skew_ms) > limits::REQUEST_ID_SKEW_MAX
+    })
 }
 
 /// Stores a result and replaces `old`, which has expired. A result and its time index entry are always written and
@@ -301,13 +334,21 @@ fn keep(
     id: RequestId,
     old: Option<&(Vec<u8>, KeptResult)>,
     kept: &KeptResult,
-) {
-    if let Some((_, expired)) = old {
+) -> Result<(), Error> {
+    if let Some((_, expired)) = old
+        && has_time_key(id.as_bytes(), expired)
+    {
         state.replace(&time_key(expired.expires_unix_ms, id.as_bytes()), Some(&[]), None);
     }
     let old = old.map(|(bytes, _)| bytes.as_slice());
-    state.replace(&result_key(id.as_bytes()), old, Some(kept.encode_to_vec()));
-    state.replace(&time_key(kept.expires_unix_ms, id.as_bytes()), None, Some(Vec::new()));
+    let key = result_key(id.as_bytes());
+    state.replace(&key, old, Some(kept.encode_to_vec()));
+    if has_time_key(id.as_bytes(), kept) {
+        state.replace(&time_key(kept.expires_unix_ms, id.as_bytes()), None, Some(Vec::new()));
+    } else if state.get_cached(PRUNING_CURSOR)?.is_some_and(|cursor| key < cursor) {
+        state.put(PRUNING_CURSOR, key)?; // The leader's clock has jumped back.
+    }
+    Ok(())
 }
 
 /// Deletes expired results, but only at every `limits::RESULTS_PRUNED_EVERY`th log index. Results are deleted in key
@@ -317,6 +358,50 @@ fn prune(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Erro
     if !index.is_multiple_of(limits::RESULTS_PRUNED_EVERY) {
         return Ok(());
     }
+    prune_by_id(state, index, now)?;
+    prune_by_time(state, index, now)
+}
+
+/// Deletes expired results that have no time key, and advances the cursor.
+fn prune_by_id(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
+    let age = millis(limits::WRITE_RESULT_KEPT + limits::REQUEST_ID_SKEW_MAX);
+    let [_, _, time @ ..] = now.0.saturating_sub(age).clamp(0, (1 << 48) - 1).to_be_bytes();
+    let to = [&[ORDERED_RESULT], time.as_slice()].concat();
+    let from = state.get_cached(PRUNING_CURSOR)?.unwrap_or_else(|| vec![ORDERED_RESULT]);
+    if from >= to {
+        return Ok(());
+    }
+    let (mut expired, mut last, mut visited, mut failure) = (Vec::new(), None, 0, None);
+    state.scan(&from, Bound::Excluded(&to), &mut |key, value| {
+        visited += 1;
+        match decode(&value) {
+            Ok(kept) if has_time_key(key.get(1..).unwrap_or_default(), &kept) => {}
+            Ok(kept) if is_past(&kept, index, now) => expired.push((key.to_vec(), value)),
+            Ok(_) => return ControlFlow::Break(()), // The log has not advanced far enough yet.
+            Err(error) => failure = Some(error),
+        }
+        last = Some(key.to_vec());
+        if visited < limits::RESULTS_PRUNED_MAX {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    if let Some(error) = failure {
+        return Err(error);
+    }
+    for (key, value) in expired {
+        state.replace(&key, Some(&value), None);
+    }
+    if let Some(mut cursor) = last {
+        cursor.push(0); // The smallest key after the last one.
+        state.put(PRUNING_CURSOR, cursor)?;
+    }
+    Ok(())
+}
+
+/// Deletes expired results that have a time key.
+fn prune_by_time(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
     let to = time_key(now.0, &[]);
     let mut old = Vec::new();
     state.scan(&[RESULT_BY_TIME], Bound::Excluded(&to), &mut |key, _| {
@@ -342,7 +427,8 @@ fn prune(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Erro
 }
 
 fn result_key(id: &[u8]) -> Vec<u8> {
-    [&[RESULT], id].concat()
+    let kind = if id_time(id).is_some() { ORDERED_RESULT } else { RESULT };
+    [&[kind], id].concat()
 }
 
 fn time_key(expires_unix_ms: i64, id: &[u8]) -> Vec<u8> {
@@ -352,6 +438,9 @@ fn time_key(expires_unix_ms: i64, id: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(test)]
+mod tests;
+
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod testing {
     //! An in-memory store with a single keyspace, for state machine tests.
     #![allow(clippy::unwrap_used, clippy::panic)]
@@ -402,6 +491,7 @@ pub(crate) mod testing {
         }
 
         /// Computes the hash of the records from scratch.
+        #[cfg(test)]
         pub(crate) fn rehash(&self) -> StateHash {
             let mut hash = StateHash::default();
             for (key, value) in &self.records {

@@ -32,24 +32,25 @@ const IMPORTS: &[(&str, &str)] = &[
     ("studio", "certificates limits"),
     ("cluster", "audit authz certificates limits names results storage"),
     ("database", "authz limits names results storage"),
+    ("query", "database limits names results storage"),
     (
         "consensus",
-        "audit authz certificates clock cluster config database fault jobs limits names results storage tls",
+        "audit authz certificates clock cluster config database fault jobs limits names query results storage tls",
     ),
     ("own_certificate", "certificates clock cluster config consensus crypto limits names tls"),
     (
         "edge",
-        "authz certificates clock cluster config consensus crypto database limits names own_certificate second_factor storage studio telemetry tls",
+        "authz certificates clock cluster config consensus crypto database limits names own_certificate query second_factor storage studio telemetry tls",
     ),
     ("cluster_secret", "cluster consensus crypto edge limits names"),
     ("background", "authz cluster cluster_secret consensus edge jobs limits names"),
     (
         "services",
-        "audit authz certificates clock cluster cluster_secret config consensus crypto database edge limits names own_certificate second_factor storage tls",
+        "audit authz certificates clock cluster cluster_secret config consensus crypto database edge limits names own_certificate query second_factor storage tls",
     ),
     (
         "server",
-        "authz background clock cluster config consensus crypto database edge fault jobs limits names os own_certificate services storage studio telemetry tls",
+        "authz background clock cluster config consensus crypto database edge fault jobs limits names os own_certificate query services storage studio telemetry tls",
     ),
     (
         "cli",
@@ -72,13 +73,17 @@ const CONSENSUS: &[(&str, &str)] = &[
     ("groups", "identity peers types"),
     ("membership", "peers types"),
     ("reads", "peers"),
+    ("queries", "groups peers"),
     ("duties", "membership"),
     ("mod", "freshness groups peers"),
-    ("peer_calls", "groups peers types"),
+    ("peer_calls", "groups peers queries types"),
     ("proposals", "peer_calls peers types"),
     ("audit", "disk_space proposals"),
     ("leader_calls", "peers proposals"),
-    ("lifecycle", "audit disk_space freshness groups handover jobs membership peers proposals"),
+    (
+        "lifecycle",
+        "audit disk_space freshness groups handover jobs membership peers proposals queries",
+    ),
 ];
 
 /// Files that exceed the line limit (excluding tests), and the reason.
@@ -326,7 +331,8 @@ fn files_and_functions_of_the_architecture_exist() {
 
 #[test]
 fn services_and_pages_do_not_import_their_neighbours() {
-    const SHARED: &[&str] = &["certificate_view", "contract", "node_keys", "parse"];
+    const SHARED: &[&str] =
+        &["certificate_view", "contract", "database_commands", "node_keys", "parse"];
     let services = imports(&["services"]);
     for (service, imports) in &services {
         let other = imports

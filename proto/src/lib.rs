@@ -24,6 +24,7 @@ area!(audit);
 area!(cluster);
 area!(database);
 area!(document);
+area!(index);
 area!(log);
 area!(monitoring);
 area!(peer);
@@ -32,7 +33,7 @@ area!(security);
 pub mod codec;
 
 /// Version of the peer protocol. Peers with a different version are refused.
-pub const PROTOCOL_VERSION: u32 = 2;
+pub const PROTOCOL_VERSION: u32 = 3;
 
 /// A request from a client.
 pub trait Request: Clone {

@@ -1,6 +1,9 @@
 //! Tests the client against a scripted node, with real TLS and real HTTP/2.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod changes;
+mod query;
+
 use std::{collections::VecDeque, net::SocketAddr};
 
 use rookery_proto::document::v1::*;
@@ -15,6 +18,10 @@ use super::*;
 struct Script {
     answers: Mutex<VecDeque<&'static str>>,
     request_ids: Mutex<Vec<String>>,
+    /// `after` and `from_start` of each `WatchChanges` request.
+    feed_starts: Mutex<Vec<(String, bool)>>,
+    /// The page token of each `QueryDocuments` request.
+    page_tokens: Mutex<Vec<String>>,
 }
 
 fn status(code: tonic::Code, reason: &str, retry_ms: Option<u64>) -> Status {
@@ -34,7 +41,9 @@ impl Script {
         self.request_ids.lock().unwrap().push(request.into_inner().request_id);
         let answer = self.answers.lock().unwrap().pop_front().unwrap_or("ok");
         match answer {
-            "ok" => Ok(Response::new(PutDocumentResponse { etag: "1".into(), position: None })),
+            "ok" => {
+                Ok(Response::new(PutDocumentResponse { etag: "1".into(), ..Default::default() }))
+            }
             "hang" => std::future::pending().await,
             "busy" => Err(status(tonic::Code::Unavailable, "NO_QUORUM", Some(120))),
             "stale" => Err(status(tonic::Code::Unavailable, "AUTHORIZATION_STALE", None)),
@@ -46,8 +55,14 @@ impl Script {
     }
 }
 
-/// Serves `PutDocument`. Other calls never get a response.
+/// Serves `PutDocument`, `QueryDocuments` and `WatchChanges`. Other calls never get a response.
 async fn answer(script: Arc<Script>, request: http::Request<hyper::body::Incoming>) -> Answer {
+    if request.uri().path().ends_with("/WatchChanges") {
+        return changes::serve(script, request).await;
+    }
+    if request.uri().path().ends_with("/QueryDocuments") {
+        return query::serve(script, request).await;
+    }
     if !request.uri().path().ends_with("/PutDocument") {
         return std::future::pending().await;
     }
@@ -89,7 +104,7 @@ async fn node(certificate: &rcgen::CertifiedKey<rcgen::KeyPair>, answers: &[&'st
     let address = format!("localhost:{}", listener.local_addr().unwrap().port());
     let script = Arc::new(Script {
         answers: Mutex::new(answers.iter().copied().collect()),
-        request_ids: Mutex::default(),
+        ..Script::default()
     });
     let service = {
         let script = script.clone();

@@ -216,8 +216,9 @@ fn batches(lines: &[Line]) -> Vec<&[Line]> {
 
 fn write(line: &Line) -> document::Write {
     let put = document::PutWrite {
-        collection: line.collection.clone(),
+        collection: Some(line.collection.clone()),
         json: line.json.clone().into_bytes(),
+        ..Default::default()
     };
     let operation = Some(document::write::Operation::Put(put));
     document::Write { id: line.id.clone(), precondition: None, operation }
@@ -225,7 +226,7 @@ fn write(line: &Line) -> document::Write {
 
 async fn put(caller: &Caller, database: &str, line: &Line) -> Result<(), Status> {
     let request = document::PutDocumentRequest {
-        collection: line.collection.clone(),
+        collection: Some(line.collection.clone()),
         ..put_request(database, &line.id, &line.json)
     };
     caller.documents().put_document(request).await.map(drop)

@@ -1,4 +1,4 @@
-//! The workloads and their checkers: documents (S1, S2, S4) and authorization decisions (S3).
+//! The workloads and their checkers: documents (S1, S2, S4), authorization decisions (S3) and the change feed.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
     workloads::{
         Load, Nodes, Plan,
         authorization::{self, Administrators, Door},
-        settle,
+        features, settle,
     },
 };
 
@@ -24,6 +24,8 @@ const CLIENTS: usize = 32;
 pub const PACE: f64 = 260.0;
 /// Document operations per second for unoptimised binaries on a busy machine.
 pub const BRIEF_PACE: f64 = 170.0;
+/// Rate of the document feature workload, in steps per second. It is kept low to avoid slowing down other clients.
+const FEATURES_PACE: f64 = 6.0;
 /// Permission changes per second. About half of them revoke a permission. Many complete only after a fault has ended.
 const CHANGES_PER_SECOND: f64 = 10.0;
 /// Number of certificates whose permissions change, each with its own administrator.
@@ -45,6 +47,7 @@ pub struct Work {
     recorder: Arc<Recorder>,
     nodes: Arc<Nodes>,
     load: Load,
+    features: features::Load,
     administrators: Administrators,
     /// Number of writes with an unknown outcome that were resolved between faults.
     resolved: usize,
@@ -89,7 +92,8 @@ impl Work {
             ..Plan::default()
         };
         let load = Load::start(&nodes, &recorder, plan, seed);
-        Ok(Self { recorder, nodes, load, administrators, resolved: 0 })
+        let features = features::Load::start(&nodes, DATABASE, Some(FEATURES_PACE), seed);
+        Ok(Self { recorder, nodes, load, features, administrators, resolved: 0 })
     }
 
     /// Returns the progress so far.
@@ -113,12 +117,16 @@ impl Work {
     /// # Errors
     /// The final reads fail.
     pub async fn finish(self, arena: &Arena) -> Result<Verdict> {
-        let Self { recorder, nodes, load, administrators, mut resolved } = self;
+        let Self { recorder, nodes, load, features, administrators, mut resolved } = self;
         let decisions = administrators.finish().await.context("the administrators")?;
         let answers = load.finish().await.context("the document clients")?;
+        let mut verdict = Verdict::default();
+        match features.finish().await {
+            Ok(report) => verdict.coverage.push(format!("features: {report}")),
+            Err(error) => verdict.violations.push(("features", format!("{error:#}"))),
+        }
         resolved += settle(&nodes, &arena.admins()?, &recorder, &answers).await?;
         let history = recorder.finish();
-        let mut verdict = Verdict::default();
         let gate = authorization::Gate { revocations_min: 1, near_min_by_node: NEAR_MIN };
         verdict.add_decisions(decisions.judge(&history.modes, &gate));
         let gate = Gate { final_nodes: MEMBERS, known_min_by_mode: 0, ..Gate::default() };

@@ -20,13 +20,14 @@
 //! | [`settle()`] | retries writes with an unknown outcome, and reads the final state on every node |
 //!
 //! [`authorization`] produces another type of history: authorization decisions while permissions are granted and
-//! revoked.
+//! revoked. [`features`] records no history: it sends every kind of database command and follows the change feed.
 //!
 //! A client that gets no response retries on the next node with the same request ID. If no node responds, the outcome
 //! is unknown. The client continues with a new number, and [`settle()`] retries the write at the end.
 
 pub mod authorization;
 mod client;
+pub mod features;
 mod mix;
 mod pace;
 mod requests;

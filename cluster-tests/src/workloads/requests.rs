@@ -46,10 +46,10 @@ impl Request {
             Change::Put(value) => Self::Put(PutDocumentRequest {
                 database,
                 id,
-                collection: String::new(),
                 json: value.json().into_bytes(),
                 precondition,
                 request_id,
+                ..Default::default()
             }),
             Change::Delete => {
                 Self::Delete(DeleteDocumentRequest { database, id, precondition, request_id })
@@ -70,8 +70,8 @@ impl Request {
             precondition: precondition(write.condition, etag.as_deref()),
             operation: Some(match write.change {
                 Change::Put(value) => write::Operation::Put(PutWrite {
-                    collection: String::new(),
                     json: value.json().into_bytes(),
+                    ..Default::default()
                 }),
                 Change::Delete => write::Operation::Delete(DeleteWrite {}),
             }),

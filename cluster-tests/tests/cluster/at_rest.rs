@@ -6,11 +6,12 @@ use std::{collections::BTreeMap, path::Path};
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use cluster_tests::{
-    caller::{granted, request_id},
-    cluster::Cluster,
+    caller::{Caller, granted, request_id},
+    cluster::{Cluster, START_LIMIT},
     identity::Identity,
-    markers,
+    indexes, markers,
     node::Node,
+    writes,
 };
 use rookery_proto::{
     cluster::v1::TriggerSnapshotRequest,
@@ -106,6 +107,7 @@ async fn plant(cluster: &mut Cluster) -> Result<Vec<String>> {
     let admin = cluster.admin(0)?;
     let database = word("database");
     admin.create_database(&database, 3).await?;
+    let feature_markers = plant_features(&admin, &database, word).await?;
     for round in 0..20 {
         let writes = (0..20)
             .map(|number| {
@@ -115,8 +117,11 @@ async fn plant(cluster: &mut Cluster) -> Result<Vec<String>> {
                     word("value"),
                     "filler ".repeat(60)
                 );
-                let put =
-                    document::PutWrite { collection: word("collection"), json: json.into_bytes() };
+                let put = document::PutWrite {
+                    collection: Some(word("collection")),
+                    json: json.into_bytes(),
+                    ..Default::default()
+                };
                 document::Write {
                     id: format!("{}/{round}/{number}", word("id")),
                     precondition: None,
@@ -128,6 +133,7 @@ async fn plant(cluster: &mut Cluster) -> Result<Vec<String>> {
         let batch = document::BatchWriteRequest { database: database.clone(), writes, request_id };
         admin.documents().batch_write(batch).await?;
     }
+    plant_indexes(&admin, &database, word).await?;
     for number in 0..60 {
         let name = format!("{} {number}", word("certificate"));
         cluster.register(&name, Clearance::User, &[(&database, Access::Read)]).await?;
@@ -163,14 +169,87 @@ async fn plant(cluster: &mut Cluster) -> Result<Vec<String>> {
     let mut markers: Vec<_> =
         ["value", "id", "field", "collection", "database", "certificate", "generated", "password"]
             .into_iter()
-            .chain(["connection", "note"])
+            .chain(["connection", "note", "index"])
             .map(word)
             .collect();
+    markers.extend(feature_markers);
     markers.push(key_line);
     // Use the end of the join token (part of a pinned certificate hash) as a marker. Neither the token's secret nor its
     // hashes may be stored in plaintext.
     markers.push(token[token.len() - 20..].to_owned());
     Ok(markers)
+}
+
+/// Copies the marked values into the keys of each kind of index, and uses them in a query.
+async fn plant_indexes(
+    admin: &Caller,
+    database: &str,
+    word: impl Fn(&str) -> String,
+) -> Result<()> {
+    let [name, collection, field, value] = ["index", "collection", "field", "value"].map(word);
+    // An aggregate index stores only short keys.
+    let json = format!(r#"{{"{field}":"{value}"}}"#);
+    admin.batch(database, vec![writes::put_in("short", &collection, &json)]).await?;
+    for index in [
+        indexes::definition(&name, &collection, &[&field]),
+        indexes::full_text("terms", &collection, &field),
+        indexes::aggregate("groups", &collection, &field, "Amount"),
+    ] {
+        admin.put_index(database, &index).await?;
+    }
+    admin.wait_for_indexes(database, START_LIMIT).await?;
+    let query = format!("from {collection} where {field} = '{value}'");
+    let request =
+        document::QueryDocumentsRequest { database: database.into(), query, ..Default::default() };
+    let page = admin.query(request).await?;
+    anyhow::ensure!(page.rows.len() == 1 && page.summary.index == name, "{:?}", page.summary);
+    Ok(())
+}
+
+/// Stores markers in a revision rule, an old version, a tombstone, a patch, a value, a counter, an ID prefix and the due
+/// list. Returns the markers.
+async fn plant_features(
+    admin: &Caller,
+    database: &str,
+    word: impl Fn(&str) -> String,
+) -> Result<Vec<String>> {
+    let markers =
+        ["rule", "version", "tombstone", "patch", "key", "lease", "counter", "prefix"].map(word);
+    let [rule, version, tombstone, patch, key, lease, counter, prefix] = &markers;
+    let json = |marker: &str| format!(r#"{{"text":"{marker}"}}"#);
+    let rules = vec![document::RevisionRule {
+        collection: rule.clone(),
+        versions_max: 5,
+        ..Default::default()
+    }];
+    let settings = document::SetRevisionSettingsRequest {
+        database: database.into(),
+        rules,
+        ..Default::default()
+    };
+    admin.revisions().set_revision_settings(settings).await?;
+    let in_an_hour = writes::now_unix_ms() + 3_600_000;
+    let puts = vec![
+        writes::put_in(tombstone, rule, &json(version)),
+        writes::put_expiring(&format!("{prefix}/"), in_an_hour),
+        writes::put_value(key, &json(lease), in_an_hour),
+    ];
+    let stored = admin.batch(database, puts).await?;
+    for write in [
+        writes::delete(tombstone),
+        writes::merge_patch(&stored[1].id, &json(patch)),
+        writes::add_to_counter(&stored[1].id, counter, 1),
+    ] {
+        admin.batch(database, vec![write]).await?;
+    }
+    let request = document::GetRevisionRequest {
+        database: database.into(),
+        id: tombstone.clone(),
+        etag: stored[0].etag.clone(),
+        stale_ok: false,
+    };
+    admin.revisions().get_revision(request).await.context("the old version was not kept")?;
+    Ok(markers.into())
 }
 
 #[tokio::test]

@@ -172,7 +172,7 @@ async fn refuse_ids(nodes: &[Caller]) -> Vec<String> {
         problems.extend(judge(&what, node.put("sales", id, "{}").await.map(drop), &invalid));
         problems.extend(judge(&what, node.get("sales", id).await.map(drop), &invalid));
         let collection = document::PutDocumentRequest {
-            collection: if id.is_empty() { "c".repeat(129) } else { id.to_owned() },
+            collection: Some(if id.is_empty() { "c".repeat(129) } else { id.to_owned() }),
             ..put_request("sales", "collected", "{}")
         };
         let outcome = node.documents().put_document(collection).await.map(drop);

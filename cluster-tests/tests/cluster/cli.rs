@@ -15,6 +15,7 @@
 
 mod commands;
 mod documents;
+mod queries;
 
 use std::{
     fmt::Write as _,
@@ -34,7 +35,7 @@ async fn command_line_matches_the_session_scripts() -> Result<()> {
     // Nodes log a warning when a local administration command is used.
     cluster.expect_in_logs("over the admin socket");
     let mut problems = Vec::new();
-    for name in ["first-steps", "certificates", "documents", "cluster"] {
+    for name in ["first-steps", "certificates", "documents", "cluster", "writes", "history"] {
         let folder = desk(&cluster, name)?;
         let file = format!("sessions/{name}.session");
         let script = std::fs::read_to_string(golden::path(&file))?;
@@ -70,7 +71,7 @@ async fn play(cluster: &Cluster, folder: &Path, script: &str) -> Result<String> 
         writeln!(played, "{line}")?;
         let binary::Output { code, stdout, stderr } = shell(folder, command).await?;
         for line in mask(cluster, folder, &stdout).lines() {
-            writeln!(played, "{}", revisionless(line.trim_end()))?;
+            writeln!(played, "{}", mask_positions(&revisionless(line.trim_end())))?;
         }
         for line in mask(cluster, folder, &stderr).lines() {
             writeln!(played, "{}", format!("2> {line}").trim_end())?;
@@ -156,6 +157,20 @@ fn revisionless(line: &str) -> String {
         }
     }
     line.to_owned()
+}
+
+/// Masks the fields of a JSON line that contain a log position.
+fn mask_positions(line: &str) -> String {
+    let mut line = line.to_owned();
+    for field in ["etag", "cursor", "index", "revision"] {
+        let key = format!("\"{field}\":");
+        let Some((before, rest)) = line.split_once(&key) else { continue };
+        let (value, after) = rest.split_at(rest.find([',', '}']).unwrap_or(rest.len()));
+        if value != "\"\"" {
+            line = format!("{before}{key}[{field}]{after}");
+        }
+    }
+    line
 }
 
 fn masked_word(word: &str) -> String {

@@ -151,7 +151,11 @@ async fn preconditions_hold_or_nothing_happens(nodes: &[Caller]) -> Result<()> {
 }
 
 fn write(id: &str, json: &str, precondition: Option<Precondition>) -> document::Write {
-    let put = document::PutWrite { collection: "Batch".into(), json: json.as_bytes().to_vec() };
+    let put = document::PutWrite {
+        collection: Some("Batch".into()),
+        json: json.as_bytes().to_vec(),
+        ..Default::default()
+    };
     document::Write { id: id.into(), precondition, operation: Some(Operation::Put(put)) }
 }
 
@@ -302,8 +306,9 @@ async fn pages_cover_each_document_once_in_byte_order(nodes: &[Caller]) -> Resul
     for number in 0..250 {
         let collection = if number % 5 == 0 { "Fifth" } else { "Rest" };
         let put = document::PutWrite {
-            collection: collection.into(),
+            collection: Some(collection.into()),
             json: format!("{{\"n\":{number}}}").into_bytes(),
+            ..Default::default()
         };
         let operation = Some(Operation::Put(put));
         writes.push(document::Write {

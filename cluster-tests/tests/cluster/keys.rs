@@ -56,8 +56,9 @@ async fn fill(admin: &Caller, database: &str, batches: usize) -> Result<()> {
                 id: format!("fill/{batch}/{number}"),
                 precondition: None,
                 operation: Some(document::write::Operation::Put(document::PutWrite {
-                    collection: "fill".into(),
+                    collection: Some("fill".into()),
                     json: format!("{{\"filler\":\"{}\"}}", "x".repeat(400)).into_bytes(),
+                    ..Default::default()
                 })),
             })
             .collect();

@@ -47,8 +47,8 @@ fn forgeries(
     let put = log::DocumentWrite {
         id: "forged".into(),
         operation: Some(log::document_write::Operation::Put(log::PutDocument {
-            collection: String::new(),
             json: b"{}".to_vec(),
+            ..Default::default()
         })),
         ..Default::default()
     };
@@ -57,7 +57,10 @@ fn forgeries(
         request_id: uuid::Uuid::new_v4().as_bytes().to_vec(),
         registry_revision: u64::MAX,
         origin_node_id: 0,
-        command: Some(log::proposal::Command::Database(log::DatabaseCommand { writes: vec![put] })),
+        command: Some(log::proposal::Command::Database(log::DatabaseCommand {
+            writes: vec![put],
+            command: None,
+        })),
     };
     let forward = peer::ForwardRequest {
         author: hex::decode(author.thumbprint()).unwrap_or_default(),

@@ -4,6 +4,8 @@
 //! contains the rule from the specification, and the observed decisions must match it. The golden file is meant for
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
+mod documents;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
@@ -12,7 +14,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
-    caller::{Caller, Decision, granted, put_request, request_id},
+    caller::{Caller, Decision, granted, request_id},
     cluster::Cluster,
     contract::{self, Rpc},
     golden,
@@ -24,7 +26,6 @@ use rookery_proto::{
     audit::v1 as audit,
     cluster::v1 as cluster,
     database::v1 as database,
-    document::v1 as document,
     monitoring::v1 as monitoring,
     security::v1::{self as security, Access, Clearance},
 };
@@ -88,7 +89,6 @@ impl Rule {
     }
 }
 
-const DOCUMENTS: &str = "/rookery.document.v1.DocumentService/";
 const DATABASES: &str = "/rookery.database.v1.DatabaseService/";
 const SECURITY: &str = "/rookery.security.v1.SecurityService/";
 const TRUST: &str = "/rookery.security.v1.TrustService/";
@@ -111,16 +111,13 @@ fn rows() -> Vec<Row> {
     let mut add = |service: &str, method: &str, variant: &'static str, rule: Rule| {
         rows.push(Row { path: format!("{service}{method}"), variant, rule });
     };
-    for (method, access) in [
-        ("GetDocument", Access::Read),
-        ("ListDocuments", Access::Read),
-        ("PutDocument", Access::ReadWrite),
-        ("DeleteDocument", Access::ReadWrite),
-        ("BatchWrite", Access::ReadWrite),
-    ] {
-        add(DOCUMENTS, method, "sales", Sales(access));
-        add(DOCUMENTS, method, "other", NotGranted);
-        add(DOCUMENTS, method, "missing", NotGranted);
+    for &(service, method, access) in documents::METHODS {
+        add(service, method, "sales", Sales(access));
+        add(service, method, "other", NotGranted);
+        add(service, method, "missing", NotGranted);
+    }
+    for kind in documents::WRITE_KINDS {
+        add(documents::DOCUMENTS, "BatchWrite", kind, Sales(Access::ReadWrite));
     }
     add(DATABASES, "ListDatabases", "", Registered);
     add(DATABASES, "GetDatabase", "sales", Sales(Access::Read));
@@ -229,7 +226,7 @@ fn rows() -> Vec<Row> {
 
 /// Returns the encoded message for a row. Certificates that the call edits or deletes are registered first, by an
 /// administrator on the same node.
-async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
+async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> Result<Vec<u8>> {
     let unique = uuid::Uuid::new_v4().simple().to_string();
     let variant = row.variant.to_owned();
     let clearance = match row.variant {
@@ -243,36 +240,10 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
         Ok(identity.thumbprint())
     };
     let (_, method) = row.path.rsplit_once('/').context("a path")?;
+    if let Some(message) = documents::message(method, row.variant, etags) {
+        return Ok(message);
+    }
     Ok(match method {
-        "GetDocument" => bytes(&document::GetDocumentRequest {
-            database: variant,
-            id: "planted".into(),
-            ..Default::default()
-        }),
-        "ListDocuments" => {
-            bytes(&document::ListDocumentsRequest { database: variant, ..Default::default() })
-        }
-        "PutDocument" => bytes(&put_request(row.variant, &unique, "{}")),
-        "DeleteDocument" => bytes(&document::DeleteDocumentRequest {
-            database: variant,
-            id: unique,
-            request_id: request_id(),
-            ..Default::default()
-        }),
-        "BatchWrite" => {
-            let put = document::PutWrite { json: b"{}".to_vec(), ..Default::default() };
-            let write = document::Write {
-                id: unique,
-                operation: Some(document::write::Operation::Put(put)),
-                ..Default::default()
-            };
-            let request_id = request_id();
-            bytes(&document::BatchWriteRequest {
-                database: variant,
-                writes: vec![write],
-                request_id,
-            })
-        }
         "ListDatabases" => bytes(&database::ListDatabasesRequest::default()),
         "GetDatabase" => bytes(&database::GetDatabaseRequest { name: variant }),
         "GetDatabaseStatistics" => {
@@ -426,7 +397,7 @@ async fn message(row: &Row, admin: &Caller) -> Result<Vec<u8>> {
             peer_address: "127.0.0.1:10".into(),
             incarnation: vec![1; 16],
             request_id: request_id(),
-            command_version: 1,
+            command_version: 2,
         }),
         "RemoveNode" => {
             bytes(&cluster::RemoveNodeRequest { node_id: 999, request_id: request_id() })
@@ -580,9 +551,10 @@ fn every_rpc_of_the_contract_has_a_row() {
 async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
+    let mut etags = BTreeMap::new();
     for database in ["sales", "other"] {
         admin.create_database(database, 3).await?;
-        admin.put(database, "planted", "{}").await?;
+        etags.insert(database, documents::plant(&admin, database).await?);
     }
     let people = people(&mut cluster).await?;
     until_expired(&cluster, &people["expired"]).await?;
@@ -605,7 +577,7 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
         for name in CALLERS {
             let mut cells = BTreeSet::new();
             for (at, caller) in channels[name].iter().enumerate() {
-                let messages = vec![message(&row, &cluster.admin(at)?).await?];
+                let messages = vec![message(&row, &cluster.admin(at)?, &etags).await?];
                 let outcome = contract::call(&caller.channel, &row.path, messages).await.map(drop);
                 if let Some(problem) = judge(&row, name, &outcome) {
                     problems

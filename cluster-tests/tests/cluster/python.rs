@@ -1,5 +1,5 @@
 //! A Python client that uses only a generated client package and libraries from PyPI. It puts and gets a document
-//! through gRPC reflection.
+//! through gRPC reflection, and runs the example in docs/.
 
 use std::path::{Path, PathBuf};
 
@@ -75,7 +75,7 @@ pub(crate) async fn python() -> Result<PathBuf> {
 }
 
 #[tokio::test]
-async fn a_python_program_puts_and_gets_with_a_generated_package_and_reflection() -> Result<()> {
+async fn python_programs_work_with_a_generated_package_and_reflection() -> Result<()> {
     let python = python().await?;
     let mut cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
@@ -93,6 +93,9 @@ async fn a_python_program_puts_and_gets_with_a_generated_package_and_reflection(
     let script = golden::path("python/put_and_get.py").display().to_string();
     let output = run(&python, &[&script, &path.display().to_string(), "sales"]).await?;
     golden::check("golden/python.txt", &output)?;
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/example.py");
+    let output = run(&python, &[example, &path.display().to_string(), "sales"]).await?;
+    golden::check("golden/python_example.txt", &output)?;
     for node in cluster.everywhere(Some(&cluster.administrator))? {
         let stored = node.get("sales", "python/1").await?;
         anyhow::ensure!(stored == "{\"from\": \"python\", \"text\": \"héron\"}".as_bytes());

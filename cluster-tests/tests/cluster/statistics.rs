@@ -102,7 +102,11 @@ async fn empty_database_has_zero_counts(nodes: &[Caller]) -> Result<()> {
 }
 
 fn put(id: &str, collection: &str, json: &str) -> document::Write {
-    let put = document::PutWrite { collection: collection.into(), json: json.into() };
+    let put = document::PutWrite {
+        collection: Some(collection.into()),
+        json: json.into(),
+        ..Default::default()
+    };
     document::Write { id: id.into(), precondition: None, operation: Some(Operation::Put(put)) }
 }
 

@@ -66,7 +66,7 @@ const EDITED_ADMIN: &[(&str, &str)] =
 const CLONE: &[(&str, &str)] = &[("name", "{new}"), ("days", "30")];
 const NO_NODE: &str = "999";
 
-/// Every form that changes something. `purge` is last, because it deletes the expired certificate.
+/// Every form that is submitted with POST. `purge` is last, because it deletes the expired certificate.
 pub const FORMS: &[Form] = &[
     form(
         "generate a User",
@@ -276,6 +276,90 @@ pub const FORMS: &[Form] = &[
         Document(&[]),
     ),
     form(
+        "restore a version",
+        "/studio/document/restore",
+        Database("sales", "revert-revisions"),
+        Document(&[]),
+    ),
+    form(
+        "delete a history",
+        "/studio/document/history/delete",
+        Database("sales", "delete-revisions"),
+        Document(&[]),
+    ),
+    form(
+        "add to a counter",
+        "/studio/document/counters",
+        Database("sales", "batch-write"),
+        Document(&[("name", "views"), ("amount", "1")]),
+    ),
+    form(
+        "delete a counter",
+        "/studio/document/counters/delete",
+        Database("sales", "batch-write"),
+        Document(&[("name", "views")]),
+    ),
+    form(
+        "add a revision rule",
+        "/studio/database/revisions",
+        Database("sales", "configure-revisions"),
+        Plain(&[("db", "sales"), ("collection", "{new}"), ("versions", "5")]),
+    ),
+    form(
+        "add a default lifetime",
+        "/studio/database/expiration",
+        Database("sales", "configure-expiration"),
+        Plain(&[("db", "sales"), ("collection", "{new}"), ("duration", "1d")]),
+    ),
+    form(
+        "set the tombstone retention",
+        "/studio/database/change-feed",
+        Database("sales", "configure-database"),
+        Plain(&[("db", "sales"), ("duration", "7d")]),
+    ),
+    form(
+        "run a query",
+        "/studio/query",
+        Database("sales", "query-documents"),
+        Plain(&[("db", "sales"), ("query", "from orders")]),
+    ),
+    form(
+        "export a query",
+        "/studio/query/export",
+        Database("sales", "query-documents"),
+        Plain(&[("db", "sales"), ("query", "from orders")]),
+    ),
+    form(
+        "create an index",
+        "/studio/index/edit",
+        Database("sales", "put-index"),
+        Plain(&[("db", "sales"), ("name", "{new}"), ("collection", "orders"), ("fields0", "paid")]),
+    ),
+    form(
+        "stop all index builds",
+        "/studio/index/action",
+        Database("sales", "set-index-state"),
+        Plain(&[("db", "sales"), ("action", "Stop")]),
+    ),
+    form(
+        "reset an index",
+        "/studio/index/action",
+        Database("sales", "tune-index"),
+        Plain(&[("db", "sales"), ("name", "ByTotal"), ("action", "Reset")]),
+    ),
+    form(
+        "disable an index",
+        "/studio/index/action",
+        Database("sales", "set-index-state"),
+        Plain(&[("db", "sales"), ("name", "ByTotal"), ("action", "Disable")]),
+    ),
+    form(
+        "delete an index",
+        "/studio/index/action",
+        Database("sales", "delete-index"),
+        Plain(&[("db", "sales"), ("name", "missing"), ("action", "Delete")]),
+    ),
+    form(
         "create a join token",
         "/studio/cluster/token",
         Server("create-join-token"),
@@ -362,6 +446,7 @@ impl Form {
                 };
                 fields.push(("db".into(), "sales".into()));
                 fields.push(("id".into(), id));
+                fields.push(("version".into(), etag.clone()));
                 fields.push(("etag".into(), etag));
                 plain
             }

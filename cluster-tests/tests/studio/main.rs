@@ -7,6 +7,8 @@
 //! | `world` | three nodes, databases, and a user of every kind |
 //! | `walk` | every page and form with every user, compared with the permission table; `golden/studio.txt` |
 //! | `journey` | generate, download, import, look around, revoke |
+//! | `editor` | the document editor, its notice about changes by others, and restoring, with and without JavaScript |
+//! | `queries` | the query editor, paging, export and indexes, with and without JavaScript |
 //! | `live` | live updates: audit records, certificate replacement progress, sessions, nodes that change roles |
 //! | `screens` | screenshots, contrast, labels, keyboard, layout and console messages of every page |
 //! | `bad_input` | markup, huge values, other sites, forged fields, outdated versions |
@@ -15,11 +17,13 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod bad_input;
+mod editor;
 mod figures;
 mod forms;
 mod journey;
 mod live;
 mod pages;
+mod queries;
 mod screens;
 mod walk;
 mod world;

@@ -218,6 +218,7 @@ pub const PAGES: &[Page] = &[
         Database("sales", "view-database"),
         &[
             ("Documents", Nothing),
+            ("Settings", Database("sales", "configure-revisions")),
             ("Disable", Server("disable-database")),
             ("Delete", Server("delete-database")),
             ("Save db-admin", Server("edit-certificate")),
@@ -243,7 +244,34 @@ pub const PAGES: &[Page] = &[
         "database-delete",
         "/studio/database/delete?db=sales",
         Database("sales", "view-database"),
-        &[("Delete the database", Server("delete-database")), CANCEL],
+        &[("Delete this database", Server("delete-database")), CANCEL],
+    ),
+    page(
+        "database-revisions",
+        "/studio/database/revisions?db=sales",
+        Database("sales", "configure-revisions"),
+        &[
+            ("Edit orders", Database("sales", "configure-revisions")),
+            ("Remove orders", Database("sales", "configure-revisions")),
+            ("Save rule", Database("sales", "configure-revisions")),
+        ],
+    ),
+    page(
+        "database-expiration",
+        "/studio/database/expiration?db=sales",
+        Database("sales", "configure-expiration"),
+        &[
+            ("Disable expiration", Database("sales", "configure-expiration")),
+            ("Edit sessions", Database("sales", "configure-expiration")),
+            ("Remove sessions", Database("sales", "configure-expiration")),
+            ("Save lifetime", Database("sales", "configure-expiration")),
+        ],
+    ),
+    page(
+        "database-change-feed",
+        "/studio/database/change-feed?db=sales",
+        Database("sales", "configure-database"),
+        &[("Save", Database("sales", "configure-database"))],
     ),
     page(
         "documents",
@@ -252,6 +280,7 @@ pub const PAGES: &[Page] = &[
         &[
             ("New document", Database("sales", "put-document")),
             ("Export this page", Database("sales", "list-documents")),
+            ("Deleted documents", Database("sales", "read-revisions")),
             ("Apply", Nothing),
         ],
     ),
@@ -262,6 +291,7 @@ pub const PAGES: &[Page] = &[
         &[
             ("New document", Database("other", "put-document")),
             ("Export this page", Database("other", "list-documents")),
+            ("Deleted documents", Database("other", "read-revisions")),
             ("Apply", Nothing),
         ],
     ),
@@ -278,6 +308,7 @@ pub const PAGES: &[Page] = &[
         &[
             ("Save", Database("sales", "put-document")),
             CANCEL,
+            ("Dismiss", Nothing),
             ("Download", Nothing),
             ("Delete…", Database("sales", "delete-document")),
             ("Delete this document", Database("sales", "delete-document")),
@@ -290,9 +321,131 @@ pub const PAGES: &[Page] = &[
         &[
             ("Save", Database("other", "put-document")),
             CANCEL,
+            ("Dismiss", Nothing),
             ("Download", Nothing),
             ("Delete this document", Database("other", "delete-document")),
         ],
+    ),
+    page(
+        "document-history",
+        "/studio/document/history?db=sales&id=orders/2",
+        Database("sales", "read-revisions"),
+        &[
+            ("Delete history", Database("sales", "delete-revisions")),
+            ("Download", Database("sales", "read-revisions")),
+            ("Compare", Database("sales", "read-revisions")),
+        ],
+    ),
+    page(
+        "document-deleted",
+        "/studio/document/history?db=sales&id=orders/9",
+        Database("sales", "read-revisions"),
+        &[
+            ("Delete history", Database("sales", "delete-revisions")),
+            ("Download", Database("sales", "read-revisions")),
+            ("Restore this version", Database("sales", "revert-revisions")),
+        ],
+    ),
+    page(
+        "document-restore",
+        "/studio/document/restore?db=sales&id=orders/2",
+        Database("sales", "read-revisions"),
+        &[("Restore", Database("sales", "revert-revisions")), CANCEL],
+    ),
+    page(
+        "document-history-delete",
+        "/studio/document/history/delete?db=sales&id=orders/2",
+        Database("sales", "read-revisions"),
+        &[("Delete history", Database("sales", "delete-revisions")), CANCEL],
+    ),
+    page(
+        "documents-deleted",
+        "/studio/documents/deleted?db=sales",
+        Database("sales", "read-revisions"),
+        &[("Restore orders/9", Database("sales", "revert-revisions"))],
+    ),
+    page(
+        "document-counters",
+        "/studio/document/counters?db=sales&id=orders/1",
+        Database("sales", "read-series"),
+        &[
+            ("Delete views", Database("sales", "batch-write")),
+            ("Add", Database("sales", "batch-write")),
+        ],
+    ),
+    page(
+        "document-counter-delete",
+        "/studio/document/counters/delete?db=sales&id=orders/1&name=views",
+        Database("sales", "read-series"),
+        &[("Delete this counter", Database("sales", "batch-write")), CANCEL],
+    ),
+    page(
+        "query",
+        "/studio/query?db=sales",
+        Nothing,
+        &[
+            ("Indexes", Database("sales", "view-indexes")),
+            ("Run", Database("sales", "query-documents")),
+            ("Explain", Database("sales", "query-documents")),
+        ],
+    ),
+    page(
+        "query-rows",
+        "/studio/query?db=sales&query=from+orders+order+by+customer",
+        Database("sales", "query-documents"),
+        &[
+            ("Indexes", Database("sales", "view-indexes")),
+            ("Run", Database("sales", "query-documents")),
+            ("Explain", Database("sales", "query-documents")),
+            ("Table", Database("sales", "query-documents")),
+            ("JSON", Database("sales", "query-documents")),
+            ("JSON lines", Database("sales", "query-documents")),
+            ("CSV", Database("sales", "query-documents")),
+            ("Create it", Database("sales", "put-index")),
+        ],
+    ),
+    page(
+        "indexes",
+        "/studio/indexes?db=sales",
+        Database("sales", "view-indexes"),
+        &[
+            ("Apply", Nothing),
+            ("New index", Database("sales", "put-index")),
+            ("Query", Nothing),
+            ("Edit ByTotal", Database("sales", "put-index")),
+            ("Reset ByTotal", Database("sales", "tune-index")),
+            ("Disable ByTotal", Database("sales", "set-index-state")),
+            ("Delete ByTotal", Database("sales", "delete-index")),
+        ],
+    ),
+    page(
+        "indexes-create",
+        "/studio/indexes/create?db=sales",
+        Nothing,
+        &[("Create index", Database("sales", "put-index")), CANCEL],
+    ),
+    page(
+        "index",
+        "/studio/index?db=sales&name=ByTotal",
+        Database("sales", "view-indexes"),
+        &[
+            ("Edit", Database("sales", "put-index")),
+            ("Reset", Database("sales", "tune-index")),
+            ("Disable", Database("sales", "set-index-state")),
+            ("Delete", Database("sales", "delete-index")),
+        ],
+    ),
+    page(
+        "index-edit",
+        "/studio/index/edit?db=sales&name=ByTotal",
+        Database("sales", "view-indexes"),
+        &[("Save", Database("sales", "put-index")), CANCEL],
+    ),
+    page(
+        "index-delete",
+        "/studio/index/action?db=sales&name=ByTotal&action=Delete",
+        Database("sales", "view-indexes"),
+        &[("Delete this index", Database("sales", "delete-index")), CANCEL],
     ),
     page(
         "cluster",
@@ -337,7 +490,7 @@ pub const PAGES: &[Page] = &[
     ),
     page(
         "audit",
-        "/studio/audit?operation=register-certificate",
+        "/studio/audit?operation=upload-certificate",
         Server("view-audit"),
         &[
             ("Verify", Server("verify-audit")),
@@ -355,16 +508,26 @@ pub const FILES: &[(&str, Needs)] = &[
     ("/studio/documents/export?db=other", Database("other", "list-documents")),
     ("/studio/document/download?db=sales&id=orders/1", Database("sales", "read-document")),
     ("/studio/document/download?db=other&id=orders/1", Database("other", "read-document")),
+    ("/studio/document/version?db=sales&id=orders/1", Database("sales", "list-documents")),
+    (
+        "/studio/document/history/download?db=sales&id=orders/1&version={etag}",
+        Database("sales", "read-revisions"),
+    ),
+    ("/studio/query/fields?db=sales&collection=orders", Database("sales", "list-documents")),
     ("/studio/certificates/server/live", Server("view-server-certificate-replacement")),
     ("/studio/audit/live", Server("view-audit")),
 ];
 
-/// Returns a function that inserts the targets' thumbprints into the paths in `PAGES`.
+/// Returns a function that inserts the targets' thumbprints and the etag of `orders/1` into a path.
 pub async fn paths(world: &World) -> Result<impl Fn(&str) -> String + use<>> {
     let user = world.certificate("target-user").await?.thumbprint;
     let operator = world.certificate("target-operator").await?.thumbprint;
     let admin = world.certificate("target-admin").await?.thumbprint;
+    let etag = world.cluster.admin(0)?.document("sales", "orders/1").await?.etag;
     Ok(move |path: &str| {
-        path.replace("{user}", &user).replace("{operator}", &operator).replace("{admin}", &admin)
+        path.replace("{user}", &user)
+            .replace("{operator}", &operator)
+            .replace("{admin}", &admin)
+            .replace("{etag}", &etag)
     })
 }

@@ -59,7 +59,7 @@ impl Album {
 
     /// Checks the current page in every size and theme without reloading it. Use this for pages that are shown only
     /// once.
-    async fn shown(&mut self, browser: &Browser, name: &str) -> Result<()> {
+    pub async fn shown(&mut self, browser: &Browser, name: &str) -> Result<()> {
         // Start with the width at which the page was loaded. Layout shifts after that are caused by the resizing in
         // this test.
         self.themes(browser, name, WIDE).await?;
@@ -102,7 +102,7 @@ impl Album {
     }
 
     /// Prints a summary, and fails if there are problems.
-    fn judge(self) -> Result<()> {
+    pub fn judge(self) -> Result<()> {
         let Self { folder, problems, contrast_lowest, texts, pictures } = self;
         println!(
             "{pictures} screenshots in {}; {texts} texts measured, lowest contrast {contrast_lowest:.2}",
@@ -119,7 +119,7 @@ async fn every_page_is_legible_labelled_and_stable_in_every_size_and_theme() -> 
     if !browser::is_here("the pages in a browser") {
         return Ok(());
     }
-    let world = World::start().await?;
+    let world = World::start().await?.with_history().await?;
     let mut album = Album::new("pages")?;
     let place = pages::paths(&world).await?;
     let admin = world.browser("cluster-admin").await?;
@@ -153,8 +153,8 @@ async fn every_page_is_legible_labelled_and_stable_in_every_size_and_theme() -> 
 }
 
 /// Pages that look different to a User than to an administrator.
-const SEEN_BY_A_READER: [&str; 5] =
-    ["overview", "certificates", "databases", "document", "cluster"];
+const SEEN_BY_A_READER: [&str; 6] =
+    ["overview", "certificates", "databases", "document", "document-deleted", "cluster"];
 
 /// Checks the pages that only appear after a form was submitted.
 async fn answers_of_forms(world: &World, admin: &Browser, album: &mut Album) -> Result<()> {
@@ -189,8 +189,17 @@ async fn answers_of_forms(world: &World, admin: &Browser, album: &mut Album) -> 
     admin.fill("#id", "orders/1").await?;
     admin.fill("#json", "{\"mine\": true}").await?;
     admin.press("Save").await?;
-    admin.shows("main", "Someone else saved this document").await?;
+    admin.shows("main", "A document with this ID already exists").await?;
     album.shown(admin, "document-conflict").await?;
+
+    admin.goto(&world.url(0, "/studio/database/revisions?db=sales")).await?;
+    admin.fill("#versions", "5").await?;
+    admin.click("#purge").await?;
+    admin.press("Save rule").await?;
+    admin.shows("main", "up to 5 old versions").await?;
+    album.shown(admin, "database-settings-to-be-confirmed").await?;
+    admin.press("Save settings").await?;
+    admin.shows("table", "5 versions, until the document is deleted").await?;
 
     admin.goto(&world.url(0, "/studio/cluster")).await?;
     admin.press("Create join token").await?;

@@ -82,7 +82,7 @@ async fn explained(world: &World, name: &str) -> Result<BTreeMap<(String, String
 
 #[tokio::test]
 async fn every_page_and_form_agrees_with_the_permission_table_for_everybody() -> Result<()> {
-    let world = World::start().await?;
+    let world = World::start().await?.with_history().await?;
     let rights = Rights::ask(&world).await?;
     let mut walk = Walk { rights, problems: Vec::new(), told: LEGEND.to_owned() };
     walk.row("", PEOPLE.map(str::to_owned))?;
@@ -95,7 +95,7 @@ async fn every_page_and_form_agrees_with_the_permission_table_for_everybody() ->
         walk.page(page, &place(page.path), &mut sites).await?;
     }
     for (path, needs) in FILES {
-        walk.file(path, *needs, &mut sites).await?;
+        walk.file(path, &place(path), *needs, &mut sites).await?;
     }
     writeln!(walk.told, "\n== forms")?;
     for form in FORMS {
@@ -267,6 +267,7 @@ impl Walk {
     /// Checks a download or stream as every user. For permitted users, only the beginning is read.
     async fn file(
         &mut self,
+        label: &str,
         path: &str,
         needs: Needs,
         sites: &mut BTreeMap<&str, Site>,
@@ -286,7 +287,7 @@ impl Walk {
                 self.problems.push(format!("{path} by {name}: {}", cells[at]));
             }
         }
-        writeln!(self.told, "\n== file  {path}")?;
+        writeln!(self.told, "\n== file  {label}")?;
         self.row("(the file)", cells)
     }
 

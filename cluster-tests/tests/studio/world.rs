@@ -71,6 +71,39 @@ impl World {
         Ok(this)
     }
 
+    /// Adds settings, old versions of `orders/2`, a counter, an index and the deleted `orders/9` to `sales`.
+    pub async fn with_history(self) -> Result<Self> {
+        let mut site = self.site("cluster-admin")?;
+        let mut post = async |path: &str, fields: &[(&str, &str)]| {
+            let fields = [fields, &[("db", "sales"), ("confirmed", "true")]].concat();
+            let answer = site.post(path, &fields).await?;
+            anyhow::ensure!(answer.status == 303, "{path}: {}", answer.text());
+            Ok(())
+        };
+        let rule = [("collection", "orders"), ("versions", "50"), ("duration", "90d")];
+        post("/studio/database/revisions", &rule).await?;
+        let lifetime = [("collection", "sessions"), ("duration", "30m")];
+        post("/studio/database/expiration", &lifetime).await?;
+        let counter = [("id", "orders/1"), ("name", "views"), ("amount", "42")];
+        post("/studio/document/counters", &counter).await?;
+        for (user, count) in [("read-write", "4"), ("cluster-admin", "5")] {
+            let json = DOCUMENTS[1].1.replace('3', count);
+            put(&self.caller(user)?, "sales", "orders/2", "orders", &json).await?;
+        }
+        let etag =
+            put(&self.cluster.admin(0)?, "sales", "orders/9", "orders", DOCUMENTS[0].1).await?;
+        post("/studio/document/delete", &[("id", "orders/9"), ("etag", &etag)]).await?;
+        let index = [("name", "ByTotal"), ("collection", "orders"), ("fields0", "total")];
+        post("/studio/index/edit", &index).await?;
+        eventually("the index is ready", HEAL_LIMIT, async || {
+            let page = site.get("/studio/indexes?db=sales").await?.text();
+            anyhow::ensure!(page.contains(">ready<"), "{page}");
+            Ok(())
+        })
+        .await?;
+        Ok(self)
+    }
+
     /// Returns the certificate of a user, or `None` for the user without a certificate.
     pub fn identity(&self, name: &str) -> Option<&Identity> {
         self.people.get(name)
@@ -201,10 +234,10 @@ pub async fn put(
     let request = PutDocumentRequest {
         database: database.to_owned(),
         id: id.to_owned(),
-        collection: collection.to_owned(),
+        collection: Some(collection.to_owned()),
         json: json.as_bytes().to_vec(),
-        precondition: None,
         request_id: request_id(),
+        ..Default::default()
     };
     Ok(admin.documents().put_document(request).await?.into_inner().etag)
 }

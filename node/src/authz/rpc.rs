@@ -32,6 +32,7 @@ macro_rules! rules {
         reads { $($read_rpcs:tt)* }
         always { $($always_rpcs:tt)* }
         streams { $($stream_rpcs:tt)* }
+        database_streams { $($database_stream_rpcs:tt)* }
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {
@@ -44,7 +45,7 @@ macro_rules! rules {
         /// itself checks calls between nodes (`Probe`) against the thumbprints in the formation file.
         pub const RPCS: &[&[Rpc]] = &[$(
             rules!(@ServerOperation Server $($server_rpcs)* $($always_rpcs)* $($stream_rpcs)* $($peer_rpcs)*),
-            rules!(@DatabaseOperation Database $($database_rpcs)* $($read_rpcs)*),
+            rules!(@DatabaseOperation Database $($database_rpcs)* $($read_rpcs)* $($database_stream_rpcs)*),
             rules!(@owner $($owner_rpcs)*),
         )*];
     };
@@ -108,9 +109,9 @@ mod tests {
             ("generate-certificate", true),
             ("generate-admin-certificate", true),
             ("view-studio", true),
-            ("query-documents", false),
+            ("query-documents", true),
             ("back-up", false),
-            ("put-index", false),
+            ("put-index", true),
             ("", false),
         ] {
             assert_eq!(is_implemented(operation), expected, "{operation}");

@@ -118,7 +118,7 @@ pub enum InputError {
     #[error("the certificate chain is circular and has no leaf certificate")]
     Circle,
     /// The PKCS#12 file is damaged.
-    #[error("the PKCS#12 file (.pfx, .p12) is damaged: {0}; export it again")]
+    #[error("the PKCS#12 file (.pfx, .p12) cannot be used: {0}; export it again")]
     Pkcs12(&'static str),
     /// The PKCS#12 file is encoded in BER, as NSS exports it. Only DER is supported.
     #[error(

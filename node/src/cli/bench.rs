@@ -196,8 +196,9 @@ impl Bench {
                 id: id(key),
                 precondition: None,
                 operation: Some(proto::write::Operation::Put(proto::PutWrite {
-                    collection: "Bench".to_owned(),
+                    collection: Some("Bench".to_owned()),
                     json: self.document(key),
+                    ..Default::default()
                 })),
             };
             let request = proto::BatchWriteRequest {

@@ -5,7 +5,7 @@ use rookery_client::{Client, proto::database::v1 as proto};
 
 use super::{
     Action, Column, Result, Row, Session,
-    output::{column, time, wide},
+    output::{column, period, time, wide},
 };
 
 /// Databases per page.
@@ -29,13 +29,21 @@ pub(super) enum Verb {
         #[arg(long, value_parser = size, value_name = "SIZE")]
         size_max: Option<u64>,
     },
-    /// Change database settings
+    /// Change the size limit of a database
     Set {
         /// Database name
         name: String,
         /// Size limit, such as 500MiB or 20GiB, or "none"
         #[arg(long, value_parser = size, value_name = "SIZE")]
         size_max: u64,
+    },
+    /// Show or change how long deletions stay in the change feed
+    Settings {
+        /// Database name
+        name: String,
+        /// How long to keep tombstones of deleted documents, from 60s to 365d
+        #[arg(long, value_parser = super::seconds, value_name = "DURATION")]
+        tombstones_kept: Option<u64>,
     },
     /// Show a database
     Show {
@@ -109,6 +117,9 @@ impl Verb {
                 let request = proto::SetDatabaseLimitRequest { name, size_bytes_max, request_id };
                 client.set_database_limit(request).await?.record
             }
+            Self::Settings { name, tombstones_kept } => {
+                return session.out.one("name", &settings(&client, name, tombstones_kept).await?);
+            }
             Self::Show { name } => {
                 let answer = client.get_database(proto::GetDatabaseRequest { name }).await?;
                 return session.out.one("name", &row(answer.database.unwrap_or_default()));
@@ -140,6 +151,23 @@ impl Verb {
         };
         session.out.one("name", &record_row(record.unwrap_or_default()))
     }
+}
+
+/// Sets the tombstone retention if one is given, and returns the settings.
+async fn settings(client: &Client, name: String, tombstones_kept: Option<u64>) -> Result<Row> {
+    let request = proto::GetDatabaseSettingsRequest { database: name.clone() };
+    let stored = client.get_database_settings(request).await?;
+    let seconds = tombstones_kept.unwrap_or(stored.tombstones_kept_seconds);
+    if seconds != stored.tombstones_kept_seconds {
+        let request = proto::SetDatabaseSettingsRequest {
+            database: name.clone(),
+            tombstones_kept_seconds: seconds,
+            expected_etag: stored.etag,
+            request_id: String::new(),
+        };
+        client.set_database_settings(request).await?;
+    }
+    Ok(Row::new().with("name", name).with("tombstones_kept", period(seconds)))
 }
 
 const COLLECTION_COLUMNS: &[Column] = &[column("collection"), column("documents"), column("bytes")];

@@ -1,60 +1,39 @@
 //! `rookery doc`: reads and writes documents, one at a time or in bulk. JSON is passed through byte for byte.
 
+mod batch;
+mod bulk;
+mod history;
+mod query;
+mod watch;
+mod write;
+
 use std::{
     fs::File,
     io::{BufRead, BufReader, Read as _},
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
 
 use clap::{Args, Subcommand};
-use futures::stream::{self, StreamExt as _};
-use rookery_client::{Client, proto::document::v1 as proto};
-use serde::{Deserialize, de::IgnoredAny};
-use serde_json::value::RawValue;
+use rookery_client::proto::document::v1::{self as proto, precondition::Condition};
 
 use super::{
     Column, CommandError, Result, Row, Session,
-    output::{Format, Out, column, time, wide},
+    listing::{Limit, Listing},
+    output::{column, time, wide},
+    write_args::precondition,
 };
 use crate::limits;
 
-/// Maximum line length in a bulk file: a document plus its ID and collection.
-const LINE_BYTES_MAX: usize = limits::DOCUMENT_BYTES_MAX + 64 * 1024;
-/// Maximum total document size per `bulk` batch, in bytes.
-const BULK_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Maximum number of failures that `bulk` prints.
-const FAILURES_SHOWN_MAX: usize = 20;
-
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Show a document
-    Get {
-        #[command(flatten)]
-        document: DocumentArgs,
-        /// Allow a stale read from the connected node
-        #[arg(long)]
-        stale: bool,
-    },
-    /// Store a document
-    Put {
-        #[command(flatten)]
-        document: DocumentArgs,
-        /// JSON object [default: from --file or standard input]
-        json: Option<String>,
-        /// File containing the JSON object; `-` for stdin
-        #[arg(short, long, conflicts_with = "json")]
-        file: Option<PathBuf>,
-        /// Collection to store the document in
-        #[arg(long, default_value = "")]
-        collection: String,
-        /// Fail unless the document's current etag matches this value
-        #[arg(long, conflicts_with = "new")]
-        etag: Option<String>,
-        /// Fail if the document already exists
-        #[arg(long)]
-        new: bool,
-    },
+    /// Show a document, or several documents from one snapshot
+    Get(Get),
+    /// Store a document; if the ID ends in a slash, a sequence number is appended
+    Put(write::Put),
+    /// Change part of a document or its metadata
+    ///
+    /// The document keeps its expiry and refresh times unless you set new ones. Use "never" to remove them.
+    Patch(write::Patch),
     /// Delete a document
     Delete {
         #[command(flatten)]
@@ -73,12 +52,8 @@ pub(super) enum Verb {
         /// Filter by collection
         #[arg(long, default_value = "")]
         collection: String,
-        /// Maximum number of documents
-        #[arg(long, default_value_t = 100, conflicts_with = "all")]
-        limit: usize,
-        /// List all documents
-        #[arg(long)]
-        all: bool,
+        #[command(flatten)]
+        limit: Limit,
         /// Omit document contents
         #[arg(long)]
         ids_only: bool,
@@ -86,155 +61,163 @@ pub(super) enum Verb {
         #[arg(long)]
         stale: bool,
     },
+    /// Find, sort and group documents with a query
+    ///
+    /// from COLLECTION [where CONDITION] [group by FIELDS] [order by FIELD [desc]] [select FIELDS] [include FIELDS]
+    /// [limit N]
+    ///
+    /// Put the query in single quotes, so that the shell does not expand its $parameters. Tables shorten long values;
+    /// use -o wide to see them in full.
+    Query(query::Query),
     /// Import documents from a JSON Lines file, as written by `doc list -o jsonl`
-    Bulk(Bulk),
+    Bulk(bulk::Bulk),
+    /// Apply the writes in a JSON Lines file atomically
+    Batch(batch::Batch),
+    /// Reserve numbers for document IDs
+    ReserveIds(write::ReserveIds),
+    /// Follow the changes of a database, one JSON object per line
+    Watch(watch::Watch),
+    /// List the versions of a document, newest first
+    Revisions(DocumentArgs),
+    /// Show the JSON Patch that turns one version of a document into another
+    Diff {
+        #[command(flatten)]
+        document: DocumentArgs,
+        /// Etag of the old version
+        old: String,
+        /// Etag of the new version
+        new: String,
+    },
+    /// Restore an old version of a document, even if the document was deleted
+    Revert {
+        #[command(flatten)]
+        document: DocumentArgs,
+        /// Etag of the version to restore
+        etag: String,
+    },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct DocumentArgs {
     /// Database name
-    database: String,
+    pub(super) database: String,
     /// Document ID
-    id: String,
+    pub(super) id: String,
 }
 
-/// Arguments for `rookery doc bulk`.
+/// Arguments for `rookery doc get`.
 #[derive(Debug, Args)]
-pub(super) struct Bulk {
-    /// Database name
-    database: String,
-    /// File with lines such as {"id": "orders/1", "collection": "Orders", "document": {…}}; `-` for stdin
-    #[arg(short, long)]
-    file: PathBuf,
-    /// Documents per batch; each batch is written atomically
-    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    batch: u32,
-    /// Number of concurrent batches
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
-    parallel: u8,
+pub(super) struct Get {
+    #[command(flatten)]
+    document: DocumentArgs,
+    /// Additional document IDs; with several IDs, missing documents are skipped
+    #[arg(value_name = "ID")]
+    more_ids: Vec<String>,
+    /// Show the version that had this etag
+    #[arg(long, value_name = "ETAG", conflicts_with = "more_ids")]
+    revision: Option<String>,
+    /// Allow a stale read from the connected node
+    #[arg(long)]
+    stale: bool,
 }
 
+const LISTING: Listing = Listing { columns: COLUMNS, name: "id", noun: "documents" };
 const COLUMNS: &[Column] = &[
     column("id"),
     column("collection"),
     column("modified"),
     wide("etag"),
     wide("revision"),
+    wide("@expires"),
     wide("document"),
 ];
 
 impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
-            Self::Get { document, stale } => get(session, document, stale).await,
-            Self::Put { document, json, file, collection, etag, new } => {
-                let precondition = match (etag, new) {
-                    (Some(etag), _) => Some(proto::precondition::Condition::Etag(etag)),
-                    (None, true) => Some(proto::precondition::Condition::MustNotExist(true)),
-                    (None, false) => None,
-                };
-                let request = proto::PutDocumentRequest {
-                    database: document.database,
-                    id: document.id,
-                    collection,
-                    json: input(json, file)?,
-                    precondition: precondition.map(|c| proto::Precondition { condition: Some(c) }),
-                    request_id: String::new(),
-                };
-                put(session, request).await
-            }
-            Self::Delete { document, etag } => {
-                let condition = etag.map(proto::precondition::Condition::Etag);
-                let request = proto::DeleteDocumentRequest {
-                    database: document.database,
-                    id: document.id.clone(),
-                    precondition: condition.map(|c| proto::Precondition { condition: Some(c) }),
-                    request_id: String::new(),
-                };
-                let answer = session.client()?.delete_document(request).await?;
-                let position = answer.position.unwrap_or_default();
-                let row = Row::new()
-                    .with("id", document.id)
-                    .with("deleted", answer.deleted)
-                    .with("index", position.index);
-                session.out.one("id", &row)
-            }
-            Self::List { database, prefix, collection, limit, all, ids_only, stale } => {
+            Self::Get(get) => get.run(session).await,
+            Self::Put(put) => put.run(session).await,
+            Self::Patch(patch) => patch.run(session).await,
+            Self::Delete { document, etag } => delete(session, document, etag).await,
+            Self::List { database, prefix, collection, limit, ids_only, stale } => {
                 let request = proto::ListDocumentsRequest {
                     database,
                     prefix,
                     collection,
-                    page_size: 0,
-                    page_token: String::new(),
                     stale_ok: stale,
                     ids_only,
+                    ..Default::default()
                 };
-                list(session, request, if all { usize::MAX } else { limit }).await
+                list(session, request, limit).await
             }
+            Self::Query(query) => query.run(session).await,
             Self::Bulk(bulk) => bulk.run(session).await,
+            Self::Batch(batch) => batch.run(session).await,
+            Self::ReserveIds(reserve) => reserve.run(session).await,
+            Self::Watch(watch) => watch.run(session).await,
+            Self::Revisions(document) => history::list(session, document).await,
+            Self::Diff { document, old, new } => history::diff(session, document, old, new).await,
+            Self::Revert { document, etag } => history::revert(session, document, &etag).await,
         }
     }
 }
 
-async fn get(session: &mut Session, document: DocumentArgs, stale_ok: bool) -> Result<()> {
-    let DocumentArgs { database, id } = document;
-    let request = proto::GetDocumentRequest { database, id: id.clone(), stale_ok };
-    let answer = session.client()?.get_document(request).await?;
-    let Some(document) = answer.document else {
-        return Err(CommandError::not_found(format!("document {id:?} not found")));
+impl Get {
+    async fn run(self, session: &mut Session) -> Result<()> {
+        let (DocumentArgs { database, id }, stale_ok) = (self.document, self.stale);
+        if let Some(etag) = self.revision {
+            let request = proto::GetRevisionRequest { database, id, etag, stale_ok };
+            return history::get(session, request).await;
+        }
+        if !self.more_ids.is_empty() {
+            let ids = std::iter::once(id).chain(self.more_ids).collect();
+            return get_many(session, proto::GetDocumentsRequest { database, ids, stale_ok }).await;
+        }
+        let request = proto::GetDocumentRequest { database, id: id.clone(), stale_ok };
+        let Some(document) = session.client()?.get_document(request).await?.document else {
+            return Err(CommandError::not_found(format!("document {id:?} not found")));
+        };
+        session.out.content("id", &row(&document, true), &document.json)
+    }
+}
+
+async fn get_many(session: &mut Session, request: proto::GetDocumentsRequest) -> Result<()> {
+    let documents = session.client()?.get_documents(request).await?.documents;
+    let rows: Vec<Row> = documents.iter().map(|document| row(document, true)).collect();
+    let columns =
+        [column("id"), wide("collection"), wide("modified"), wide("etag"), column("document")];
+    session.out.list(&columns, "id", &rows)
+}
+
+async fn delete(session: &mut Session, document: DocumentArgs, etag: Option<String>) -> Result<()> {
+    let request = proto::DeleteDocumentRequest {
+        database: document.database,
+        id: document.id.clone(),
+        precondition: precondition(etag.map(Condition::Etag)),
+        request_id: String::new(),
     };
-    match session.out.format {
-        // Print only the document itself, so that it can be written to a file or passed to another program.
-        Format::Table => {
-            session.out.bytes(&document.json)?;
-            session.out.bytes(b"\n")
-        }
-        Format::Wide | Format::Json | Format::Jsonl | Format::Yaml | Format::Name => {
-            session.out.one("id", &row(&document, true))
-        }
-    }
-}
-
-async fn put(session: &mut Session, request: proto::PutDocumentRequest) -> Result<()> {
-    let id = request.id.clone();
-    let answer = session.client()?.put_document(request).await?;
-    let position = answer.position.unwrap_or_default();
+    let response = session.client()?.delete_document(request).await?;
     let row = Row::new()
-        .with("id", id)
-        .with("etag", answer.etag)
-        .with("index", position.index)
-        .with("registry_revision", position.registry_revision);
+        .with("id", document.id)
+        .with("deleted", response.deleted)
+        .with("index", response.position.unwrap_or_default().index);
     session.out.one("id", &row)
 }
 
 async fn list(
     session: &mut Session,
-    mut request: proto::ListDocumentsRequest,
-    limit: usize,
+    request: proto::ListDocumentsRequest,
+    limit: Limit,
 ) -> Result<()> {
     let client = session.client()?;
-    let (mut rows, mut count, mut more) = (Vec::new(), 0, true);
-    while more && count < limit {
-        let left = (limit - count).min(limits::PAGE_SIZE_MAX);
-        request.page_size = u32::try_from(left).unwrap_or(u32::MAX);
-        let page = client.list_documents(request.clone()).await?;
-        rows.extend(page.documents.iter().take(left).map(|d| row(d, !request.ids_only)));
-        count += page.documents.len().min(left);
-        more = !page.next_page_token.is_empty() && page.next_page_token != request.page_token;
-        request.page_token = page.next_page_token;
-        // Print each page as it arrives, because a whole database may not fit in memory.
-        if session.out.format == Format::Jsonl {
-            session.out.list(COLUMNS, "id", &rows)?;
-            rows.clear();
-        }
-    }
-    if session.out.format != Format::Jsonl {
-        session.out.list(COLUMNS, "id", &rows)?;
-    }
-    if more {
-        super::message(&format!("There are more than {limit} documents. Use --limit or --all"));
-    }
-    Ok(())
+    let with_json = !request.ids_only;
+    let fetch = async |page_size, page_token| {
+        let request = proto::ListDocumentsRequest { page_size, page_token, ..request.clone() };
+        let page = client.list_documents(request).await?;
+        let rows = page.documents.iter().map(|document| row(document, with_json)).collect();
+        Ok((rows, page.next_page_token))
+    };
+    LISTING.print(&mut session.out, limit, fetch).await
 }
 
 pub(super) fn row(document: &proto::Document, with_json: bool) -> Row {
@@ -243,7 +226,10 @@ pub(super) fn row(document: &proto::Document, with_json: bool) -> Row {
         .with("collection", document.collection.clone())
         .with("etag", document.etag.clone())
         .with("revision", document.revision)
-        .with("modified", time(document.modified_unix_ms));
+        .with("modified", time(document.modified_unix_ms))
+        .with("created", time(document.created_unix_ms))
+        .with("@expires", time(document.expires_unix_ms))
+        .with("@refresh", time(document.refresh_unix_ms));
     if with_json { row.with_json("document", &document.json) } else { row }
 }
 
@@ -251,15 +237,17 @@ fn input(json: Option<String>, file: Option<PathBuf>) -> Result<Vec<u8>> {
     if let Some(json) = json {
         return Ok(json.into_bytes());
     }
-    let path = file.unwrap_or_else(|| PathBuf::from("-"));
+    read(file.as_deref().unwrap_or(Path::new("-")), limits::DOCUMENT_BYTES_MAX)
+}
+
+fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    open(&path)?
-        .take(limits::DOCUMENT_BYTES_MAX as u64 + 1)
+    open(path)?
+        .take(bytes_max as u64 + 1)
         .read_to_end(&mut bytes)
-        .map_err(|e| CommandError::file(&path, &e))?;
-    if bytes.len() > limits::DOCUMENT_BYTES_MAX {
-        let max = limits::DOCUMENT_BYTES_MAX;
-        return Err(CommandError::usage(format!("the document is larger than {max} bytes")));
+        .map_err(|e| CommandError::file(path, &e))?;
+    if bytes.len() > bytes_max {
+        return Err(CommandError::usage(format!("the input is larger than {bytes_max} bytes")));
     }
     Ok(bytes)
 }
@@ -272,314 +260,9 @@ fn open(path: &Path) -> Result<Box<dyn BufRead + Send>> {
     Ok(Box::new(BufReader::with_capacity(256 * 1024, file)))
 }
 
-/// A line of a bulk file, as printed by `doc list -o jsonl`. The document is sent byte for byte.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Line<'a> {
-    id: String,
-    #[serde(default)]
-    collection: String,
-    #[serde(borrow)]
-    document: &'a RawValue,
-    /// The etag and the next two fields are ignored: they describe the exported version, and the import assigns new
-    /// values.
-    #[serde(default, rename = "etag")]
-    _etag: IgnoredAny,
-    #[serde(default, rename = "revision")]
-    _revision: IgnoredAny,
-    #[serde(default, rename = "modified")]
-    _modified: IgnoredAny,
-}
-
-/// Writes that are sent together, and the line number where they start.
-#[derive(Debug, Default)]
-struct Batch {
-    first_line: u64,
-    writes: Vec<proto::Write>,
-    bytes: usize,
-}
-
-/// Splits a file of JSON lines into batches. Stops after the first error.
-struct Batches<R> {
-    reader: R,
-    writes_max: usize,
-    line: u64,
-    /// A line that did not fit into the previous batch.
-    held: Option<(u64, proto::Write, usize)>,
-    ended: bool,
-}
-
-impl<R: BufRead> Iterator for Batches<R> {
-    type Item = std::result::Result<Batch, String>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut batch = Batch::default();
-        while !self.ended && batch.writes.len() < self.writes_max {
-            let next = match self.held.take() {
-                Some(held) => Ok(Some(held)),
-                None => self.read_line(),
-            };
-            match next {
-                Ok(Some((line, write, bytes))) => {
-                    if !batch.writes.is_empty() && batch.bytes + bytes > BULK_BYTES_MAX {
-                        self.held = Some((line, write, bytes));
-                        return Some(Ok(batch));
-                    }
-                    if batch.writes.is_empty() {
-                        batch.first_line = line;
-                    }
-                    batch.bytes += bytes;
-                    batch.writes.push(write);
-                }
-                Ok(None) => self.ended = true,
-                Err(problem) => {
-                    self.ended = true;
-                    return Some(Err(problem));
-                }
-            }
-        }
-        (!batch.writes.is_empty()).then_some(Ok(batch))
-    }
-}
-
-impl<R: BufRead> Batches<R> {
-    fn new(reader: R, writes_max: usize) -> Self {
-        Self { reader, writes_max, line: 0, held: None, ended: false }
-    }
-
-    fn read_line(&mut self) -> std::result::Result<Option<(u64, proto::Write, usize)>, String> {
-        let mut bytes = Vec::new();
-        loop {
-            bytes.clear();
-            self.line += 1;
-            let at = |problem: String| format!("line {}: {problem}", self.line);
-            let read = (&mut self.reader)
-                .take(LINE_BYTES_MAX as u64 + 1)
-                .read_until(b'\n', &mut bytes)
-                .map_err(|e| at(e.to_string()))?;
-            if read == 0 {
-                return Ok(None);
-            }
-            if read > LINE_BYTES_MAX {
-                return Err(at(format!("the line is longer than {LINE_BYTES_MAX} bytes")));
-            }
-            if bytes.trim_ascii().is_empty() {
-                continue;
-            }
-            let line: Line<'_> = serde_json::from_slice(bytes.trim_ascii_end())
-                .map_err(|e| json_error(self.line, &e))?;
-            let json = line.document.get().as_bytes().to_vec();
-            let size = json.len() + line.id.len() + line.collection.len() + 32;
-            let put = proto::PutWrite { collection: line.collection, json };
-            let operation = Some(proto::write::Operation::Put(put));
-            return Ok(Some((
-                self.line,
-                proto::Write { id: line.id, precondition: None, operation },
-                size,
-            )));
-        }
-    }
-}
-
 /// Describes a JSON error with its position in the file. The parser sees one line at a time, so it always reports line 1.
 fn json_error(line: u64, error: &serde_json::Error) -> String {
     let text = error.to_string();
     let problem = text.rsplit_once(" at line ").map_or(text.as_str(), |(problem, _)| problem);
     format!("line {line}, column {}: {problem}", error.column())
-}
-
-/// Result of a bulk import.
-#[derive(Default)]
-struct Report {
-    documents: u64,
-    bytes: u64,
-    batches: u64,
-    failed_documents: u64,
-    failures: Vec<String>,
-    first_failure: Option<CommandError>,
-}
-
-impl Report {
-    fn add(&mut self, ended: std::result::Result<BatchResult, CommandError>) {
-        match ended {
-            Ok(BatchResult { documents, bytes, failure: None, .. }) => {
-                self.batches += 1;
-                self.documents += documents;
-                self.bytes += bytes;
-            }
-            Ok(BatchResult { first_line, documents, failure: Some(failure), .. }) => {
-                self.failed_documents += documents;
-                let what = format!("batch starting at line {first_line} ({documents} documents)");
-                self.fail(failure.context(&what));
-            }
-            Err(failed) => self.fail(failed),
-        }
-    }
-
-    fn fail(&mut self, failed: CommandError) {
-        if self.failures.len() < FAILURES_SHOWN_MAX {
-            self.failures.push(failed.to_string());
-        }
-        self.first_failure.get_or_insert(failed);
-    }
-
-    fn row(&self, database: &str, took: Duration) -> Row {
-        let seconds = took.as_secs_f64().max(0.001);
-        #[allow(clippy::cast_precision_loss)] // The rate is only displayed.
-        let rate = (self.documents as f64 / seconds).round();
-        Row::new()
-            .with("database", database)
-            .with("documents", self.documents)
-            .with("bytes", self.bytes)
-            .with("batches", self.batches)
-            .with("failed_documents", self.failed_documents)
-            .with("failures", self.failures.clone())
-            .with("seconds", (seconds * 1000.0).round() / 1000.0)
-            .with("documents_per_second", rate)
-    }
-}
-
-/// Result of one batch.
-struct BatchResult {
-    first_line: u64,
-    documents: u64,
-    bytes: u64,
-    failure: Option<CommandError>,
-}
-
-impl Bulk {
-    async fn run(self, session: &mut Session) -> Result<()> {
-        let client = session.client()?;
-        let started = Instant::now();
-        let progress = progress(&self.file, &session.out);
-        let reader = open(&self.file)?;
-        let batches = Batches::new(reader, self.batch as usize);
-        let sends = stream::iter(batches).map(|batch| send(&client, &self.database, batch));
-        let mut sends = std::pin::pin!(sends.buffer_unordered(usize::from(self.parallel)));
-        let mut report = Report::default();
-        while let Some(ended) = sends.next().await {
-            report.add(ended);
-            progress.set_position(report.bytes);
-            if session.out.format == Format::Jsonl {
-                session.out.json_line(&report.row(&self.database, started.elapsed()))?;
-            }
-        }
-        progress.finish_and_clear();
-        if session.out.format != Format::Jsonl {
-            session.out.one("documents", &report.row(&self.database, started.elapsed()))?;
-        }
-        match report.first_failure {
-            Some(failed) => Err(failed),
-            None => Ok(()),
-        }
-    }
-}
-
-async fn send(
-    client: &Client,
-    database: &str,
-    batch: std::result::Result<Batch, String>,
-) -> std::result::Result<BatchResult, CommandError> {
-    let batch =
-        batch.map_err(|problem| CommandError::usage(format!("invalid input at {problem}")))?;
-    let done = BatchResult {
-        first_line: batch.first_line,
-        documents: batch.writes.len() as u64,
-        bytes: batch.bytes as u64,
-        failure: None,
-    };
-    let request = proto::BatchWriteRequest {
-        database: database.to_owned(),
-        writes: batch.writes,
-        request_id: String::new(),
-    };
-    Ok(match client.batch_write(request).await {
-        Ok(_) => done,
-        Err(e) => BatchResult { failure: Some(e.into()), ..done },
-    })
-}
-
-fn progress(file: &Path, out: &Out) -> indicatif::ProgressBar {
-    let length = std::fs::metadata(file).map(|m| m.len()).unwrap_or_default();
-    if length == 0 || out.format == Format::Jsonl {
-        return indicatif::ProgressBar::hidden();
-    }
-    // The progress bar is drawn on standard error, and only if that is a terminal.
-    indicatif::ProgressBar::new(length).with_style(indicatif::ProgressStyle::default_bar())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, clippy::panic)]
-    use super::*;
-
-    fn batches(text: &str, writes_max: usize) -> Vec<std::result::Result<Batch, String>> {
-        Batches::new(text.as_bytes(), writes_max).collect()
-    }
-
-    #[test]
-    fn documents_keep_their_bytes() {
-        let json = r#"{ "b":1.10,"a" : 12345678901234567890123 , "é":"\u00e9"}"#;
-        let text = format!("{{\"id\":\"a\",\"collection\":\"C\",\"document\":{json}}}\n");
-        let batch = batches(&text, 10).remove(0).unwrap();
-        let Some(proto::write::Operation::Put(put)) = &batch.writes[0].operation else {
-            panic!("not a put")
-        };
-        assert_eq!(put.json, json.as_bytes());
-        assert_eq!((put.collection.as_str(), batch.writes[0].id.as_str()), ("C", "a"));
-    }
-
-    #[test]
-    fn listed_documents_can_be_stored_again() {
-        let stored = proto::Document {
-            id: "a/1".into(),
-            collection: "C".into(),
-            etag: "7".into(),
-            revision: 7,
-            modified_unix_ms: 1_800_000_000_000,
-            json: b"{ \"a\" :\r\n 1.10, \"b\": \"\\n\" }".to_vec(),
-        };
-        let listed = crate::cli::output::written(Format::Jsonl, |out| {
-            out.list(COLUMNS, "id", &[row(&stored, true), row(&stored, true)])
-        });
-        assert_eq!(listed.lines().count(), 2, "{listed}");
-        let batch = batches(&listed, 10).remove(0).unwrap();
-        let Some(proto::write::Operation::Put(put)) = &batch.writes[1].operation else {
-            panic!("not a put")
-        };
-        assert_eq!((batch.writes[1].id.as_str(), put.collection.as_str()), ("a/1", "C"));
-        assert_eq!(put.json, b"{ \"a\" :   1.10, \"b\": \"\\n\" }");
-    }
-
-    #[test]
-    fn batches_are_split_by_count_and_by_size() {
-        let line = |n: usize, size: usize| {
-            format!("{{\"id\":\"{n}\",\"document\":{{\"x\":\"{}\"}}}}\n\n", "x".repeat(size))
-        };
-        let small: String = (0..5).map(|n| line(n, 1)).collect();
-        let sizes: Vec<_> =
-            batches(&small, 2).into_iter().map(|b| b.unwrap().writes.len()).collect();
-        assert_eq!(sizes, [2, 2, 1]);
-        let large: String = (0..3).map(|n| line(n, 3 * 1024 * 1024)).collect();
-        let cut: Vec<_> = batches(&large, 100)
-            .into_iter()
-            .map(|b| b.unwrap())
-            .map(|b| (b.first_line, b.writes.len()))
-            .collect();
-        assert_eq!(cut, [(1, 1), (3, 1), (5, 1)]);
-    }
-
-    #[test]
-    fn malformed_line_is_reported_and_stops_the_import() {
-        let check = |text: &str, words: &str| {
-            let ended = batches(text, 1).into_iter().last().unwrap();
-            let problem = ended.unwrap_err();
-            assert!(problem.contains(words), "{words:?} is not in {problem}");
-        };
-        let good = "{\"id\":\"a\",\"document\":{}}\n";
-        check(&format!("{good}nonsense\n{good}"), "line 2, column 2: ");
-        check("{\"id\":\"a\",\"document\":{},\"extra\":1}\n", "unknown field `extra`");
-        check("{\"id\":\"a\"}\n", "missing field `document`");
-        check(&"x".repeat(LINE_BYTES_MAX + 10), "is longer than");
-    }
 }

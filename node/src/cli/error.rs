@@ -114,6 +114,12 @@ impl CommandError {
         self
     }
 
+    /// Appends a line that says what to do next.
+    pub(super) fn hint(mut self, hint: &str) -> Self {
+        self.message = format!("{}\n  {hint}", self.message);
+        self
+    }
+
     /// Combines errors into one, with a line for each. The first determines the exit code and the reason.
     pub(super) fn combine(errors: Vec<Self>) -> Option<Self> {
         errors.into_iter().reduce(|mut all, next| {
@@ -163,7 +169,7 @@ impl From<rookery_client::Error> for CommandError {
             Error::Invalid(_) => Exit::Usage,
             Error::Exhausted(_) | Error::Unavailable(_) => Exit::Unavailable,
             Error::Timeout(_) | Error::Unknown { .. } => Exit::TimedOut,
-            Error::Server(_) => Exit::Unexpected,
+            Error::Server(_) | Error::Decode(_) => Exit::Unexpected,
         };
         let request_id = match &error {
             Error::Unknown { request_id, .. } => Some(request_id.to_string()),
@@ -179,7 +185,8 @@ impl From<rookery_client::Error> for CommandError {
             | Error::Exhausted(_)
             | Error::Unavailable(_)
             | Error::Timeout(_)
-            | Error::Server(_) => None,
+            | Error::Server(_)
+            | Error::Decode(_) => None,
         };
         let message = match &request_id {
             Some(id) => {

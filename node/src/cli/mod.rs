@@ -14,7 +14,9 @@
 //! | `certificate_ref` | certificates by thumbprint, prefix or name |
 //! | `server` | start, join, bootstrap, health, config |
 //! | `init`, `dev` | PKI and configuration for a new cluster; a playground |
-//! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc` | commands that call the cluster's services |
+//! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc`, `index` | commands that call the cluster's services |
+//! | `value`, `counter`, `revisions`, `expiration` | compare-exchange values, counters, and database settings |
+//! | `write_args`, `listing` | preconditions and times of writes; long lists |
 //! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
 //! | `monitoring` | open connections, rates and latencies |
 //! | `admin` | the admin socket |
@@ -30,20 +32,27 @@ mod cert_server;
 mod certificate_ref;
 mod cluster;
 mod contexts;
+mod counter;
 mod db;
 mod dev;
 mod doc;
 mod effective;
 mod error;
 mod examples;
+mod expiration;
+mod index;
 mod init;
 mod keys;
+mod listing;
 mod monitoring;
 mod output;
 mod recover;
+mod revisions;
 mod second_factor;
 mod server;
 mod trust;
+mod value;
+mod write_args;
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -137,9 +146,24 @@ enum Command {
     /// Manage databases
     #[command(subcommand)]
     Db(db::Verb),
-    /// Read and write documents
+    /// Read, write and query documents
     #[command(subcommand)]
     Doc(doc::Verb),
+    /// Manage indexes
+    #[command(subcommand)]
+    Index(index::Verb),
+    /// Read and write compare-exchange values (locks, leases, unique names)
+    #[command(subcommand)]
+    Value(value::Verb),
+    /// Read and change the counters of documents
+    #[command(subcommand)]
+    Counter(counter::Verb),
+    /// Configure document history, and find deleted documents
+    #[command(subcommand)]
+    Revisions(revisions::Verb),
+    /// Configure document expiration
+    #[command(subcommand)]
+    Expiration(expiration::Verb),
     /// Read, verify and export the audit log
     #[command(subcommand)]
     Audit(audit::Verb),
@@ -235,6 +259,11 @@ async fn run(cli: Cli) -> Result<()> {
         Command::SecondFactor(verb) => verb.run(&mut session).await,
         Command::Db(verb) => verb.run(&mut session).await,
         Command::Doc(verb) => verb.run(&mut session).await,
+        Command::Index(verb) => verb.run(&mut session).await,
+        Command::Value(verb) => verb.run(&mut session).await,
+        Command::Counter(verb) => verb.run(&mut session).await,
+        Command::Revisions(verb) => verb.run(&mut session).await,
+        Command::Expiration(verb) => verb.run(&mut session).await,
         Command::Audit(verb) => verb.run(&mut session).await,
         Command::Metrics(metrics) => metrics.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
@@ -427,6 +456,15 @@ fn duration(text: &str) -> std::result::Result<Duration, String> {
     ms.filter(|ms| *ms > 0 && *ms <= 100 * 365 * 86_400_000)
         .map(Duration::from_millis)
         .ok_or_else(|| BAD.to_owned())
+}
+
+/// Parses a duration in whole seconds. Rounding down could yield 0, which means "no limit" in some settings.
+fn seconds(text: &str) -> std::result::Result<u64, String> {
+    let duration = duration(text)?;
+    if duration.subsec_nanos() != 0 {
+        return Err("expected whole seconds, such as 30s, 5m, 12h or 7d".to_owned());
+    }
+    Ok(duration.as_secs())
 }
 
 #[cfg(test)]

@@ -126,6 +126,16 @@ pub(super) fn time(unix_ms: i64) -> Value {
     jiff::Timestamp::from_millisecond(unix_ms).map_or(Value::Null, |t| t.to_string().into())
 }
 
+/// Formats seconds in the notation that options accept, such as `90d`; 0 becomes null.
+pub(super) fn period(seconds: u64) -> Value {
+    if seconds == 0 {
+        return Value::Null;
+    }
+    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+    let (size, unit) = units.find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / size).into()
+}
+
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -143,7 +153,7 @@ fn cell(value: &Value) -> String {
 }
 
 /// Replaces terminal control characters, because text from the cluster is untrusted.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     let harmless = |c: char| !crate::certificates::is_misleading(c.encode_utf8(&mut [0; 4]));
     text.chars().map(|c| if harmless(c) { c } else { '\u{fffd}' }).collect()
 }
@@ -202,15 +212,48 @@ impl Out {
         }
     }
 
+    /// Writes a result that contains stored JSON. The default format prints only the JSON, so that it can be written to
+    /// a file or passed to another program.
+    pub(super) fn content(&mut self, name: &str, row: &Row, json: &[u8]) -> Result<()> {
+        if self.format != Format::Table {
+            return self.one(name, row);
+        }
+        self.bytes(json)?;
+        self.bytes(b"\n")
+    }
+
+    /// Writes one result of a stream. A table or a JSON array would never be complete, so both become JSON lines.
+    pub(super) fn event(&mut self, name: &str, row: &Row) -> Result<()> {
+        match self.format {
+            Format::Table | Format::Wide | Format::Json | Format::Jsonl => self.json_line(row),
+            Format::Yaml => self.yaml(&[YamlRow(row)]),
+            Format::Name => self.line(&row.text(name)),
+        }
+    }
+
     fn table(&mut self, columns: &[Column], rows: &[Row]) -> Result<()> {
         let all = self.format == Format::Wide;
         let shown: Vec<&Column> = columns.iter().filter(|column| all || !column.wide).collect();
         let mut table = comfy_table::Table::new();
-        table.load_preset(comfy_table::presets::NOTHING);
         table.set_header(shown.iter().map(|c| c.field.to_uppercase().replace('_', " ")));
         for row in rows {
             table.add_row(shown.iter().map(|column| row.text(column.field)));
         }
+        self.render(table)
+    }
+
+    /// Writes a table whose columns are known only at run time.
+    pub(super) fn text_table(&mut self, header: &[String], rows: &[Vec<String>]) -> Result<()> {
+        let mut table = comfy_table::Table::new();
+        table.set_header(header.iter().map(|name| printable(name)));
+        for row in rows {
+            table.add_row(row.iter().map(|text| printable(text)));
+        }
+        self.render(table)
+    }
+
+    fn render(&mut self, mut table: comfy_table::Table) -> Result<()> {
+        table.load_preset(comfy_table::presets::NOTHING);
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
         }

@@ -91,6 +91,7 @@ fn commands_in_the_documents_exist() {
     const FILES: &[&str] = &[
         "README.md",
         "SECURITY.md",
+        "docs/documents.md",
         "docs/operations.md",
         "docs/performance.md",
         "docs/studio.md",
@@ -116,8 +117,11 @@ fn commands_in_the_documents_exist() {
         let commands = spans.chain(lines).chain(shown).filter(|it| it.starts_with("rookery "));
         for span in commands {
             checked += 1;
-            let whole =
-                span.split(['…', '|', '#']).next().unwrap().replace("{{ address }}", "n1:7443");
+            let whole = span
+                .split(['…', '|', '#', '>', '$'])
+                .next()
+                .unwrap()
+                .replace("{{ address }}", "n1:7443");
             let mut words: Vec<String> = words(&whole).into_iter().map(value).collect();
             if whole != span && words.last().unwrap().starts_with("--") {
                 words.pop(); // The text omits the value of the option.
@@ -188,6 +192,13 @@ fn commands_parse_or_are_usage_errors() {
     check("rookery doc list sales --prefix a --collection C", false);
     check("rookery doc bulk sales -f f.jsonl --batch 0", false);
     check("rookery doc bulk sales -f f.jsonl", true);
+    check("rookery doc get sales a b --revision 7-12-0", false);
+    check("rookery doc patch sales a", false);
+    check("rookery doc watch sales --after 7-12-0 --from-start", false);
+    check("rookery doc watch sales --after=", false);
+    check("rookery revisions set sales", false);
+    check("rookery revisions set sales --versions 3 --age 500ms", false);
+    check("rookery expiration set sales --collection Sessions=0s", false);
     check("rookery bench sales --op mixed --clients 4 --rate 100 --pid 1,2", true);
     check("rookery bench sales --count 5 --duration 1s", false);
     check("rookery dev --nodes 3 --keep", true);
@@ -353,8 +364,14 @@ fn json_fields_are_never_renamed_or_removed() {
         "name id state nodes node_ids size_max created created_by revision",
     );
     let stored = document::Document { json: b"{}".to_vec(), ..Default::default() };
-    check(doc::row(&stored, true), "id collection etag revision modified document");
-    check(doc::row(&stored, false), "id collection etag revision modified");
+    check(
+        doc::row(&stored, true),
+        "id collection etag revision modified created @expires @refresh document",
+    );
+    check(
+        doc::row(&stored, false),
+        "id collection etag revision modified created @expires @refresh",
+    );
     check(
         cluster::node_row(&cluster_proto::Node::default()),
         "id name role client_address peer_address thumbprint",

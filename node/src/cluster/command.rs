@@ -3,13 +3,19 @@
 use rookery_proto::log::v1::{ClusterCommand, Refusal, cluster_command};
 
 use super::{ApplyContext, Outcome, Registry};
-use crate::{authz::ServerOperation, results::FIRST_COMMAND_VERSION};
+use crate::{
+    authz::{DatabaseOperation, ServerOperation},
+    names::DatabaseId,
+    results::FIRST_COMMAND_VERSION,
+};
 
 /// The kind of author that a command requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Authority {
     /// A registered certificate that may perform the command's operation.
     Clearance,
+    /// A registered certificate that may perform this operation on this database. [`Command::operation`] is not used.
+    Database(DatabaseOperation, DatabaseId),
     /// A node with a valid join token.
     Token,
     /// The node that forms the cluster.

@@ -44,9 +44,10 @@ pub fn idle_answer(
     }
 }
 
-/// Returns whether a command affects only its author's own certificate. Such commands require no clearance.
+/// Returns whether a command requires no clearance: it affects only its author's own certificate, or it records an
+/// action of a database Admin. Such commands are rate-limited, and their audit records are not administrative.
 #[must_use]
-pub fn is_self_service(registry: &Registry, author: &Thumbprint, command: &ClusterCommand) -> bool {
+pub fn is_unprivileged(registry: &Registry, author: &Thumbprint, command: &ClusterCommand) -> bool {
     use cluster_command::Command as C;
     let own = |bytes: &[u8]| {
         Thumbprint::from_bytes(bytes)
@@ -56,6 +57,9 @@ pub fn is_self_service(registry: &Registry, author: &Thumbprint, command: &Clust
     #[allow(clippy::wildcard_enum_match_arm)]
     match &command.command {
         Some(C::EndSession(_)) => true,
+        Some(C::RecordAction(action)) => {
+            action.database_id != 0 && !is_administrative(registry, Some(author), command)
+        }
         Some(C::EnrolSecondFactor(enrol)) => own(&enrol.thumbprint),
         Some(C::RemoveSecondFactor(remove)) => own(&remove.thumbprint),
         _ => false,

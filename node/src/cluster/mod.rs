@@ -64,7 +64,7 @@ pub use self::{
     audit::{AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head},
     certificate::{Certificate, CertificateEntry},
     certificates::{confirmed, is_primary},
-    effect::{idle_answer, is_administrative, is_self_service, revokes},
+    effect::{idle_answer, is_administrative, is_unprivileged, revokes},
     registry::{Registry, lost_rights},
     second_factor::{lock_left_ms, locked, may_manage, recovery_codes_left, used},
     server_certificates::{is_running, swap_reason},
@@ -77,8 +77,8 @@ pub use self::{
 pub use crate::results::{COMMAND_VERSION, Error};
 
 use crate::{
-    authz::{self, Denied, Registration, ServerOperation},
-    names::{DatabaseName, NodeId, Thumbprint},
+    authz::{self, Caller, DatabaseOperation, Denied, Registration, ServerOperation},
+    names::{DatabaseId, DatabaseName, NodeId, Thumbprint},
     results::{self, Author, Entry, Stop, refusal, with},
     storage::{Overlay, Read, Space},
 };
@@ -202,7 +202,9 @@ impl Cluster {
                     Err(Stop::Refused(refusal))
                 }
                 (Err(failed), _) => Err(failed),
-                (Ok(_), None) => Err(Error::corrupt("audit log", "a command ran twice").into()),
+                (Ok(_), None) => {
+                    Err(Error::corrupt("audit log", "a command ran twice (a bug)").into())
+                }
             }
         })?;
         // The command was refused before it ran: its request ID belongs to another command, or its envelope is
@@ -268,6 +270,16 @@ pub fn operation(command: &ClusterCommand) -> ServerOperation {
     typed(command).map_or(ServerOperation::PeerCall, Command::operation)
 }
 
+/// Returns the operation and the database if a command requires access to a database. [`operation`] does not apply to
+/// such a command.
+#[must_use]
+pub fn database_operation(command: &ClusterCommand) -> Option<(DatabaseOperation, DatabaseId)> {
+    match typed(command)?.authority() {
+        Authority::Database(operation, database) => Some((operation, database)),
+        Authority::Clearance | Authority::Token | Authority::Setup => None,
+    }
+}
+
 /// Returns the command version that all members must support before a command is proposed.
 #[must_use]
 pub fn since(command: &ClusterCommand) -> u32 {
@@ -320,6 +332,10 @@ impl ApplyContext<'_, '_> {
         match command.authority() {
             Authority::Setup => {}
             Authority::Token => self.formed()?,
+            Authority::Database(operation, database) => {
+                self.formed()?;
+                self.actor = Some(self.authorize_database(operation, database)?);
+            }
             Authority::Clearance => {
                 self.formed()?;
                 self.actor = Some(self.authorize(command.operation())?);
@@ -345,6 +361,29 @@ impl ApplyContext<'_, '_> {
 
     /// Returns the author if its certificate may perform `operation` at this log position.
     fn authorize(&self, operation: ServerOperation) -> Result<Arc<Registration>, Refusal> {
+        let (at, revision) = (self.entry.at, self.registry.revision);
+        self.authorize_with(|caller| authz::decide_server(caller, operation, at, revision))
+    }
+
+    /// Same as [`Self::authorize`], for an operation on a database.
+    fn authorize_database(
+        &self,
+        operation: DatabaseOperation,
+        id: DatabaseId,
+    ) -> Result<Arc<Registration>, Refusal> {
+        let (at, revision) = (self.entry.at, self.registry.revision);
+        let actor = self
+            .authorize_with(|caller| authz::decide_database(caller, operation, id, at, revision))?;
+        match self.registry.database_by_id(id) {
+            Some(_) => Ok(actor),
+            None => Err(refusal("NOT_FOUND", "the database was deleted")),
+        }
+    }
+
+    fn authorize_with<P>(
+        &self,
+        decide: impl FnOnce(Caller<'_>) -> Result<P, Denied>,
+    ) -> Result<Arc<Registration>, Refusal> {
         let thumbprint = match self.entry.author {
             Author::Certificate(thumbprint) => thumbprint,
             Author::Node(reason) => {
@@ -355,7 +394,7 @@ impl ApplyContext<'_, '_> {
             }
         };
         let caller = self.registry.caller(Some(thumbprint));
-        authz::decide_server(caller, operation, self.entry.at, self.registry.revision)
+        decide(caller)
             .map(drop) // Only proposals need the permit. Here, only the decision matters.
             .map_err(|denied| denial(&denied))?;
         let registered = self.registry.identity(&thumbprint).map(Arc::clone);

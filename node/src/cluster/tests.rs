@@ -784,7 +784,7 @@ fn unknown_commands_stop_the_node() {
     let empty = Some(command::Command::Cluster(ClusterCommand { command: None }));
     let database = Some(command::Command::Database(<_>::default()));
     for bad in [
-        Command { version: 2, ..good.clone() },
+        Command { version: crate::results::COMMAND_VERSION + 1, ..good.clone() },
         Command { version: 0, ..good.clone() },
         Command { command: None, ..good.clone() },
         Command { command: empty, ..good.clone() },

@@ -183,17 +183,17 @@ impl Trust {
                 let thumbprints = thumbprints
                     .map(|bytes| Thumbprint::from_bytes(bytes))
                     .collect::<Result<Vec<_>, _>>()
-                    .map_err(|e| Error::corrupt("trust", e))?;
+                    .map_err(|e| Error::corrupt("trust record", e))?;
                 self.declare(NodeId(declared.node_id), &thumbprints);
             }
-            None => return Err(Error::corrupt("trust", "it is empty")),
+            None => return Err(Error::corrupt("trust record", "it is empty")),
         }
         Ok(())
     }
 
     fn set_use(&mut self, record: &UseRecord) -> Result<(), Error> {
-        let thumbprint =
-            Thumbprint::from_bytes(&record.thumbprint).map_err(|e| Error::corrupt("use", e))?;
+        let thumbprint = Thumbprint::from_bytes(&record.thumbprint)
+            .map_err(|e| Error::corrupt("last-use record", e))?;
         self.uses.insert(thumbprint, LastUse::of(record));
         Ok(())
     }

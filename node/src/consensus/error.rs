@@ -37,7 +37,7 @@ pub enum Error {
     #[error("{0}")]
     NotMember(String),
     /// A group has stopped on this node; the node must be restarted.
-    #[error("the Raft group has stopped on this node: {0}")]
+    #[error("the Raft operation was stopped: {0}")]
     Stopped(String),
     /// The storage failed, or a record cannot be authenticated.
     #[error(transparent)]

@@ -4,6 +4,7 @@ pub mod applied;
 pub mod committer;
 pub(super) mod idle;
 pub(super) mod log_compaction;
+pub(super) mod log_sizes;
 pub mod log_store;
 pub(super) mod lost_leaders;
 pub mod network;
@@ -27,16 +28,17 @@ use std::{
 
 use openraft::{ReadPolicy, async_runtime::WatchReceiver as _};
 use parking_lot::RwLock;
+use tokio::sync::watch;
 
 use self::{
-    applied::GroupState,
+    applied::{AppliedState, GroupState},
     idle::Rest,
     log_store::LogStore,
     network::{CommitNotices, GroupNetwork},
     read_index::ReadRounds,
     state_machine::{Machine, MachineError, StateMachine},
 };
-use super::{Consensus, Error, identity::NODE_SPACE};
+use super::{Consensus, Error, identity::NODE_SPACE, types::GroupQuota};
 use crate::{
     cluster::Registry,
     consensus::{
@@ -70,6 +72,8 @@ pub struct Group {
     pub notices: CommitNotices,
     /// Whether the timers are stopped because the database is idle.
     pub(super) rest: Rest,
+    /// The part of the free disk space that this group can still claim.
+    pub(super) disk_quota: GroupQuota,
 }
 
 impl Group {
@@ -221,6 +225,13 @@ impl Consensus {
         })
     }
 
+    /// Returns the applied position of this node's replica of a database. Returns `None` if the node has no replica, or
+    /// if the replica may lag behind because the disk is full.
+    pub fn watch_replica(&self, database: DatabaseId) -> Option<watch::Receiver<AppliedState>> {
+        let group = self.groups.find(database.into())?;
+        (!self.is_full()).then(|| group.state.subscribe())
+    }
+
     /// Starts the cluster group of a member.
     pub(super) async fn start_cluster_group(&self) -> Result<Arc<Group>, Error> {
         let machine =
@@ -243,6 +254,7 @@ impl Consensus {
         let state = GroupState::open(self.store.clone(), id).map_err(|e| stopped(&e))?;
         machine.reload(self.store.as_ref(), state.space()).map_err(|e| stopped(&e))?;
         let state_machine = StateMachine::new(state.clone(), machine).map_err(|e| stopped(&e))?;
+        let sizes = state_machine.log_sizes();
         let log = LogStore::open(self.store.clone(), id, self.committer.clone())
             .map_err(|e| stopped(&e))?;
         let position = log.position();
@@ -257,21 +269,25 @@ impl Consensus {
         let times = &self.config.raft;
         let policy = log_compaction::Policy {
             kept: (times.snapshot_after_entries / 2).max(16),
+            snapshot_after_mib: times.snapshot_after_mib,
             hold: Duration::from_millis(times.hold_entries_ms),
         };
-        let purging = log_compaction::keep_purged(raft.clone(), policy, sent, self.room.clone());
+        let purging =
+            log_compaction::keep_purged(raft.clone(), policy, sizes, sent, self.room.clone());
         self.jobs.spawn("log compaction", ShutdownPolicy::Drop, purging);
         let this = self.this.clone();
         let reads = ReadRounds::start(move || {
             let this = this.clone();
             async move {
-                let consensus =
-                    this.upgrade().ok_or_else(|| Error::Stopped("shut down".to_owned()))?;
+                let consensus = this
+                    .upgrade()
+                    .ok_or_else(|| Error::Stopped("the node is stopping".to_owned()))?;
                 consensus.ask_read_index(id).await
             }
         });
         let rest = Rest::default();
-        let group = Arc::new(Group { id, raft, state, reads, notices, rest });
+        let disk_quota = GroupQuota::default();
+        let group = Arc::new(Group { id, raft, state, reads, notices, rest, disk_quota });
         self.groups.insert(group.clone());
         Ok(group)
     }
@@ -345,6 +361,7 @@ impl Consensus {
         marker.put(NODE_SPACE, marker_key(id), Vec::new());
         self.store.write(marker, Durability::Synced)?;
         let group = self.start_group(id.into(), Arc::new(DatabaseMachine)).await?;
+        self.start_due_task(group.id);
         // Every founding node initializes the group with the same voters, even if one of them has already been removed
         // from the cluster. The remaining voters form a majority, and their leader then drops the removed node from the
         // group. If the voter sets differed, a founding node could become the leader of a separate, empty group.

@@ -141,7 +141,7 @@ impl Consensus {
             target,
             details,
             request_id: call.request_id.clone(),
-            on_behalf_of: String::new(),
+            ..RecordAction::default()
         };
         let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
         let proposal = Proposal {

@@ -347,6 +347,8 @@ pub(super) fn node_record(id: NodeId, member: &Member) -> NodeRecord {
         peer_address: member.peer_address.clone(),
         thumbprint: member.thumbprint.clone(),
         incarnation: member.incarnation.clone(),
+        // All founding nodes run the same release, so a new cluster has all features from its first entry.
+        command_version: crate::results::COMMAND_VERSION,
         ..NodeRecord::default()
     }
 }

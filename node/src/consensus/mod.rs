@@ -9,7 +9,7 @@
 //! | `lifecycle`, `jobs` | starts and stops the groups; the background jobs of a member |
 //! | `membership`, `duties` | forming, joining and leaving a cluster; reactions to registry changes |
 //! | `proposals` | turns authorized commands into log entries, on this node or on the leader |
-//! | `reads` | database reads, on this node or on a node that holds them |
+//! | `reads`, `queries` | database reads and queries, on this node or on a node that holds them |
 //! | `leader_calls` | calls that only the leader of a group can serve |
 //! | `own_commands` | commands that a node proposes on its own behalf |
 //! | `audit` | reading the audit log, signing checkpoints, and recording denials |
@@ -40,6 +40,7 @@ mod own_commands;
 mod peer_calls;
 pub mod peers;
 mod proposals;
+mod queries;
 mod reads;
 mod status;
 pub mod types;
@@ -57,6 +58,7 @@ pub use error::Error;
 pub use groups::Group;
 pub use identity::Identity;
 pub use peer_calls::Peers;
+pub use queries::QueryMessages;
 
 use self::{
     freshness::{Freshness, Promises},
@@ -117,6 +119,7 @@ pub struct Consensus {
     store: Arc<dyn Store>,
     room: Arc<Room>,
     full_disks: disk_space::FullDisks,
+    disk_claims: proposals::disk_claims::DiskClaims,
     /// Tracks which followers report slow lease renewals, so that this node can give up leadership of the cluster group
     /// if it cannot keep up.
     late_answers: handover::late_leaders::LateAnswers,
@@ -129,6 +132,7 @@ pub struct Consensus {
     state: watch::Sender<State>,
     cluster: Arc<Cluster>,
     groups: Groups,
+    queries: queries::Queries,
     committer: Arc<Committer>,
     channels: OnceLock<Arc<Channels>>,
     local: OnceLock<Arc<dyn peers::node_calls::Local>>,

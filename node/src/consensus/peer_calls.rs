@@ -6,7 +6,7 @@ use std::{
 };
 
 use rookery_proto::{
-    log::v1::{Proposal, Refusal, proposal},
+    log::v1::{DatabaseCommand, Proposal, Refusal, proposal},
     peer::v1::{self as peer, forward_request, forward_response},
 };
 
@@ -18,10 +18,11 @@ use super::{
         snapshot::SnapshotSink,
     },
     peers::members::Members,
+    queries::QueryKey,
     types::Member,
 };
 use crate::{
-    authz::{self, Author, DeniedReason, RpcRule, ServerOperation},
+    authz::{self, Author, DatabaseOperation, DeniedReason, RpcRule, ServerOperation},
     cluster, database, limits,
     names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp},
     storage::Level,
@@ -293,17 +294,22 @@ impl Consensus {
                 else {
                     return Err(malformed());
                 };
-                let caller = fresh.registry.caller(Some(author));
-                let permit = authz::decide_database(
-                    caller,
-                    operation,
-                    database,
-                    fresh.at,
-                    fresh.registry.revision,
-                )?;
-                enabled(&fresh, GroupId::from(database))?;
+                let permit = decide_read(&fresh, author, operation, database)?;
                 let bytes = self.serve_forwarded_read(&permit, &read, deadline).await?;
                 Ok(forward_response::Result::Read(bytes))
+            }
+            forward_request::Call::Query(step) => {
+                let key = QueryKey { node: from, author, group: step.group, id: step.id };
+                // Cancelling needs no permission, because the client may have just lost access.
+                if matches!(step.action, Some(peer::query_step::Action::Cancel(_))) {
+                    self.queries.close(key);
+                    return Ok(forward_response::Result::Read(Vec::new()));
+                }
+                let database = GroupId(step.group).database().ok_or_else(malformed)?;
+                let permit =
+                    decide_read(&fresh, author, DatabaseOperation::QueryDocuments, database)?;
+                let message = Box::pin(self.serve_forwarded_query(&permit, key, step, deadline));
+                message.await.map(forward_response::Result::Read)
             }
             forward_request::Call::Lead(call) => {
                 self.serve_leader(&fresh, from, author, &call, deadline).await?;
@@ -353,6 +359,20 @@ impl Consensus {
     }
 }
 
+/// Authorizes a forwarded read or query as if its author had called this node.
+fn decide_read(
+    fresh: &Fresh,
+    author: Thumbprint,
+    operation: DatabaseOperation,
+    database: DatabaseId,
+) -> Result<authz::DatabasePermit, Error> {
+    let caller = fresh.registry.caller(Some(author));
+    let permit =
+        authz::decide_database(caller, operation, database, fresh.at, fresh.registry.revision)?;
+    enabled(fresh, GroupId::from(database))?;
+    Ok(permit)
+}
+
 /// Refuses forwarded calls to a disabled or deleted database.
 fn enabled(fresh: &Fresh, group: GroupId) -> Result<(), Error> {
     let Some(id) = group.database() else { return Ok(()) };
@@ -384,6 +404,10 @@ pub(super) fn decide_proposal(
         Some(proposal::Command::Cluster(command))
             if proposal.group == GroupId::CLUSTER.0 && command.command.is_some() =>
         {
+            if let Some((operation, id)) = cluster::database_operation(command) {
+                let _permit = authz::decide_database(caller, operation, id, fresh.at, revision)?;
+                return Ok(Ok(()));
+            }
             let operation = cluster::operation(command);
             let _permit = authz::decide_server(caller, operation, fresh.at, revision)?;
             let of_members = operation == ServerOperation::PeerCall;
@@ -394,11 +418,40 @@ pub(super) fn decide_proposal(
             Ok(Ok(()))
         }
         Some(proposal::Command::Database(command)) if proposal.group != GroupId::CLUSTER.0 => {
-            let operation = database::operation(command);
+            let operation = client_operation(command)?;
             let id = DatabaseId(proposal.group);
             let _permit = authz::decide_database(caller, operation, id, fresh.at, revision)?;
             Ok(Ok(()))
         }
         Some(_) | None => Ok(Err(())),
+    }
+}
+
+/// Returns the operation that a client needs for a command. Refuses commands that only the leader may propose.
+pub(super) fn client_operation(command: &DatabaseCommand) -> Result<DatabaseOperation, Error> {
+    database::operation(command).ok_or_else(|| {
+        Error::refused(
+            "INVALID_ARGUMENT",
+            "only the leader of the database can propose this command",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rookery_proto::log::v1::{RunDue, database_command};
+
+    use super::*;
+
+    #[test]
+    fn leader_commands_cannot_be_forwarded() {
+        let command = Some(database_command::Command::RunDue(RunDue {}));
+        let command = proposal::Command::Database(DatabaseCommand { writes: Vec::new(), command });
+        let proposal = Proposal { group: 1, command: Some(command), ..Proposal::default() };
+        let fresh = Fresh { registry: Arc::default(), at: Timestamp(0) };
+        let decision = decide_proposal(&fresh, NodeId(2), &Thumbprint::of(b"n2"), &proposal);
+        assert!(
+            matches!(decision, Err(Error::Refused(it)) if it.message.contains("only the leader"))
+        );
     }
 }

@@ -703,7 +703,7 @@ async fn channel_opens_only_to_the_expected_node() {
     check(|member| member.thumbprint = vec![7; 32], "not the expected").await;
     check(|member| member.incarnation = vec![7; 16], "data folder").await;
     check(|member| member.incarnation = Vec::new(), "served").await;
-    check(|member| member.peer_address = "127.0.0.1:1".into(), "unreachable").await;
+    check(|member| member.peer_address = "127.0.0.1:1".into(), "was not sent").await;
     let other = Member { thumbprint: vec![1; 31], ..pair.two() };
     assert!(pair.channels.set_member(NodeId(2), &other).is_err());
 

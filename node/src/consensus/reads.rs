@@ -1,6 +1,6 @@
 //! Database reads. A node that does not hold the database forwards them to one that does.
 
-use std::{pin::pin, time::Instant};
+use std::{pin::pin, sync::Arc, time::Instant};
 
 use rookery_proto::{
     document::v1::Position,
@@ -12,7 +12,7 @@ use crate::{
     authz::DatabasePermit,
     database::requests::{self, AnyRead, View},
     limits,
-    names::{GroupId, NodeId},
+    names::{DatabaseId, GroupId, NodeId},
 };
 
 impl Consensus {
@@ -26,18 +26,36 @@ impl Consensus {
         read: &mut dyn AnyRead,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let group = self.groups.find(GroupId::from(permit.database()));
+        let group = self.readable_replica(permit.database(), read.stale_ok());
         let work = pin!(async {
             match group {
-                // This replica may lag behind because its disk is full. A node with free space serves the read instead.
-                Some(group) if self.is_full() && !group.is_leader() && !read.stale_ok() => {
-                    Box::pin(self.read_there(permit, read, deadline)).await
-                }
                 Some(group) => self.read_here(&group, permit, read, deadline).await,
                 None => Box::pin(self.read_there(permit, read, deadline)).await,
             }
         });
         self.while_it_stands(permit.database(), work).await
+    }
+
+    /// Returns this node's replica, unless it may lag behind because the disk is full. A node with free space then
+    /// serves the read.
+    pub(super) fn readable_replica(
+        &self,
+        database: DatabaseId,
+        stale_ok: bool,
+    ) -> Option<Arc<Group>> {
+        let group = self.groups.find(GroupId::from(database))?;
+        (stale_ok || !self.is_full() || group.is_leader()).then_some(group)
+    }
+
+    /// Returns the other nodes that hold a database, starting with its leader if that is known.
+    pub(super) fn other_replicas(&self, database: DatabaseId) -> Result<Vec<NodeId>, Error> {
+        let registry = self.registry();
+        let record = registry.database_by_id(database).ok_or(Error::NotLeader)?;
+        let leader = self.groups.find(GroupId::from(database)).and_then(|group| group.leader());
+        let mut nodes: Vec<NodeId> = record.node_ids.iter().copied().map(NodeId).collect();
+        nodes.retain(|node| *node != self.node_id());
+        nodes.sort_by_key(|node| Some(*node) != leader);
+        Ok(nodes)
     }
 
     async fn read_here(
@@ -77,7 +95,7 @@ impl Consensus {
     /// # Errors
     /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
     /// deadline expires.
-    async fn linearize(&self, group: &Group, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn linearize(&self, group: &Group, deadline: Instant) -> Result<(), Error> {
         loop {
             match group.reads.index(deadline).await {
                 Ok(index) => return group.wait_applied(index, deadline).await,
@@ -110,10 +128,6 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<(), Error> {
         let author = forwarding::client(permit.author())?;
-        let registry = self.registry();
-        let Some(record) = registry.database_by_id(permit.database()) else {
-            return Err(Error::NotLeader);
-        };
         let (rpc, request) = read.encode_request();
         let call = peer::forward_request::Call::Read(DatabaseRead {
             group: GroupId::from(permit.database()).0,
@@ -121,14 +135,9 @@ impl Consensus {
             request,
         });
         let mut last = Error::NoLeader;
-        let group = self.groups.find(GroupId::from(permit.database()));
-        let leader = group.and_then(|group| group.leader()).map(|leader| leader.0);
-        let mut holders: Vec<u64> = record.node_ids.clone();
-        holders.retain(|node| *node != self.node_id().0);
-        holders.sort_by_key(|node| Some(*node) != leader);
-        for node in &holders {
+        for node in self.other_replicas(permit.database())? {
             let patience = deadline.min(Instant::now() + limits::PEER_ANSWER_TIMEOUT);
-            let answer = self.forward(NodeId(*node), author, call.clone(), patience).await;
+            let answer = self.forward(node, author, call.clone(), patience).await;
             let given = match answer.map_err(Error::from) {
                 Ok(given) => given,
                 Err(error) if error.is_unavailable() => {

@@ -20,7 +20,8 @@ use super::{
         Raft,
         applied::GroupState,
         committer::{Committer, Watermarks},
-        log_compaction::SnapshotTransfers,
+        log_compaction::{self, SnapshotTransfers},
+        log_sizes::LogSizes,
         log_store::LogStore,
         network::GroupNetwork,
         peer_service,
@@ -78,6 +79,7 @@ struct Node {
     id: u64,
     raft: Raft,
     state: Arc<GroupState>,
+    log_sizes: Arc<parking_lot::Mutex<LogSizes>>,
     fake: Arc<Fake>,
     channels: Arc<Channels>,
     listener: Option<Listener>,
@@ -96,6 +98,7 @@ impl Node {
             Committer::start(store.clone(), NoopWatermarks, |why| panic!("{why}")).unwrap();
         let state = GroupState::open(store.clone(), GROUP).unwrap();
         let machine = StateMachine::new(state.clone(), Arc::new(RecordingMachine)).unwrap();
+        let log_sizes = machine.log_sizes();
         let peer_identity = peer_identity(id, identity(&format!("n{id}")));
         let fake = Fake::new(peer_identity.clone(), []);
         let service = peer_service::service(fake.clone());
@@ -106,7 +109,7 @@ impl Node {
             election_timeout_min: 500,
             election_timeout_max: 1_000,
             enable_pre_vote: Some(true),
-            max_in_snapshot_log_to_keep: 0,
+            max_in_snapshot_log_to_keep: u64::MAX,
             ..Default::default()
         };
         let network = GroupNetwork::new(channels.clone(), GROUP, SnapshotTransfers::default());
@@ -123,7 +126,7 @@ impl Node {
             other_thumbprints: Vec::new(),
         };
         let listener = Some(listener);
-        Self { id, raft, state, fake, channels, listener, member, _data: data }
+        Self { id, raft, state, log_sizes, fake, channels, listener, member, _data: data }
     }
 
     fn meet(&self, other: &Self) {
@@ -375,4 +378,33 @@ async fn a_late_node_catches_up_by_snapshot() {
     agree(&all).await;
     // The state arrived in a snapshot. openraft's metrics show it a little later, so wait for them.
     until(|| late.raft.metrics().borrow_watched().snapshot.is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_large_entries_cause_a_snapshot_and_are_purged() {
+    for (hold, remaining) in [(Duration::from_secs(3600), 4), (Duration::from_millis(100), 1)] {
+        let node = Node::start(1).await;
+        node.raft.initialize(BTreeMap::from([(1, node.member.clone())])).await.unwrap();
+        write(&[&node], 0..1).await;
+        let large = log::Command {
+            version: COMMAND_VERSION,
+            author: vec![0; 1 << 20],
+            ..Default::default()
+        };
+        let mut last = 0;
+        for _ in 0..6 {
+            let command = CommandBytes(large.encode_to_vec().into());
+            last = node.raft.client_write(command).await.unwrap().log_id.index;
+        }
+        tokio::spawn(log_compaction::keep_purged(
+            node.raft.clone(),
+            log_compaction::Policy { kept: 5_000, snapshot_after_mib: 2, hold },
+            node.log_sizes.clone(),
+            SnapshotTransfers::default(),
+            Arc::new(storage::Room::unwatched()),
+        ));
+        let purged = || node.raft.metrics().borrow_watched().purged.map(|id| id.index);
+        until(|| purged() == Some(last - remaining)).await;
+        node.raft.shutdown().await.unwrap();
+    }
 }

@@ -197,7 +197,7 @@ pub fn membership_from(membership: &log::Membership) -> Result<Membership, Malfo
         .collect();
     let nodes: BTreeMap<u64, Member> =
         membership.nodes.iter().map(|peer| (peer.id, member_from(peer))).collect();
-    Membership::new(configurations, nodes).map_err(|_| Malformed("membership"))
+    Membership::new(configurations, nodes).map_err(|_| Malformed("the membership is invalid"))
 }
 
 /// Converts to protobuf.
@@ -300,4 +300,13 @@ pub fn append_from(
         leader_commit: append.committed.as_ref().map(log_id_from),
         entries: append.entries.into_iter().map(entry_from).collect::<Result<_, _>>()?,
     })
+}
+
+/// The shares of free disk space that one group can still claim.
+pub(super) struct GroupQuota(pub std::sync::Arc<tokio::sync::Semaphore>);
+
+impl Default for GroupQuota {
+    fn default() -> Self {
+        Self(tokio::sync::Semaphore::new(crate::limits::GROUP_DISK_SHARES_MAX as usize).into())
+    }
 }

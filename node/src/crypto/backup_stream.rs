@@ -61,7 +61,7 @@ const TAG_BYTES: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The stream is not in this format, or has an unknown version.
-    #[error("not an encrypted backup: {0}")]
+    #[error("cannot process the encrypted backup: {0}")]
     Malformed(&'static str),
     /// The stream was encrypted with a different key.
     #[error("the backup was encrypted with key {expected}, but key {given} was given")]

@@ -231,7 +231,7 @@ fn raw(content: &[u8]) -> std::result::Result<SecretKey, String> {
         (64, true) => ": it looks like hex; convert it with `xxd -r -p`",
         (32, _) if content.len() == 33 => ": it has a trailing newline",
         (44, _) => ": it looks like base64; decode it with `base64 -d`",
-        (0, _) => ": generate a key with `head -c 32 /dev/urandom`",
+        (0, _) => "; generate a key with `head -c 32 /dev/urandom`",
         _ => "",
     };
     let len = content.len();
@@ -244,7 +244,7 @@ fn hexadecimal(content: &[u8]) -> std::result::Result<SecretKey, String> {
     let mut bytes = [0; 32];
     if content.len() != 64 {
         let newline = if content.ends_with(b"\n") { ", including a trailing newline" } else { "" };
-        return Err(format!("must be 64 hex digits, not {} bytes{newline}", content.len()));
+        return Err(format!("must be 64 hex digits, but its length is {}{newline}", content.len()));
     }
     if hex::decode_to_slice(content, &mut bytes).is_err() {
         bytes.zeroize();
@@ -347,7 +347,7 @@ mod tests {
             (hex.clone(), Ok(())),
             (hex.to_uppercase(), Ok(())),
             (format!("{hex}\n"), Err("newline")),
-            (hex[..62].to_owned(), Err("not 62 bytes")),
+            (hex[..62].to_owned(), Err("its length is 62")),
             (hex.replace("30", "xx"), Err("other characters")),
         ] {
             let key = hexadecimal(value.as_bytes()).or_else(refuse).and_then(MasterKey::new);

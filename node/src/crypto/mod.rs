@@ -74,7 +74,7 @@ pub enum Error {
     /// The data folder contains data, but no keyring to decrypt it with.
     #[error(
         "{folder} contains data ({found}) but no keyring; restore the file `keyring` from a copy. A new keyring was \
-         not created, because it could not decrypt the existing data"
+         not created, because only the original can decrypt the data"
     )]
     KeyringMissing {
         /// The data folder.
@@ -107,7 +107,7 @@ pub enum Error {
     NoKey(GroupId),
     /// Sealed data failed authentication. It was changed, or it was sealed with a different key or for a different
     /// location.
-    #[error("integrity check failed: {0}")]
+    #[error("cryptographic operation failed: {0}")]
     NotAuthentic(&'static str),
     /// A storage engine file was written with a key that is not in this keyring.
     #[error(

@@ -1,172 +1,192 @@
-//! Applies a batch of writes: checks preconditions and the size limit, then stores documents, collection keys and counts.
+//! Stores and deletes documents, and updates all records that depend on them.
 
 use prost::Message as _;
-use rookery_proto::log::v1::{
-    DatabaseCommand, DatabaseOutcome, DocumentRecord, DocumentResult, DocumentWrite, PutDocument,
-    Refusal, document_write,
-};
+use rookery_proto::log::v1::DocumentRecord;
 
 use super::{
-    records,
-    writes::{self, Change},
+    Size, changes, context::Context, counters, due, history, indexes, position::Position, records,
 };
-use crate::{
-    limits,
-    names::DatabaseId,
-    results::{Entry, Error, Stop, refusal, with},
-    storage::Overlay,
-};
+use crate::results::{Error, Stop};
 
-/// Applies a validated batch. Nothing is written until all preconditions and the size limit have been checked.
-pub(super) fn apply(
-    entry: &Entry<'_>,
-    command: &DatabaseCommand,
-    size_bytes_max: u64,
-    state: &mut Overlay<'_>,
-) -> Result<DatabaseOutcome, Stop> {
-    let database = records::database_of(state.space());
-    let mut changes = Vec::with_capacity(command.writes.len());
-    // A batch of small writes can replace gigabytes of documents, so the old documents cannot always be kept in memory.
-    let mut memory = limits::BATCH_BYTES_MAX;
-    for (place, write) in command.writes.iter().enumerate() {
-        let bytes = state.get(&records::document_key(&write.id))?;
-        let record = bytes.as_deref().map(records::decode).transpose()?;
-        precondition(place, write, database, record.as_ref())?;
-        let change = writes::known(entry.index, write)?
-            .prepare(record.as_ref())
-            .map_err(|refusal| writes::in_batch(place, refusal))?;
-        let old = bytes.zip(record).map(|(bytes, record)| PreviousDocument {
-            collection: record.collection,
-            json_bytes: record.json.len() as u64,
-            bytes: memory.checked_sub(bytes.len()).map(|rest| {
-                memory = rest;
-                bytes
-            }),
-        });
-        changes.push((change, old));
-    }
-    let mut recount = records::Recount::default();
-    for (change, old) in &changes {
-        if let Change::Store(document) = change {
-            recount.add(&document.collection, document.json.len() as u64)?;
-        }
-        if let Some(old) = old {
-            recount.remove(&old.collection, old.json_bytes)?;
-        }
-    }
-    recount.check_limit(state, size_bytes_max)?;
-    let mut results = Vec::with_capacity(command.writes.len());
-    for ((ordinal, write), (change, old)) in (0..).zip(&command.writes).zip(&changes) {
-        let result = match change {
-            Change::Store(document) => {
-                put(entry, ordinal, &write.id, document, old.as_ref(), state)?
-            }
-            Change::Delete => delete(&write.id, old.as_ref(), state)?,
-        };
-        results.push(result);
-    }
-    recount.write(state)?;
-    Ok(DatabaseOutcome { results })
+/// The current version of a document.
+pub(super) struct StoredDocument {
+    pub record: DocumentRecord,
+    /// The encoded record, which is needed to update the state hash.
+    bytes: Vec<u8>,
 }
 
-/// A document that was stored before the batch.
-struct PreviousDocument {
-    collection: String,
-    json_bytes: u64,
-    /// The whole record; `None` if the batch's old documents use too much memory. In that case the record is read
-    /// again.
-    bytes: Option<Vec<u8>>,
+impl StoredDocument {
+    pub(super) fn position(&self) -> Position {
+        Position::from(&self.record)
+    }
 }
 
-/// Stores `record` as the document, or deletes the document if `record` is `None`.
-fn replace(
+/// The parts of a document that a client controls.
+pub(super) struct Content {
+    pub collection: String,
+    pub json: Vec<u8>,
+    pub expires_unix_ms: i64,
+    pub refresh_unix_ms: i64,
+}
+
+impl Content {
+    /// Creates content that expires after the lifetime of its collection, if the collection has one.
+    pub(super) fn new(context: &Context<'_, '_>, collection: String, json: Vec<u8>) -> Self {
+        let lifetime_ms = context.settings.lifetime_ms(&collection);
+        let expires_unix_ms = lifetime_ms.map_or(0, |ms| context.now.saturating_add(ms));
+        Self { collection, json, expires_unix_ms, refresh_unix_ms: 0 }
+    }
+
+    pub(super) fn equals(&self, record: &DocumentRecord) -> bool {
+        self.collection == record.collection
+            && self.expires_unix_ms == record.expires_unix_ms
+            && self.refresh_unix_ms == record.refresh_unix_ms
+            && self.json == record.json
+    }
+}
+
+fn load(context: &mut Context<'_, '_>, id: &str) -> Result<Option<StoredDocument>, Error> {
+    let Some(bytes) = context.read(&records::document_key(id))? else { return Ok(None) };
+    Ok(Some(StoredDocument { record: records::decode(&bytes)?, bytes }))
+}
+
+fn is_expired(context: &Context<'_, '_>, document: &StoredDocument) -> bool {
+    context.settings.documents_expire() && context.has_passed(document.record.expires_unix_ms)
+}
+
+/// Reads a document for a write. An expired document is deleted first, so that preconditions treat it as missing.
+pub(super) fn load_unexpired(
+    context: &mut Context<'_, '_>,
     id: &str,
-    old: Option<&PreviousDocument>,
-    record: Option<Vec<u8>>,
-    state: &mut Overlay<'_>,
-) -> Result<(), Error> {
-    let key = records::document_key(id);
-    let read_again = match old {
-        Some(PreviousDocument { bytes: None, .. }) => state.get(&key)?,
-        Some(_) | None => None,
-    };
-    let old_bytes = old.and_then(|old| old.bytes.as_deref()).or(read_again.as_deref());
-    state.replace(&key, old_bytes, record);
-    Ok(())
-}
-
-fn precondition(
-    place: usize,
-    write: &DocumentWrite,
-    database: DatabaseId,
-    stored: Option<&DocumentRecord>,
-) -> Result<(), Refusal> {
-    use document_write::Condition;
-    let current = stored.map(|record| records::etag(database, record));
-    let (holds, message) = match &write.condition {
-        None | Some(Condition::MustNotExist(false)) => return Ok(()),
-        Some(Condition::MustNotExist(true)) => (current.is_none(), "the document already exists"),
-        Some(Condition::ExpectedEtag(expected)) => (
-            current.as_ref() == Some(expected),
-            "the document has been modified or deleted since its etag was read",
-        ),
-    };
-    if holds {
-        return Ok(());
+) -> Result<Option<StoredDocument>, Stop> {
+    match load(context, id)? {
+        Some(document) if is_expired(context, &document) => {
+            delete(context, id, document, Vec::new()).map(|()| None)
+        }
+        document => Ok(document),
     }
-    let refused = refusal("CONCURRENCY", message);
-    let refused = with(refused, "document_id", &write.id);
-    let refused = with(refused, "current_etag", current.unwrap_or_default());
-    Err(Refusal { field: format!("writes[{place}].precondition"), ..refused })
 }
 
-fn put(
-    entry: &Entry<'_>,
-    ordinal: u32,
+/// Like [`load_unexpired`], but returns only the position and caches it.
+pub(super) fn current_position(
+    context: &mut Context<'_, '_>,
     id: &str,
-    document: &PutDocument,
-    old: Option<&PreviousDocument>,
-    state: &mut Overlay<'_>,
-) -> Result<DocumentResult, Error> {
+) -> Result<Option<Position>, Stop> {
+    if let Some(position) = context.document_positions.get(id) {
+        return Ok(*position);
+    }
+    let position = load_unexpired(context, id)?.as_ref().map(StoredDocument::position);
+    context.document_positions.insert(id.to_owned(), position);
+    Ok(position)
+}
+
+/// Returns the position of a document unless it has expired. Changes nothing.
+pub(super) fn peek_position(
+    context: &mut Context<'_, '_>,
+    id: &str,
+) -> Result<Option<Position>, Error> {
+    Ok(load(context, id)?.filter(|it| !is_expired(context, it)).map(|it| it.position()))
+}
+
+/// Stores a new version of a document and returns its position.
+pub(super) fn store(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: Option<StoredDocument>,
+    content: Content,
+) -> Result<Position, Stop> {
+    let Content { collection, json, expires_unix_ms, refresh_unix_ms } = content;
+    let old_record = old.as_ref().map(|old| &old.record);
+    let position = changes::record_put(context, id, old_record, &collection)?;
     let record = DocumentRecord {
-        collection: document.collection.clone(),
-        json: document.json.clone(),
-        revision: entry.index,
-        ordinal,
-        modified_unix_ms: entry.at.0,
+        collection,
+        json,
+        revision: position.index,
+        ordinal: position.ordinal,
+        modified_unix_ms: context.now,
+        created_unix_ms: old_record.map_or(context.now, |old| old.created_unix_ms),
+        expires_unix_ms,
+        refresh_unix_ms,
+        author: context.author.clone(),
     };
-    let old_collection = old.map(|old| old.collection.as_str());
-    if old_collection != Some(record.collection.as_str()) {
-        leave_collection(id, old_collection, state)?;
-        if !record.collection.is_empty() {
-            state.put(&records::collection_key(&record.collection, id), Vec::new())?;
+    replace(context, id, old.as_ref(), Some(&record))?;
+    match old {
+        Some(old) => history::record_overwrite(context, id, old.record)?,
+        None => history::record_creation(context, id)?,
+    }
+    Ok(position)
+}
+
+/// Deletes a document and its counters. `author` is empty if the document expired.
+pub(super) fn delete(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: StoredDocument,
+    author: Vec<u8>,
+) -> Result<(), Stop> {
+    let position = changes::record_deletion(context, id, &old.record)?;
+    replace(context, id, Some(&old), None)?;
+    counters::delete_all(context, id)?;
+    history::record_deletion(context, id, old.record, position, author)
+}
+
+/// Processes a document from the due list: deletes it if it has expired, and refreshes it otherwise. Returns the size of
+/// its JSON.
+pub(super) fn expire_or_refresh(context: &mut Context<'_, '_>, id: &str) -> Result<usize, Stop> {
+    let old = load(context, id)?.ok_or_else(|| records::missing("document"))?;
+    let bytes = old.record.json.len();
+    if is_expired(context, &old) {
+        delete(context, id, old, Vec::new())?;
+    } else {
+        let Position { index, ordinal } =
+            changes::record_put(context, id, Some(&old.record), &old.record.collection)?;
+        let record =
+            DocumentRecord { revision: index, ordinal, refresh_unix_ms: 0, ..old.record.clone() };
+        replace(context, id, Some(&old), Some(&record))?;
+    }
+    Ok(bytes)
+}
+
+/// Replaces the document record, and updates the indexes, the collection index, the due list and the sizes.
+fn replace(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: Option<&StoredDocument>,
+    new: Option<&DocumentRecord>,
+) -> Result<(), Error> {
+    context.document_positions.remove(id);
+    indexes::update(context, id, old.map(|old| &old.record), new)?;
+    let Context { state, sizes, .. } = context;
+    let old_bytes = old.map(|old| old.bytes.as_slice());
+    state.replace(&records::document_key(id), old_bytes, new.map(DocumentRecord::encode_to_vec));
+    let old = old.map(|old| &old.record);
+    if let Some(old) = old {
+        sizes.collection(&old.collection).remove(Size::of_one(old.json.len() as u64))?;
+    }
+    if let Some(new) = new {
+        sizes.collection(&new.collection).add(Size::of_one(new.json.len() as u64))?;
+    }
+    // An absent document has no collection and no times, like the default record.
+    let absent = DocumentRecord::default();
+    let (old, new) = (old.unwrap_or(&absent), new.unwrap_or(&absent));
+    if old.collection != new.collection {
+        if !old.collection.is_empty() {
+            state.replace(&records::collection_key(&old.collection, id), Some(&[]), None);
+        }
+        if !new.collection.is_empty() {
+            state.replace(&records::collection_key(&new.collection, id), None, Some(Vec::new()));
         }
     }
-    replace(id, old, Some(record.encode_to_vec()), state)?;
-    let etag = records::etag(records::database_of(state.space()), &record);
-    Ok(DocumentResult { id: id.to_owned(), etag, deleted: false })
-}
-
-fn delete(
-    id: &str,
-    old: Option<&PreviousDocument>,
-    state: &mut Overlay<'_>,
-) -> Result<DocumentResult, Error> {
-    let deleted = old.is_some();
-    if let Some(stored) = old {
-        leave_collection(id, Some(&stored.collection), state)?;
-        replace(id, old, None, state)?;
-    }
-    Ok(DocumentResult { id: id.to_owned(), etag: String::new(), deleted })
-}
-
-fn leave_collection(
-    id: &str,
-    collection: Option<&str>,
-    state: &mut Overlay<'_>,
-) -> Result<(), Error> {
-    if let Some(collection) = collection.filter(|collection| !collection.is_empty()) {
-        state.delete(&records::collection_key(collection, id))?;
-    }
-    Ok(())
+    due::Kind::Expiry.reschedule(
+        state,
+        id,
+        due::time(old.expires_unix_ms),
+        due::time(new.expires_unix_ms),
+    )?;
+    due::Kind::Refresh.reschedule(
+        state,
+        id,
+        due::time(old.refresh_unix_ms),
+        due::time(new.refresh_unix_ms),
+    )
 }

@@ -106,10 +106,32 @@ impl Rule {
 /// If the document is invalid, returns the first rule that it violates. Duplicate names are detected at the end of
 /// their object.
 pub fn validate(bytes: &[u8]) -> Result<(), InvalidJson> {
-    scan(bytes).map_err(|Violation { offset, rule }| {
-        let (line, column) = line_and_column(bytes, offset);
-        InvalidJson { line, column, offset, rule }
-    })
+    let result = Parser::new(bytes, limits::DOCUMENT_DEPTH_MAX).and_then(Parser::document);
+    result.map_err(|violation| locate(bytes, violation))
+}
+
+/// Checks that `bytes` are one JSON value of any type, within the limits of a document.
+///
+/// # Errors
+/// Same as for [`validate`].
+pub fn validate_value(bytes: &[u8]) -> Result<(), InvalidJson> {
+    validate_wrapped(bytes, 0)
+}
+
+/// Like [`validate_value`], but the outer `wrapper_depth` levels do not count towards the depth limit.
+pub(super) fn validate_wrapped(bytes: &[u8], wrapper_depth: usize) -> Result<(), InvalidJson> {
+    let parser = Parser::new(bytes, limits::DOCUMENT_DEPTH_MAX + wrapper_depth);
+    parser.and_then(Parser::root).map_err(|violation| locate(bytes, violation))
+}
+
+/// Returns the decoded content of a validated value, or `None` if it is not a string.
+pub(super) fn unquote(value: &[u8]) -> Option<Cow<'_, [u8]>> {
+    decode(value.strip_prefix(b"\"")?.strip_suffix(b"\"")?).ok()
+}
+
+fn locate(bytes: &[u8], Violation { offset, rule }: Violation) -> InvalidJson {
+    let (line, column) = line_and_column(bytes, offset);
+    InvalidJson { line, column, offset, rule }
 }
 
 fn line_and_column(bytes: &[u8], offset: usize) -> (usize, usize) {
@@ -120,7 +142,7 @@ fn line_and_column(bytes: &[u8], offset: usize) -> (usize, usize) {
     })
 }
 
-fn scan(bytes: &[u8]) -> Step {
+fn check_size_and_encoding(bytes: &[u8]) -> Step {
     let invalid = |offset, rule| Err(Violation { offset, rule });
     if bytes.len() > limits::DOCUMENT_BYTES_MAX {
         return invalid(limits::DOCUMENT_BYTES_MAX, Rule::Size);
@@ -131,7 +153,7 @@ fn scan(bytes: &[u8]) -> Step {
     if let Err(error) = std::str::from_utf8(bytes) {
         return invalid(error.valid_up_to(), Rule::Utf8);
     }
-    Parser { bytes, at: 0, open: Vec::new(), names: Vec::new(), members: 0 }.document()
+    Ok(())
 }
 
 /// A violated rule and its byte offset.
@@ -159,19 +181,33 @@ struct Parser<'a> {
     open: Vec<Open>,
     names: Vec<Name<'a>>,
     members: usize,
+    depth_max: usize,
 }
 
 type Step<T = ()> = Result<T, Violation>;
 
 impl<'a> Parser<'a> {
+    fn new(bytes: &'a [u8], depth_max: usize) -> Step<Self> {
+        check_size_and_encoding(bytes)?;
+        Ok(Self { bytes, at: 0, open: Vec::new(), names: Vec::new(), members: 0, depth_max })
+    }
+
     fn document(mut self) -> Step {
         self.blanks();
         match self.peek() {
-            None => return self.fail(Rule::Empty),
-            Some(b'{') => self.enter(true)?,
-            Some(_) => return self.fail(Rule::NotAnObject),
+            None => self.fail(Rule::Empty),
+            Some(b'{') => self.root(),
+            Some(_) => self.fail(Rule::NotAnObject),
         }
-        let mut first = true; // Whether the innermost container is still empty.
+    }
+
+    /// Reads the top-level value and checks that nothing follows it.
+    fn root(mut self) -> Step {
+        self.blanks();
+        if self.peek().is_none() {
+            return self.fail(Rule::Value);
+        }
+        let mut first = self.value()?; // Whether the innermost container is still empty.
         while let Some(open) = self.open.last() {
             let object = open.object;
             self.blanks();
@@ -214,7 +250,7 @@ impl<'a> Parser<'a> {
     }
 
     fn enter(&mut self, object: bool) -> Step {
-        if self.open.len() == limits::DOCUMENT_DEPTH_MAX {
+        if self.open.len() == self.depth_max {
             return self.fail(Rule::Depth);
         }
         self.at += 1;
@@ -222,7 +258,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Leaves the innermost container. This is never reached after a trailing comma: after a comma, `document` reads
+    /// Leaves the innermost container. This is never reached after a trailing comma: after a comma, `root` reads
     /// the next name or value, which fails.
     fn leave(&mut self) -> Step {
         self.at += 1;
@@ -402,7 +438,7 @@ fn hex4(bytes: &[u8], at: usize) -> Step<u32> {
     Ok(code)
 }
 
-/// Decodes the escapes of a name that `Parser::string` has validated.
+/// Decodes the escapes of a string that `Parser::string` has validated.
 fn decode(raw: &[u8]) -> Step<Cow<'_, [u8]>> {
     if !raw.contains(&b'\\') {
         return Ok(Cow::Borrowed(raw));
@@ -528,6 +564,16 @@ mod tests {
         check(b"{\"a\":\"\xff\"}", Err((6, Utf8)));
         check(b"{\"a\":\"\xed\xa0\x80\"}", Err((6, Utf8)));
         check(b"{\"a\":\"\xc0\x80\"}", Err((6, Utf8)));
+    }
+
+    #[test]
+    fn values_can_have_any_type() {
+        for text in ["null", " -1.5 ", "\"a\"", "[1,{}]", "{}"] {
+            assert_eq!(validate_value(text.as_bytes()), Ok(()), "{text}");
+        }
+        for (text, offset) in [("", 0), ("a", 0), ("1 2", 2), ("[1,]", 3), ("[]]", 2)] {
+            assert_eq!(validate_value(text.as_bytes()).unwrap_err().offset, offset, "{text}");
+        }
     }
 
     #[test]

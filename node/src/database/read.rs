@@ -5,7 +5,11 @@ use std::ops::{Bound, ControlFlow};
 use rookery_proto::document::v1::Document;
 
 use crate::{
-    database::{Error, Size, records},
+    database::{
+        Error, Size,
+        records::{self, text},
+        sizes,
+    },
     limits,
     names::{CollectionName, DocumentId},
     storage::{Read, Space},
@@ -19,8 +23,17 @@ pub fn get(read: &dyn Read, space: Space, id: &DocumentId) -> Result<Option<Docu
     let Some(bytes) = read.get(space, &records::document_key(id.as_str()))? else {
         return Ok(None);
     };
-    let record = records::decode(&bytes)?;
-    Ok(Some(records::document(records::database_of(space), id.as_str().to_owned(), record)))
+    decode_document(space, id.as_str(), &bytes).map(Some)
+}
+
+/// Decodes the record of a document.
+pub(crate) fn decode_document(space: Space, id: &str, record: &[u8]) -> Result<Document, Error> {
+    Ok(records::document(records::database_of(space), id.to_owned(), records::decode(record)?))
+}
+
+/// Returns a collection's document count and total document size.
+pub(crate) fn size_of_collection(read: &dyn Read, space: Space, name: &str) -> Result<Size, Error> {
+    sizes::size(read.get(space, &records::collection_size_key(name))?.as_deref())
 }
 
 /// Returns a database's document count and total document size.
@@ -28,7 +41,7 @@ pub fn get(read: &dyn Read, space: Space, id: &DocumentId) -> Result<Option<Docu
 /// # Errors
 /// Same as for [`get`].
 pub fn size(read: &dyn Read, space: Space) -> Result<Size, Error> {
-    records::size(read.get(space, &[records::SIZE])?.as_deref())
+    sizes::size(read.get(space, sizes::DOCUMENTS)?.as_deref())
 }
 
 /// A page of collections, sorted bytewise by name.
@@ -192,10 +205,6 @@ fn list_collection(
     // Some IDs may have been skipped, so continue after the last one that was read.
     page.page.next_after = last.filter(|_| more);
     Ok(())
-}
-
-fn text(id: &[u8]) -> Result<String, Error> {
-    String::from_utf8(id.to_vec()).map_err(|_| Error::corrupt("key", "the key is not valid UTF-8"))
 }
 
 /// A page that is being filled.

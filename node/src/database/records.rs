@@ -1,193 +1,149 @@
-//! Keys of a database's records inside its keyspace, and functions to read and write them.
+//! The keys of a database's records, and typed access to them.
 //!
 //! | key | value |
 //! | --- | --- |
 //! | `10` ID | `DocumentRecord` |
-//! | `11` length of collection (1 byte) collection ID | empty; only for documents with a collection |
-//! | `12` | [`Size`] of the database: number of documents, their bytes; 8 bytes each, big endian |
-//! | `13` collection | [`Size`] of a collection that has documents; the empty name is for documents without a collection |
+//! | `11` length (1 byte), collection, ID | empty; only for documents with a collection |
+//! | `12` | number of documents and their JSON bytes; 8 bytes each |
+//! | `12 01` | the same for old versions, values, counters and ID prefixes; then the number of remembered deletions |
+//! | `13` collection | like `12`, for one collection; the empty name is for documents without a collection |
+//! | `14` ID | `DeletionRecord` |
+//! | `15` | position of the newest change that was pruned |
+//! | `15` position (12 bytes), kind | `ChangeRecord` |
+//! | `16` kind, time (8 bytes), item | due list; empty, except for the progress of a sweep |
+//! | `17` prefix | last generated or reserved number |
+//! | `18` length (2 bytes), ID, number (8 bytes), `00` or `01` | `VersionRecord`, or the JSON of that version |
+//! | `19` ID | `HistoryRecord` |
+//! | `1a` | `SettingsRecord` |
+//! | `1d` key | `ValueRecord` |
+//! | `1e` ID | `CountersRecord` |
+//! | `21` collection | `IndexesRecord` |
+//! | `22` index ID (4 bytes) | `IndexRemovalRecord` |
+//! | `23` index ID, components, ID | length of the document ID (2 bytes) |
+//! | `24` index ID, components | `GroupRecord` |
 //!
-//! The last component of a key has no length prefix, so documents are sorted bytewise by ID. All earlier components
-//! have one, so the keys of different collections never mix. `00` to `0f` belong to the layer above (applied position,
-//! membership), `70` and `71` to [`crate::results`].
+//! Numbers in keys are big endian. The last component of a key has no length prefix, so records are sorted bytewise by
+//! it. `00` to `0f` belong to the layer above (applied position, membership), `70` to `7f` to [`crate::results`].
 
-use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
 
-use prost::Message as _;
+use prost::Message;
 use rookery_proto::{document::v1::Document, log::v1::DocumentRecord};
 
+use super::position::Position;
 use crate::{
-    limits,
     names::DatabaseId,
-    results::{Error, Stop, refusal},
-    storage::{Overlay, Space},
+    results::Error,
+    storage::{self, Overlay, Read, Space},
 };
 
 /// The first byte of each kind of key. The compiler rejects two variants with the same value.
+#[derive(Clone, Copy)]
 #[repr(u8)]
-enum Prefix {
+pub(super) enum Prefix {
     Document = 0x10,
     ByCollection = 0x11,
     Size = 0x12,
     CollectionSize = 0x13,
+    Tombstone = 0x14,
+    Change = 0x15,
+    Due = 0x16,
+    LastNumber = 0x17,
+    Version = 0x18,
+    History = 0x19,
+    Settings = 0x1a,
+    Value = 0x1d,
+    Counters = 0x1e,
+    Indexes = 0x21,
+    IndexRemoval = 0x22,
+    IndexEntry = 0x23,
+    IndexGroup = 0x24,
+}
+
+impl Prefix {
+    pub(super) fn key(self, rest: impl AsRef<[u8]>) -> Vec<u8> {
+        [&[self as u8], rest.as_ref()].concat()
+    }
 }
 
 pub(super) const DOCUMENT: u8 = Prefix::Document as u8;
 pub(super) const BY_COLLECTION: u8 = Prefix::ByCollection as u8;
-pub(super) const SIZE: u8 = Prefix::Size as u8;
 pub(super) const COLLECTION_SIZE: u8 = Prefix::CollectionSize as u8;
 
-/// A document count and the total size of those documents.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
-    /// Number of documents.
-    pub documents: u64,
-    /// Total JSON size in bytes, excluding IDs, collection names and metadata.
-    pub bytes: u64,
-}
+type Visitor<'a> = dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()> + 'a;
 
-impl Size {
-    /// Returns the size that counts against the database size limit. It includes a fixed amount for the ID, the
-    /// collection and the metadata of each document, so that many tiny documents cannot fill a disk.
-    #[must_use]
-    pub fn counted_bytes(self) -> u64 {
-        let rest = self.documents.saturating_mul(limits::DOCUMENT_OVERHEAD_BYTES);
-        self.bytes.saturating_add(rest)
+/// Read access to the records of one database, shared by `apply` and by client reads.
+pub(super) trait Records {
+    fn database(&self) -> DatabaseId;
+
+    fn bytes(&self, key: &[u8]) -> storage::Result<Option<Vec<u8>>>;
+
+    fn range(&self, from: &[u8], to: Bound<&[u8]>, visit: &mut Visitor<'_>) -> storage::Result<()>;
+
+    /// Reads and decodes a record.
+    fn record<M: Message + Default>(&self, key: &[u8]) -> Result<Option<M>, Error> {
+        self.bytes(key)?.as_deref().map(parse).transpose()
     }
 
-    /// Returns the size of one document with this many bytes of JSON.
-    pub(super) fn of_one(bytes: u64) -> Self {
-        Self { documents: 1, bytes }
-    }
-
-    /// Adds two sizes; `None` on overflow.
-    pub(super) fn plus(self, other: Self) -> Option<Self> {
-        Some(Self {
-            documents: self.documents.checked_add(other.documents)?,
-            bytes: self.bytes.checked_add(other.bytes)?,
-        })
-    }
-
-    /// Subtracts a size; `None` if `other` is larger.
-    pub(super) fn minus(self, other: Self) -> Option<Self> {
-        Some(Self {
-            documents: self.documents.checked_sub(other.documents)?,
-            bytes: self.bytes.checked_sub(other.bytes)?,
-        })
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        let number = |half: &[u8]| half.try_into().map(u64::from_be_bytes);
-        let (documents, size) = bytes.split_at_checked(8).unwrap_or_default();
-        match (number(documents), number(size)) {
-            (Ok(documents), Ok(bytes)) => Ok(Self { documents, bytes }),
-            (Err(_), _) | (_, Err(_)) => Err(Error::corrupt("size", "expected 16 bytes")),
+    /// Visits the records whose key starts with `prefix`, beginning at the key `from`. Returns true if it reached the
+    /// end, and false if `visit` stopped it.
+    fn each(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], Vec<u8>) -> Result<ControlFlow<()>, Error>,
+    ) -> Result<bool, Error> {
+        let end = after_prefix(prefix);
+        if end.as_deref().is_some_and(|end| from >= end) {
+            return Ok(true);
         }
-    }
-
-    fn encode(self) -> Vec<u8> {
-        [self.documents.to_be_bytes(), self.bytes.to_be_bytes()].concat()
-    }
-}
-
-/// The number and size of the documents that a batch adds and removes, by collection. The new sizes are written once
-/// per batch, not per write. A batch has at most `limits::BATCH_WRITES_MAX` writes.
-#[derive(Debug, Default)]
-pub(super) struct Recount<'b>(BTreeMap<&'b str, Change>);
-
-/// A change in size, stored as two sums instead of a difference because sizes are unsigned.
-#[derive(Debug, Default)]
-struct Change {
-    added: Size,
-    removed: Size,
-}
-
-impl Change {
-    fn is_none(&self) -> bool {
-        self.added == self.removed
+        let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut last = Ok(ControlFlow::Continue(()));
+        self.range(from.max(prefix), to, &mut |key, value| {
+            last = visit(key, value);
+            *last.as_ref().unwrap_or(&ControlFlow::Break(()))
+        })?;
+        Ok(last?.is_continue())
     }
 }
 
-impl<'b> Recount<'b> {
-    /// Counts a document that the batch stores.
-    pub(super) fn add(&mut self, collection: &'b str, bytes: u64) -> Result<(), Error> {
-        let change = self.0.entry(collection).or_default();
-        sum(&mut change.added, Size::of_one(bytes))
+impl Records for Overlay<'_> {
+    fn database(&self) -> DatabaseId {
+        database_of(self.space())
     }
 
-    /// Counts a document that the batch replaces or deletes.
-    pub(super) fn remove(&mut self, collection: &'b str, bytes: u64) -> Result<(), Error> {
-        let change = self.0.entry(collection).or_default();
-        sum(&mut change.removed, Size::of_one(bytes))
+    fn bytes(&self, key: &[u8]) -> storage::Result<Option<Vec<u8>>> {
+        self.get(key)
     }
 
-    /// Refuses a batch that grows the database beyond its limit; 0 means no limit. Batches that do not grow it
-    /// are always allowed.
-    pub(super) fn check_limit(&self, state: &Overlay<'_>, bytes_max: u64) -> Result<(), Stop> {
-        if bytes_max == 0 {
-            return Ok(());
-        }
-        let mut all = Change::default();
-        for change in self.0.values() {
-            sum(&mut all.added, change.added)?;
-            sum(&mut all.removed, change.removed)?;
-        }
-        let (added, removed) = (all.added.counted_bytes(), all.removed.counted_bytes());
-        if added <= removed {
-            return Ok(());
-        }
-        let stored = size(state.get(&[SIZE])?.as_deref())?.counted_bytes();
-        let after = stored.saturating_add(added).saturating_sub(removed);
-        if after <= bytes_max {
-            return Ok(());
-        }
-        let message = format!(
-            "the database is full: this write would grow it from {stored} to {after} bytes, but its size limit is \
-             {bytes_max}; delete documents, or ask an Operator to raise the limit"
-        );
-        Err(refusal("DATABASE_FULL", message).into())
-    }
-
-    /// Writes the new sizes. Deletes the record of an empty collection.
-    pub(super) fn write(self, state: &mut Overlay<'_>) -> Result<(), Error> {
-        let mut all = Change::default();
-        for (collection, change) in self.0 {
-            sum(&mut all.added, change.added)?;
-            sum(&mut all.removed, change.removed)?;
-            resize(state, &collection_size_key(collection), &change)?;
-        }
-        resize(state, &[SIZE], &all)
+    fn range(&self, from: &[u8], to: Bound<&[u8]>, visit: &mut Visitor<'_>) -> storage::Result<()> {
+        self.scan(from, to, visit)
     }
 }
 
-fn sum(to: &mut Size, size: Size) -> Result<(), Error> {
-    *to = to.plus(size).ok_or_else(|| Error::corrupt("size", "the counter overflowed"))?;
-    Ok(())
+/// The records of one database in the store, or in a view of it.
+pub(super) struct Keyspace<'a> {
+    pub read: &'a dyn Read,
+    pub space: Space,
 }
 
-fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Error> {
-    if change.is_none() {
-        return Ok(());
+impl Records for Keyspace<'_> {
+    fn database(&self) -> DatabaseId {
+        database_of(self.space)
     }
-    let old = state.get(key)?;
-    let mut size = size(old.as_deref())?;
-    sum(&mut size, change.added)?;
-    let left = size.minus(change.removed).ok_or_else(|| {
-        Error::corrupt("size", "subtracting the deleted documents gives a negative total")
-    })?;
-    let new = (left != Size::default()).then(|| left.encode());
-    state.replace(key, old.as_deref(), new);
-    Ok(())
-}
 
-/// Decodes a size record. A missing record counts as zero.
-pub(super) fn size(record: Option<&[u8]>) -> Result<Size, Error> {
-    record.map_or(Ok(Size::default()), Size::decode)
+    fn bytes(&self, key: &[u8]) -> storage::Result<Option<Vec<u8>>> {
+        self.read.get(self.space, key)
+    }
+
+    fn range(&self, from: &[u8], to: Bound<&[u8]>, visit: &mut Visitor<'_>) -> storage::Result<()> {
+        self.read.scan(self.space, from, to, visit)
+    }
 }
 
 /// Returns the key of a collection's size record. It is also the lower bound for all names that start with
 /// `collection`.
-pub(super) fn collection_size_key(collection: &str) -> Vec<u8> {
+pub(crate) fn collection_size_key(collection: &str) -> Vec<u8> {
     [&[COLLECTION_SIZE], collection.as_bytes()].concat()
 }
 
@@ -217,14 +173,28 @@ pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
+pub(super) fn parse<M: Message + Default>(bytes: &[u8]) -> Result<M, Error> {
+    M::decode(bytes).map_err(|e| Error::corrupt("record", e))
+}
+
 pub(super) fn decode(bytes: &[u8]) -> Result<DocumentRecord, Error> {
     DocumentRecord::decode(bytes).map_err(|e| Error::corrupt("document", e))
 }
 
-/// Returns the etag of a document. It changes with every write. A later database with the same name never has the same
-/// etags, because database IDs are not reused.
-pub(super) fn etag(database: DatabaseId, record: &DocumentRecord) -> String {
-    format!("{database}-{}-{}", record.revision, record.ordinal)
+/// Decodes an ID or a name that is part of a key.
+pub(super) fn text(bytes: &[u8]) -> Result<String, Error> {
+    String::from_utf8(bytes.to_vec())
+        .map_err(|_| Error::corrupt("key", "the key is not valid UTF-8"))
+}
+
+/// Returns the ID or name that follows the [`Prefix`] of a key.
+pub(super) fn name_in(key: &[u8]) -> Result<String, Error> {
+    text(key.get(1..).unwrap_or_default())
+}
+
+/// Returns the error for a dangling reference to a record.
+pub(super) fn missing(what: &'static str) -> Error {
+    Error::corrupt(what, "another record refers to it, but it does not exist")
 }
 
 /// Returns the database whose documents are stored in a keyspace.
@@ -236,10 +206,13 @@ pub(super) fn database_of(space: Space) -> DatabaseId {
 pub(super) fn document(database: DatabaseId, id: String, record: DocumentRecord) -> Document {
     Document {
         id,
-        etag: etag(database, &record),
+        etag: Position::from(&record).etag(database),
         collection: record.collection,
         json: record.json,
         revision: record.revision,
         modified_unix_ms: record.modified_unix_ms,
+        created_unix_ms: record.created_unix_ms,
+        expires_unix_ms: record.expires_unix_ms,
+        refresh_unix_ms: record.refresh_unix_ms,
     }
 }

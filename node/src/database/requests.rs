@@ -2,6 +2,12 @@
 //!
 //! An RPC with the option `read` only needs an implementation of [`ReadRequest`].
 
+mod changes;
+mod documents;
+mod revisions;
+mod settings;
+mod values;
+
 use prost::{DecodeError, Message};
 use rookery_proto::{
     database::v1::{
@@ -16,10 +22,15 @@ use rookery_proto::{
 
 use crate::{
     authz::DatabasePermit,
-    database::{self, Collections, ListQuery, Page, page_token},
-    limits,
+    database::{
+        self, Collections, ListQuery, Page,
+        check::{self, invalid},
+        page_token::{self, Binding},
+        records::Keyspace,
+        sizes,
+    },
     names::{CollectionName, DatabaseId, DocumentId, Thumbprint},
-    results::{Stop, refusal, refusal_at},
+    results::{Stop, refusal},
     storage::{Read, Space},
 };
 
@@ -30,6 +41,12 @@ pub struct Reader {
     pub caller: Option<Thumbprint>,
     /// The database.
     pub database: DatabaseId,
+}
+
+impl From<&DatabasePermit> for Reader {
+    fn from(permit: &DatabasePermit) -> Self {
+        Self { caller: permit.author().thumbprint(), database: permit.database() }
+    }
 }
 
 /// The database state that a read is served from.
@@ -44,6 +61,12 @@ pub struct View<'a> {
     pub node: &'a str,
     /// The size limit of the database.
     pub size_bytes_max: u64,
+}
+
+impl View<'_> {
+    fn records(&self) -> Keyspace<'_> {
+        Keyspace { read: self.read, space: self.space }
+    }
 }
 
 /// A request message for an RPC that reads from a database.
@@ -114,7 +137,7 @@ impl<R: ReadRequest> PendingRead<R> {
     /// # Errors
     /// Same as for [`ReadRequest::query`].
     pub fn new(request: &R, permit: &DatabasePermit) -> Result<Self, Refusal> {
-        let reader = Reader { caller: permit.author().thumbprint(), database: permit.database() };
+        let reader = Reader::from(permit);
         let query = request.query(reader)?;
         Ok(Self { request: request.clone(), query, reader, response: None })
     }
@@ -164,6 +187,7 @@ macro_rules! reads {
         )*}
         always { $($always_rpcs:tt)* }
         streams { $($stream_rpcs:tt)* }
+        database_streams { $($database_stream_rpcs:tt)* }
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {
@@ -199,8 +223,32 @@ fn pending<R: ReadRequest>(
     Ok(Box::new(PendingRead::new(&request, permit)?))
 }
 
-fn invalid(field: &str, why: impl ToString) -> Refusal {
-    refusal_at("INVALID_ARGUMENT", field, why.to_string())
+/// The size and start of a page.
+pub struct Paging {
+    binding: Binding,
+    size: usize,
+    /// The position of the first item. Empty for the first page.
+    start: Vec<u8>,
+}
+
+impl Paging {
+    /// Validates the paging fields of a request. A token is valid only for the same reader, `list` and `filter`.
+    fn new(
+        reader: Reader,
+        list: &str,
+        filter: &str,
+        size: u32,
+        token: &str,
+    ) -> Result<Self, Refusal> {
+        let binding = Binding::new(reader.caller, list)
+            .field(&reader.database.0.to_be_bytes())
+            .field(filter.as_bytes());
+        let start = match token {
+            "" => Vec::new(),
+            token => binding.decode(token).map_err(|why| invalid("page_token", why))?,
+        };
+        Ok(Self { binding, size: page_size(size)?, start })
+    }
 }
 
 /// Validates the page size.
@@ -218,14 +266,12 @@ impl ReadRequest for GetDocumentRequest {
     }
 
     fn query(&self, _: Reader) -> Result<DocumentId, Refusal> {
-        DocumentId::parse(&self.id).map_err(|why| invalid("id", why))
+        check::document_id("id", &self.id)
     }
 
     fn answer(id: &DocumentId, _: Reader, view: &View<'_>) -> Result<GetDocumentResponse, Stop> {
         let found = database::get(view.read, view.space, id)?;
-        let document = found.ok_or_else(|| {
-            refusal("NOT_FOUND", "no document with this ID exists in the database")
-        })?;
+        let document = found.ok_or_else(check::document_not_found)?;
         Ok(GetDocumentResponse { document: Some(document), position: Some(view.position) })
     }
 }
@@ -239,12 +285,7 @@ impl ReadRequest for ListDocumentsRequest {
     }
 
     fn query(&self, reader: Reader) -> Result<ListQuery, Refusal> {
-        if self.prefix.len() > limits::DOCUMENT_ID_BYTES_MAX {
-            return Err(invalid(
-                "prefix",
-                format!("must not be longer than {} bytes", limits::DOCUMENT_ID_BYTES_MAX),
-            ));
-        }
+        check::prefix(&self.prefix)?;
         let collection = match self.collection.as_str() {
             "" => None,
             name => Some(CollectionName::parse(name).map_err(|why| invalid("collection", why))?),
@@ -315,7 +356,7 @@ impl ReadRequest for GetDatabaseStatisticsRequest {
         Ok(GetDatabaseStatisticsResponse {
             documents: size.documents,
             bytes: size.bytes,
-            size_bytes: size.counted_bytes(),
+            size_bytes: sizes::counted_bytes(&view.records())?,
             size_bytes_max: view.size_bytes_max,
             collections: sizes.into_iter().map(collection).collect(),
             next_page_token: next_after.map_or_else(String::new, |after| {

@@ -1,16 +1,28 @@
 //! Tests for the state machine and reads.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod bounds;
+mod expiration;
+mod feed;
+mod formats;
+mod indexes;
+mod model;
+mod random;
+mod revisions;
+mod script;
+mod writes;
+
 use proptest::prelude::*;
 use prost::Message as _;
 use rookery_proto::log::v1::{
-    DeleteDocument, DocumentRecord, PutDocument,
+    DeleteDocument, DocumentRecord, DocumentWrite, PutDocument,
     document_write::{self, Condition},
 };
 
 use super::*;
 use crate::{
-    names::{CollectionName, DatabaseId},
+    limits,
+    names::{CollectionName, DatabaseId, DocumentId},
     results::testing::{Memory, refused, request_id, space},
     storage::StateHash,
 };
@@ -20,7 +32,11 @@ const GROUP: u64 = 7;
 const KEPT_MS: i64 = 3600 * 1000;
 
 fn put_write(id: &str, collection: &str, json: &str) -> DocumentWrite {
-    let put = PutDocument { collection: collection.into(), json: json.as_bytes().to_vec() };
+    let put = PutDocument {
+        collection: Some(collection.into()),
+        json: json.into(),
+        ..PutDocument::default()
+    };
     DocumentWrite {
         id: id.into(),
         condition: None,
@@ -50,7 +66,7 @@ fn command(request: u64, at: i64, writes: Vec<DocumentWrite>) -> Command {
         registry_revision: 5,
         origin_node_id: 0,
         size_bytes_max: 0,
-        command: Some(command::Command::Database(DatabaseCommand { writes })),
+        command: Some(command::Command::Database(DatabaseCommand { writes, command: None })),
     }
 }
 
@@ -115,7 +131,8 @@ fn a_document_is_kept_byte_for_byte_and_its_etag_changes_with_every_write() {
     assert_eq!(first.registry_revision, 5);
     assert_eq!(database.get("x"), Some(("c".into(), json.into(), "7-1-0".into())));
     database.write(vec![put_write("y", "", "{}"), put_write("x", "", json)]);
-    assert_eq!(database.get("x").unwrap().2, "7-2-1");
+    // Leaving the collection is a change of its own, with the ordinal 1.
+    assert_eq!(database.get("x").unwrap().2, "7-2-2");
     let all = |database: &Database| size(&database.memory, space(GROUP)).unwrap();
     assert_eq!(all(&database), Size { documents: 2, bytes: json.len() as u64 + 2 });
     let gone = database.write(vec![delete_write("x"), delete_write("nothing")]);
@@ -195,7 +212,6 @@ fn malformed_commands_are_refused_with_the_path_of_the_field() {
     let too_large = format!("{{\"a\":\"{}\"}}", "x".repeat(limits::DOCUMENT_BYTES_MAX - 7));
     let long = "c".repeat(limits::COLLECTION_BYTES_MAX + 1);
     for (writes, reason, field) in [
-        (vec![], "INVALID_ARGUMENT", "writes"),
         (vec![put_write("", "", "{}")], "INVALID_ARGUMENT", "writes[0].id"),
         (vec![ok(), put_write("a\0", "", "{}")], "INVALID_ARGUMENT", "writes[1].id"),
         (vec![put_write("a", &long, "{}")], "INVALID_ARGUMENT", "writes[0].collection"),
@@ -235,14 +251,16 @@ fn malformed_envelopes_are_refused_and_unknown_formats_stop_the_node() {
         assert_eq!(refused(&database.apply(&bad)), Some(("INVALID_ARGUMENT", field)));
         assert_eq!(database.memory, Memory::default());
     }
+    assert_eq!(check(&DatabaseCommand::default()).unwrap_err().field, "writes");
     let no_operation = DocumentWrite { operation: None, ..delete_write("x") };
     let cluster = command::Command::Cluster(rookery_proto::log::v1::ClusterCommand::default());
     for bad in [
         Command { version: 0, ..good.clone() },
-        Command { version: 2, ..good.clone() },
+        Command { version: crate::results::COMMAND_VERSION + 1, ..good.clone() },
         Command { command: None, ..good.clone() },
         Command { command: Some(cluster), ..good.clone() },
         command(1, 0, vec![no_operation]),
+        command(1, 0, Vec::new()),
     ] {
         let error = database.memory.batch(GROUP, |state| apply(9, &bad, state)).unwrap_err();
         assert!(error.to_string().contains("log entry 9"), "{error}");
@@ -288,25 +306,6 @@ fn a_repeated_request_id_is_answered_and_not_applied_again() {
         database.apply(&command(filler, 1_002 + KEPT_MS, vec![delete_write("y")]));
     }
     assert_eq!(database.apply(&command(1, 1_003 + KEPT_MS, vec![absent()])), later);
-}
-
-/// Updating the state hash requires the old documents, even those that do not fit in memory. `write` verifies the hash
-/// after each batch.
-#[test]
-fn a_batch_replaces_more_than_it_keeps_in_memory() {
-    let mut database = Database::default();
-    let json = format!("{{\"a\":\"{}\"}}", "x".repeat(limits::BATCH_BYTES_MAX / 3));
-    for id in ["a", "b", "c", "d"] {
-        database.write(vec![put_write(id, "", &json)]);
-    }
-    let writes = vec![
-        put_write("a", "", "{}"),
-        delete_write("b"),
-        put_write("c", "", "{}"),
-        delete_write("d"),
-    ];
-    let deleted: Vec<bool> = results(&database.write(writes)).into_iter().map(|it| it.2).collect();
-    assert_eq!(deleted, [false, true, false, true]);
 }
 
 #[test]
@@ -479,10 +478,11 @@ fn command_and_record_encodings_are_stable() {
     assert_eq!(
         records,
         [
-            "1061 = 0a016312027b7d18012802",
+            format!("1061 = 0a016312027b7d1801280230024a20{author}").as_str(),
             "11016361 = ",
             "12 = 00000000000000010000000000000002",
             "1363 = 00000000000000010000000000000002",
+            "1500000000000000010000000001 = 0a0161120163",
             "7000000000000000000000000000000001 = \
              0882dddb011212080110052a0c0a0a0a01611205372d312d30\
              1a20d26511461e6b8c7e185c18e75069f9c10ee713f90b53aac00b726809c3e914ec",
@@ -557,8 +557,8 @@ fn documents_and_bytes_are_counted_by_collection() {
     check(&database, &[("cc", 2, 10)]);
     database.write(vec![delete_write("a"), delete_write("b"), delete_write("nothing")]);
     check(&database, &[]);
-    let sizes = [records::SIZE, records::COLLECTION_SIZE];
-    assert!(!database.memory.records.keys().any(|key| sizes.contains(&key[0])), "an empty record");
+    let is_size = |key: &Vec<u8>| key == sizes::DOCUMENTS || key[0] == records::COLLECTION_SIZE;
+    assert!(!database.memory.records.keys().any(is_size), "an empty record");
 }
 
 #[test]
@@ -596,9 +596,9 @@ fn a_size_that_does_not_match_the_documents_stops_the_node() {
     for (key, record) in [
         (records::collection_size_key("c"), number(0, 9)),
         (records::collection_size_key("c"), number(1, 1)),
-        (vec![records::SIZE], number(0, 0)),
-        (vec![records::SIZE], vec![0; 8]),
-        (vec![records::SIZE], vec![0; 17]),
+        (sizes::DOCUMENTS.to_vec(), number(0, 0)),
+        (sizes::DOCUMENTS.to_vec(), vec![0; 8]),
+        (sizes::DOCUMENTS.to_vec(), vec![0; 17]),
     ] {
         let mut memory = database.memory.clone();
         memory.records.insert(key, record);
@@ -607,7 +607,7 @@ fn a_size_that_does_not_match_the_documents_stops_the_node() {
         assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     }
     let mut memory = database.memory.clone();
-    memory.records.insert(vec![records::SIZE], number(u64::MAX, 2));
+    memory.records.insert(sizes::DOCUMENTS.to_vec(), number(u64::MAX, 2));
     let command = command(9, 0, vec![put_write("b", "c", "{}")]);
     assert!(memory.batch(GROUP, |state| apply(2, &command, state)).is_err());
 }

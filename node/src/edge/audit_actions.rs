@@ -6,7 +6,10 @@ use tonic::Status;
 use crate::{
     authz::{self, Denied, ServerOperation},
     consensus::Denial,
-    edge::{Edge, convert, decision::CallContext},
+    edge::{
+        Edge, convert,
+        decision::{CallContext, DatabaseCall},
+    },
     limits,
     names::RequestId,
 };
@@ -45,7 +48,7 @@ impl Edge {
         let permit = decided.map_err(|denied| self.denied(&denied, context, ""))?;
         let action = RecordAction {
             request_id: request_id.map_or_else(Vec::new, |id| id.as_bytes().to_vec()),
-            ..recorded(operation, target, details)
+            ..recorded(operation.name(), target, details)
         };
         let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
         let written = self
@@ -53,6 +56,32 @@ impl Edge {
             .propose_cluster(permit, RequestId::random(), command, context.deadline)
             .await;
         written.map(drop).map_err(convert::status)
+    }
+
+    /// Same as [`Edge::audited`], but for a database operation.
+    ///
+    /// # Errors
+    /// See [`Edge::audited`].
+    pub async fn record_database<R: Sync>(
+        &self,
+        call: &DatabaseCall<R>,
+        details: String,
+    ) -> Result<(), Status> {
+        let (permit, context) = (&call.permit, &call.context);
+        let database = context.registry.database_by_id(permit.database());
+        let target = format!("database {}", database.map_or("", |record| &record.name));
+        let action = RecordAction {
+            database_id: permit.database().0,
+            ..recorded(permit.operation().name(), &target, &details)
+        };
+        let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
+        let writing = self.engine.propose_cluster_for_database(
+            permit,
+            RequestId::random(),
+            command,
+            context.deadline,
+        );
+        writing.await.map(drop).map_err(convert::status)
     }
 
     /// Counts and records a denied call, and returns the status for the caller. `database` is the name in the request,
@@ -72,10 +101,11 @@ impl Edge {
     }
 }
 
-fn recorded(operation: ServerOperation, target: &str, details: &str) -> RecordAction {
-    let cut = |text: &str| -> String { text.chars().take(limits::AUDIT_TEXT_CHARS_MAX).collect() };
+fn recorded(operation: &str, target: &str, details: &str) -> RecordAction {
+    // This only bounds the log entry. `apply` has lower limits, and marks the text that it truncates.
+    let cut = |text: &str| -> String { text.chars().take(limits::AUDIT_LIST_CHARS_MAX).collect() };
     RecordAction {
-        operation: operation.name().to_owned(),
+        operation: operation.to_owned(),
         target: cut(target),
         details: cut(details),
         ..RecordAction::default()

@@ -17,10 +17,10 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
-use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
 use crate::{
@@ -42,6 +42,11 @@ pub struct Deadline(pub Instant);
 /// removed from the request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SessionDigest(pub [u8; 32]);
+
+/// A response extension for streams that reauthorize the caller on every message and every registry change. After a
+/// revocation, such a stream has a grace period to end with the error that a new call would get.
+#[derive(Clone, Copy)]
+pub(super) struct Reauthorizes;
 
 /// Middleware for the client listener's router.
 pub async fn call(
@@ -173,18 +178,27 @@ fn with_security_headers(mut response: Response) -> Response {
 /// lifetime. Data that is ready is still sent: the stream is terminated only while it is waiting for more data.
 fn bounded(response: Response, call: OpenCall, is_grpc: bool, life: Duration) -> Response {
     let ending = call.connection().ending().clone();
-    let cut = Box::pin(ending.token().clone().cancelled_owned());
+    let reauthorizes = response.extensions().get::<Reauthorizes>().is_some();
+    let cut = Box::pin(wait_for_cut(ending.clone(), reauthorizes));
     let life = Box::pin(sleep(life));
     response.map(|body| {
         Body::new(BoundedBody { body, _call: call, ending, cut, life, is_grpc, ended: false })
     })
 }
 
+/// Waits until the streams of a connection must end.
+async fn wait_for_cut(ending: Arc<Ending>, reauthorizes: bool) {
+    ending.token().cancelled().await;
+    if reauthorizes && ending.reason() == Some(Reason::RightsLost) {
+        sleep(limits::REVOKED_STREAM_GRACE).await;
+    }
+}
+
 struct BoundedBody {
     body: Body,
     _call: OpenCall,
     ending: Arc<Ending>,
-    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    cut: BoxFuture<'static, ()>,
     life: Pin<Box<Sleep>>,
     is_grpc: bool,
     ended: bool,

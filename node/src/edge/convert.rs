@@ -10,6 +10,8 @@
 //! | ABORTED | `CONCURRENCY` | reads again and repeats the change |
 //! | FAILED_PRECONDITION | `DATABASE_DISABLED`, `NOT_FORMED`, `ALREADY_FORMED`, `NODE_ID_REUSED` | fixes the cause |
 //! | FAILED_PRECONDITION | `SECONDARY_CERTIFICATE`, `CONFIRMATION_REQUIRED`, `WELL_KNOWN`, `LAST_VOTER` | fixes the cause |
+//! | FAILED_PRECONDITION | `PATCH_FAILED`, `PATCH_TEST_FAILED` | reads the document and corrects the patch |
+//! | FAILED_PRECONDITION | `CHANGES_PRUNED` | reads the change feed from the start |
 //! | FAILED_PRECONDITION | `CHANGE_UNDER_WAY` | waits |
 //! | FAILED_PRECONDITION | `SECOND_FACTOR_REQUIRED`, `SECOND_FACTOR_NOT_ENROLLED` | calls the RPC in `call` |
 //! | FAILED_PRECONDITION | `SECOND_FACTOR_CODE_USED`, `SECOND_FACTOR_LOCKED` (`RetryInfo`) | waits, then tries again |
@@ -19,6 +21,7 @@
 //! | RESOURCE_EXHAUSTED | `DISK_FULL` | frees space on the disk that the message names |
 //! | RESOURCE_EXHAUSTED | `DATABASE_FULL` | deletes documents, or asks for a higher size limit |
 //! | UNAVAILABLE | `NO_LEADER`, `NO_QUORUM`, `NOT_LEADER`, `AUTHORIZATION_STALE`; `RetryInfo` | retries on any node |
+//! | UNAVAILABLE | `QUERY_INTERRUPTED`; `RetryInfo` | requests the page again |
 //! | UNAVAILABLE | `NODE_STOPPED` | asks another node |
 //! | DEADLINE_EXCEEDED | `DEADLINE_EXCEEDED` with `outcome = unknown` | retries with the same `request_id` |
 //!
@@ -156,7 +159,7 @@ fn code_of(reason: &str) -> Code {
         "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" => Code::InvalidArgument,
         "ALREADY_EXISTS" | "NAME_IN_USE" => Code::AlreadyExists,
         "NOT_FOUND" => Code::NotFound,
-        "CONCURRENCY" => Code::Aborted,
+        "CONCURRENCY" | "UNIQUE_VIOLATION" => Code::Aborted,
         "LIMIT_EXCEEDED" | "MESSAGE_TOO_LARGE" | "RATE_LIMITED" | "NODE_BUSY"
         | "TOO_MANY_REFUSED" | "DISK_FULL" | "DATABASE_FULL" => Code::ResourceExhausted,
         "CLEARANCE_TOO_LOW"
@@ -168,11 +171,13 @@ fn code_of(reason: &str) -> Code {
         | "JOIN_TOKEN_REFUSED"
         | "SECOND_FACTOR_WRONG_CODE"
         | "SETUP_OVER" => Code::PermissionDenied,
+        "DEADLINE_EXCEEDED" => Code::DeadlineExceeded,
+        "QUERY_INTERRUPTED" => Code::Unavailable,
         "ENTRY_REFUSED" => Code::Internal,
         other if other.starts_with("CERTIFICATE_") => Code::Unauthenticated,
         // WELL_KNOWN, DATABASE_DISABLED, NOT_FORMED, ALREADY_FORMED, NODE_ID_REUSED, SECONDARY_CERTIFICATE,
-        // CONFIRMATION_REQUIRED, LAST_VOTER, SECOND_FACTOR_*, and reasons from newer nodes: the current state of the
-        // cluster does not allow the call.
+        // CONFIRMATION_REQUIRED, LAST_VOTER, SECOND_FACTOR_*, PATCH_*, CHANGES_PRUNED, INDEX_NOT_READY, and reasons
+        // from newer nodes: the current state of the cluster does not allow the call.
         _ => Code::FailedPrecondition,
     }
 }
@@ -383,6 +388,8 @@ mod tests {
             ("NAME_IN_USE", Code::AlreadyExists),
             ("NOT_FOUND", Code::NotFound),
             ("CONCURRENCY", Code::Aborted),
+            ("UNIQUE_VIOLATION", Code::Aborted),
+            ("INDEX_NOT_READY", Code::FailedPrecondition),
             ("DATABASE_DISABLED", Code::FailedPrecondition),
             ("NOT_FORMED", Code::FailedPrecondition),
             ("ALREADY_FORMED", Code::FailedPrecondition),

@@ -193,7 +193,7 @@ impl Edge {
         self.call_to_database(message, extensions, operation).await
     }
 
-    async fn call_to_database<Q: DatabaseRequest>(
+    pub(super) async fn call_to_database<Q: DatabaseRequest>(
         &self,
         message: Q,
         extensions: Extensions,

@@ -13,14 +13,16 @@ use crate::{
     authz::{DatabasePermit, Permit},
     cluster::Registry,
     consensus::{
-        Denial, Error, Fresh, State,
+        Denial, Error, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
+        groups::applied::AppliedState,
         peers::node_calls::Silence,
     },
     database::requests::AnyRead,
     edge::join_token_text::JoinToken,
-    names::{CertificateName, GroupId, NodeId, RequestId, Thumbprint},
+    names::{CertificateName, DatabaseId, GroupId, NodeId, RequestId, Thumbprint},
     own_certificate::{self, PollResult},
+    query,
 };
 
 /// The cluster that a node has joined, and the node's ID there.
@@ -38,6 +40,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the registry as of the last applied entry. It may be outdated, for example if the node is disconnected.
     fn registry(&self) -> Arc<Registry>;
 
+    /// Returns a receiver that is notified when the registry changes.
+    fn registry_changes(&self) -> watch::Receiver<u64>;
+
+    /// Returns the applied position of this node's replica of a database. Returns `None` if the node has no replica, or
+    /// if the replica may lag behind because the disk is full.
+    fn watch_replica(&self, database: DatabaseId) -> Option<watch::Receiver<AppliedState>>;
+
     /// Returns the state of this node: whether it belongs to a cluster.
     fn state(&self) -> State;
 
@@ -52,6 +61,15 @@ pub trait Engine: Send + Sync + 'static {
     async fn propose_cluster(
         &self,
         permit: Permit,
+        request_id: RequestId,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Applied, Error>;
+
+    /// Same as [`Engine::propose_cluster`], for a command that requires access to a database instead of a clearance.
+    async fn propose_cluster_for_database(
+        &self,
+        permit: &DatabasePermit,
         request_id: RequestId,
         command: ClusterCommand,
         deadline: Instant,
@@ -80,6 +98,14 @@ pub trait Engine: Send + Sync + 'static {
         read: &mut dyn AnyRead,
         deadline: Instant,
     ) -> Result<(), Error>;
+
+    /// Starts a query on the permit's database, on this node or on another one with a replica.
+    async fn query(
+        &self,
+        permit: &DatabasePermit,
+        request: query::Request,
+        deadline: Instant,
+    ) -> Result<QueryMessages, Error>;
 
     /// Returns the outstanding join tokens without their secrets.
     async fn join_tokens(

@@ -337,10 +337,12 @@ async fn http_connection(
     let service = {
         let (router, connection, asked) =
             (shared.router.clone(), connection.clone(), asked.clone());
+        let shutdown = super::database_streams::Shutdown(Arc::new(shared.shutdown.clone()));
         hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
             asked.notify_one();
             connection.called();
             request.extensions_mut().insert(connection.clone());
+            request.extensions_mut().insert(shutdown.clone());
             if let Some(certificate) = &connection.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }

@@ -37,6 +37,7 @@ pub mod call;
 pub mod connections;
 pub mod convert;
 pub mod cpu_pool;
+pub mod database_streams;
 pub mod decision;
 pub mod engine;
 mod error_details;

@@ -193,6 +193,49 @@ mod tests {
     }
 
     #[test]
+    fn codec_accepts_the_largest_batches_with_all_fields() {
+        use prost::Message as _;
+        use rookery_proto::document::v1::{self as api, write::Operation};
+        let check = |method: &str, message: Vec<u8>| {
+            let rpc = find(&format!("/rookery.document.v1.DocumentService/{method}")).unwrap();
+            assert!(message.len() <= rpc.request_bytes_max, "{method}");
+            assert_eq!(codec::check(rpc.shape.unwrap(), &message), Ok(()), "{method}");
+        };
+        let (json, collection) = (|| b"{}".to_vec(), || Some("c".to_owned()));
+        let id = "x".repeat(limits::DOCUMENT_ID_BYTES_MAX);
+        for operation in [
+            Operation::Put(api::PutWrite {
+                collection: collection(),
+                json: json(),
+                expires_unix_ms: 1,
+                refresh_unix_ms: 1,
+            }),
+            Operation::Patch(api::Patch {
+                change: Some(api::patch::Change::MergePatch(json())),
+                if_missing: json(),
+                collection: collection(),
+                expires_unix_ms: Some(1),
+                refresh_unix_ms: Some(1),
+            }),
+            Operation::Check(api::CheckWrite {}),
+            Operation::PutValue(api::PutValue { json: json(), expires_unix_ms: 1 }),
+            Operation::DeleteValue(api::DeleteValue {}),
+            Operation::AddToCounter(api::AddToCounter { name: "n".into(), add: 1, delete: true }),
+        ] {
+            let condition = Some(api::precondition::Condition::MustExist(true));
+            let precondition = Some(api::Precondition { condition });
+            let write = api::Write { id: id.clone(), precondition, operation: Some(operation) };
+            let writes = vec![write; limits::BATCH_WRITES_MAX];
+            check(
+                "BatchWrite",
+                api::BatchWriteRequest { writes, ..Default::default() }.encode_to_vec(),
+            );
+        }
+        let get = api::GetDocumentsRequest { ids: vec![id; 1_000], ..Default::default() };
+        check("GetDocuments", get.encode_to_vec());
+    }
+
+    #[test]
     fn peers_and_the_admin_socket_have_no_rpc_on_the_client_listener() {
         assert!(of_clients().count() >= 28);
         for (rpc, _) in of_clients() {

@@ -50,6 +50,8 @@ fn units(bytes: usize) -> u32 {
 #[derive(Clone)]
 pub struct NodeBudget {
     units: Arc<Semaphore>,
+    /// Limits the total size of the stream messages that are waiting to acquire `units`.
+    waiting_units: Arc<Semaphore>,
     /// Minimum time for a client to read a response.
     time_min: Duration,
 }
@@ -59,7 +61,8 @@ impl NodeBudget {
     #[must_use]
     pub fn new(time_min: Duration) -> Self {
         let units = Semaphore::new(limits::UNREAD_BYTES_MAX / UNIT_BYTES);
-        Self { units: Arc::new(units), time_min }
+        let waiting_units = Arc::new(Semaphore::new(limits::UNREAD_WAITING_BYTES_MAX / UNIT_BYTES));
+        Self { units: Arc::new(units), waiting_units, time_min }
     }
 
     /// Returns the total size of unread responses in bytes, rounded up.
@@ -92,6 +95,30 @@ impl Budget {
     pub fn new(node: &NodeBudget) -> Self {
         let units = limits::UNREAD_CONNECTION_BYTES_MAX / UNIT_BYTES;
         Self { connection: Arc::new(Semaphore::new(units)), node: node.clone() }
+    }
+
+    /// Reserves budget for a stream message that cannot be produced again. Unlike [`Room::fit`], it keeps the message
+    /// while it waits.
+    ///
+    /// # Errors
+    /// `UNREAD_RESPONSES` if too many messages are waiting, or if there is no room before the deadline.
+    pub async fn hold<M: prost::Message>(
+        &self,
+        message: M,
+        deadline: Instant,
+    ) -> Result<Response<M>, Status> {
+        let bytes = message.encoded_len();
+        let mut response = Response::new(message);
+        if bytes > limits::RESPONSE_PIECE_BYTES {
+            let mut reservation = self.try_reserve(bytes);
+            if reservation.is_none()
+                && let Ok(_waiting) = self.node.waiting_units.try_acquire_many(units(bytes))
+            {
+                reservation = timeout_at(deadline, self.reserve(bytes)).await.ok().flatten();
+            }
+            response.extensions_mut().insert(Arc::new(reservation.ok_or_else(no_room)?));
+        }
+        Ok(response)
     }
 
     fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
@@ -159,6 +186,16 @@ fn no_room() -> Status {
     .status()
 }
 
+/// A response extension that replaces the body with one whose frames hold their own [`Reservation`].
+#[derive(Clone)]
+pub(super) struct ReservedBody(Arc<Mutex<Option<Body>>>);
+
+impl ReservedBody {
+    pub(super) fn new(body: Body) -> Self {
+        Self(Arc::new(Mutex::new(Some(body))))
+    }
+}
+
 /// A response body that sends large messages in chunks and counts them against the budget until the client has read
 /// them.
 pub struct MeteredBody {
@@ -166,8 +203,9 @@ pub struct MeteredBody {
     /// The part of the current message that has not been sent yet.
     rest: Bytes,
     reservation: Option<Arc<Reservation>>,
-    budget: Arc<Budget>,
-    /// Deadline for the client to read the first message. `None` for subsequent messages.
+    /// `None` for a [`ReservedBody`].
+    budget: Option<Arc<Budget>>,
+    /// Deadline for reading the first message. `None` for all further messages.
     deadline: Option<Instant>,
     is_grpc: bool,
     ended: bool,
@@ -183,7 +221,11 @@ impl MeteredBody {
         is_grpc: bool,
     ) -> axum::response::Response {
         let reservation = response.extensions_mut().remove::<Arc<Reservation>>();
+        let reserved = response.extensions_mut().remove::<ReservedBody>();
+        let reserved = reserved.and_then(|body| body.0.lock().take());
+        let budget = reserved.is_none().then_some(budget);
         response.map(|body| {
+            let body = reserved.unwrap_or(body);
             let (rest, deadline) = (Bytes::new(), Some(deadline));
             Body::new(Self { body, rest, reservation, budget, deadline, is_grpc, ended: false })
         })
@@ -225,11 +267,11 @@ impl HttpBody for MeteredBody {
                 self.reservation = None;
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
-            if self.reservation.is_none() {
-                self.reservation = self.budget.try_reserve(data.len()).map(Arc::new);
-            }
-            if self.reservation.is_none() {
-                return Poll::Ready(Some(self.refuse()));
+            if let (None, Some(budget)) = (&self.reservation, &self.budget) {
+                let Some(reservation) = budget.try_reserve(data.len()) else {
+                    return Poll::Ready(Some(self.refuse()));
+                };
+                self.reservation = Some(Arc::new(reservation));
             }
             self.rest = data;
         }

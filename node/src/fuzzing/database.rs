@@ -1,11 +1,21 @@
-//! Fuzzes JSON validation, write batches, record keys and page tokens.
+//! Fuzzes JSON validation, database commands, record keys and page tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
-use rookery_proto::log::v1::{
-    Applied, Command, DatabaseCommand, DeleteDocument, DocumentWrite, PutDocument, applied,
-    command, document_write,
+use rookery_proto::{
+    database::v1::{CollectionLife, ExpirationSettings},
+    document::v1::{
+        AddToCounter, CheckWrite, DeleteValue, Document, Patch, Position, PutValue,
+        ReadChangesRequest, RevisionRule, patch::Change,
+    },
+    log::v1::{
+        Applied, Command, DatabaseCommand, DeleteDocument, DeleteRevisions, DocumentResult,
+        DocumentWrite, PutDocument, ReserveIdentifiers, RevertDocument, RunDue, SetExpiration,
+        SetRevisionRules, SetTombstoneRetention, applied, command,
+        database_command::Command as Kind,
+        document_write::{Condition, Operation},
+    },
 };
 
 use super::{
@@ -13,7 +23,10 @@ use super::{
     store::Replica,
 };
 use crate::{
-    database::{self, ListQuery, Size, json},
+    database::{
+        self, ListQuery, Size, json,
+        requests::{ReadRequest as _, Reader, View},
+    },
     limits,
     names::{CollectionName, DatabaseId, DocumentId, Thumbprint},
     results::Error,
@@ -80,7 +93,6 @@ pub(super) fn commands(bytes: &[u8]) -> bool {
 pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
     let mut input = Input::new(bytes);
     let mut step_by_step = Replica::new(GROUP);
-    let mut model = BTreeMap::new();
     let mut entries = Vec::new();
     while !input.is_empty() && entries.len() < 16 {
         let raw = input.byte();
@@ -90,7 +102,7 @@ pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
         let before = step_by_step.clone();
         match step_by_step.batch(|state| database::apply(index, &command, state)) {
             Ok(applied) => {
-                check_applied(&command, &applied, &before, &step_by_step, &mut model);
+                check_applied(index, &command, &applied, &before, &step_by_step);
                 entries.push((command, applied));
             }
             Err(error) => {
@@ -100,7 +112,8 @@ pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
         }
     }
     step_by_step.check();
-    check_model(&step_by_step, &model);
+    check_reads(&step_by_step, entries.len() as u64);
+    check_due_list_drains(step_by_step.clone(), entries.len());
     let mut at_once = Replica::new(GROUP);
     let replies = at_once.batch(|state| {
         let commands = (1..).zip(&entries);
@@ -121,7 +134,7 @@ pub(super) fn stops(error: &Error) -> bool {
     }
 }
 
-/// Builds one entry from a batch, or from the bytes of a whole log entry.
+/// Builds one entry from a command, or from the bytes of a whole log entry.
 fn entry(raw: u8, bytes: &[u8], place: usize) -> Option<Command> {
     if raw == u8::MAX {
         return Command::decode(bytes).ok();
@@ -144,89 +157,126 @@ fn entry(raw: u8, bytes: &[u8], place: usize) -> Option<Command> {
     })
 }
 
-type Model = BTreeMap<String, (String, Vec<u8>)>;
-
 fn check_applied(
+    index: u64,
     command: &Command,
-    applied: &rookery_proto::log::v1::Applied,
+    applied: &Applied,
     before: &Replica,
     after: &Replica,
-    model: &mut Model,
 ) {
-    let Some(command::Command::Database(batch)) = &command.command else {
+    let Some(command::Command::Database(body)) = &command.command else {
         panic!("a command of another group was applied")
     };
-    let of_documents = |replica: &Replica| {
+    let data = |replica: &Replica| {
         let mut records = replica.memory.records(replica.space);
         records.retain(|key, _| key.first().is_some_and(|kind| *kind < 0x70));
         records
     };
-    match applied.outcome.as_ref().expect("an answer") {
+    assert!(database::deletions_are_counted(&data(after)), "the number of deletions is wrong");
+    match applied.outcome.as_ref().expect("an outcome") {
         applied::Outcome::Refusal(refusal) => {
-            assert_eq!(of_documents(before), of_documents(after), "a refusal changed something");
+            assert_eq!(data(before), data(after), "a refusal changed something");
             assert!(!refusal.reason.is_empty() && refusal.message.len() < 4_096);
-            let of_the_batch =
-                !matches!(refusal.field.as_str(), "request_id" | "author" | "at_unix_ms");
-            if of_the_batch && ["INVALID_ARGUMENT", "LIMIT_EXCEEDED"].contains(&&*refusal.reason) {
+            // These are envelope fields, or the etag of a revert, which is invalid if it names a deletion.
+            let needs_entry =
+                ["request_id", "author", ".etag"].iter().any(|it| refusal.field.ends_with(it));
+            if refusal.reason == "INVALID_ARGUMENT" && !needs_entry {
                 assert_eq!(
-                    database::check(batch).as_ref(),
+                    database::check(body).as_ref(),
                     Err(refusal),
                     "refused only when applied"
                 );
             }
         }
-        // This is a retry that returned a stored result. The model already contains its changes.
-        applied::Outcome::Database(_) if of_documents(before) == of_documents(after) => {}
+        applied::Outcome::Database(_) if applied.index != index => {
+            assert_eq!(data(before), data(after), "a retry changed something");
+        }
         applied::Outcome::Database(outcome) => {
-            assert_eq!(database::check(batch), Ok(()), "an invalid command was applied");
-            assert_eq!(outcome.results.len(), batch.writes.len());
-            for write in &batch.writes {
-                match write.operation.as_ref().expect("an operation") {
-                    document_write::Operation::Put(put) => {
-                        let document = (put.collection.clone(), put.json.clone());
-                        model.insert(write.id.clone(), document);
-                    }
-                    document_write::Operation::Delete(_) => drop(model.remove(&write.id)),
-                }
+            assert_eq!(database::check(body), Ok(()), "an invalid command was applied");
+            assert_eq!(outcome.results.len(), body.writes.len());
+            for (write, result) in body.writes.iter().zip(&outcome.results) {
+                check_result(write, result, before, after);
             }
         }
         applied::Outcome::Cluster(_) => panic!("an outcome of another group"),
     }
 }
 
-/// Checks that reads return what was written: single documents, the whole list, and each collection.
-fn check_model(replica: &Replica, model: &Model) {
-    let (read, space) = (&replica.memory, replica.space);
-    check_sizes(replica, model);
-    let all = database::list(read, space, &ListQuery { page_size: 1_000, ..ListQuery::default() });
-    let all = all.unwrap().documents;
-    assert!(all.iter().map(|document| &document.id).eq(model.keys()));
-    for document in all {
-        let (collection, json) = &model[&document.id];
-        assert_eq!((&document.collection, &document.json), (collection, json));
-        let id = DocumentId::parse(&document.id).expect("an id that is stored");
-        assert_eq!(database::get(read, space, &id).unwrap(), Some(document));
-    }
-    let collections: BTreeSet<&String> =
-        model.values().map(|(collection, _)| collection).filter(|name| !name.is_empty()).collect();
-    for collection in collections {
-        let name = CollectionName::parse(collection).expect("a collection that is stored");
-        let query = ListQuery { collection: Some(name), page_size: 1_000, ..ListQuery::default() };
-        let listed = database::list(read, space, &query).unwrap().documents;
-        let held = model.iter().filter(|(_, (held, _))| held == collection).map(|(id, _)| id);
-        assert!(
-            listed.iter().map(|document| &document.id).eq(held),
-            "a collection lists the wrong documents"
-        );
+/// Checks that the stored document matches a write and its result.
+fn check_result(write: &DocumentWrite, result: &DocumentResult, before: &Replica, after: &Replica) {
+    let id = &result.id;
+    match write.operation.as_ref().expect("an operation") {
+        Operation::Put(put) => {
+            let stored = get(after, id).expect("a put stores a document");
+            assert_eq!((&stored.json, &stored.etag), (&put.json, &result.etag));
+            assert!(put.collection.as_ref().is_none_or(|name| *name == stored.collection));
+            assert!(*id == write.id || get(before, id).is_none(), "a generated ID was in use");
+        }
+        Operation::Patch(_) | Operation::Revert(_) => {
+            assert_eq!(get(after, id).expect("the document exists").etag, result.etag);
+            assert_eq!(get(before, id) == get(after, id), result.unchanged);
+        }
+        Operation::Delete(_) | Operation::Check(_) => {
+            assert_eq!(get(after, id).unwrap_or_default().etag, result.etag);
+        }
+        Operation::PutValue(_) | Operation::DeleteValue(_) | Operation::AddToCounter(_) => {}
     }
 }
 
+fn get(replica: &Replica, id: &str) -> Option<Document> {
+    database::get(&replica.memory, replica.space, &DocumentId::parse(id).unwrap()).unwrap()
+}
+
+/// Checks that single reads, lists, sizes and the change feed all describe the same valid documents.
+fn check_reads(replica: &Replica, index: u64) {
+    let list = |collection| {
+        let query = ListQuery { collection, page_size: 1_000, ..ListQuery::default() };
+        database::list(&replica.memory, replica.space, &query).unwrap()
+    };
+    let database::Page { documents, next_after: None } = list(None) else { return };
+    for document in &documents {
+        assert_eq!(json::validate(&document.json), Ok(()));
+        assert_eq!(get(replica, &document.id).as_ref(), Some(document));
+    }
+    let collections: BTreeSet<_> = documents.iter().map(|it| &it.collection).collect();
+    for name in collections.into_iter().filter(|name| !name.is_empty()) {
+        let listed = list(Some(CollectionName::parse(name).unwrap())).documents;
+        let expected = documents.iter().filter(|it| it.collection == *name);
+        assert!(listed.iter().eq(expected), "a collection lists the wrong documents");
+    }
+    check_sizes(replica, &documents);
+
+    let reader = Reader { caller: None, database: DatabaseId(GROUP) };
+    let position = Position { index, registry_revision: 5 };
+    let view =
+        View { read: &replica.memory, space: replica.space, position, node: "", size_bytes_max: 0 };
+    let request = ReadChangesRequest { from_start: true, with_documents: true, ..<_>::default() };
+    let feed = ReadChangesRequest::answer(&request.query(reader).unwrap(), reader, &view).unwrap();
+    let mut copy: Vec<_> = feed.changes.into_iter().filter_map(|it| it.document).collect();
+    copy.sort_by(|a, b| a.id.cmp(&b.id));
+    assert!(!feed.current || copy == documents, "the feed differs from the documents");
+}
+
+/// Checks that `RunDue` finishes all scheduled work, even in a full database. Otherwise the leader would propose it
+/// forever.
+fn check_due_list_drains(mut replica: Replica, entries: usize) {
+    for place in entries..entries + 64 {
+        if database::next_due(&replica.memory, replica.space).unwrap().is_none() {
+            return replica.check();
+        }
+        let command = entry(0, &other(Kind::RunDue(RunDue {})).encode_to_vec(), place).unwrap();
+        let command = Command { at_unix_ms: i64::MAX, size_bytes_max: 1, ..command };
+        replica.batch(|state| database::apply(place as u64 + 1, &command, state)).unwrap();
+    }
+    panic!("the due list does not drain");
+}
+
 /// Checks the stored sizes of the database and of each collection against a recount.
-fn check_sizes(replica: &Replica, model: &Model) {
+fn check_sizes(replica: &Replica, documents: &[Document]) {
     let (read, space) = (&replica.memory, replica.space);
     let mut sizes: BTreeMap<String, Size> = BTreeMap::new();
     let mut all = Size::default();
-    for (collection, json) in model.values() {
+    for Document { collection, json, .. } in documents {
         for size in [sizes.entry(collection.clone()).or_default(), &mut all] {
             size.documents += 1;
             size.bytes += json.len() as u64;
@@ -238,47 +288,108 @@ fn check_sizes(replica: &Replica, model: &Model) {
 }
 
 pub(super) fn command_seeds() -> Vec<Vec<u8>> {
-    let put = |id: &str, collection: &str, json: &str| DocumentWrite {
-        id: id.to_owned(),
-        condition: None,
-        operation: Some(document_write::Operation::Put(PutDocument {
-            collection: collection.to_owned(),
-            json: json.as_bytes().to_vec(),
-        })),
-    };
-    let delete = |id: &str| DocumentWrite {
-        id: id.to_owned(),
-        condition: None,
-        operation: Some(document_write::Operation::Delete(DeleteDocument {})),
-    };
-    let once = |write: DocumentWrite| DocumentWrite {
-        condition: Some(document_write::Condition::MustNotExist(true)),
-        ..write
-    };
-    let seed = |batches: &[Vec<DocumentWrite>]| {
-        let mut bytes = Vec::new();
-        for (writes, mode) in batches.iter().zip(0_u8..) {
-            bytes.push(mode);
-            push_piece(&mut bytes, &DatabaseCommand { writes: writes.clone() }.encode_to_vec());
-        }
-        bytes
-    };
+    let once = |write| DocumentWrite { condition: Some(Condition::MustNotExist(true)), ..write };
     let mut raw = vec![u8::MAX];
-    let whole = entry(0, &DatabaseCommand { writes: vec![put("a", "c", "{}")] }.encode_to_vec(), 1);
+    let whole = entry(0, &batch([put("a", "c", "{}")]).encode_to_vec(), 1);
     push_piece(&mut raw, &whole.unwrap().encode_to_vec());
+    let reserve = ReserveIdentifiers { prefix: "o/".into(), count: 3 };
     vec![
         seed(&[
-            vec![put("a", "", "{}")],
-            vec![put("a", "people", r#"{"x":1}"#)],
-            vec![delete("a")],
+            batch([put("a", "", "{}")]),
+            batch([put("a", "people", r#"{"x":1}"#)]),
+            batch([delete("a")]),
         ]),
         seed(&[
-            vec![once(put("a", "c", "{}")), put("b", "c", "{}")],
-            vec![once(put("a", "d", "{}"))],
+            batch([once(put("a", "c", "{}")), put("b", "c", "{}")]),
+            batch([once(put("a", "d", "{}"))]),
         ]),
-        seed(&[vec![delete("none"), put("b", "d", "{}")], vec![]]),
+        seed(&[batch([delete("none"), put("b", "d", "{}")]), batch([])]),
         raw,
+        seed(&[
+            batch([put("o/", "", "{}"), put("o/1", "", "{}")]),
+            other(Kind::ReserveIdentifiers(reserve)),
+            batch([put("o/", "", "{}"), once(write("o/3", Operation::Check(CheckWrite {})))]),
+        ]),
+        revisions_seed(),
+        expiration_seed(),
     ]
+}
+
+fn revisions_seed() -> Vec<u8> {
+    let rules = |versions_max| {
+        let rule = RevisionRule { versions_max, age_max_seconds: 20_000, ..<_>::default() };
+        other(Kind::SetRevisionRules(SetRevisionRules { rules: vec![rule], ..<_>::default() }))
+    };
+    let patch =
+        |change| write("ab", Operation::Patch(Patch { change: Some(change), ..<_>::default() }));
+    seed(&[
+        batch([put("ab", "c", r#"{"x":[1]}"#)]),
+        rules(3),
+        batch([patch(Change::JsonPatch(r#"[{"op":"copy","from":"/x","path":"/y"}]"#.into()))]),
+        batch([patch(Change::MergePatch(r#"{"x":null}"#.into()))]),
+        batch([delete("ab")]),
+        batch([write("ab", Operation::Revert(RevertDocument { etag: "7-1-0".into() }))]),
+        rules(1),
+        other(Kind::RunDue(RunDue {})),
+        other(Kind::DeleteRevisions(DeleteRevisions { id: "ab".into() })),
+    ])
+}
+
+fn expiration_seed() -> Vec<u8> {
+    let lives = vec![CollectionLife { collection: "c".into(), seconds: 5_000 }];
+    let settings = Some(ExpirationSettings { disabled: false, lives });
+    let value = Operation::PutValue(PutValue { json: "1".into(), expires_unix_ms: NOW });
+    let counter =
+        Operation::AddToCounter(AddToCounter { name: "n".into(), add: -2, delete: false });
+    let refresh = Patch { if_missing: "{}".into(), refresh_unix_ms: Some(NOW), ..<_>::default() };
+    seed(&[
+        other(Kind::SetExpiration(SetExpiration { settings, ..<_>::default() })),
+        other(Kind::SetTombstoneRetention(SetTombstoneRetention { seconds: 60, ..<_>::default() })),
+        batch([
+            put("a", "c", "{}"),
+            write("a", counter),
+            write("a", value.clone()),
+            write("b", value),
+        ]),
+        batch([
+            write("b", Operation::Patch(refresh)),
+            write("b", Operation::DeleteValue(DeleteValue {})),
+        ]),
+        other(Kind::RunDue(RunDue {})),
+        other(Kind::RunDue(RunDue {})),
+    ])
+}
+
+/// Encodes commands as entries that are an hour apart.
+fn seed(commands: &[DatabaseCommand]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (command, mode) in commands.iter().zip(0_u8..) {
+        bytes.push(mode);
+        push_piece(&mut bytes, &command.encode_to_vec());
+    }
+    bytes
+}
+
+fn batch<const N: usize>(writes: [DocumentWrite; N]) -> DatabaseCommand {
+    DatabaseCommand { writes: writes.into(), command: None }
+}
+
+fn other(command: Kind) -> DatabaseCommand {
+    DatabaseCommand { writes: Vec::new(), command: Some(command) }
+}
+
+fn write(id: &str, operation: Operation) -> DocumentWrite {
+    DocumentWrite { id: id.to_owned(), condition: None, operation: Some(operation) }
+}
+
+fn put(id: &str, collection: &str, json: &str) -> DocumentWrite {
+    let put =
+        PutDocument { collection: Some(collection.into()), json: json.into(), ..<_>::default() };
+    write(id, Operation::Put(put))
+}
+
+fn delete(id: &str) -> DocumentWrite {
+    write(id, Operation::Delete(DeleteDocument {}))
 }
 
 // ---- keys ----

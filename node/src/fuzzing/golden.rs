@@ -90,7 +90,7 @@ fn print_kinds(printed: &mut String) {
     }
 }
 
-/// Returns the first `count` fields of a message: numbers, and one-byte strings.
+/// Builds a protobuf message with fields 1 to `count`. Each field is a varint or a one-byte string.
 fn fields(random: &[u8], count: u8) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (number, value) in (1..=u32::from(count)).zip(random.chunks(2)) {

@@ -22,9 +22,12 @@ mod cluster;
 mod database;
 #[cfg(test)]
 mod golden;
+mod indexes;
 mod input;
 mod names;
+mod patch;
 mod peers;
+mod query;
 mod sealed;
 mod snapshots;
 mod store;
@@ -71,12 +74,21 @@ pub const TARGETS: &[Target] = &[
         seeds: database::document_seeds,
         cases: 4 * USUAL,
     },
+    Target { name: "patch", run: patch::apply, seeds: patch::seeds, cases: 2 * USUAL },
+    Target { name: "query", run: query::text, seeds: query::seeds, cases: 2 * USUAL },
     Target {
         name: "record_keys",
         run: database::record_keys,
         seeds: database::key_seeds,
         cases: 4 * USUAL,
     },
+    Target {
+        name: "index_definition",
+        run: indexes::definition,
+        seeds: indexes::definition_seeds,
+        cases: USUAL,
+    },
+    Target { name: "index_keys", run: indexes::key_order, seeds: indexes::key_seeds, cases: USUAL },
     Target {
         name: "page_token",
         run: database::page_token,

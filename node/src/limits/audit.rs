@@ -13,6 +13,9 @@ pub const AUDIT_OLDER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum length of a string in an audit record, in characters. Longer strings are truncated and suffixed with their
 /// digest.
 pub const AUDIT_TEXT_CHARS_MAX: usize = 256;
+/// Maximum length of the details of a database action, in characters. A higher limit would let a database Admin displace
+/// other records faster.
+pub const AUDIT_DETAILS_CHARS_MAX: usize = 4_096;
 /// Maximum length of a list in an audit record, in characters. Sufficient for the maximum number of grants per
 /// certificate.
 pub const AUDIT_LIST_CHARS_MAX: usize = 64 * 1024;

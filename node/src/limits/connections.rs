@@ -75,6 +75,8 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after its certificate's permissions are revoked, so that the next call gets an
 /// error that explains the refusal.
 pub const REVOKED_CONNECTION_LINGER: Duration = Duration::from_secs(2);
+/// Grace period after a revocation, during which a database stream can close itself with a specific error.
+pub const REVOKED_STREAM_GRACE: Duration = Duration::from_millis(500);
 /// How long in-flight calls may continue during shutdown.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// Maximum number of open connections on the ops listener and on the admin socket.

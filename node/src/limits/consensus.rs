@@ -14,8 +14,11 @@ pub const JOIN_TOKENS_MAX: usize = 100;
 pub const REQUEST_RESULT_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// How long the result of a single-document write is kept. Keeping these for a day would fill the disk.
 pub const WRITE_RESULT_KEPT: Duration = Duration::from_secs(3600);
-/// A request's result is kept for at least this many log entries, even if clocks jump. This is more entries than can be
-/// appended while a duplicate request is in transit.
+/// Maximum skew between a request ID's timestamp and its log entry's time. Results within this skew are pruned in ID
+/// order. Never change this value: it determines which stored results have a time key.
+pub const REQUEST_ID_SKEW_MAX: Duration = Duration::from_secs(60);
+/// A request's result is kept for at least this many log entries, even if clocks jump. The log cannot grow by this much
+/// while a duplicate request is in transit.
 pub const REQUEST_RESULT_KEPT_ENTRIES: u64 = 65_536;
 /// Maximum delay before a follower is informed of a new commit index. With the delay, the next entry can usually carry
 /// the index, which saves a message.
@@ -36,6 +39,14 @@ pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize =
 pub const APPLY_ENTRIES_MAX: usize = 1_024;
 /// Maximum size of the commands that are applied in one batch, in bytes (at least one entry is applied).
 pub const APPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A batch of applied entries ends once it has written this many bytes, because small commands can write a lot.
+pub const APPLY_WRITTEN_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Minimum time between checks of a database's due list, unless it has a backlog.
+pub const DUE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time that a leader waits for a due item before it checks whether the clock has jumped.
+pub const DUE_SLEEP_MAX: Duration = Duration::from_secs(5);
+/// Timeout for committing and applying one `RunDue` entry.
+pub const DUE_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of jobs in the committer's queue, across all groups.
 pub const COMMIT_QUEUE_JOBS_MAX: usize = 4_096;
 /// Maximum size of the entries in the committer's queue, in bytes, across all groups.
@@ -125,8 +136,11 @@ pub const PEER_FORWARDS_SERVED_MAX: usize = 2_048;
 pub const SNAPSHOTS_RECEIVED_MAX: usize = 2;
 /// Idle timeout between snapshot messages.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for transferring and installing a snapshot.
-pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// How long the sender of a snapshot waits for the receiver to accept the next message, or to respond after the last
+/// one. The transfer as a whole has no time limit.
+pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Valid range for `raft.snapshot_after_mib`.
+pub const SNAPSHOT_AFTER_MIB: std::ops::RangeInclusive<usize> = 1..=65_536;
 /// How long log entries are kept for a follower after it has received a snapshot.
 pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// How long a call waits after another node has stopped the database's group. If the database was deleted, this node
@@ -135,6 +149,12 @@ pub const DELETION_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader waits for all nodes to apply a cluster command before responding anyway. Does not apply to
 /// revocations.
 pub const GRANT_KNOWN_WAIT: Duration = Duration::from_millis(500);
+/// Disk space in bytes that one patch, revert or delete may need: a document and its old version, each written twice.
+pub const REWRITE_DISK_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Disk space in bytes that all patches, reverts and deletes of one batch may need.
+pub const BATCH_REWRITE_DISK_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// How long after its deadline an unapplied command keeps its claim on disk space.
+pub const DISK_CLAIM_GRACE: Duration = Duration::from_secs(10);
 /// How long a node's full disk report stays valid. Also the minimum time between leadership transfer attempts caused by
 /// a full disk.
 pub const FULL_DISK_REMEMBERED: Duration = Duration::from_secs(5);

@@ -27,3 +27,41 @@ pub const DATABASE_NAME_BYTES_MAX: usize = 128;
 pub const DATABASES_MAX: usize = 10_000;
 /// Maximum size of the documents on one page, in bytes.
 pub const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum number of IDs in one `GetDocuments` call.
+pub const GET_IDS_MAX: usize = 1_000;
+/// Maximum number of records that a filtered list examines for one response.
+pub const PAGE_EXAMINED_MAX: usize = 5_000;
+/// Maximum length of an etag or a cursor, in bytes.
+pub const ETAG_BYTES_MAX: usize = 128;
+/// Maximum length of a prefix for generated IDs, in bytes. Leaves room for a 20-digit number.
+pub const ID_PREFIX_BYTES_MAX: usize = 490;
+/// Maximum number of IDs that one call can reserve.
+pub const RESERVED_IDS_MAX: u32 = 10_000;
+/// Maximum size of a compare-exchange value, in bytes.
+pub const VALUE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of counters per document.
+pub const COUNTERS_MAX: usize = 100;
+/// Maximum length of a counter name, in bytes.
+pub const COUNTER_NAME_BYTES_MAX: usize = 128;
+/// Maximum number of revision rules, and of collection lifetimes, per database.
+pub const COLLECTION_RULES_MAX: usize = 100;
+/// Maximum number of old versions that a revision rule can keep per document.
+pub const VERSIONS_MAX: u32 = 10_000;
+/// Maximum size of the JSON that one log entry copies to or from histories, in bytes.
+pub const HISTORY_COPY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of the stored documents, values and counters that a client's command reads, in bytes.
+pub const COMMAND_READ_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// Number of deletions that a database may remember even if its size limit is tiny.
+pub const DELETIONS_ALLOWED_MIN: u64 = 100_000;
+/// Maximum number of old versions that a write trims itself. The due list trims the rest.
+pub const TRIMMED_PER_WRITE_MAX: usize = 4;
+/// Maximum number of due items that one log entry processes.
+pub const DUE_ITEMS_MAX: usize = 512;
+/// A log entry stops processing due items after this many bytes of JSON.
+pub const DUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Default tombstone retention, in seconds.
+pub const TOMBSTONES_KEPT_SECONDS_DEFAULT: u64 = 14 * 24 * 3600;
+/// Allowed tombstone retention, in seconds.
+pub const TOMBSTONES_KEPT_SECONDS: std::ops::RangeInclusive<u64> = 60..=365 * 24 * 3600;
+/// Maximum number of changes in one message of the change feed.
+pub const CHANGES_PER_MESSAGE_MAX: usize = 1_000;

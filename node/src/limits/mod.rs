@@ -5,12 +5,15 @@ mod certificates;
 mod connections;
 mod consensus;
 mod documents;
+mod indexes;
+mod patch;
+mod queries;
 mod requests;
 mod storage;
 mod studio;
 mod telemetry;
 
 pub use self::{
-    audit::*, certificates::*, connections::*, consensus::*, documents::*, requests::*, storage::*,
-    studio::*, telemetry::*,
+    audit::*, certificates::*, connections::*, consensus::*, documents::*, indexes::*, patch::*,
+    queries::*, requests::*, storage::*, studio::*, telemetry::*,
 };

@@ -30,6 +30,8 @@ pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 pub const UNREAD_CONNECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum total size of unread large responses per node, in bytes.
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Maximum total size of the stream messages waiting for the unread-response budget on one node, in bytes.
+pub const UNREAD_WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Timeout for reading and discarding the rest of a refused request.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of response bytes passed to HTTP/2 at a time, per call. Responses smaller than this do not count as
@@ -46,6 +48,20 @@ pub const PAGE_SIZE_DEFAULT: usize = 100;
 /// Maximum page size for list requests.
 pub const PAGE_SIZE_MAX: usize = 1_000;
 /// Maximum length of a page token, in characters.
-pub const PAGE_TOKEN_CHARS_MAX: usize = 2_048;
+pub const PAGE_TOKEN_CHARS_MAX: usize = 4_096;
 /// Grace period after a call's deadline, so that the call can return its own error before it is cancelled.
 pub const DEADLINE_SLACK: Duration = Duration::from_millis(500);
+/// Maximum number of open database streams, such as change feeds, on a node.
+pub const DATABASE_STREAMS_MAX: usize = 1_000;
+/// Maximum number of open database streams per certificate on a node.
+pub const DATABASE_STREAMS_PER_CERTIFICATE_MAX: usize = DATABASE_STREAMS_MAX / 2;
+/// Timeout for authorizing and reading one message of a database stream.
+pub const STREAM_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often an idle change feed sends its cursor, and how often a feed confirms that its replica is up to date.
+pub const FEED_CURSOR_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum time between the reads of a change feed that has caught up. It batches the changes of a busy database.
+pub const FEED_READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Minimum time between the reads of all change feeds of one certificate that are catching up on a node.
+pub const FEED_CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a change feed polls for changes on a node without a replica.
+pub const FEED_POLL_INTERVAL: Duration = Duration::from_millis(200);

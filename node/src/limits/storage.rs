@@ -38,3 +38,7 @@ pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;
 pub const BACKUP_CHUNK_BYTES_MIN: usize = 1024;
 /// Maximum chunk size for encrypted backups, in plaintext bytes. A reader keeps one chunk in memory.
 pub const BACKUP_CHUNK_BYTES_MAX: usize = 1024 * 1024;
+/// The number of shares into which the free disk space is divided for commands in flight.
+pub const DISK_SHARES: u32 = 1 << 20;
+/// Maximum number of disk shares that the commands of one group can hold together.
+pub const GROUP_DISK_SHARES_MAX: u32 = DISK_SHARES / 2;

@@ -16,8 +16,9 @@ use crate::{
     authz::{DatabasePermit, Permit},
     cluster::Registry,
     consensus::{
-        Consensus, Denial, Error, Fresh, State,
+        Consensus, Denial, Error, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
+        groups::applied::AppliedState,
         peers::node_calls::Silence,
     },
     database::requests::AnyRead,
@@ -26,8 +27,9 @@ use crate::{
         join_token_text::JoinToken,
     },
     limits,
-    names::{CertificateName, GroupId, NodeId, RequestId, Thumbprint},
+    names::{CertificateName, DatabaseId, GroupId, NodeId, RequestId, Thumbprint},
     own_certificate::{self, OwnCertificate, PollResult},
+    query,
 };
 
 /// The consensus layer as an [`Engine`] for the services.
@@ -51,6 +53,14 @@ impl Engine for RaftEngine {
         self.consensus.registry()
     }
 
+    fn registry_changes(&self) -> watch::Receiver<u64> {
+        self.consensus.registry_changes()
+    }
+
+    fn watch_replica(&self, database: DatabaseId) -> Option<watch::Receiver<AppliedState>> {
+        self.consensus.watch_replica(database)
+    }
+
     fn state(&self) -> State {
         self.consensus.state().borrow().clone()
     }
@@ -67,6 +77,18 @@ impl Engine for RaftEngine {
         deadline: Instant,
     ) -> Result<Applied, Error> {
         self.consensus.propose_cluster(permit, request_id, command, deadline.into_std()).await
+    }
+
+    async fn propose_cluster_for_database(
+        &self,
+        permit: &DatabasePermit,
+        request_id: RequestId,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Applied, Error> {
+        self.consensus
+            .propose_cluster_for_database(permit, request_id, command, deadline.into_std())
+            .await
     }
 
     async fn propose_as_member(
@@ -94,6 +116,15 @@ impl Engine for RaftEngine {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.consensus.read(permit, read, deadline.into_std()).await
+    }
+
+    async fn query(
+        &self,
+        permit: &DatabasePermit,
+        request: query::Request,
+        deadline: Instant,
+    ) -> Result<QueryMessages, Error> {
+        self.consensus.query(permit, request, deadline.into_std()).await
     }
 
     async fn join_tokens(

@@ -11,7 +11,10 @@ use tonic::{Request, Response, Status, codec::CompressionEncoding};
 use super::Services;
 use crate::{
     authz::{DatabaseOperation, ServerOperation},
-    edge::grpc::{admitted, with},
+    edge::{
+        database_streams::DatabaseStream,
+        grpc::{admitted, with},
+    },
     limits,
 };
 
@@ -75,6 +78,12 @@ macro_rules! contract {
                 $t_name:literal $t_bytes:literal $t_secret:literal;
             )*
         }
+        database_streams {
+            $(
+                $(#[$b_doc:meta])* $b_method:ident $b_request:ident $b_response:ident $b_operation:ident $b_stream:ident
+                $b_name:literal $b_bytes:literal $b_secret:literal;
+            )*
+        }
         owner {
             $(
                 $(#[$o_doc:meta])* $o_method:ident $o_request:ident $o_response:ident $o_operation:ident $o_stream:ident
@@ -128,6 +137,20 @@ macro_rules! contract {
                 ) -> Result<Response<Self::$t_stream>, Status> {
                     let call = self.services().decide(request, ServerOperation::$t_operation).await?;
                     Self::$t_method(self, call).await.map(Response::new)
+                }
+            )*
+
+            $(
+                type $b_stream = Answers<rookery_proto::$area::v1::$b_response>;
+
+                async fn $b_method(
+                    &self,
+                    request: Request<rookery_proto::$area::v1::$b_request>,
+                ) -> Result<Response<Self::$b_stream>, Status> {
+                    let services = self.services();
+                    let call = services.decide_database(request, DatabaseOperation::$b_operation).await?;
+                    let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &call)?;
+                    Self::$b_method(self, call).await.map(|messages| stream.respond(messages))
                 }
             )*
 

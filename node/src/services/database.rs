@@ -1,4 +1,4 @@
-//! The database service: create, list, show, enable, disable, limit and delete databases.
+//! The database service: create, list, show, enable, disable, configure and delete databases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,10 +6,11 @@ use rookery_proto::{
     database::v1::{
         CreateDatabaseRequest, CreateDatabaseResponse, Database, DatabaseRecord, DatabaseState,
         DeleteDatabaseRequest, DeleteDatabaseResponse, DisableDatabaseRequest,
-        DisableDatabaseResponse, EnableDatabaseRequest, EnableDatabaseResponse,
+        DisableDatabaseResponse, EnableDatabaseRequest, EnableDatabaseResponse, ExpirationSettings,
         GetDatabaseRecordRequest, GetDatabaseRecordResponse, GetDatabaseRequest,
         GetDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse, SetDatabaseLimitRequest,
-        SetDatabaseLimitResponse,
+        SetDatabaseLimitResponse, SetDatabaseSettingsRequest, SetDatabaseSettingsResponse,
+        SetExpirationSettingsRequest, SetExpirationSettingsResponse,
     },
     document::v1::GetDocumentRequest,
     log::v1 as log,
@@ -147,6 +148,36 @@ impl Service {
         Ok(SetDatabaseLimitResponse { record })
     }
 
+    pub async fn set_database_settings(
+        &self,
+        call: DatabaseCall<SetDatabaseSettingsRequest>,
+    ) -> Result<SetDatabaseSettingsResponse, Status> {
+        let SetDatabaseSettingsRequest { tombstones_kept_seconds: seconds, expected_etag, .. } =
+            call.message.clone();
+        let details = format!("tombstones kept for {seconds} s");
+        let command =
+            log::database_command::Command::SetTombstoneRetention(log::SetTombstoneRetention {
+                seconds,
+                expected_etag,
+            });
+        let (outcome, _) = self.0.administer_database(call, command, details).await?;
+        Ok(SetDatabaseSettingsResponse { etag: outcome.settings_etag })
+    }
+
+    pub async fn set_expiration_settings(
+        &self,
+        call: DatabaseCall<SetExpirationSettingsRequest>,
+    ) -> Result<SetExpirationSettingsResponse, Status> {
+        let SetExpirationSettingsRequest { settings, expected_etag, .. } = call.message.clone();
+        let details = settings.as_ref().map(describe_expiration).unwrap_or_default();
+        let command = log::database_command::Command::SetExpiration(log::SetExpiration {
+            settings,
+            expected_etag,
+        });
+        let (outcome, _) = self.0.administer_database(call, command, details).await?;
+        Ok(SetExpirationSettingsResponse { etag: outcome.settings_etag })
+    }
+
     pub async fn delete_database(
         &self,
         call: Call<DeleteDatabaseRequest>,
@@ -262,4 +293,12 @@ fn state(record: &log::DatabaseRecord) -> DatabaseState {
 fn node_names(record: &log::DatabaseRecord, registry: &Registry) -> Vec<String> {
     let nodes = record.node_ids.iter().filter_map(|id| registry.node(NodeId(*id)));
     nodes.map(|node| node.name.clone()).collect()
+}
+
+/// Describes expiration settings for the audit log.
+fn describe_expiration(settings: &ExpirationSettings) -> String {
+    let state = if settings.disabled { "off" } else { "on" };
+    let lives =
+        settings.lives.iter().map(|life| format!("; {:?}: {} s", life.collection, life.seconds));
+    format!("expiration {state}{}", lives.collect::<String>())
 }

@@ -1,31 +1,30 @@
-//! The document service, which handles document writes.
+//! The document service, which handles document writes and queries.
 
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use rookery_proto::{
     document::v1::{
         BatchWriteRequest, BatchWriteResponse, DeleteDocumentRequest, DeleteDocumentResponse,
-        Position, Precondition, PutDocumentRequest, PutDocumentResponse, Write, WriteResult,
-        precondition, write,
+        PatchDocumentRequest, PatchDocumentResponse, PutDocumentRequest, PutDocumentResponse,
+        PutWrite, QueryDocumentsRequest, QueryDocumentsResponse, ReserveIdentifiersRequest,
+        ReserveIdentifiersResponse, Write, WriteResult, write,
     },
     log::v1::{
-        Applied, DatabaseCommand, DeleteDocument, DocumentResult, DocumentWrite, PutDocument,
-        Refusal, applied, document_write,
+        DatabaseCommand, DeleteDocument, DocumentResult, DocumentWrite, PutDocument,
+        ReserveIdentifiers, database_command::Command, document_write::Operation,
     },
 };
 use tonic::Status;
 
 use crate::{
-    authz::DatabasePermit,
-    consensus,
-    database::{self},
     edge::{
         convert,
-        decision::{Call, CallContext, DatabaseCall},
+        database_streams::Messages,
+        decision::{Call, DatabaseCall},
     },
-    limits,
-    names::RequestId,
-    services::{Services, request_id, unexpected_outcome},
+    query,
+    services::{Services, database_commands::log_write},
 };
 
 service! {
@@ -33,152 +32,118 @@ service! {
 }
 
 impl Service {
+    pub async fn query_documents(
+        &self,
+        call: DatabaseCall<QueryDocumentsRequest>,
+    ) -> Result<Messages<QueryDocumentsResponse>, Status> {
+        let Call { message, permit, context, .. } = call;
+        let request = query::Request::new(message, (&permit).into()).map_err(convert::refusal)?;
+        let (unread, deadline) = (context.connection.unread.clone(), context.deadline);
+        let messages =
+            self.0.engine.query(&permit, request, deadline).await.map_err(convert::status)?;
+        let reserved = messages.then(move |message| {
+            let unread = unread.clone();
+            async move {
+                let message = message.map_err(convert::status)?;
+                unread.hold(message, deadline).await
+            }
+        });
+        Ok(reserved.boxed())
+    }
+
     pub async fn put_document(
         &self,
         call: DatabaseCall<PutDocumentRequest>,
     ) -> Result<PutDocumentResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let put = PutDocument { collection: asked.collection, json: asked.json };
-        let write = DocumentWrite {
-            id: asked.id,
-            condition: condition(asked.precondition, "")?,
-            operation: Some(document_write::Operation::Put(put)),
-        };
-        let (result, position) = self.write_one(permit, &context, id, write).await?;
-        Ok(PutDocumentResponse { etag: result.etag, position: Some(position) })
+        let Call { message: request, permit, context, .. } = call;
+        let PutDocumentRequest { collection, json, expires_unix_ms, refresh_unix_ms, .. } = request;
+        let put = PutDocument { collection, json, expires_unix_ms, refresh_unix_ms };
+        let write = log_write("", request.id, request.precondition, Operation::Put(put))?;
+        let (result, position) =
+            self.0.write_one(permit, &context, &request.request_id, write).await?;
+        Ok(PutDocumentResponse { id: result.id, etag: result.etag, position })
+    }
+
+    pub async fn patch_document(
+        &self,
+        call: DatabaseCall<PatchDocumentRequest>,
+    ) -> Result<PatchDocumentResponse, Status> {
+        let Call { message: request, permit, context, .. } = call;
+        let patch = request.patch.ok_or_else(|| convert::invalid("patch", "is required"))?;
+        let write = log_write("", request.id, request.precondition, Operation::Patch(patch))?;
+        let (result, position) =
+            self.0.write_one(permit, &context, &request.request_id, write).await?;
+        Ok(PatchDocumentResponse { etag: result.etag, changed: !result.unchanged, position })
     }
 
     pub async fn delete_document(
         &self,
         call: DatabaseCall<DeleteDocumentRequest>,
     ) -> Result<DeleteDocumentResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let write = DocumentWrite {
-            id: asked.id,
-            condition: condition(asked.precondition, "")?,
-            operation: Some(document_write::Operation::Delete(DeleteDocument {})),
-        };
-        let (result, position) = self.write_one(permit, &context, id, write).await?;
-        let response = DeleteDocumentResponse { deleted: result.deleted, position: Some(position) };
-        Ok(response)
+        let Call { message: request, permit, context, .. } = call;
+        let write =
+            log_write("", request.id, request.precondition, Operation::Delete(DeleteDocument {}))?;
+        let (result, position) =
+            self.0.write_one(permit, &context, &request.request_id, write).await?;
+        Ok(DeleteDocumentResponse { deleted: result.deleted, position })
     }
 
     pub async fn batch_write(
         &self,
         call: DatabaseCall<BatchWriteRequest>,
     ) -> Result<BatchWriteResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        if asked.writes.len() > limits::BATCH_WRITES_MAX {
-            let why = format!(
-                "contains {} writes; the maximum is {}",
-                asked.writes.len(),
-                limits::BATCH_WRITES_MAX
-            );
-            return Err(convert::invalid("writes", why));
-        }
-        let writes = asked.writes.into_iter().enumerate();
+        let Call { message: request, permit, context, .. } = call;
         let writes =
-            writes.map(|(place, write)| one_of_batch(place, write)).collect::<Result<_, _>>()?;
-        let command = DatabaseCommand { writes };
-        database::check(&command).map_err(convert::refusal)?;
-        let applied = self.propose(permit, &context, id, command).await.map_err(convert::status)?;
-        let (results, position) =
-            results(applied).map_err(convert::refusal)?.ok_or_else(unexpected_outcome)?;
-        let results = results
-            .into_iter()
-            .map(|DocumentResult { id, etag, deleted }| WriteResult { id, etag, deleted })
-            .collect();
-        Ok(BatchWriteResponse { results, position: Some(position) })
-    }
-}
-
-impl Service {
-    async fn propose(
-        &self,
-        permit: DatabasePermit,
-        context: &CallContext,
-        id: RequestId,
-        command: DatabaseCommand,
-    ) -> Result<Applied, consensus::Error> {
-        self.0.engine.propose_database(permit, id, command, context.deadline).await
+            request.writes.into_iter().enumerate().map(batch_element).collect::<Result<_, _>>()?;
+        let command = DatabaseCommand { writes, command: None };
+        let (outcome, position) = self
+            .0
+            .change_database(permit, &context, &request.request_id, command, convert::refusal)
+            .await?;
+        Ok(BatchWriteResponse {
+            results: outcome.results.into_iter().map(write_result).collect(),
+            position,
+        })
     }
 
-    /// Performs a single write. Field paths in errors omit the batch prefix, because the client did not send a batch.
-    async fn write_one(
+    pub async fn reserve_identifiers(
         &self,
-        permit: DatabasePermit,
-        context: &CallContext,
-        id: RequestId,
-        write: DocumentWrite,
-    ) -> Result<(DocumentResult, Position), Status> {
-        let told = |refusal: Refusal| convert::refusal(without_place(refusal));
-        let command = DatabaseCommand { writes: vec![write] };
-        database::check(&command).map_err(told)?;
-        let applied = match self.propose(permit, context, id, command).await {
-            Ok(applied) => applied,
-            Err(consensus::Error::Refused(refusal)) => return Err(told(*refusal)),
-            Err(error) => return Err(convert::status(error)),
+        call: DatabaseCall<ReserveIdentifiersRequest>,
+    ) -> Result<ReserveIdentifiersResponse, Status> {
+        let Call { message: request, permit, context, .. } = call;
+        let reserve = ReserveIdentifiers { prefix: request.prefix, count: request.count };
+        let command = DatabaseCommand {
+            writes: Vec::new(),
+            command: Some(Command::ReserveIdentifiers(reserve)),
         };
-        let (results, position) = results(applied).map_err(told)?.ok_or_else(unexpected_outcome)?;
-        let result = results.into_iter().next().ok_or_else(unexpected_outcome)?;
-        Ok((result, position))
+        let (outcome, position) = self
+            .0
+            .change_database(permit, &context, &request.request_id, command, convert::refusal)
+            .await?;
+        let first = outcome.first_number;
+        let last = first.saturating_add(request.count.saturating_sub(1).into());
+        Ok(ReserveIdentifiersResponse { first, last, position })
     }
 }
 
-fn without_place(refusal: Refusal) -> Refusal {
-    let field = refusal.field.strip_prefix("writes[0].").unwrap_or(&refusal.field).to_owned();
-    Refusal { field, ..refusal }
-}
-
-/// Returns the results of a batch, or `None` if the outcome has a different type.
-fn results(applied: Applied) -> Result<Option<(Vec<DocumentResult>, Position)>, Refusal> {
-    let position = Position { index: applied.index, registry_revision: applied.registry_revision };
-    match applied.outcome {
-        Some(applied::Outcome::Database(outcome)) => Ok(Some((outcome.results, position))),
-        Some(applied::Outcome::Refusal(refusal)) => Err(refusal),
-        Some(applied::Outcome::Cluster(_)) | None => Ok(None),
-    }
-}
-
-fn one_of_batch(place: usize, write: Write) -> Result<DocumentWrite, Status> {
-    let path = format!("writes[{place}].");
-    let operation = match write.operation {
-        Some(write::Operation::Put(put)) => document_write::Operation::Put(PutDocument {
-            collection: put.collection,
-            json: put.json,
-        }),
-        Some(write::Operation::Delete(_)) => document_write::Operation::Delete(DeleteDocument {}),
-        None => {
-            return Err(convert::invalid(&format!("{path}operation"), "must be a put or a delete"));
+fn batch_element((index, write): (usize, Write)) -> Result<DocumentWrite, Status> {
+    let path = format!("writes[{index}].");
+    let missing = || convert::invalid(&format!("{path}operation"), "is required");
+    let operation = match write.operation.ok_or_else(missing)? {
+        write::Operation::Put(PutWrite { collection, json, expires_unix_ms, refresh_unix_ms }) => {
+            Operation::Put(PutDocument { collection, json, expires_unix_ms, refresh_unix_ms })
         }
+        write::Operation::Delete(_) => Operation::Delete(DeleteDocument {}),
+        write::Operation::Check(check) => Operation::Check(check),
+        write::Operation::Patch(patch) => Operation::Patch(patch),
+        write::Operation::PutValue(put) => Operation::PutValue(put),
+        write::Operation::DeleteValue(delete) => Operation::DeleteValue(delete),
+        write::Operation::AddToCounter(add) => Operation::AddToCounter(add),
     };
-    let condition = condition(write.precondition, &path)?;
-    Ok(DocumentWrite { id: write.id, condition, operation: Some(operation) })
+    log_write(&path, write.id, write.precondition, operation)
 }
 
-/// Converts a precondition. An empty one is an error, because ignoring it could overwrite a document.
-fn condition(
-    precondition: Option<Precondition>,
-    path: &str,
-) -> Result<Option<document_write::Condition>, Status> {
-    let Some(precondition) = precondition else { return Ok(None) };
-    let invalid = |why: &str| convert::invalid(&format!("{path}precondition"), why);
-    match precondition.condition {
-        Some(precondition::Condition::Etag(etag)) if etag.is_empty() || etag.len() > 128 => {
-            Err(invalid("etag is malformed"))
-        }
-        Some(precondition::Condition::Etag(etag)) => {
-            Ok(Some(document_write::Condition::ExpectedEtag(etag)))
-        }
-        Some(precondition::Condition::MustNotExist(true)) => {
-            Ok(Some(document_write::Condition::MustNotExist(true)))
-        }
-        Some(precondition::Condition::MustNotExist(false)) => {
-            Err(invalid("must_not_exist cannot be false; omit the precondition instead"))
-        }
-        None => Err(invalid("is empty; set etag or must_not_exist, or omit the precondition")),
-    }
+fn write_result(result: DocumentResult) -> WriteResult {
+    let DocumentResult { id, etag, deleted, counter, unchanged } = result;
+    WriteResult { id, etag, deleted, counter, changed: !unchanged }
 }

@@ -33,14 +33,18 @@ macro_rules! service {
 pub mod admin;
 mod audit;
 mod certificate_view;
+mod change;
 mod cluster;
 mod contract;
 mod database;
+mod database_commands;
 mod document;
+mod index;
 pub mod key;
 mod monitoring;
 pub mod node_keys;
 mod parse;
+mod revision;
 pub mod second_factor;
 mod security;
 mod server_certificate;
@@ -68,6 +72,7 @@ use crate::{
     },
     edge::{
         Edge, convert,
+        database_streams::StreamSlots,
         decision::{CallContext, DatabaseCall},
         unread::Room,
     },
@@ -82,13 +87,23 @@ pub struct Services {
     pub keys: Option<Arc<NodeKeys>>,
     /// Second-factor code checks in progress.
     pub code_checks: Arc<CodeChecks>,
+    /// Open database streams.
+    stream_slots: Arc<StreamSlots>,
+    /// The rate limit of change feeds that are catching up.
+    feed_pacer: change::Pacer,
 }
 
 impl Services {
     /// Creates the services of a node.
     #[must_use]
     pub fn new(edge: Arc<Edge>, keys: Option<Arc<NodeKeys>>) -> Arc<Self> {
-        Arc::new(Self { edge, keys, code_checks: Arc::default() })
+        Arc::new(Self {
+            edge,
+            keys,
+            code_checks: Arc::default(),
+            stream_slots: Arc::default(),
+            feed_pacer: change::Pacer::default(),
+        })
     }
 
     /// Performs a database read. A large response may have to wait until the client has consumed earlier responses.
@@ -100,8 +115,7 @@ impl Services {
         let mut room = Room::default();
         loop {
             let (permit, context) = (&call.permit, &call.context);
-            let invalid = |refusal: Refusal| convert::invalid(&refusal.field, refusal.message);
-            let mut read = PendingRead::new(&call.message, permit).map_err(invalid)?;
+            let mut read = PendingRead::new(&call.message, permit).map_err(invalid_read)?;
             let answered = self.engine.read(permit, &mut read, context.deadline).await;
             answered.map_err(convert::status)?;
             let answer = read.into_response().ok_or_else(unexpected_outcome)?;
@@ -119,6 +133,14 @@ impl Deref for Services {
 
     fn deref(&self) -> &Edge {
         &self.edge
+    }
+}
+
+/// Converts the refusal of a read request that failed validation.
+fn invalid_read(refusal: Refusal) -> Status {
+    match refusal.reason.as_str() {
+        "INVALID_ARGUMENT" => convert::invalid(&refusal.field, refusal.message),
+        _ => convert::refusal(refusal),
     }
 }
 

@@ -51,7 +51,7 @@ pub(in crate::services) fn grants(
 ) -> Result<Vec<log::GrantByName>, Status> {
     if clearance != Clearance::User && !grants.is_empty() {
         let why = format!(
-            "apply only to User certificates; {clearance} clearance already includes access to all \
+            "can be set only for User certificates; {clearance} clearance already includes access to all \
              databases"
         );
         return Err(convert::invalid("grants", why));

@@ -116,6 +116,28 @@ pub trait Read: Send + Sync {
         visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
     ) -> Result<()>;
 
+    /// Like [`Read::scan`], but in descending order: from the last key before `to` down to `from`.
+    ///
+    /// The default implementation copies the whole range, so it suits only stores that are in memory anyway.
+    ///
+    /// # Errors
+    /// Same as for [`Read::get`].
+    fn scan_descending(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let mut records = Vec::new();
+        self.scan(space, from, Bound::Excluded(to), &mut |key, value| {
+            records.push((key.to_vec(), value));
+            ControlFlow::Continue(())
+        })?;
+        let _stopped = records.into_iter().rev().try_for_each(|(key, value)| visit(&key, value));
+        Ok(())
+    }
+
     /// Returns the record with the highest key in a keyspace, or `None` if the keyspace is empty.
     ///
     /// # Errors

@@ -22,6 +22,9 @@ pub struct Overlay<'a> {
     hash: StateHash,
     watched: Option<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
     marked: Option<Savepoint>,
+    /// Values of `base` that [`Overlay::get_cached`] has read.
+    cached: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    written_bytes: usize,
 }
 
 /// The data that [`Overlay::undo`] needs to restore the marked state.
@@ -92,7 +95,16 @@ impl<'a> Overlay<'a> {
     /// Creates an overlay on `base`. `hash` is the current state hash of `space` in `base`.
     #[must_use]
     pub fn new(base: &'a dyn Read, space: Space, hash: StateHash) -> Self {
-        Self { base, space, pending: BTreeMap::new(), hash, watched: None, marked: None }
+        Self {
+            base,
+            space,
+            pending: BTreeMap::new(),
+            hash,
+            watched: None,
+            marked: None,
+            cached: BTreeMap::new(),
+            written_bytes: 0,
+        }
     }
 
     /// Returns the keyspace that the overlay changes.
@@ -110,6 +122,26 @@ impl<'a> Overlay<'a> {
             Some(value) => Ok(value.clone()),
             None => self.base.get(self.space, key),
         }
+    }
+
+    /// Same as [`Overlay::get`], but reads the store only once per overlay. Use it for small records that most entries
+    /// need.
+    ///
+    /// # Errors
+    /// Same as for [`Read::get`].
+    pub fn get_cached(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        if let Some(value) = self.pending.get(key).or_else(|| self.cached.get(key)) {
+            return Ok(value.clone());
+        }
+        let value = self.base.get(self.space, key)?;
+        self.cached.insert(key.to_vec(), value.clone());
+        Ok(value)
+    }
+
+    /// Returns the size of all keys and values written so far, including those that were overwritten or undone.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        self.written_bytes
     }
 
     /// Stores a value.
@@ -147,6 +179,7 @@ impl<'a> Overlay<'a> {
     }
 
     fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {
+        self.written_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
         let before = self.pending.insert(key.to_vec(), value);
         if let Some(marked) = &mut self.marked {
             marked.before.push((key.to_vec(), before));
@@ -159,9 +192,10 @@ impl<'a> Overlay<'a> {
     }
 
     /// Reverts all changes since the last [`Overlay::mark`], and stops the recording that [`Overlay::watch`] started.
+    /// The mark stays in place, so later changes can be reverted too.
     pub fn undo(&mut self) {
-        let Some(marked) = self.marked.take() else { return };
-        for (key, before) in marked.before.into_iter().rev() {
+        let Some(marked) = &mut self.marked else { return };
+        for (key, before) in marked.before.drain(..).rev() {
             match before {
                 Some(value) => drop(self.pending.insert(key, value)),
                 None => drop(self.pending.remove(&key)),

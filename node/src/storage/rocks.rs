@@ -742,6 +742,36 @@ fn scan(
     iterator.status().map_err(|error| engine(&error))
 }
 
+fn scan_descending(
+    source: &impl Source,
+    space: Space,
+    from: &[u8],
+    to: &[u8],
+    visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
+) -> Result<()> {
+    if to <= from {
+        return Ok(());
+    }
+    let inner = source.inner();
+    let _reading = ReaderGuard::begin(&inner.readers);
+    let handle = column_family(&inner.database, space.table.name())?;
+    let prefix = prefix(space);
+    // RocksDB cannot seek to the end of a range in prefix mode.
+    let mut options = total_order();
+    options.set_iterate_lower_bound(full_key(space, from));
+    options.set_iterate_upper_bound(full_key(space, to));
+    let mut iterator = source.iterator(&handle, options);
+    iterator.seek_to_last();
+    while let Some((full_key, sealed)) = iterator.item() {
+        let Some(key) = full_key.strip_prefix(prefix.as_slice()) else { break };
+        if visit(key, inner.open(space, full_key, sealed)?).is_break() {
+            return Ok(());
+        }
+        iterator.prev();
+    }
+    iterator.status().map_err(|error| engine(&error))
+}
+
 fn last(source: &impl Source, space: Space) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
     let inner = source.inner();
     let _reading = ReaderGuard::begin(&inner.readers);
@@ -777,6 +807,16 @@ macro_rules! read_through_source {
                 visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
             ) -> Result<()> {
                 scan(self, space, from, to, visit)
+            }
+
+            fn scan_descending(
+                &self,
+                space: Space,
+                from: &[u8],
+                to: &[u8],
+                visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
+            ) -> Result<()> {
+                scan_descending(self, space, from, to, visit)
             }
 
             fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Vec<u8>)>> {

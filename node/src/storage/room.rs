@@ -147,6 +147,11 @@ impl Room {
     /// # Errors
     /// [`Error::Engine`] if the file system fails.
     pub fn look(&self) -> Result<Look> {
+        self.look_for(0)
+    }
+
+    /// Same as [`Room::look`], but also releases the reserve if fewer than `wanted` bytes are free.
+    fn look_for(&self, wanted: u64) -> Result<Look> {
         if self.reserve_bytes == 0 {
             let level = Level::Enough;
             return Ok(Look { level, free_bytes: u64::MAX, reserve_held: false });
@@ -154,7 +159,7 @@ impl Room {
         let mut held = self.held.lock();
         let mut free = self.free()?;
         let margin = self.reserve_bytes / 8;
-        if *held && free < margin {
+        if *held && free < margin.max(wanted) {
             remove(&self.path()).map_err(|error| failed(&self.path(), &error))?;
             *held = false;
             free = self.free()?;
@@ -197,7 +202,7 @@ impl Room {
         // A write never needs more than twice its size on disk, including the overhead of sealing, keys and log frames.
         let wanted = (bytes as u64).saturating_mul(2).max(self.reserve_bytes / 8);
         if self.free()? < wanted {
-            self.look()?;
+            self.look_for(wanted)?;
         }
         Ok(())
     }
@@ -362,5 +367,15 @@ mod tests {
         let room = Room::open(folder.path(), RESERVE).unwrap();
         assert!(room.reserve_held());
         assert!(fs::metadata(&path).unwrap().blocks() * 512 >= RESERVE);
+    }
+
+    #[test]
+    fn reserve_is_released_for_a_write_that_would_not_fit() {
+        let folder = tempfile::tempdir().unwrap();
+        let room = Room::with_probe(folder.path(), 1 << 20, Box::new(|_| Ok(2 << 20))).unwrap();
+        room.make_room(1 << 19).unwrap();
+        assert_eq!((room.reserve_held(), room.level()), (true, Level::Enough));
+        room.make_room(2 << 20).unwrap();
+        assert_eq!((room.reserve_held(), room.level()), (false, Level::Low));
     }
 }

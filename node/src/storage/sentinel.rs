@@ -142,7 +142,9 @@ impl Sentinel {
         }
         let newest = newest.ok_or_else(|| damaged(folder))?;
         reseal::check_keyring(folder, keyring, newest.keyring_revision)?;
-        let slots = slots.try_into().map_err(|_| Error::Engine("four slots".to_owned()))?;
+        let slots = slots
+            .try_into()
+            .map_err(|_| Error::Engine("expected four log integrity files".to_owned()))?;
         let shared = Arc::new(Shared {
             folder: folder.to_owned(),
             slots,
@@ -596,7 +598,7 @@ fn check(expected: &SentinelGroup, last_log_id: Option<&LogId>, vote: Option<&Vo
 
 fn show(position: Option<(u64, u64)>) -> String {
     position.map_or_else(
-        || "nothing".to_owned(),
+        || "its start (no entries)".to_owned(),
         |(term, index)| format!("index {index} in term {term}"),
     )
 }
@@ -643,7 +645,7 @@ mod tests {
             (Some((3, 10)), Some((3, 2, false)), None),
             (Some((3, 9)), vote, Some("index 9 in term 3")),
             (Some((2, 99)), vote, Some("index 99 in term 2")),
-            (None, vote, Some("nothing")),
+            (None, vote, Some("no entries")),
             (Some((3, 10)), None, Some("has no vote")),
             (Some((3, 10)), Some((2, 1, true)), Some("in term 2")),
             (Some((3, 10)), Some((3, 1, false)), Some("in term 3")),

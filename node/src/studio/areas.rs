@@ -2,7 +2,10 @@
 
 use axum::{Router, routing::get};
 
-use super::{audit, certificates, cluster, contract::Contract, databases, documents, overview};
+use super::{
+    audit, certificates, cluster, contract::Contract, databases, documents, indexes, overview,
+    query,
+};
 
 /// The home page path.
 pub const HOME: &str = "/studio";
@@ -24,7 +27,7 @@ pub struct Area {
 
 /// All sections in menu order. The overview must be first: its prefix matches every page, and [`of`] searches from the
 /// end.
-pub const AREAS: [Area; 6] = [
+pub const AREAS: [Area; 8] = [
     Area {
         title: "Overview",
         page: HOME,
@@ -56,6 +59,22 @@ pub const AREAS: [Area; 6] = [
         operation: "",
         label: "studio/documents",
         routes: documents::routes,
+    },
+    Area {
+        title: "Query",
+        page: "/studio/query",
+        begins: "/studio/query",
+        operation: "",
+        label: "studio/query",
+        routes: query::routes,
+    },
+    Area {
+        title: "Indexes",
+        page: "/studio/indexes",
+        begins: "/studio/index",
+        operation: "",
+        label: "studio/indexes",
+        routes: indexes::routes,
     },
     Area {
         title: "Cluster",

@@ -1,4 +1,4 @@
-//! Stylesheet, script and icon. They are embedded in the binary, and their names contain a digest, so that browsers can
+//! Stylesheet, scripts and icon. They are embedded in the binary, and their names contain a digest, so that browsers can
 //! cache them forever.
 
 use std::sync::LazyLock;
@@ -38,6 +38,15 @@ static STYLE: LazyLock<Asset> = LazyLock::new(|| {
 static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("script", "js", "text/javascript; charset=utf-8", include_str!("assets/script.js"))
 });
+static EDITOR: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("editor", "js", "text/javascript; charset=utf-8", include_str!("assets/editor.js"))
+});
+static QUERY_STYLE: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("query", "css", "text/css; charset=utf-8", include_str!("assets/query.css"))
+});
+static QUERY_SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("query", "js", "text/javascript; charset=utf-8", include_str!("assets/query.js"))
+});
 static ICON: LazyLock<Asset> =
     LazyLock::new(|| Asset::new("icon", "svg", "image/svg+xml", include_str!("assets/icon.svg")));
 
@@ -53,13 +62,31 @@ pub fn script() -> String {
     path(&SCRIPT)
 }
 
+/// Returns the path of the document editor's script.
+#[must_use]
+pub fn editor() -> String {
+    path(&EDITOR)
+}
+
+/// Returns the path of the stylesheet for the query and index pages.
+#[must_use]
+pub fn query_style() -> String {
+    path(&QUERY_STYLE)
+}
+
+/// Returns the path of the script for the query and index pages.
+#[must_use]
+pub fn query_script() -> String {
+    path(&QUERY_SCRIPT)
+}
+
 /// Returns the path of the icon.
 #[must_use]
 pub fn icon() -> String {
     path(&ICON)
 }
 
-/// Returns the paths of all assets that pages link to.
+/// Returns the paths of the assets that every page links to.
 #[must_use]
 pub fn all() -> [String; 3] {
     [style(), script(), icon()]
@@ -71,7 +98,10 @@ fn path(asset: &Asset) -> String {
 
 /// `GET /studio/assets/{name}`. Public, because the files contain no cluster data.
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    let Some(asset) = [&STYLE, &SCRIPT, &ICON].into_iter().find(|asset| asset.name == name) else {
+    let Some(asset) = [&STYLE, &SCRIPT, &EDITOR, &QUERY_STYLE, &QUERY_SCRIPT, &ICON]
+        .into_iter()
+        .find(|asset| asset.name == name)
+    else {
         return answer::alone(
             StatusCode::NOT_FOUND,
             "File not found",

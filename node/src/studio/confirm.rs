@@ -24,6 +24,8 @@ pub struct Confirm {
     pub fields: Vec<(&'static str, String)>,
     /// The button label.
     pub button: String,
+    /// Whether the button is styled as a warning.
+    pub is_destructive: bool,
     /// Why the button is disabled; empty if it is enabled.
     pub why_not: String,
     /// The target of the "Cancel" link.

@@ -11,7 +11,11 @@ use rookery_proto::{
     audit::v1::audit_service_client::AuditServiceClient,
     cluster::v1::cluster_service_client::ClusterServiceClient,
     database::v1::database_service_client::DatabaseServiceClient,
-    document::v1::document_service_client::DocumentServiceClient,
+    document::v1::{
+        document_service_client::DocumentServiceClient,
+        revision_service_client::RevisionServiceClient,
+    },
+    index::v1::index_service_client::IndexServiceClient,
     monitoring::v1::monitoring_service_client::MonitoringServiceClient,
     security::v1::{
         second_factor_service_client::SecondFactorServiceClient,
@@ -117,6 +121,10 @@ clients! {
     databases: DatabaseServiceClient;
     /// Returns the client for documents.
     documents: DocumentServiceClient;
+    /// Returns the client for old versions of documents.
+    revisions: RevisionServiceClient;
+    /// Returns the client for indexes.
+    indexes: IndexServiceClient;
     /// Returns the client for nodes and groups.
     cluster: ClusterServiceClient;
     /// Returns the client for connections, rates and latencies.

@@ -271,6 +271,7 @@ fn shown(
         frame: frame.clone(),
         action: "/studio/cluster/node",
         button: action.button(&name),
+        is_destructive: matches!(action, Action::Demote | Action::Remove),
         fields: vec![
             ("node", change.node.to_string()),
             ("action", action.field().to_owned()),

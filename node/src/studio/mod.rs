@@ -16,11 +16,13 @@
 //! | [`answer`], [`outcome`] | pages and errors as HTTP responses; what a page says if a request failed |
 //! | [`confirm`], [`notice`] | the confirmation page before a change, and the notice after it |
 //! | [`cookie`] | host-only cookies: the session and the notice |
-//! | [`assets`] | stylesheet, script and icon, embedded in the binary |
+//! | [`assets`] | stylesheet, scripts and icon, embedded in the binary |
 //! | [`words`] | formatting of dates, names and numbers |
+//! | [`time_fields`] | times and durations in form fields |
 //! | [`charts`], [`health`] | charts of the last hour, and problems, for the overview |
 //! | [`invisible_characters`] | document text, with invisible characters made visible |
 //! | [`rights`] | the user's permissions in one database |
+//! | [`schema`] | databases, collections and fields, as suggestions |
 //! | [`form_body`] | forms with a size limit |
 //! | [`areas`] | the top-level sections: menu entries, paths and routes |
 //! | the others | one section each: a handler reads its query or form, makes calls, and fills a template |
@@ -46,6 +48,7 @@ mod form;
 mod form_body;
 mod guard;
 mod health;
+mod indexes;
 mod invisible_characters;
 mod log_in;
 mod members;
@@ -53,9 +56,12 @@ mod membership;
 mod notice;
 mod outcome;
 mod overview;
+mod query;
 mod refusal_page;
 mod rights;
+mod schema;
 mod second_factor;
+mod time_fields;
 mod visible;
 mod visit;
 mod words;

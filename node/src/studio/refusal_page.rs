@@ -45,7 +45,7 @@ fn refused(who: &WhoAmIResponse) -> Option<(&'static str, String, &'static str)>
             "Your browser did not send a client certificate. Rookery has no passwords: import the certificate that your \
              administrator gave you."
                 .to_owned(),
-            "If you have already imported it, restart the browser or use a new private window. Browsers remember if you \
+            "If you have already imported it, restart the browser or use a new private window. Browsers do not send expired certificates, and they remember if you \
              cancelled the certificate prompt.",
         ));
     }

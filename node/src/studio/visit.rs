@@ -209,9 +209,15 @@ impl Frame {
     pub fn days(&self) -> String {
         match self.0.who.days_left {
             days if days >= 2 * DAYS_OF_A_YEAR => {
-                format!("{} years left", (days + DAYS_OF_A_YEAR / 2) / DAYS_OF_A_YEAR)
+                format!(
+                    "Certificate expires in {} years",
+                    (days + DAYS_OF_A_YEAR / 2) / DAYS_OF_A_YEAR
+                )
             }
-            days => format!("{days} {} left", words::plural(days.unsigned_abs(), "day")),
+            ..=0 => "Certificate expires within a day".to_owned(),
+            days => {
+                format!("Certificate expires in {}", words::several(days.unsigned_abs(), "day"))
+            }
         }
     }
 
@@ -395,13 +401,13 @@ mod tests {
     #[test]
     fn the_last_days_of_a_certificate_are_urgent() {
         for (days_left, class, words) in [
-            (0, "tag bad", "0 days left"),
-            (1, "tag bad", "1 day left"),
-            (2, "tag bad", "2 days left"),
-            (3, "tag warn", "3 days left"),
-            (29, "tag warn", "29 days left"),
-            (30, "soft", "30 days left"),
-            (1_824, "soft", "5 years left"),
+            (0, "tag bad", "Certificate expires within a day"),
+            (1, "tag bad", "Certificate expires in 1 day"),
+            (2, "tag bad", "Certificate expires in 2 days"),
+            (3, "tag warn", "Certificate expires in 3 days"),
+            (29, "tag warn", "Certificate expires in 29 days"),
+            (30, "soft", "Certificate expires in 30 days"),
+            (1_824, "soft", "Certificate expires in 5 years"),
         ] {
             let who = WhoAmIResponse { days_left, ..WhoAmIResponse::default() };
             let frame = Frame::of_one(false, who, &[]);

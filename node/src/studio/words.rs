@@ -7,8 +7,8 @@ use rookery_proto::security::v1::{Access, Clearance};
 pub const NONE: &str = "–";
 
 /// Help text that explains the access levels in forms.
-pub const ACCESS_LEVELS: &str = "Read: view documents. Read/Write: also create, change and delete them. Admin: the same as \
-                                 Read/Write in this version.";
+pub const ACCESS_LEVELS: &str = "Read: view documents. Read/Write: also create, change and delete them. Admin: also change \
+                                 database settings and delete document histories.";
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -47,7 +47,9 @@ pub fn relative(unix_ms: i64, now: i64) -> String {
         far if far >= 2 * DAY => (DAY, "day"),
         far if far >= 2 * HOUR => (HOUR, "hour"),
         far if far >= MINUTE => (MINUTE, "minute"),
-        _ => return "now".to_owned(),
+        // Allow for clock skew between nodes, so that a recent event does not appear to be in the future.
+        _ if ahead <= 2_000 => return "just now".to_owned(),
+        _ => return "in less than a minute".to_owned(),
     };
     let count = far.saturating_add(length / 2) / length;
     let plural = if count == 1 { "" } else { "s" };
@@ -156,8 +158,8 @@ mod tests {
     fn relative_times_use_a_suitable_unit() {
         let now = 1_800_000_000_000;
         for (ahead, expected) in [
-            (5_000, "now"),
-            (-5_000, "now"),
+            (5_000, "in less than a minute"),
+            (-5_000, "just now"),
             (MINUTE, "in 1 minute"),
             (-3 * HOUR, "3 hours ago"),
             (47 * HOUR, "in 47 hours"),

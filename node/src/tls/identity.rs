@@ -62,6 +62,9 @@ pub enum IdentityError {
     /// The certificate or key cannot be used for TLS, or they do not match.
     #[error("the certificate or its key cannot be used: {0}")]
     Unusable(#[source] rustls::Error),
+    /// The chain is too long, or the certificate is too large.
+    #[error("the certificate or its key cannot be used: {0}")]
+    OverLimit(String),
 }
 
 /// A certificate chain and the key of its first certificate.
@@ -85,17 +88,17 @@ impl TlsIdentity {
     ) -> Result<Self, IdentityError> {
         let unusable = IdentityError::Unusable;
         if chain.len() > limits::CERTIFICATE_CHAIN_MAX {
-            return Err(unusable(rustls::Error::General(format!(
+            return Err(IdentityError::OverLimit(format!(
                 "the chain is too long (maximum {} certificates)",
                 limits::CERTIFICATE_CHAIN_MAX
-            ))));
+            )));
         }
         let leaf = chain.first().ok_or(unusable(rustls::Error::NoCertificatesPresented))?;
         if leaf.len() > limits::CERTIFICATE_BYTES_MAX {
-            return Err(unusable(rustls::Error::General(format!(
+            return Err(IdentityError::OverLimit(format!(
                 "the certificate is too large (maximum {} bytes)",
                 limits::CERTIFICATE_BYTES_MAX
-            ))));
+            )));
         }
         let thumbprint = Thumbprint::of(leaf);
         let (_, x509) = x509_parser::parse_x509_certificate(leaf)
@@ -350,4 +353,21 @@ fn closed_to_others(path: &Path, metadata: &fs::Metadata) -> Result<(), Identity
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_errors_state_the_limit_directly() {
+        for (count, bytes, expected) in [
+            (limits::CERTIFICATE_CHAIN_MAX + 1, 1, "used: the chain is too long"),
+            (1, limits::CERTIFICATE_BYTES_MAX + 1, "used: the certificate is too large"),
+        ] {
+            let chain = vec![CertificateDer::from(vec![0_u8; bytes]); count];
+            let error = TlsIdentity::new(chain, Zeroizing::new(Vec::new())).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
 }

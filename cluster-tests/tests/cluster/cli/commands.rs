@@ -46,6 +46,36 @@ const ROWS: &str = r#"
 0 rookery doc get stock a
 0 rookery doc list stock --all -o jsonl > stock.jsonl
 0 rookery doc bulk stock --file stock.jsonl
+0 rookery doc query stock 'from @all_docs'
+0 rookery index put stock ByN --collection Items --field n
+0 rookery index list stock
+0 rookery index stop stock
+0 rookery index start stock
+0 rookery index disable stock ByN --yes
+0 rookery index enable stock ByN
+0 rookery index reset stock ByN
+0 rookery index delete stock ByN --yes
+0 rookery revisions set stock --versions 3
+0 rookery revisions show stock
+0 rookery doc patch stock a '{"n":2}'
+0 rookery doc revisions stock a -o name > etags
+0 rookery doc diff stock a $(cat etags)
+0 rookery doc revert stock a $(tail -n 1 etags)
+0 rookery revisions delete stock a --yes
+0 rookery revisions deleted stock
+0 echo '{"op":"delete","id":"b"}' | rookery doc batch stock --file -
+0 rookery doc reserve-ids stock items/
+- rookery doc watch stock
+0 rookery value put stock k 1
+0 rookery value get stock k
+0 rookery value list stock
+0 rookery value delete stock k
+0 rookery counter add stock a views 1
+0 rookery counter get stock a
+0 rookery counter delete stock a views
+0 rookery expiration set stock --off
+0 rookery expiration show stock
+0 rookery db settings stock
 0 rookery doc delete stock a
 0 rookery db stats stock
 0 rookery bench stock --count 20 --clients 2

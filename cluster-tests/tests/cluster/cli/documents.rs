@@ -1,4 +1,4 @@
-//! Runs the commands in README.md and docs/operations.md exactly as documented.
+//! Runs the commands in README.md, docs/documents.md and docs/operations.md exactly as documented.
 //!
 //! The test runs every fenced block that contains a line starting with `rookery`, line by line and in order. Each line
 //! must succeed. The test also does what a reader would do: it starts the nodes, confirms prompts, and enters codes.
@@ -15,7 +15,12 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
     let folder = desk(cluster, "readme")?;
     let mut reader = Reader::default();
     let mut problems = Vec::new();
+    // The tour uses the context of `rookery dev`. The setup of a real cluster starts without one.
+    problems.extend(reader.run(&folder, "rookery context import admin.zip --name dev").await?);
     for line in blocks("README.md")?.concat() {
+        if line.starts_with("rookery init --out") {
+            fs::remove_dir_all(folder.join("config"))?;
+        }
         if line.starts_with("rookery start") {
             // The nodes are already running, but not at the addresses used in the documentation.
             fs::copy(&cluster.package, folder.join("pki/admin/admin.zip"))?;
@@ -24,6 +29,9 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
         if line.starts_with("rookery join") {
             continue; // The documented address is only an example. The `membership` tests cover joining.
         }
+        problems.extend(reader.run(&folder, &line).await?);
+    }
+    for line in blocks("docs/documents.md")?.concat() {
         problems.extend(reader.run(&folder, &line).await?);
     }
     for (number, block) in blocks("docs/operations.md")?.iter().enumerate() {

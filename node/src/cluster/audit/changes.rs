@@ -1,8 +1,8 @@
 //! Converts commands and state changes to readable names and values for the audit log.
 //!
-//! Field names come from the protobuf descriptors, so new commands and records need no code here. The type of a field
-//! decides how it is shown: numbers and text as they are, bytes only for thumbprints and IDs, certificates as their
-//! thumbprint, and everything else as its length.
+//! Field names come from the protobuf descriptors, so new commands and records need no code here.
+//! Numbers, text, thumbprints and IDs are shown by value. Certificates are shown as their thumbprint. For other fields,
+//! only the length is shown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

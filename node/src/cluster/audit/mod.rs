@@ -32,15 +32,18 @@ pub use self::read::{
     AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head,
 };
 use crate::{
-    audit::{Hash, checkpoint, record, text::escaped},
-    authz::ServerOperation,
+    audit::{
+        Hash, checkpoint, record,
+        text::{escaped, escaped_within},
+    },
+    authz::{DatabaseOperation, ServerOperation},
     cluster::{
         ApplyContext, Outcome, Registry, check,
-        command::{Command, Trace, typed},
-        done, is_self_service, operation, records,
+        command::{Authority, Command, Trace, typed},
+        done, is_unprivileged, operation, records,
     },
     limits,
-    names::{NodeId, Thumbprint},
+    names::{DatabaseId, NodeId, Thumbprint},
     results::{Author, Error, refusal},
     storage::Overlay,
 };
@@ -78,8 +81,8 @@ pub(super) struct Witness {
     /// Name of the command in the log format, such as `put_certificate`.
     kind: String,
     trace: Trace,
-    /// Whether the command affects only its author's own certificate.
-    is_self_service: bool,
+    /// Whether the author needed no clearance. Such records must not displace administrative ones.
+    is_unprivileged: bool,
 }
 
 impl Witness {
@@ -105,12 +108,12 @@ impl Witness {
             ..AuditRecord::default()
         };
         if let Some(cluster_command::Command::RecordAction(action)) = &cluster.command {
-            of_action(&mut record, action);
+            of_action(&mut record, action, registry);
         }
-        let is_self_service = Thumbprint::from_bytes(&command.author)
-            .is_ok_and(|author| is_self_service(registry, &author, cluster));
+        let is_unprivileged = Thumbprint::from_bytes(&command.author)
+            .is_ok_and(|author| is_unprivileged(registry, &author, cluster));
         let trace = typed(cluster).map_or(Trace::Administrative, Command::trace);
-        Self { record, kind: asked.kind, trace, is_self_service }
+        Self { record, kind: asked.kind, trace, is_unprivileged }
     }
 
     /// Writes the record of a command that was applied.
@@ -133,7 +136,7 @@ impl Witness {
             true => changes.first().map_or_else(String::new, |it: &AuditChange| it.record.clone()),
             false => self.record.target.clone(),
         };
-        let administrative = !self.is_self_service && self.trace == Trace::Administrative;
+        let administrative = !self.is_unprivileged && self.trace == Trace::Administrative;
         let record = AuditRecord {
             outcome: outcome.into(),
             administrative,
@@ -190,12 +193,18 @@ fn operation_name(command: &ClusterCommand, kind: &str) -> String {
     if is_shared { kind.replace('_', "-") } else { named.name().to_owned() }
 }
 
-/// Fills in the audit record for an action performed outside the state machine. Uses the action's name instead of
-/// `record-action`, and omits the log command's fields.
-fn of_action(record: &mut AuditRecord, action: &RecordAction) {
+/// Fills in the record for an action that is not a command. Uses the action's name instead of `record-action`, and
+/// omits the log command's fields.
+fn of_action(record: &mut AuditRecord, action: &RecordAction, registry: &Registry) {
+    if let Some(database) = registry.database_by_id(DatabaseId(action.database_id)) {
+        record.database = escaped(&database.name);
+    }
     record.operation = escaped(&action.operation);
     record.target = escaped(&action.target);
-    record.details = escaped(&action.details);
+    record.details = match action.database_id {
+        0 => escaped(&action.details),
+        _ => escaped_within(&action.details, limits::AUDIT_DETAILS_CHARS_MAX),
+    };
     record.asked.clear();
     if action.request_id.len() == 16 {
         record.request_id.clone_from(&action.request_id);
@@ -416,8 +425,21 @@ impl Command for RecordAction {
         ServerOperation::named(&self.operation).unwrap_or(ServerOperation::PeerCall)
     }
 
+    fn authority(&self) -> Authority {
+        match DatabaseOperation::named(&self.operation) {
+            Some(operation) if self.database_id != 0 && self.on_behalf_of.is_empty() => {
+                Authority::Database(operation, DatabaseId(self.database_id))
+            }
+            Some(_) | None => Authority::Clearance,
+        }
+    }
+
     fn check(&self) -> Result<(), Refusal> {
-        if self.on_behalf_of.is_empty() && ServerOperation::named(&self.operation).is_none() {
+        let is_known = match self.database_id {
+            0 => ServerOperation::named(&self.operation).is_some(),
+            _ => DatabaseOperation::named(&self.operation).is_some(),
+        };
+        if self.on_behalf_of.is_empty() && !is_known {
             return Err(check::invalid("operation", "is not a known operation"));
         }
         Ok(())

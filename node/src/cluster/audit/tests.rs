@@ -401,6 +401,65 @@ fn denials_and_node_actions_are_recorded_as_such() {
 }
 
 #[test]
+fn long_settings_are_recorded_in_full_or_visibly_truncated() {
+    let mut fixture = Fixture::formed();
+    fixture.by_root(create("sales"));
+    for (chars, is_truncated) in [(4_096, false), (4_097, true)] {
+        fixture.by_root(C::RecordAction(RecordAction {
+            operation: crate::authz::DatabaseOperation::ConfigureRevisions.name().into(),
+            database_id: 1,
+            details: "x".repeat(chars),
+            ..RecordAction::default()
+        }));
+        let details = fixture.last().details;
+        assert_eq!((details.matches('x').count(), details.contains('…')), (4_096, is_truncated));
+    }
+}
+
+#[test]
+fn database_actions_need_access_and_cannot_displace_administrative_records() {
+    let mut fixture = Fixture::formed();
+    for name in ["sales", "stock"] {
+        let create = CreateDatabase { name: name.into(), ..CreateDatabase::default() };
+        assert_eq!(refused(&fixture.by_root(C::CreateDatabase(create))), "");
+    }
+    let owner = identity("owner");
+    let grant = |database: &str, access| GrantByName { database: database.into(), access };
+    let register = PutCertificate {
+        der: owner.certificate_der().to_vec(),
+        name: "owner".into(),
+        clearance: 1,
+        grants: vec![grant("sales", 3), grant("stock", 2)],
+        ..PutCertificate::default()
+    };
+    assert_eq!(refused(&fixture.by_root(C::PutCertificate(register))), "");
+    let (owner, root) = (owner.thumbprint(), fixture.root.thumbprint());
+    for (author, operation, database_id, reason, database, administrative) in [
+        (owner, "delete-revisions", 1, "", "sales", false),
+        (root, "delete-revisions", 1, "", "sales", true),
+        (owner, "delete-revisions", 2, "DATABASE_ACCESS_DENIED", "stock", false),
+        (owner, "delete-revisions", 0, "NOT_A_MEMBER", "", false),
+        (owner, "promote-node", 1, "CLEARANCE_TOO_LOW", "sales", false),
+        (root, "promote-node", 1, "INVALID_ARGUMENT", "sales", false),
+        (root, "delete-revisions", 3, "NOT_FOUND", "", false),
+    ] {
+        let action =
+            RecordAction { operation: operation.into(), database_id, ..RecordAction::default() };
+        let action = C::RecordAction(action);
+        assert_eq!(refused(&fixture.apply(Some(author), action.clone())), reason, "{action:?}");
+        let record = fixture.last();
+        assert_eq!(
+            (record.operation.as_str(), record.database.as_str(), record.administrative),
+            (operation, database, administrative)
+        );
+        let command = ClusterCommand { command: Some(action) };
+        let may_use_reserve =
+            crate::cluster::revokes(&fixture.cluster.registry(), Some(&author), &command);
+        assert!(!may_use_reserve);
+    }
+}
+
+#[test]
 fn a_checkpoint_must_be_correct_new_and_signed_by_its_proposer() {
     let mut fixture = Fixture::formed();
     fixture.by_root(create("sales"));

@@ -109,7 +109,7 @@ impl Default for Actor {
 }
 
 impl Actor {
-    /// Returns whether the actor is due its hourly audit record, which is written even if the budgets are exhausted.
+    /// Returns whether the actor's hourly audit record is due. It is written even if the budgets are exhausted.
     fn is_due(&self, now: Duration) -> bool {
         self.itemised
             .is_none_or(|last| now.saturating_sub(last) >= limits::DENIALS_ACTOR_ITEMISED_WITHIN)

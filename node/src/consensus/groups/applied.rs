@@ -6,7 +6,7 @@
 //!
 //! | `Table::Node`, the group, generation 0 | value |
 //! | --- | --- |
-//! | `applied` | 1 (version) ‖ generation (4, big endian) ‖ state hash (32) ‖ `SnapshotMeta` |
+//! | `applied` | 2 (version) ‖ generation (4, big endian) ‖ state hash (32) ‖ `SnapshotMeta` |
 //! | `staging` | generation (4, big endian) of a snapshot whose transfer is in progress or was interrupted |
 
 use std::sync::Arc;
@@ -34,7 +34,8 @@ use crate::{
 
 const APPLIED: &[u8] = b"applied";
 const STAGING: &[u8] = b"staging";
-const VERSION: u8 = 1;
+/// Also identifies the format of the replicated state. Version 1 had no change list.
+const VERSION: u8 = 2;
 const HASH_BYTES: usize = 32;
 
 /// The applied position of a group, for its status and for tasks that wait for an index.
@@ -78,7 +79,9 @@ impl AppliedRecord {
     fn decode(bytes: &[u8]) -> Result<(u32, Self), &'static str> {
         let (version, rest) = bytes.split_first().ok_or("is empty")?;
         if *version != VERSION {
-            return Err("was written by a different version of Rookery");
+            return Err(
+                "was written by a different version of Rookery with an incompatible data format; export the data with that version and load it into a new cluster",
+            );
         }
         let (generation, rest) = rest.split_first_chunk().ok_or("is too short")?;
         let (hash, rest) = rest.split_first_chunk::<HASH_BYTES>().ok_or("is too short")?;

@@ -228,7 +228,7 @@ fn bytes_of(change: &Change) -> usize {
     }
 }
 
-/// Reports the first failure, including a panic, because without the committer no write is ever acknowledged.
+/// A guard that reports the committer's first error or panic as fatal. After that, no write can be acknowledged.
 struct Alarm {
     failure: Arc<OnceLock<String>>,
     on_fatal: Option<Box<dyn FnOnce(String) + Send>>,

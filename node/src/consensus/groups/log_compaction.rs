@@ -14,6 +14,10 @@
 //! follower is. This continues until [`limits::SNAPSHOT_GRACE`] after the transfer, because the follower then needs the
 //! entries that were written during the transfer.
 //!
+//! Each limit on the number of entries has a matching size limit, and whichever is reached first applies. Let S be
+//! `raft.snapshot_after_mib`. A snapshot is taken when the log has grown by S MiB. Of the entries that the snapshot
+//! covers, the last S/2 MiB are always kept, and up to 2 × S MiB are held temporarily.
+//!
 //! **Invariant:** at most [`limits::LOG_ENTRIES_HELD_MAX`] entries that a snapshot covers are kept. More are kept only
 //! while a follower is receiving a snapshot, and only as long as the free disk space is at least
 //! [`limits::LOG_HELD_ROOM_MIN`] and at least twice the minimum required for ordinary writes. No entries are kept for a
@@ -25,12 +29,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use openraft::async_runtime::WatchReceiver as _;
+use openraft::{async_runtime::WatchReceiver as _, errors::Fatal};
 use parking_lot::Mutex;
 
 use crate::{
     consensus::{
-        groups::Raft,
+        groups::{Raft, log_sizes::LogSizes},
         types::{self},
     },
     limits,
@@ -39,7 +43,7 @@ use crate::{
 
 /// Interval between checks.
 const LOOK: Duration = Duration::from_millis(200);
-/// Minimum number of entries to purge at a time, to avoid a deletion on every write.
+/// Minimum number of entries to purge at a time, unless they are large. This avoids a deletion on every write.
 const BATCH: u64 = 256;
 
 /// The purge policy of a group.
@@ -47,6 +51,8 @@ const BATCH: u64 = 256;
 pub(in crate::consensus) struct Policy {
     /// Number of entries that are always kept even though the snapshot covers them.
     pub(in crate::consensus) kept: u64,
+    /// Log growth that triggers a snapshot, in MiB.
+    pub(in crate::consensus) snapshot_after_mib: usize,
     /// How long an entry is kept after a snapshot covers it. Entries are kept for a follower only if it responded
     /// within this time.
     pub(in crate::consensus) hold: Duration,
@@ -111,6 +117,11 @@ struct SnapshotHistory {
 }
 
 impl SnapshotHistory {
+    /// Returns whether a snapshot is younger than [`Policy::hold`].
+    fn is_holding(&self) -> bool {
+        self.snapshots.back().is_some_and(|(_, newest)| *newest > self.aged)
+    }
+
     /// Records the newest snapshot.
     fn note(&mut self, now: Instant, snapshot: u64, hold: Duration) {
         if self.snapshots.back().is_none_or(|(_, newest)| *newest < snapshot) {
@@ -141,13 +152,14 @@ struct Log {
 }
 
 impl Log {
-    /// Returns the last entry that may be purged now, or `None` if fewer than [`BATCH`] entries can be purged.
-    fn upto(&self, kept: u64) -> Option<u64> {
+    /// Returns the last entry that may be purged now, or `None` if too little can be purged.
+    fn upto(&self, kept: u64, sizes: &LogSizes) -> Option<u64> {
         let free = self.snapshot.saturating_sub(kept);
         let needed = self.matched.iter().copied().min().unwrap_or(u64::MAX);
         let bound = self.snapshot.saturating_sub(self.held_max);
         let upto = free.min(self.aged).min(needed).max(bound.min(free));
-        (upto >= self.purged + BATCH).then_some(upto)
+        let frees_a_mib = sizes.mib_after(upto) < sizes.mib_after(self.purged);
+        (frees_a_mib || upto >= self.purged + BATCH).then_some(upto)
     }
 }
 
@@ -156,6 +168,7 @@ impl Log {
 pub(in crate::consensus) async fn keep_purged(
     raft: Raft,
     policy: Policy,
+    sizes: Arc<Mutex<LogSizes>>,
     sent: SnapshotTransfers,
     room: Arc<Room>,
 ) {
@@ -163,8 +176,10 @@ pub(in crate::consensus) async fn keep_purged(
     let mut seen = SnapshotHistory::default();
     loop {
         tokio::time::sleep(LOOK).await;
-        if changes.changed().await.is_err() {
-            return;
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            // The metrics of an idle group do not change when the hold time ends.
+            () = tokio::time::sleep(policy.hold), if seen.is_holding() => {}
         }
         let log = {
             let metrics = changes.borrow_watched();
@@ -185,20 +200,41 @@ pub(in crate::consensus) async fn keep_purged(
             let matched = followers().filter(|(node, _)| answers(node));
             let snapshot = metrics.snapshot.as_ref().map_or(0, |log_id| log_id.index);
             seen.note(now, snapshot, policy.hold);
+            let held = sizes.lock().entries_within(snapshot, 2 * policy.snapshot_after_mib);
             Log {
                 snapshot,
                 aged: seen.aged,
                 purged: metrics.purged.as_ref().map_or(0, |log_id| log_id.index),
                 matched: matched.map(|(_, at)| at.as_ref().map_or(0, |at| at.index)).collect(),
-                held_max: if whole { u64::MAX } else { limits::LOG_ENTRIES_HELD_MAX },
+                held_max: if whole { u64::MAX } else { held.min(limits::LOG_ENTRIES_HELD_MAX) },
             }
         };
-        if let Some(upto) = log.upto(policy.kept)
-            && raft.trigger().purge_log(upto).await.is_err()
-        {
+        if compact(&raft, &log, policy, &sizes).await.is_err() {
             return; // openraft has stopped.
         }
     }
+}
+
+/// Takes a snapshot if the log has grown enough, and purges the entries that are no longer needed.
+async fn compact(
+    raft: &Raft,
+    log: &Log,
+    policy: Policy,
+    sizes: &Mutex<LogSizes>,
+) -> Result<(), Fatal<types::Types>> {
+    let (new_mib, upto) = {
+        let mut sizes = sizes.lock();
+        sizes.forget(log.purged);
+        let kept = sizes.known_entries_within(log.snapshot, policy.snapshot_after_mib / 2);
+        (sizes.mib_after(log.snapshot), log.upto(kept.min(policy.kept), &sizes))
+    };
+    if new_mib >= policy.snapshot_after_mib {
+        raft.trigger().snapshot().await?;
+    }
+    if let Some(upto) = upto {
+        raft.trigger().purge_log(upto).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -210,7 +246,7 @@ mod tests {
         let check = |snapshot, purged, matched: &[u64], upto| {
             let held_max = limits::LOG_ENTRIES_HELD_MAX;
             let log = Log { snapshot, aged: snapshot, purged, matched: matched.to_vec(), held_max };
-            assert_eq!(log.upto(25), upto, "{log:?}");
+            assert_eq!(log.upto(25, &LogSizes::new(0)), upto, "{log:?}");
         };
         check(1000, 0, &[], Some(975)); // A follower, or a leader with no responsive followers.
         check(1000, 0, &[1000, 1000], Some(975));
@@ -223,7 +259,7 @@ mod tests {
         check(far, 0, &[far, 0], Some(limits::LOG_ENTRIES_HELD_MAX));
         let sent =
             Log { snapshot: far, aged: far, matched: vec![far, 0], held_max: u64::MAX, purged: 0 };
-        assert_eq!(sent.upto(25), None, "a follower that is sent a snapshot");
+        assert_eq!(sent.upto(25, &LogSizes::new(0)), None, "a follower that is sent a snapshot");
     }
 
     #[test]
@@ -233,7 +269,7 @@ mod tests {
         let needs = |node, now| sent.needs_entries(node, now);
         assert!(!needs(2, Instant::now()));
         let transfer = sent.begin(2);
-        assert!(needs(2, later(limits::SNAPSHOT_TIMEOUT)));
+        assert!(needs(2, later(limits::SNAPSHOT_GRACE * 100)));
         assert!(!needs(3, Instant::now()));
         transfer.taken();
         assert!(needs(2, later(limits::SNAPSHOT_GRACE / 2)));
@@ -252,7 +288,11 @@ mod tests {
             seen.note(start + Duration::from_secs(seconds), snapshot, hold);
             let held_max = limits::LOG_ENTRIES_HELD_MAX;
             let log = Log { snapshot, aged: seen.aged, purged: 0, matched: Vec::new(), held_max };
-            assert_eq!(log.upto(25), upto, "after {seconds} s: {log:?} {seen:?}");
+            assert_eq!(
+                log.upto(25, &LogSizes::new(0)),
+                upto,
+                "after {seconds} s: {log:?} {seen:?}"
+            );
         };
         check(0, 1000, None); // After startup, no snapshot is old enough.
         check(10, 2000, None);

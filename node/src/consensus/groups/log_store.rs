@@ -138,7 +138,7 @@ fn index_of(key: &[u8]) -> Option<u64> {
 }
 
 fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("malformed record in the log: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("the Raft log is damaged: {what}"))
 }
 
 fn read_message<M: Message + Default>(
@@ -157,7 +157,7 @@ fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     let purged = purged.as_ref().map(log_id_from);
     let last = match read.last(space(group))? {
         Some((key, value)) if key.first() == Some(&ENTRY) => {
-            let index = index_of(&key).ok_or_else(|| malformed("entry key"))?;
+            let index = index_of(&key).ok_or_else(|| malformed("invalid entry key"))?;
             Some(decode_entry(index, value)?.log_id)
         }
         Some(_) | None => None,
@@ -183,15 +183,16 @@ fn first_index(read: &dyn Read, group: GroupId) -> io::Result<Option<u64>> {
         first = Some(key.to_vec());
         ControlFlow::Break(())
     })?;
-    first.map(|key| index_of(&key).ok_or_else(|| malformed("entry key"))).transpose()
+    first.map(|key| index_of(&key).ok_or_else(|| malformed("invalid entry key"))).transpose()
 }
 
 fn decode_entry(index: u64, value: Vec<u8>) -> io::Result<Entry> {
     // Decoded from `Bytes`, so that the command is a slice of the value and not a copy.
-    let entry = log::Entry::decode(bytes::Bytes::from(value)).map_err(|_| malformed("entry"))?;
+    let entry =
+        log::Entry::decode(bytes::Bytes::from(value)).map_err(|_| malformed("invalid entry"))?;
     let entry = entry_from(entry)?;
     if entry.log_id.index != index {
-        return Err(malformed("entry stored at the wrong index"));
+        return Err(malformed("an entry is stored at the wrong index"));
     }
     Ok(entry)
 }

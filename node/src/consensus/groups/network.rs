@@ -279,13 +279,12 @@ impl RaftNetworkV2<Types> for Network {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let sent = timeout(limits::SNAPSHOT_TIMEOUT, self.send_snapshot(vote, snapshot));
+        let (progress, limit) = (Arc::new(Notify::new()), limits::SNAPSHOT_STALL_TIMEOUT);
+        let stalled = async { while timeout(limit, progress.notified()).await.is_ok() {} };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = sent => sent.unwrap_or_else(|_| {
-                let (action, limit) = (RPCTypes::InstallSnapshot, limits::SNAPSHOT_TIMEOUT);
-                Err(self.rpc_error(CallError::Timeout, action, limit).into())
-            }),
+            sent = self.send_snapshot(vote, snapshot, progress.clone()) => sent,
+            () = stalled => Err(self.rpc_error(CallError::Timeout, RPCTypes::InstallSnapshot, limit).into()),
         }
     }
 
@@ -512,10 +511,12 @@ fn append_response_from(
 }
 
 impl Network {
+    /// Sends a snapshot, and notifies `progress` whenever the connection accepts a message.
     async fn send_snapshot(
         &self,
         vote: Vote,
         snapshot: SnapshotOf<Types, SnapshotData>,
+        progress: Arc<Notify>,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let rpc_error = |error| self.rpc_error(error, RPCTypes::InstallSnapshot, Duration::ZERO);
         let SnapshotData::Outgoing(source) = snapshot.snapshot else {
@@ -533,7 +534,11 @@ impl Network {
         let (parts, queue) = mpsc::channel(SNAPSHOT_PARTS_AHEAD);
         let reading = tokio::task::spawn_blocking(move || read_snapshot(source, header, &parts));
         let mut client = channel::client(connection);
-        let answer = client.install_snapshot(ReceiverStream::new(queue));
+        let messages = ReceiverStream::new(queue).map(move |message| {
+            progress.notify_one();
+            message
+        });
+        let answer = client.install_snapshot(messages);
         let answer = tokio::select! {
             answer = answer => answer,
             () = channel.closed() => return Err(rpc_error(CallError::Closed).into()),
@@ -547,7 +552,7 @@ impl Network {
         }
         let answer = answer.map_err(|status| {
             StreamingError::Unreachable(Unreachable::from_string(format!(
-                "the peer rejected the snapshot: {}",
+                "the snapshot transfer failed: {}",
                 status.message()
             )))
         })?;

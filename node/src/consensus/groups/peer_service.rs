@@ -345,9 +345,7 @@ impl<H: PeerHandler> Service for PeerService<H> {
             thumbprint: certificate.thumbprint,
             header,
         };
-        let vote = timeout(limits::SNAPSHOT_TIMEOUT, install.run(messages)).await;
-        let vote =
-            vote.map_err(|_| Status::deadline_exceeded("the snapshot transfer timed out"))??;
+        let vote = install.run(messages).await?;
         Ok(Response::new(InstallSnapshotResponse { vote: Some(vote_to(&vote)) }))
     }
 

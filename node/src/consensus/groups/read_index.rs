@@ -86,8 +86,14 @@ impl ReadRounds {
     pub async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         let asked = async {
-            self.waiting.send(sender).await.map_err(|_| Error::Stopped("shut down".to_owned()))?;
-            receiver.await.map_err(|_| Error::Stopped("shut down".to_owned()))?.map_err(Error::from)
+            self.waiting
+                .send(sender)
+                .await
+                .map_err(|_| Error::Stopped("the group was shut down".to_owned()))?;
+            receiver
+                .await
+                .map_err(|_| Error::Stopped("the group was shut down".to_owned()))?
+                .map_err(Error::from)
         };
         tokio::time::timeout_at(deadline.into(), asked).await.map_err(|_| Error::Timeout)?
     }

@@ -24,11 +24,13 @@ use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
+use parking_lot::Mutex;
 use prost::Message;
 use rookery_proto::log::v1 as log;
 
 use super::{
     applied::{AppliedRecord, GroupState},
+    log_sizes::LogSizes,
     snapshot::{self, Snapshot, SnapshotData, SnapshotSource},
 };
 use crate::{
@@ -106,6 +108,7 @@ pub struct StateMachine {
     machine: Arc<dyn Machine>,
     state: Arc<GroupState>,
     applied: AppliedRecord,
+    log_sizes: Arc<Mutex<LogSizes>>,
 }
 
 impl StateMachine {
@@ -116,11 +119,21 @@ impl StateMachine {
     /// Fails if the store cannot be accessed or a record is malformed.
     pub fn new(state: Arc<GroupState>, machine: Arc<dyn Machine>) -> Result<Self, MachineError> {
         let applied = state.record()?;
-        Ok(Self { machine, state, applied })
+        let log_sizes = Arc::new(Mutex::new(LogSizes::new(applied.state().index)));
+        Ok(Self { machine, state, applied, log_sizes })
     }
 
-    /// Applies a batch of entries: steps 1 to 4 of the module documentation.
-    fn apply_run(&mut self, run: Vec<EntryResponder<Types>>) -> Result<(), MachineError> {
+    /// Returns the sizes of the applied entries, for log compaction.
+    pub(in crate::consensus) fn log_sizes(&self) -> Arc<Mutex<LogSizes>> {
+        self.log_sizes.clone()
+    }
+
+    /// Applies a batch of entries: steps 1 to 4 of the module documentation. Stops early at the limit on written bytes,
+    /// and leaves the remaining entries in `run`.
+    fn apply_run(
+        &mut self,
+        run: &mut std::vec::IntoIter<EntryResponder<Types>>,
+    ) -> Result<(), MachineError> {
         fault_point!("apply-before").map_err(storage::Error::file)?;
         let store = Arc::clone(self.state.store());
         let mut overlay = Overlay::new(&*store, self.state.space(), self.applied.hash);
@@ -128,6 +141,7 @@ impl StateMachine {
         let mut log_id = self.applied.log_id;
         let mut replies = Vec::with_capacity(run.len());
         for (entry, responder) in run {
+            self.log_sizes.lock().add(entry.log_id.index, command_bytes(&entry));
             let outcome = match entry.payload {
                 EntryPayload::Blank => Outcome::default(),
                 EntryPayload::Normal(command) => {
@@ -140,6 +154,9 @@ impl StateMachine {
             };
             log_id = Some(entry.log_id);
             replies.push((responder, outcome));
+            if overlay.written_bytes() >= limits::APPLY_WRITTEN_BYTES_MAX {
+                break;
+            }
         }
         self.applied.hash = overlay.hash();
         self.applied.log_id = log_id;
@@ -284,7 +301,12 @@ impl RaftStateMachine<Types> for StateMachine {
             if run.is_empty() {
                 return Ok(());
             }
-            self.apply_run(run)?;
+            let mut run = run.into_iter();
+            self.apply_run(&mut run)?;
+            while !run.as_slice().is_empty() {
+                tokio::task::yield_now().await;
+                self.apply_run(&mut run)?;
+            }
         }
     }
 

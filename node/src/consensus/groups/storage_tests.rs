@@ -211,6 +211,8 @@ struct Documents {
 
 /// A document with this ID makes the state machine panic.
 const PANICS_AFTER_A_WRITE: &str = "poison";
+/// A document with this ID makes the state machine write a large record.
+const WRITES_A_LOT: &str = "amplified";
 
 impl Machine for Documents {
     fn apply(
@@ -225,10 +227,14 @@ impl Machine for Documents {
         for write in &command.writes {
             assert_ne!(write.id, PANICS_AFTER_A_WRITE, "a bug in the state machine");
             match &write.operation {
+                _ if write.id == WRITES_A_LOT => {
+                    state
+                        .put(&index.to_be_bytes(), vec![0; limits::APPLY_WRITTEN_BYTES_MAX / 2])?;
+                }
                 Some(log::document_write::Operation::Put(put)) => {
                     state.put(write.id.as_bytes(), put.json.to_vec())?;
                 }
-                Some(log::document_write::Operation::Delete(_)) | None => {
+                Some(_) | None => {
                     state.delete(write.id.as_bytes())?;
                 }
             }
@@ -275,7 +281,7 @@ fn write(id: &str, json: &[u8]) -> log::DocumentWrite {
 }
 
 pub(in crate::consensus) fn command(version: u32, id: &str, json: &[u8]) -> Vec<u8> {
-    let command = log::DatabaseCommand { writes: vec![write(id, json)] };
+    let command = log::DatabaseCommand { writes: vec![write(id, json)], command: None };
     let command = Some(log::command::Command::Database(command));
     log::Command { version, command, ..log::Command::default() }.encode_to_vec()
 }
@@ -786,6 +792,7 @@ async fn runs_are_bounded_and_written_once_each() {
         ((1..=10).map(|index| put(index, "a", b"1")).collect::<Vec<_>>(), 1),
         ((11..=14).map(|index| put(index, "a", &large)).collect(), 2),
         ((15..15 + 2 * many).map(|index| blank(1, index)).collect(), 2),
+        ((15..18).map(|index| put(index + 2 * many, WRITES_A_LOT, b"1")).collect(), 2),
     ] {
         let before = watched.count();
         let last = entries.last().unwrap().log_id.index;
@@ -804,7 +811,7 @@ async fn an_entry_that_cannot_be_understood_stops_the_group_and_changes_nothing(
     apply(&mut machine, vec![put(1, "a", b"1")]).await.unwrap();
     let before = state.progress();
     for (bytes, text) in [
-        (command(2, "b", b"1"), "log entry 3 cannot be applied: it has version 2"),
+        (command(99, "b", b"1"), "log entry 3 cannot be applied: it has version 99"),
         (command(0, "b", b"1"), "it has version 0"),
     ] {
         let run = vec![put(2, "c", b"1"), bytes_entry(3, bytes)];
@@ -834,6 +841,7 @@ async fn a_poisoned_entry_is_refused_and_changes_nothing() {
     let (state, mut machine) = open_state(&store);
     // The second entry overwrites a document written by the first, and then causes a panic.
     let half = log::DatabaseCommand {
+        command: None,
         writes: [("a", &b"0"[..]), ("new", b"0"), (PANICS_AFTER_A_WRITE, b"0")]
             .map(|(id, json)| write(id, json))
             .to_vec(),

@@ -87,7 +87,7 @@ impl PeerIdentity {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum CallError {
     /// There is no channel to the peer; the call was not sent.
-    #[error("the peer is unreachable: {0}")]
+    #[error("the call was not sent to the peer: {0}")]
     Unreachable(Arc<str>),
     /// The deadline expired. The call may have been executed.
     #[error("the peer did not respond in time")]

@@ -4,8 +4,8 @@
 //! command is refused. Before the leader writes a command to the log, it applies three rules:
 //!
 //! 1. A second-factor command that would change nothing is answered from the registry, without a log entry.
-//! 2. Each certificate has a budget for commands that are refused or affect only the caller. Once it is used up,
-//!    further commands are refused, and recorded like denied calls.
+//! 2. Each certificate has a budget for commands that are refused, affect only the caller, or record an action of a
+//!    database Admin. Once it is used up, further commands are refused, and recorded like denied calls.
 //! 3. On a full disk, only commands that revoke existing permissions may use the reserved disk space. Once that space
 //!    runs low, only administrators' commands may use it.
 
@@ -76,7 +76,7 @@ pub(in crate::consensus) enum Gate {
 /// A rate limit token that was charged for a command.
 pub(in crate::consensus) struct Token {
     author: Thumbprint,
-    is_self_service: bool,
+    is_unprivileged: bool,
 }
 
 impl Consensus {
@@ -105,14 +105,14 @@ impl Consensus {
             return Ok(Gate::Answered(Box::new(answer)));
         }
         if self.ineffective.take(author, self.clock.boot()) {
-            let is_self_service = cluster::is_self_service(&self.registry(), &author, command);
-            return Ok(Gate::Open(Some(Token { author, is_self_service })));
+            let is_unprivileged = cluster::is_unprivileged(&self.registry(), &author, command);
+            return Ok(Gate::Open(Some(Token { author, is_unprivileged })));
         }
-        Err(Error::Refused(Box::new(too_many())))
+        Err(Error::Refused(Box::new(too_many(command))))
     }
 
     /// Refunds the command's rate limit token. There is no refund if the state machine refused the command, the command
-    /// affected only the caller, or it timed out.
+    /// was unprivileged, or it timed out.
     pub(in crate::consensus) fn settle(
         &self,
         token: Option<Token>,
@@ -121,7 +121,7 @@ impl Consensus {
         let Some(token) = token else { return };
         let is_spent = match written {
             Ok(Applied { outcome: Some(applied::Outcome::Refusal(_)), .. }) => true,
-            Ok(_) => token.is_self_service,
+            Ok(_) => token.is_unprivileged,
             Err(error) => matches!(error, Error::Timeout), // The command may be in the log.
         };
         if !is_spent {
@@ -181,9 +181,14 @@ impl Consensus {
     }
 }
 
-fn too_many() -> Refusal {
-    let message = "This certificate is temporarily rate-limited because too many of its commands were refused or \
-                   changed nothing. Wait a few seconds, and check for a client that keeps retrying them.";
+fn too_many(command: &ClusterCommand) -> Refusal {
+    let message = if cluster::database_operation(command).is_some() {
+        "This certificate is temporarily rate-limited because it has performed too many audited database actions. \
+         Wait a few seconds, then retry."
+    } else {
+        "This certificate is temporarily rate-limited because too many of its commands were refused or \
+         changed nothing. Wait a few seconds, and check for a client that keeps retrying them."
+    };
     let refused = results::refusal("TOO_MANY_REFUSED", message);
     results::with(refused, "retry_after_ms", limits::INEFFECTIVE_COMMANDS_REFILL.as_millis())
 }

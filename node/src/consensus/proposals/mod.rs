@@ -4,6 +4,8 @@
 //! request ID, so a command whose first response was lost is applied only once.
 
 pub(super) mod budget;
+pub(super) mod disk_claims;
+mod due;
 pub(super) mod ineffective;
 
 use std::{
@@ -24,9 +26,11 @@ use rookery_proto::{
 };
 use subtle::ConstantTimeEq as _;
 
-use self::ineffective::Gate;
+use self::{disk_claims::Claim, ineffective::Gate};
 use super::{
-    Consensus, Denial, Error, Group, peer_calls::decide_proposal, peers::forwarding,
+    Consensus, Denial, Error, Group,
+    peer_calls::{client_operation, decide_proposal},
+    peers::forwarding,
     types::CommandBytes,
 };
 use crate::{
@@ -54,15 +58,42 @@ impl Consensus {
         command: ClusterCommand,
         deadline: Instant,
     ) -> Result<Applied, Error> {
+        self.propose_cluster_as(permit.author(), permit.revision(), request_id, command, deadline)
+            .await
+    }
+
+    /// Same as [`Consensus::propose_cluster`], for a command that requires access to a database.
+    ///
+    /// # Errors
+    /// Same as for [`Consensus::propose_cluster`].
+    pub async fn propose_cluster_for_database(
+        &self,
+        permit: &DatabasePermit,
+        request_id: RequestId,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Applied, Error> {
+        self.propose_cluster_as(permit.author(), permit.revision(), request_id, command, deadline)
+            .await
+    }
+
+    async fn propose_cluster_as(
+        &self,
+        author: Author,
+        registry_revision: u64,
+        request_id: RequestId,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Applied, Error> {
         // This does not check whether the permit matches the command, because `apply` authorizes the author again.
         let proposal = Proposal {
             group: GroupId::CLUSTER.0,
             request_id: request_id.as_bytes().to_vec(),
-            registry_revision: permit.revision(),
+            registry_revision,
             command: Some(proposal::Command::Cluster(command)),
             origin_node_id: self.node_id().0,
         };
-        let applied = self.propose(permit.author(), proposal, deadline).await?;
+        let applied = self.propose(author, proposal, deadline).await?;
         // Clients must be able to read their own writes on this node too.
         let group = self.group(GroupId::CLUSTER)?;
         group.wait_applied(applied.index, deadline).await?;
@@ -80,7 +111,7 @@ impl Consensus {
         command: DatabaseCommand,
         deadline: Instant,
     ) -> Result<Applied, Error> {
-        if permit.operation().required() < database::operation(&command).required() {
+        if permit.operation().required() < client_operation(&command)?.required() {
             return Err(Error::refused(
                 "DATABASE_ACCESS_DENIED",
                 "the request was authorized for a different operation",
@@ -247,6 +278,7 @@ impl Consensus {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<Applied, Error> {
+        let claim = self.claim_disk_space(group, author, &proposal, deadline).await?;
         self.check_room(group, author, &proposal)?;
         let before = self.registry();
         let revoking = match &proposal.command {
@@ -255,7 +287,7 @@ impl Consensus {
             }
             Some(proposal::Command::Database(_)) | None => false,
         };
-        let (applied, term) = self.write_entry(group, author, proposal, deadline).await?;
+        let (applied, term) = self.write_entry(group, author, proposal, claim, deadline).await?;
         if matches!(applied.outcome, Some(applied::Outcome::Refusal(_))) {
             return Ok(applied);
         }
@@ -273,26 +305,31 @@ impl Consensus {
         group: &Arc<Group>,
         author: Author,
         proposal: Proposal,
+        claim: Option<Claim>,
         deadline: Instant,
     ) -> Result<(Applied, u64), Error> {
         use openraft::errors::{ClientWriteError, RaftError};
         self.renew_lease(group).await?;
         let command = self.stamp(author, proposal);
         let bytes = CommandBytes(Bytes::from(command.encode_to_vec()));
-        let written = group.raft.client_write(bytes);
-        match tokio::time::timeout_at(deadline.into(), written).await {
-            Err(_) => Err(Error::Timeout),
-            Ok(Ok(response)) => match response.data.0 {
+        let written = if let Some(claim) = claim {
+            let raft = group.raft.clone();
+            claim
+                .hold_during(Box::pin(async move { raft.client_write(bytes).await }), deadline)
+                .await
+        } else {
+            tokio::time::timeout_at(deadline.into(), group.raft.client_write(bytes)).await.ok()
+        };
+        match written.ok_or(Error::Timeout)? {
+            Ok(response) => match response.data.0 {
                 Some(applied) => Ok((*applied, response.log_id.leader_id.term)),
                 None => Err(Error::Stopped(
                     "a log entry was applied but returned no response".to_owned(),
                 )),
             },
-            Ok(Err(RaftError::Fatal(e))) => Err(Error::Stopped(e.to_string())),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(Error::NotLeader)
-            }
-            Ok(Err(RaftError::APIError(_))) => Err(Error::NoQuorum),
+            Err(RaftError::Fatal(e)) => Err(Error::Stopped(e.to_string())),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(Error::NotLeader),
+            Err(RaftError::APIError(_)) => Err(Error::NoQuorum),
         }
     }
 
@@ -330,10 +367,14 @@ impl Consensus {
             return;
         };
         let operation = cluster::operation(command);
+        let (name, rule) = match cluster::database_operation(command) {
+            Some((operation, _)) => (operation.name(), operation.rule_id()),
+            None => (operation.name(), operation.rule_id()),
+        };
         self.note_denial(Denial {
-            operation: operation.name().to_owned(),
+            operation: name.to_owned(),
             reason: refusal.reason.clone(),
-            rule: operation.rule_id().to_owned(),
+            rule: rule.to_owned(),
             actor: author.thumbprint(),
             details: refusal.message.clone(),
             ..Denial::default()
@@ -428,14 +469,18 @@ impl Consensus {
 
     /// Returns the timestamp of a new entry: the cluster time, but never earlier than the last timestamp that was
     /// confirmed by several clocks (`cluster_time`). If this node's registry is stale, it uses its own clock.
-    fn stamped(&self) -> i64 {
+    fn entry_time(&self) -> i64 {
         let now = if self.is_fresh() { self.leader_time().0 } else { self.clock.wall().0 };
-        let before = if self.cluster_time.is_to_last() {
-            self.last_stamp.fetch_max(now, Ordering::Relaxed)
-        } else {
-            self.last_stamp.load(Ordering::Relaxed)
-        };
-        before.max(now)
+        now.max(self.last_stamp.load(Ordering::Relaxed))
+    }
+
+    /// Returns [`Self::entry_time`]. If several clocks confirm this time, it becomes the lower bound for later entries.
+    fn stamped(&self) -> i64 {
+        let now = self.entry_time();
+        if self.cluster_time.is_to_last() {
+            return self.last_stamp.fetch_max(now, Ordering::Relaxed).max(now);
+        }
+        now
     }
 
     /// Waits until no node can authorize calls with a registry older than `index` (step 5 of `freshness`).

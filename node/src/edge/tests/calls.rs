@@ -412,7 +412,7 @@ async fn invalid_fields_are_reported_with_their_path() {
         precondition,
         operation: Some(document::write::Operation::Put(document::PutWrite {
             json: json.into(),
-            collection: String::new(),
+            ..Default::default()
         })),
     };
     let batch = |writes| document::BatchWriteRequest {

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use rookery_proto::{
     cluster::v1::{GroupStatus, Node, NodeStatus},
@@ -13,15 +14,19 @@ use rookery_proto::{
     },
     peer::v1::{LocalAnswer, LocalCall, leader_call::Action},
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 use crate::{
     authz::{Author, Clearance, DatabasePermit, Permit},
     clock::{Clock as _, SystemClock},
     cluster::{self, Cluster, Registry, lost_rights},
     consensus::{
-        Denial, Error, Fresh, State,
+        Denial, Error, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
+        groups::applied::AppliedState,
         peers::node_calls::Silence,
     },
     database::requests::{AnyRead, View},
@@ -31,8 +36,9 @@ use crate::{
         engine::{Engine, Membership},
         join_token_text::JoinToken,
     },
-    names::{CertificateName, GroupId, NodeId, RequestId, Thumbprint},
+    names::{CertificateName, DatabaseId, GroupId, NodeId, RequestId, Thumbprint},
     own_certificate::{self, PollResult},
+    query,
     results::testing::{Memory, space},
 };
 
@@ -52,12 +58,19 @@ pub(super) enum Mood {
 
 pub(super) struct Fake {
     cluster: Cluster,
+    queries: Arc<query::Scheduler>,
     state: Mutex<Records>,
     mood: Mutex<Mood>,
     /// The connections of the listener. They are closed after revocations, as on a real node.
     pub(super) connections: Arc<Connections>,
     /// Denials recorded for the audit log.
     pub(super) denials: Mutex<Vec<Denial>>,
+    /// Whether the node claims to have a replica of each database.
+    pub(super) has_replicas: Mutex<bool>,
+    /// The `stale_ok` flag of each read so far.
+    pub(super) stale_reads: Mutex<Vec<bool>>,
+    registry_changes: watch::Sender<u64>,
+    applied: watch::Sender<AppliedState>,
 }
 
 #[derive(Default)]
@@ -75,10 +88,15 @@ impl Fake {
     ) -> Arc<Self> {
         let fake = Arc::new(Self {
             cluster: Cluster::unformed(),
+            queries: Arc::default(),
             state: Mutex::default(),
             mood: Mutex::new(Mood::Serving),
             connections,
             denials: Mutex::default(),
+            has_replicas: Mutex::new(true),
+            stale_reads: Mutex::default(),
+            registry_changes: watch::Sender::default(),
+            applied: watch::Sender::default(),
         });
         let form = FormCluster {
             cluster_id: "0f0e0d0c-0b0a-4908-8706-050403020100".into(),
@@ -147,7 +165,12 @@ impl Fake {
         }
     }
 
-    fn apply_cluster(&self, author: Author, id: RequestId, inner: ClusterCommand) -> Applied {
+    pub(super) fn apply_cluster(
+        &self,
+        author: Author,
+        id: RequestId,
+        inner: ClusterCommand,
+    ) -> Applied {
         let command = Self::envelope(author, id, command::Command::Cluster(inner));
         let mut state = self.state.lock();
         state.index += 1;
@@ -157,6 +180,8 @@ impl Fake {
             records.batch(0, |overlay| self.cluster.apply(index, &command, overlay)).unwrap();
         let before = self.cluster.registry();
         let after = self.cluster.publish();
+        self.registry_changes.send_replace(after.revision);
+        self.applied.send_modify(|applied| applied.index = index);
         self.connections.revoke(&lost_rights(&before, &after));
         applied
     }
@@ -166,6 +191,14 @@ impl Fake {
 impl Engine for Fake {
     fn registry(&self) -> Arc<Registry> {
         self.cluster.registry()
+    }
+
+    fn registry_changes(&self) -> watch::Receiver<u64> {
+        self.registry_changes.subscribe()
+    }
+
+    fn watch_replica(&self, _: DatabaseId) -> Option<watch::Receiver<AppliedState>> {
+        self.has_replicas.lock().then(|| self.applied.subscribe())
     }
 
     fn state(&self) -> State {
@@ -199,6 +232,21 @@ impl Engine for Fake {
         self.arrives(applied)
     }
 
+    async fn propose_cluster_for_database(
+        &self,
+        permit: &DatabasePermit,
+        request_id: RequestId,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Applied, Error> {
+        assert_eq!(
+            cluster::database_operation(&command),
+            Some((permit.operation(), permit.database()))
+        );
+        self.answers(deadline).await?;
+        self.arrives(self.apply_cluster(permit.author(), request_id, command))
+    }
+
     async fn propose_as_member(
         &self,
         command: ClusterCommand,
@@ -218,7 +266,7 @@ impl Engine for Fake {
         command: DatabaseCommand,
         deadline: Instant,
     ) -> Result<Applied, Error> {
-        assert!(permit.operation().required() >= database::operation(&command).required());
+        assert!(permit.operation().required() >= database::operation(&command).unwrap().required());
         self.answers(deadline).await?;
         let inner = command::Command::Database(command);
         let command = Self::envelope(permit.author(), request_id, inner);
@@ -228,6 +276,7 @@ impl Engine for Fake {
         let group = permit.database().0;
         let records = state.groups.entry(group).or_default();
         let applied = records.batch(group, |overlay| database::apply(index, &command, overlay));
+        self.applied.send_modify(|applied| applied.index = index);
         self.arrives(applied.unwrap())
     }
 
@@ -239,12 +288,30 @@ impl Engine for Fake {
     ) -> Result<(), Error> {
         self.answers(deadline).await?;
         let mut state = self.state.lock();
+        self.stale_reads.lock().push(read.stale_ok());
         let position = Position { index: state.index, registry_revision: permit.revision() };
         let group = permit.database().0;
         let records = &*state.groups.entry(group).or_default();
         let space = space(group);
         read.answer(&View { read: records, space, position, node: "n1", size_bytes_max: 0 })?;
         Ok(())
+    }
+
+    async fn query(
+        &self,
+        permit: &DatabasePermit,
+        request: query::Request,
+        deadline: Instant,
+    ) -> Result<QueryMessages, Error> {
+        self.answers(deadline).await?;
+        let mut state = self.state.lock();
+        let position = Position { index: state.index, registry_revision: permit.revision() };
+        let group = permit.database().0;
+        let read = Arc::new(state.groups.entry(group).or_default().clone());
+        let snapshot = query::Snapshot { read, space: space(group), position };
+        let owner = permit.author().thumbprint();
+        let messages = self.queries.start(request, snapshot, owner, deadline.into_std())?;
+        Ok(messages.map_err(Error::from).boxed())
     }
 
     async fn join_tokens(&self, _: Permit, _: Instant) -> Result<Vec<JoinTokenRecord>, Error> {

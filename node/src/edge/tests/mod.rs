@@ -4,9 +4,11 @@
 mod admission;
 mod bad_input;
 mod calls;
+mod change_feed;
 mod fake;
 mod inspect;
 mod monitoring;
+mod queries;
 mod rpcs;
 mod server;
 mod server_certificates;
@@ -15,6 +17,7 @@ mod studio;
 mod studio_audit;
 mod studio_changes;
 mod studio_data;
+mod studio_history;
 mod trust;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -251,6 +254,7 @@ macro_rules! clients {
 }
 clients! {
     documents: document document_service_client DocumentServiceClient;
+    changes: document change_service_client ChangeServiceClient;
     databases: database database_service_client DatabaseServiceClient;
     security: security security_service_client SecurityServiceClient;
     monitoring: monitoring monitoring_service_client MonitoringServiceClient;

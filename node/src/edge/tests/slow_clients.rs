@@ -23,7 +23,7 @@ async fn watch(client: &Client) -> Streaming<HealthCheckResponse> {
     stream
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, holds: impl Fn() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < PATIENCE, "{what}");

@@ -124,7 +124,7 @@ async fn resubmitted_form_is_applied_once_and_gets_the_same_response() {
     assert_ne!(told.value("request_id"), id, "the form that is shown again counts as a new one");
     root.get("/studio/document?db=sales&id=b").await.check(404, &[], &[]);
     // Without a request ID, the second submission is a conflict.
-    root.post("/studio/document", &put).await.check(409, &["Someone else saved"], &[]);
+    root.post("/studio/document", &put).await.check(409, &["this ID already exists"], &[]);
 
     let etag = root.get(document).await.value("etag");
     let change = [("db", "sales"), ("id", "a"), ("json", "{\"n\":2}"), ("etag", etag.as_str())];

@@ -170,7 +170,7 @@ async fn edit_conflict_shows_both_versions() {
     let which = [("db", "sales"), ("id", "a"), ("etag", etag.as_str())];
     root.post("/studio/document/delete", &which).await.check(303, &[], &[]);
     let gone = root.put("a", "{\"n\":4}", &etag).await;
-    gone.check(409, &["deleted this document", "Create again"], &["Keep stored version"]);
+    gone.check(409, &["was deleted or expired", "Create again"], &["Keep stored version"]);
     assert_eq!(gone.value("etag"), "");
     root.put("a", "{\"n\":4}", "").await.check(303, &[], &[]);
     // An invalid document is reported, and the entered text is kept.
@@ -280,8 +280,9 @@ async fn pagination_works_both_ways_and_export_contains_the_shown_rows() {
         precondition: None,
         operation: Some(rookery_proto::document::v1::write::Operation::Put(
             rookery_proto::document::v1::PutWrite {
-                collection: ["", "Odd"][number % 2].to_owned(),
+                collection: Some(["", "Odd"][number % 2].to_owned()),
                 json: format!("{{\"n\":{number}}}").into_bytes(),
+                ..Default::default()
             },
         )),
     };

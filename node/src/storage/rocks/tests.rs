@@ -799,3 +799,30 @@ fn failed_keyring_write_during_a_rotation_fails_the_store() {
         assert!(rocks.has_failed());
     }
 }
+
+#[test]
+fn descending_scan_stays_within_its_bounds_and_its_view() {
+    let data = Data::new();
+    let rocks = data.open();
+    let [own, other] = [A, B].map(|group| Space { table: Table::State, group, generation: 0 });
+    let put = |space, keys: &[&str]| {
+        let mut batch = Batch::default();
+        keys.iter().for_each(|key| batch.put(space, *key, *key));
+        rocks.write(batch, Durability::Buffered).unwrap();
+    };
+    put(own, &["a", "b", "c", "d"]);
+    put(other, &["a", "e"]);
+    let view = rocks.view();
+    put(own, &["bb"]);
+    for (space, from, to, expected) in
+        [(own, "", "z", "dcb"), (own, "b", "d", "cb"), (own, "d", "b", ""), (other, "", "z", "ea")]
+    {
+        let mut found = Vec::new();
+        let mut visit = |_: &[u8], value: Vec<u8>| {
+            found.extend(value);
+            if found.len() < 3 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        view.scan_descending(space, from.as_bytes(), to.as_bytes(), &mut visit).unwrap();
+        assert_eq!(found, expected.as_bytes(), "{from}..{to}");
+    }
+}

@@ -125,7 +125,7 @@ impl CertificateView {
         forbidding.map_or_else(String::new, |(_, why)| (*why).to_owned())
     }
 
-    /// Returns whether the user's own certificate is in this entry.
+    /// Returns whether the user's own certificate is in this registration.
     #[must_use]
     pub fn is_own(&self) -> bool {
         let own = self.frame.who().thumbprint.as_str();
@@ -138,7 +138,7 @@ impl CertificateView {
         self.is_own() && self.frame.who().clearance == i32::from(Clearance::Operator)
     }
 
-    /// Records whether a node uses a certificate in this entry. `members` contains the thumbprints of the nodes'
+    /// Records whether a node uses a certificate in this registration. `members` contains the thumbprints of the nodes'
     /// certificates.
     #[must_use]
     pub fn among(mut self, members: &BTreeSet<String>) -> Self {

@@ -35,7 +35,7 @@ pub async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -
             .to_owned(),
     ];
     if !c.it.secondaries.is_empty() {
-        consequences.push(format!("This also disables the {} in this entry.", c.further()));
+        consequences.push(format!("This also disables the {} in this registration.", c.further()));
     }
     let used = match c.it.last_used_unix_ms {
         0 => "never used".to_owned(),
@@ -51,6 +51,7 @@ pub async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -
         consequences,
         wrong: None,
         action: "/studio/certificate/state",
+        is_destructive: true,
         button: "Disable this certificate".to_owned(),
         why_not: c.why_not(Act::Disable),
         back: c.path(""),

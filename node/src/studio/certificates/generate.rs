@@ -192,7 +192,7 @@ impl ClonePage {
 pub async fn clone_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
-    let (name, days) = (format!("{}, copy", c.it.name), DAYS.to_owned());
+    let (name, days) = (format!("{} (copy)", c.it.name), DAYS.to_owned());
     let request_id = once::fresh();
     Ok(answer::page(&ClonePage { frame, c, name, days, request_id, wrong: None }))
 }

@@ -177,7 +177,7 @@ impl WellKnown {
     fn last_used(&self) -> String {
         match self.it.last_used_unix_ms {
             0 => words::NONE.to_owned(),
-            at => format!("{} at {}", words::relative(at, self.now), self.it.last_used_node),
+            at => format!("{} on {}", words::relative(at, self.now), self.it.last_used_node),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Uploading a certificate in two steps: first the file, then clearance and access. A private key in the file is
 //! discarded in the first step. The second page contains only the public certificates.
 //!
-//! If the first certificate is already registered and its entry is to be overwritten, the changes are shown and
+//! If the first certificate is already registered and its registration is to be overwritten, the changes are shown and
 //! confirmed as for an edit. The call is conditional on the version that was shown, so that nothing is overwritten
 //! without review.
 

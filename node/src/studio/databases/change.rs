@@ -58,6 +58,7 @@ pub async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> A
         consequences,
         wrong: None,
         action: "/studio/database/state",
+        is_destructive: true,
         button: "Disable this database".to_owned(),
         why_not: frame.why_not("disable-database").to_owned(),
         back: path(&name),

@@ -7,14 +7,16 @@
 //! | [`show`] | one database: sizes, collections, replicas, Users with access |
 //! | [`access`] | granting and revoking access to one database |
 //! | [`change`] | enable, disable, delete |
+//! | [`settings`] | revisions, expiration, tombstone retention |
 //!
 //! Each user sees what their access level permits. Calls that need Operator clearance are made only for Operators and
-//! above, so that the rest of the page works for everybody. Future index pages belong in [`show`].
+//! above, so that the rest of the page works for everybody.
 
 pub mod access;
 pub mod change;
 pub mod create;
 pub mod list;
+mod settings;
 pub mod show;
 
 use super::contract::Contract;
@@ -45,6 +47,7 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/database/grant", get(access::search))
         .route("/studio/database/access", post(access::submit))
         .route("/studio/database/delete", get(change::delete_form).post(change::delete))
+        .merge(settings::routes())
 }
 
 /// Timeout for loading one part of a page, so that one unavailable database does not delay the whole page.

@@ -61,6 +61,10 @@ impl Show {
         format!("/studio/database/disable{}", words::query(&[("db", &self.it.name)]))
     }
 
+    fn settings(&self) -> String {
+        format!("/studio/database/revisions{}", words::query(&[("db", &self.it.name)]))
+    }
+
     fn documents(&self) -> String {
         super::documents_path(&self.it.name)
     }

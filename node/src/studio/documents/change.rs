@@ -8,9 +8,9 @@ use serde::Deserialize;
 use tonic::{Code, Status};
 
 use super::{
-    compare, layout,
+    DocumentQuery, compare, layout,
     pages::PageRequest,
-    show::{self, Conflict, DifferenceView, DocumentQuery, Show},
+    show::{self, Conflict, DifferenceView, JsonError, Show, Times},
 };
 use crate::{
     limits,
@@ -21,6 +21,7 @@ use crate::{
         notice::{self, Notice},
         outcome::FormError,
         rights::Rights,
+        time_fields,
         visit::Visit,
     },
 };
@@ -40,6 +41,8 @@ pub struct DocumentForm {
     /// Non-empty if the document is stored on one line and was pretty-printed only for editing.
     #[serde(default)]
     one_line: String,
+    #[serde(flatten)]
+    times: Times,
     #[serde(default)]
     request_id: String,
 }
@@ -59,33 +62,62 @@ impl DocumentForm {
             collection: self.collection.clone(),
             json: one_line.unwrap_or(text).into_bytes(),
             etag: self.etag.clone(),
+            expires_unix_ms: time_fields::parse_time(&self.times.expires).unwrap_or(0),
+            refresh_unix_ms: time_fields::parse_time(&self.times.refresh).unwrap_or(0),
             ..Document::default()
         }
     }
 
-    fn condition(&self) -> Condition {
-        match self.etag.as_str() {
-            "" => Condition::MustNotExist(true),
-            etag => Condition::Etag(etag.to_owned()),
+    /// Rejects malformed times. Also rejects a new expiry time in the past, so that a typo cannot delete the document.
+    fn check_times(&self, now: i64) -> Result<(), Status> {
+        let parse = |label: &str, text: &str| {
+            time_fields::parse_time(text).ok_or_else(|| {
+                Status::invalid_argument(format!(
+                    "The {label} time is not valid. Use the format YYYY-MM-DD HH:MM, or leave it empty."
+                ))
+            })
+        };
+        let Times { expires, refresh, stored_expires } = &self.times;
+        // If the document expired while it was being edited, recreating it requires a new expiry time.
+        let is_new = expires != stored_expires || self.etag.is_empty();
+        if (1..now).contains(&parse("expiry", expires)?) && is_new {
+            return Err(Status::invalid_argument(
+                "The expiry time is in the past, which would delete the document. Enter a future time in UTC.",
+            ));
         }
+        parse("refresh", refresh).map(drop)
+    }
+}
+
+/// Returns the precondition for a write. The document must have this etag. An empty etag means that the document must
+/// not exist.
+pub(super) fn condition(etag: &str) -> Condition {
+    match etag {
+        "" => Condition::MustNotExist(true),
+        etag => Condition::Etag(etag.to_owned()),
     }
 }
 
 /// `POST /studio/document`: creates the document, or updates the version that was read.
 pub async fn put(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
     let document = entered.document();
+    if let Err(status) = entered.check_times(visit.frame.now()) {
+        return refused(visit, &entered, document, &status).await;
+    }
     let request = PutDocumentRequest {
         database: entered.db.clone(),
         id: document.id.clone(),
-        collection: document.collection.clone(),
+        collection: Some(document.collection.clone()),
+        expires_unix_ms: document.expires_unix_ms,
+        refresh_unix_ms: document.refresh_unix_ms,
         json: document.json.clone(),
-        precondition: Some(Precondition { condition: Some(entered.condition()) }),
+        precondition: Some(Precondition { condition: Some(condition(&entered.etag)) }),
         request_id: entered.request_id.clone(),
     };
     match visit.calls.documents().put_document(request).await {
-        Ok(_) => {
-            let path = super::path(&entered.db, &entered.id);
-            Ok(notice::done(&path, Notice::DocumentSaved, &entered.id))
+        Ok(response) => {
+            let id = response.into_inner().id;
+            Ok(notice::done(&super::path(&entered.db, &id), Notice::DocumentSaved, &id))
         }
         Err(status) => refused(visit, &entered, document, &status).await,
     }
@@ -115,14 +147,25 @@ async fn refused(
     let request_id = wrong.request_id(&frame, &entered.request_id);
     let wrong = conflict.is_none().then_some(wrong);
     let one_line = entered.is_one_line();
-    let mut page = Show { frame, rights, db, document, one_line, wrong, conflict, request_id };
-    page.wrong = page.wrong.take().map(|wrong| located(wrong, &page));
+    let mut page = Show {
+        frame,
+        rights,
+        db,
+        document,
+        one_line,
+        times: entered.times.clone(),
+        wrong,
+        json_error: None,
+        conflict,
+        request_id,
+    };
+    page.wrong = page.wrong.take().map(|wrong| located(wrong, &mut page));
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
 /// Converts the position in a JSON error to the line and column in the editor, where the document may be
 /// pretty-printed.
-fn located(mut wrong: FormError, page: &Show) -> FormError {
+fn located(mut wrong: FormError, page: &mut Show) -> FormError {
     let position = wrong.why.strip_prefix("line ").and_then(|it| it.split_once(" (byte "));
     let Some((offset, rule)) = position.and_then(|(_, rest)| rest.split_once("): ")) else {
         return wrong;
@@ -130,6 +173,7 @@ fn located(mut wrong: FormError, page: &Show) -> FormError {
     wrong.why = match offset.parse() {
         Ok(offset) if page.is_edited() => {
             let (line, column) = layout::place(&page.document.json, offset, &page.text());
+            page.json_error = Some(JsonError { line, column, message: rule.to_owned() });
             format!("Line {line}, column {column}: {rule}.")
         }
         _ => format!("The document cannot be saved: {rule}."),
@@ -145,7 +189,7 @@ async fn conflict(calls: &Calls, db: &str, ours: &Document) -> Result<Conflict, 
     };
     let (differences, more) = now.as_ref().map_or_else(Default::default, |now| compared(ours, now));
     let differences = differences.into_iter().map(DifferenceView::of).collect();
-    Ok(Conflict { now, differences, more })
+    Ok(Conflict { now, differences, more, is_creation: ours.etag.is_empty() })
 }
 
 /// Returns the differences between the submitted and the stored document. For large documents, reports only that they
@@ -157,14 +201,23 @@ fn compared(ours: &Document, now: &Document) -> (Vec<compare::Difference>, bool)
     }
     let text = |it: &Document| String::from_utf8_lossy(&it.json).into_owned();
     let (mut found, more) = compare::differences(&text(ours), &text(now));
-    if ours.collection != now.collection {
-        let [ours, theirs] = [ours, now].map(|it| Some(it.collection.clone()));
-        found.insert(0, compare::Difference { path: "(collection)".to_owned(), ours, theirs });
+    let metadata = |it: &Document| {
+        [
+            ("(refresh time)", time_fields::format_time(it.refresh_unix_ms)),
+            ("(expiry time)", time_fields::format_time(it.expires_unix_ms)),
+            ("(collection)", it.collection.clone()),
+        ]
+    };
+    for ((label, ours), (_, theirs)) in metadata(ours).into_iter().zip(metadata(now)) {
+        if ours != theirs {
+            let [ours, theirs] = [ours, theirs].map(|it| Some(it).filter(|it| !it.is_empty()));
+            found.insert(0, compare::Difference { path: label.to_owned(), ours, theirs });
+        }
     }
     (found, more)
 }
 
-fn is_conflict(status: &Status) -> bool {
+pub(super) fn is_conflict(status: &Status) -> bool {
     status.code() == Code::Aborted && reason(status) == "CONCURRENCY"
 }
 
@@ -178,7 +231,7 @@ pub async fn delete(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> 
     let request = DeleteDocumentRequest {
         database: entered.db.clone(),
         id: entered.id.clone(),
-        precondition: Some(Precondition { condition: Some(entered.condition()) }),
+        precondition: Some(Precondition { condition: Some(condition(&entered.etag)) }),
         request_id: entered.request_id.clone(),
     };
     match visit.calls.documents().delete_document(request).await {
@@ -207,6 +260,7 @@ mod tests {
             json: json.to_owned(),
             etag: etag.to_owned(),
             one_line: String::new(),
+            times: Times::default(),
             request_id: String::new(),
         };
         let check = |json: &str, expected: &str| {
@@ -218,8 +272,8 @@ mod tests {
         let spread = "{\r\n  \"a\": \"\\r x\"\r\n}";
         let one_line = DocumentForm { one_line: "yes".to_owned(), ..entered(spread, "") };
         assert_eq!(String::from_utf8_lossy(&one_line.document().json), r#"{"a":"\r x"}"#);
-        assert_eq!(entered("{}", "").condition(), Condition::MustNotExist(true));
-        assert_eq!(entered("{}", "7-1-0").condition(), Condition::Etag("7-1-0".to_owned()));
+        assert_eq!(condition(""), Condition::MustNotExist(true));
+        assert_eq!(condition("7-1-0"), Condition::Etag("7-1-0".to_owned()));
     }
 
     #[test]

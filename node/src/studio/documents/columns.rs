@@ -67,7 +67,7 @@ fn scalars(document: &[u8]) -> Vec<String> {
 }
 
 /// The fields of an object in their original order.
-struct OrderedFields<'a>(Vec<(String, &'a RawValue)>);
+pub struct OrderedFields<'a>(pub Vec<(String, &'a RawValue)>);
 
 impl<'de: 'a, 'a> serde::Deserialize<'de> for OrderedFields<'a> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -122,7 +122,7 @@ fn find<'a>(object: &'a str, path: &str) -> Option<&'a RawValue> {
 }
 
 /// Formats a JSON value for display: strings are unquoted, and other values are shown as JSON.
-fn shown(json: &str) -> String {
+pub fn shown(json: &str) -> String {
     match json.starts_with('"') {
         true => serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned()),
         false => json.to_owned(),

@@ -51,6 +51,10 @@ struct List {
 }
 
 impl List {
+    fn deleted(&self) -> String {
+        super::restore::deleted_path(&self.asked.db, "")
+    }
+
     /// Returns the current column names, for use as the form field's placeholder.
     fn placeholder(&self) -> String {
         let names: Vec<&str> = self.columns.iter().map(|it| it.path.as_str()).collect();

@@ -7,26 +7,39 @@
 //! | [`columns`] | the columns of the table |
 //! | [`show`] | one document: text, metadata, forms |
 //! | [`change`] | create, change, delete; conflicts with changes by others |
-//! | [`compare`] | the differences between two versions |
+//! | [`compare`] | the fields that differ in an edit conflict |
+//! | [`version`] | the current etag, for the notice about changes by others |
+//! | [`history`], [`diff`] | old versions and the lines that differ between them |
+//! | [`restore`] | restoring a version, deleting a history, the list of deleted documents |
+//! | [`counters`] | the counters of a document |
 //! | [`layout`] | pretty-printing and minifying JSON |
-//!
-//! Future features: queries will replace the list filters, a document's revisions belong below its metadata, and
-//! indexes belong on the database page.
 
 pub mod change;
-mod columns;
+pub mod columns;
 mod compare;
-mod layout;
+mod counters;
+mod diff;
+mod history;
+pub mod layout;
 pub mod list;
 mod pages;
+mod restore;
 pub mod show;
+mod version;
 
-use super::contract::Contract;
-use super::words;
 use axum::{
     Router,
     routing::{get, post},
 };
+use serde::Deserialize;
+
+use super::{
+    contract::Contract,
+    invisible_characters::{self, Piece},
+    visit::Frame,
+    words,
+};
+use crate::limits;
 
 /// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
@@ -37,13 +50,69 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/document", get(show::page).post(change::put))
         .route("/studio/document/download", get(show::download))
         .route("/studio/document/delete", post(change::delete))
+        .route("/studio/document/version", get(version::poll))
+        .route("/studio/document/history", get(history::page))
+        .route("/studio/document/history/download", get(history::download))
+        .route(
+            "/studio/document/history/delete",
+            get(restore::delete_history_form).post(restore::delete_history),
+        )
+        .route("/studio/document/restore", get(restore::form).post(restore::submit))
+        .route("/studio/documents/deleted", get(restore::deleted))
+        .route("/studio/document/counters", get(counters::page).post(counters::add))
+        .route(
+            "/studio/document/counters/delete",
+            get(counters::delete_form).post(counters::delete),
+        )
+}
+
+/// Selects a document.
+#[derive(Debug, Deserialize)]
+pub struct DocumentQuery {
+    db: String,
+    id: String,
+}
+
+impl DocumentQuery {
+    /// Returns the path of one of the document's pages, such as `/history`.
+    fn path(&self, suffix: &str) -> String {
+        self.path_with(suffix, &[])
+    }
+
+    fn path_with(&self, suffix: &str, parameters: &[(&str, &str)]) -> String {
+        let document = [("db", self.db.as_str()), ("id", self.id.as_str())];
+        format!("/studio/document{suffix}{}", words::query(&[&document[..], parameters].concat()))
+    }
+
+    fn list(&self) -> String {
+        format!("/studio/documents{}", words::query(&[("db", &self.db)]))
+    }
+
+    fn title(&self) -> Vec<Piece> {
+        invisible_characters::pieces(&self.id, limits::DOCUMENT_ID_BYTES_MAX)
+    }
+
+    fn breadcrumbs(&self, suffix: &str) -> Vec<(String, String)> {
+        vec![
+            ("/studio/documents".to_owned(), "Documents".to_owned()),
+            (self.list(), self.db.clone()),
+            (self.path(suffix), self.id.clone()),
+        ]
+    }
+
+    /// Returns the hidden fields for a confirmation page.
+    fn fields<const N: usize>(
+        &self,
+        frame: &Frame,
+        extra: [(&'static str, String); N],
+    ) -> Vec<(&'static str, String)> {
+        let common =
+            [("db", self.db.clone()), ("id", self.id.clone()), ("request_id", frame.request_id())];
+        common.into_iter().chain(extra).collect()
+    }
 }
 
 /// Returns the path of a document's details page.
-fn path(database: &str, id: &str) -> String {
-    at("/studio/document", database, id)
-}
-
-fn at(path: &str, database: &str, id: &str) -> String {
-    format!("{path}{}", words::query(&[("db", database), ("id", id)]))
+pub fn path(database: &str, id: &str) -> String {
+    format!("/studio/document{}", words::query(&[("db", database), ("id", id)]))
 }

@@ -4,13 +4,13 @@ use askama::Template;
 use axum::{
     extract::Query,
     http::{HeaderValue, StatusCode, header},
-    response::IntoResponse as _,
+    response::{IntoResponse as _, Response},
 };
 use rookery_proto::document::v1::{Document, GetDocumentRequest};
 use serde::Deserialize;
 use tonic::Status;
 
-use super::{compare::Difference, layout, pages::PageRequest};
+use super::{DocumentQuery, compare::Difference, layout, pages::PageRequest};
 use crate::{
     limits,
     studio::{
@@ -19,6 +19,7 @@ use crate::{
         invisible_characters::{self, InvisibleCharacter, Piece},
         outcome::FormError,
         rights::Rights,
+        time_fields,
         visit::{Frame, Visit},
         words,
     },
@@ -26,20 +27,34 @@ use crate::{
 
 /// Maximum length of a document preview, in characters.
 const PREVIEW_CHARS_MAX: usize = 4_000;
-/// Maximum size of a pretty-printed document in the editor. Above this limit, the document is edited as stored.
-const SPREAD_BYTES_MAX: usize = 4 * limits::STUDIO_EDITED_BYTES_MAX;
 /// Maximum number of invisible characters listed on a page.
 const HIDDEN_MAX: usize = 20;
 /// Maximum ID length in a heading, in characters. Large enough for any valid ID.
 const ID_CHARS_MAX: usize = limits::DOCUMENT_ID_BYTES_MAX;
 
-/// Selects a document.
-#[derive(Debug, Deserialize)]
-pub struct DocumentQuery {
-    /// The database.
-    pub db: String,
-    /// The document ID.
-    pub id: String,
+/// The time fields of the editor, as text.
+#[derive(Debug, Default, Clone, Deserialize)]
+#[serde(default)]
+pub(super) struct Times {
+    pub expires: String,
+    pub refresh: String,
+    /// The expiry time when the editor was opened.
+    pub stored_expires: String,
+}
+
+impl Times {
+    fn of(document: &Document) -> Self {
+        let expires = time_fields::format_time(document.expires_unix_ms);
+        let refresh = time_fields::format_time(document.refresh_unix_ms);
+        Self { stored_expires: expires.clone(), expires, refresh }
+    }
+}
+
+/// A JSON error at a position in the editor.
+pub(super) struct JsonError {
+    pub line: usize,
+    pub column: usize,
+    pub message: String,
 }
 
 /// The page for an existing or new document.
@@ -53,7 +68,9 @@ pub(super) struct Show {
     pub document: Document,
     /// Whether the text is stored on one line but pretty-printed for editing.
     pub one_line: bool,
+    pub times: Times,
     pub wrong: Option<FormError>,
+    pub json_error: Option<JsonError>,
     /// What someone else changed in the meantime.
     pub conflict: Option<Conflict>,
     /// The form's request ID.
@@ -66,6 +83,8 @@ pub(super) struct Conflict {
     pub now: Option<Document>,
     pub differences: Vec<DifferenceView>,
     pub more: bool,
+    /// Whether the user tried to create the document.
+    pub is_creation: bool,
 }
 
 /// A difference formatted for display.
@@ -92,7 +111,7 @@ impl Conflict {
     fn text(&self) -> Vec<Piece> {
         self.now.as_ref().map_or_else(Vec::new, |it| {
             let text = String::from_utf8_lossy(&it.json);
-            let spread = layout::spread(&text, SPREAD_BYTES_MAX);
+            let spread = layout::spread(&text, limits::STUDIO_FORMATTED_BYTES_MAX);
             invisible_characters::pieces(spread.as_deref().unwrap_or(&text), PREVIEW_CHARS_MAX)
         })
     }
@@ -153,7 +172,8 @@ impl Show {
     /// the document is minified again on save.
     pub(super) fn text(&self) -> String {
         let text = String::from_utf8_lossy(&self.document.json);
-        let spread = self.one_line.then(|| layout::spread(&text, SPREAD_BYTES_MAX));
+        let spread =
+            self.one_line.then(|| layout::spread(&text, limits::STUDIO_FORMATTED_BYTES_MAX));
         spread.flatten().unwrap_or_else(|| text.into_owned())
     }
 
@@ -181,20 +201,16 @@ impl Show {
         invisible_characters::hidden(&self.text(), HIDDEN_MAX).1
     }
 
-    fn list(&self) -> String {
-        PageRequest { db: self.db.clone(), ..PageRequest::default() }.unfiltered()
+    fn which(&self) -> DocumentQuery {
+        DocumentQuery { db: self.db.clone(), id: self.document.id.clone() }
     }
 
-    fn path(&self) -> String {
-        super::path(&self.db, &self.document.id)
+    fn time(&self, unix_ms: &i64) -> String {
+        words::moment(*unix_ms)
     }
 
-    fn download(&self) -> String {
-        super::at("/studio/document/download", &self.db, &self.document.id)
-    }
-
-    fn modified(&self) -> String {
-        words::date(self.document.modified_unix_ms)
+    fn relative(&self, unix_ms: &i64) -> String {
+        words::relative(*unix_ms, self.frame.now())
     }
 
     fn bytes(&self) -> String {
@@ -230,6 +246,8 @@ pub(super) async fn stored(visit: Visit, which: DocumentQuery, wrong: Option<Sta
         wrong: wrong.map(|status| FormError::of(&frame, &status, "")),
         request_id: frame.request_id(),
         one_line: layout::is_one_line(&document.json),
+        times: Times::of(&document),
+        json_error: None,
         conflict: None,
         db: which.db,
         document,
@@ -243,14 +261,19 @@ pub(super) async fn stored(visit: Visit, which: DocumentQuery, wrong: Option<Sta
 pub async fn download(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let document = found(&calls, &which.db, &which.id).await.map_err(ErrorPage::on(&frame))?;
-    let mut response = document.json.into_response();
+    Ok(json_file(document.json))
+}
+
+/// Returns a response that the browser saves as a file.
+pub(super) fn json_file(json: Vec<u8>) -> Response {
+    let mut response = json.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(
         header::CONTENT_DISPOSITION,
         HeaderValue::from_static("attachment; filename=\"document.json\""),
     );
-    Ok(response)
+    response
 }
 
 /// `GET /studio/documents/create?db=`.
@@ -269,6 +292,8 @@ pub async fn create_form(visit: Visit, Query(asked): Query<PageRequest>) -> Answ
         db: asked.db,
         document,
         one_line: false,
+        times: Times::default(),
+        json_error: None,
         wrong: None,
         conflict: None,
         request_id,

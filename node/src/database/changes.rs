@@ -1,0 +1,146 @@
+//! The change list and the tombstones, from which the change feed is read.
+//!
+//! The list is sorted by log position. It has exactly one entry for each document and each tombstone, and that entry
+//! moves to the end with every change. A separate entry records that a document left a collection.
+//!
+//! Tombstones and those further entries are pruned after the retention period. The newest pruned position is kept, so
+//! that a reader who missed a deletion gets an error instead of an incomplete feed.
+//! Until then, `sizes` counts them as deletions and limits their number.
+
+use prost::Message as _;
+use rookery_proto::{
+    document::v1::ChangeKind,
+    log::v1::{ChangeRecord, DeletionRecord, DocumentRecord},
+};
+
+use super::{
+    context::Context,
+    due,
+    position::Position,
+    records::{self, Prefix, Records},
+};
+use crate::results::Error;
+
+const PRUNED: &[u8] = &[Prefix::Change as u8];
+
+/// Records that a document is stored in `collection`. Returns the position of the change.
+pub(super) fn record_put(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: Option<&DocumentRecord>,
+    collection: &str,
+) -> Result<Position, Error> {
+    let old_collection = match old {
+        Some(old) => {
+            remove_put(context, id, old);
+            &old.collection
+        }
+        // Readers of the old collection may not have seen the deletion yet.
+        None => {
+            let tombstone = remove_tombstone(context, id)?;
+            context.sizes.grows_change_list |= tombstone.is_none();
+            &tombstone.unwrap_or_default().collection
+        }
+    };
+    if !old_collection.is_empty() && old_collection != collection {
+        context.sizes.grows_change_list = true;
+        append(context, ChangeKind::LeftCollection, id, old_collection)?;
+    }
+    append(context, ChangeKind::Put, id, collection)
+}
+
+/// Records that a document is deleted. Returns the position of the change.
+pub(super) fn record_deletion(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: &DocumentRecord,
+) -> Result<Position, Error> {
+    remove_put(context, id, old);
+    let position = append(context, ChangeKind::Deleted, id, &old.collection)?;
+    let tombstone = DeletionRecord {
+        collection: old.collection.clone(),
+        revision: position.index,
+        ordinal: position.ordinal,
+        deleted_unix_ms: context.now,
+    };
+    context.state.replace(&Prefix::Tombstone.key(id), None, Some(tombstone.encode_to_vec()));
+    Ok(position)
+}
+
+/// Removes the entry with this key, and its tombstone if it has one.
+pub(super) fn prune(context: &mut Context<'_, '_>, key: &[u8]) -> Result<(), Error> {
+    let (position, kind) = parse_key(key)?;
+    if kind == ChangeKind::Deleted {
+        let change: ChangeRecord =
+            context.state.record(key)?.ok_or_else(|| records::missing("change"))?;
+        context.state.delete(&Prefix::Tombstone.key(change.id))?;
+    }
+    context.state.delete(key)?;
+    context.sizes.deletions -= 1;
+    let newest = pruned_position(context.state)?.max(position);
+    Ok(context.state.put(PRUNED, newest.encode())?)
+}
+
+/// Returns the position of the newest entry that was pruned.
+pub(super) fn pruned_position(state: &impl Records) -> Result<Position, Error> {
+    state.bytes(PRUNED)?.as_deref().map_or(Ok(Position::default()), Position::decode)
+}
+
+fn append(
+    context: &mut Context<'_, '_>,
+    kind: ChangeKind,
+    id: &str,
+    collection: &str,
+) -> Result<Position, Error> {
+    let position = context.next_position();
+    let key = key(position, kind as u8);
+    context.state.replace(&key, None, Some(value(id, collection)));
+    if kind != ChangeKind::Put {
+        context.sizes.deletions += 1;
+        due::Kind::Tombstone.reschedule(context.state, key, None, Some(context.now))?;
+    }
+    Ok(position)
+}
+
+/// Removes a document's entry. The entry is rebuilt from the document, which saves a read on every overwrite.
+fn remove_put(context: &mut Context<'_, '_>, id: &str, old: &DocumentRecord) {
+    let key = key(old.into(), ChangeKind::Put as u8);
+    context.state.replace(&key, Some(&value(id, &old.collection)), None);
+}
+
+fn remove_tombstone(
+    context: &mut Context<'_, '_>,
+    id: &str,
+) -> Result<Option<DeletionRecord>, Error> {
+    let tombstone_key = Prefix::Tombstone.key(id);
+    let Some(tombstone) = context.state.record::<DeletionRecord>(&tombstone_key)? else {
+        return Ok(None);
+    };
+    let key = key(Position::from(&tombstone), ChangeKind::Deleted as u8);
+    context.state.delete(&tombstone_key)?;
+    context.state.delete(&key)?;
+    context.sizes.deletions -= 1;
+    due::Kind::Tombstone.reschedule(context.state, key, Some(tombstone.deleted_unix_ms), None)?;
+    Ok(Some(tombstone))
+}
+
+fn value(id: &str, collection: &str) -> Vec<u8> {
+    ChangeRecord { id: id.to_owned(), collection: collection.to_owned() }.encode_to_vec()
+}
+
+fn key(position: Position, kind: u8) -> Vec<u8> {
+    [&[Prefix::Change as u8], position.encode().as_slice(), &[kind]].concat()
+}
+
+/// Returns the lower bound for the keys of all entries after a position.
+pub(super) fn key_after(position: Position) -> Vec<u8> {
+    key(position, u8::MAX)
+}
+
+pub(super) fn parse_key(key: &[u8]) -> Result<(Position, ChangeKind), Error> {
+    let [_, position @ .., kind] = key else {
+        return Err(Error::corrupt("change", "the key is too short"));
+    };
+    let kind = ChangeKind::try_from(i32::from(*kind)).map_err(|e| Error::corrupt("change", e))?;
+    Ok((Position::decode(position)?, kind))
+}

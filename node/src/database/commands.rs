@@ -1,0 +1,44 @@
+//! The commands of a database group. Each one is implemented in the module for its feature.
+
+use rookery_proto::log::v1::{DatabaseCommand, DatabaseOutcome, Refusal, database_command};
+
+use super::context::Context;
+use crate::{
+    authz::DatabaseOperation,
+    results::{FIRST_COMMAND_VERSION, Stop},
+};
+
+pub(super) trait Command {
+    /// Returns the operation to authorize, or `None` if only the leader may propose the command.
+    fn operation(&self) -> Option<DatabaseOperation>;
+
+    /// Returns the command version that introduced the command.
+    fn since(&self) -> u32 {
+        FIRST_COMMAND_VERSION
+    }
+
+    /// Validates the fields without reading the state.
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Changes the state. If it returns a refusal, the caller rolls back the changes.
+    fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop>;
+}
+
+pub(super) fn typed(command: &DatabaseCommand) -> &dyn Command {
+    use database_command::Command as Kind;
+    match &command.command {
+        None => &command.writes,
+        Some(Kind::RunDue(command)) => command,
+        Some(Kind::ReserveIdentifiers(command)) => command,
+        Some(Kind::DeleteRevisions(command)) => command,
+        Some(Kind::SetRevisionRules(command)) => command,
+        Some(Kind::SetExpiration(command)) => command,
+        Some(Kind::SetTombstoneRetention(command)) => command,
+        Some(Kind::PutIndex(command)) => command,
+        Some(Kind::DeleteIndex(command)) => command,
+        Some(Kind::SetIndexState(command)) => command,
+        Some(Kind::ResetIndex(command)) => command,
+    }
+}

@@ -1,0 +1,208 @@
+//! The due list: all work that is scheduled for a point in time, sorted by kind and time.
+//!
+//! The leader waits for [`next_due`] and then proposes `RunDue`. The entry names no items: each replica finds them in its
+//! own state, using the time of the entry. All replicas therefore process the same items at the same log index.
+//!
+//! Index builds and removals are always due. They have a separate budget, so index work and due items do not delay each
+//! other.
+
+use std::ops::ControlFlow;
+
+use rookery_proto::log::v1::{DatabaseOutcome, RunDue};
+
+use super::{
+    changes,
+    commands::Command,
+    context::Context,
+    documents, history, indexes,
+    records::{Keyspace, Prefix, Records, text},
+    settings::Settings,
+    values,
+};
+use crate::{
+    authz::DatabaseOperation,
+    limits,
+    names::Timestamp,
+    results::{Error, Stop},
+    storage::{Overlay, Read, Space},
+};
+
+/// Flipping the sign bit of a time makes its bytes sort chronologically.
+const SIGN_BIT: u64 = 1 << 63;
+
+#[derive(Debug, Clone, Copy)]
+#[repr(u8)]
+pub(super) enum Kind {
+    /// A document expires. The item is its ID.
+    Expiry = 1,
+    /// A document gets a new etag. The item is its ID.
+    Refresh = 2,
+    /// A compare-exchange value expires. The item is its key.
+    Value = 3,
+    /// A change list entry is pruned. The item is the entry's key. It is stored under the time of the change, so that a
+    /// new retention period also applies to existing entries.
+    Tombstone = 4,
+    /// A history has entries to trim or delete. The item is the document ID.
+    History = 5,
+    /// All histories are checked against new rules. There is at most one such item.
+    Sweep = 6,
+}
+
+const KINDS: [Kind; 6] =
+    [Kind::Expiry, Kind::Refresh, Kind::Value, Kind::Tombstone, Kind::History, Kind::Sweep];
+
+impl Kind {
+    pub(super) fn key(self, unix_ms: i64, item: &[u8]) -> Vec<u8> {
+        let time = (unix_ms.cast_unsigned() ^ SIGN_BIT).to_be_bytes();
+        [&[Prefix::Due as u8, self as u8], time.as_slice(), item].concat()
+    }
+
+    /// Moves an item from one time to another. `None` means that it is not scheduled.
+    pub(super) fn reschedule(
+        self,
+        state: &mut Overlay<'_>,
+        item: impl AsRef<[u8]>,
+        old: Option<i64>,
+        new: Option<i64>,
+    ) -> Result<(), Error> {
+        if old == new {
+            return Ok(());
+        }
+        if let Some(old) = old {
+            state.delete(&self.key(old, item.as_ref()))?;
+        }
+        if let Some(new) = new {
+            state.put(&self.key(new, item.as_ref()), Vec::new())?;
+        }
+        Ok(())
+    }
+
+    /// Returns up to `count_max` of the earliest items of this kind that are due by `until`.
+    fn items(
+        self,
+        state: &impl Records,
+        settings: &Settings,
+        until: i64,
+        count_max: usize,
+    ) -> Result<Vec<Item>, Error> {
+        let mut items = Vec::new();
+        let delay_ms = match self {
+            Self::Expiry if !settings.documents_expire() => return Ok(items),
+            Self::Tombstone => settings.tombstones_kept_ms(),
+            Self::Expiry | Self::Refresh | Self::Value | Self::History | Self::Sweep => 0,
+        };
+        state.each(&[Prefix::Due as u8, self as u8], &[], |key, _| {
+            let parts = key.get(2..).and_then(<[u8]>::split_first_chunk);
+            let (time, name) =
+                parts.ok_or_else(|| Error::corrupt("due item", "the key is too short"))?;
+            let due_unix_ms =
+                (u64::from_be_bytes(*time) ^ SIGN_BIT).cast_signed().saturating_add(delay_ms);
+            if due_unix_ms > until {
+                return Ok(ControlFlow::Break(()));
+            }
+            items.push(Item { key: key.to_vec(), name: name.to_vec(), due_unix_ms });
+            Ok(if items.len() < count_max {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
+        })?;
+        Ok(items)
+    }
+
+    /// Processes an item, and removes or reschedules it.
+    fn run(
+        self,
+        context: &mut Context<'_, '_>,
+        item: &Item,
+        budget: &mut Budget,
+    ) -> Result<(), Stop> {
+        match self {
+            Self::Expiry | Self::Refresh => {
+                budget.spend(documents::expire_or_refresh(context, &text(&item.name)?)?)
+            }
+            Self::Value => budget.spend(values::expire(context, &text(&item.name)?)?),
+            Self::Tombstone => {
+                context.state.delete(&item.key)?;
+                changes::prune(context, &item.name)?;
+                budget.spend(0);
+            }
+            Self::History => history::clean_up(context, &text(&item.name)?, budget)?,
+            Self::Sweep => history::continue_sweep(context, budget)?,
+        }
+        Ok(())
+    }
+}
+
+struct Item {
+    key: Vec<u8>,
+    name: Vec<u8>,
+    due_unix_ms: i64,
+}
+
+/// The amount of work that may still be done.
+pub(super) struct Budget {
+    items: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    pub(super) fn new(items: usize) -> Self {
+        Self { items, bytes: limits::DUE_BYTES_MAX }
+    }
+
+    /// Accounts for one item of this size.
+    pub(super) fn spend(&mut self, bytes: usize) {
+        self.items = self.items.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.items == 0 || self.bytes == 0
+    }
+}
+
+/// Converts an expiry or refresh time to an `Option`, mapping 0 (never) to `None`.
+pub(super) fn time(unix_ms: i64) -> Option<i64> {
+    (unix_ms != 0).then_some(unix_ms)
+}
+
+/// Returns the earliest time at which a `RunDue` entry has work to do.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn next_due(read: &dyn Read, space: Space) -> Result<Option<Timestamp>, Error> {
+    let state = Keyspace { read, space };
+    let settings = Settings::load(&state)?;
+    if settings.0.has_index_work {
+        return Ok(Some(Timestamp(0)));
+    }
+    let mut first_items = Vec::new();
+    for kind in KINDS {
+        first_items.extend(kind.items(&state, &settings, i64::MAX, 1)?);
+    }
+    Ok(first_items.iter().map(|item| item.due_unix_ms).min().map(Timestamp))
+}
+
+impl Command for RunDue {
+    fn operation(&self) -> Option<DatabaseOperation> {
+        None
+    }
+
+    fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
+        let mut budget = Budget::new(limits::DUE_ITEMS_MAX);
+        // The kinds take turns going first, so that a backlog of one kind does not starve the others.
+        let mut kinds = KINDS;
+        kinds.rotate_left((context.index % KINDS.len() as u64) as usize);
+        'kinds: for kind in kinds {
+            for item in kind.items(context.state, &context.settings, context.now, budget.items)? {
+                kind.run(context, &item, &mut budget)?;
+                if budget.is_exhausted() || context.indexes.work.fills_step() {
+                    break 'kinds;
+                }
+            }
+        }
+        indexes::run_step(context)?;
+        Ok(DatabaseOutcome::default())
+    }
+}

@@ -1,0 +1,125 @@
+//! Builds and removes indexes in bounded steps, one for each `RunDue` entry.
+//!
+//! The cursors are replicated state, so a new leader simply continues. Removals come before builds, so that repeated
+//! resets cannot pile up unused entries.
+
+use std::ops::ControlFlow;
+
+use prost::Message as _;
+use rookery_proto::{
+    index::v1::{Duplicate, IndexState},
+    log::v1::{DocumentRecord, IndexRecord, IndexRemovalRecord},
+};
+
+use super::{
+    Index,
+    catalog::{self, Catalog},
+    entries::Entries,
+    maintenance::{Work, find_duplicate, write_difference},
+};
+use crate::{
+    database::{
+        context::Context,
+        records::{self, Prefix, Records as _},
+    },
+    limits,
+    results::Error,
+    storage::Overlay,
+};
+
+/// Continues the oldest removal or build. The log entry must not change documents afterwards, because it may have cached
+/// the old cursors.
+pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(), Error> {
+    if !context.settings.0.has_index_work {
+        return Ok(());
+    }
+    let mut catalog = Catalog::load(context.state)?;
+    let building =
+        catalog.indexes.values().find(|index| index.state() == IndexState::Building).cloned();
+    if let Some(removal) = catalog::removals(context.state, 1)?.pop() {
+        remove_entries(context.state, removal)?;
+    } else if let Some(mut index) = building {
+        if !back_fill(context.state, &mut index)? {
+            catalog.indexes.insert(index.id, index);
+        } else if index.duplicates.is_empty() {
+            catalog.finish(context.state, index)?;
+        } else {
+            catalog.deactivate(context.state, index, IndexState::Failed)?;
+        }
+    }
+    catalog.save(context)
+}
+
+/// Indexes the next documents after the cursor. Returns true if the build has ended.
+fn back_fill(state: &mut Overlay<'_>, record: &mut IndexRecord) -> Result<bool, Error> {
+    let index = Index::parse(record.clone())?;
+    let (ids, is_last_step) = next_ids(state, &index)?;
+    let (mut work, mut json_bytes) = (Work::default(), 0);
+    for id in ids {
+        if work.fills_step() || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
+            return Ok(false);
+        }
+        let document: DocumentRecord = state
+            .record(&records::document_key(&id))?
+            .ok_or_else(|| records::missing("document"))?;
+        json_bytes += document.json.len();
+        let entries = Entries::new(&index, &id, &document.json, &mut work);
+        if let Some(prefix) = entries.unique_prefix(&index, &id)
+            && let Some(first_id) = find_duplicate(state, prefix, &id)?
+        {
+            record.duplicates.push(Duplicate { first_id, second_id: id.clone() });
+        }
+        write_difference(state, &index, &id, &Entries::default(), &entries, &mut work)?;
+        record.cursor = id;
+        record.documents += 1;
+        if record.duplicates.len() >= limits::INDEX_EXAMPLES_MAX {
+            return Ok(true);
+        }
+    }
+    Ok(is_last_step)
+}
+
+/// Returns the IDs for one step, and whether they are the last ones of the collection.
+fn next_ids(state: &Overlay<'_>, index: &Index) -> Result<(Vec<String>, bool), Error> {
+    let prefix = records::collection_prefix(&index.collection);
+    let after_cursor = [prefix.as_slice(), index.cursor.as_bytes(), &[0]].concat();
+    let mut ids = Vec::new();
+    let is_at_end = state.each(&prefix, &after_cursor, |key, _| {
+        if ids.len() == limits::INDEX_STEP_DOCUMENTS_MAX {
+            return Ok(ControlFlow::Break(()));
+        }
+        ids.push(records::text(key.get(prefix.len()..).unwrap_or_default())?);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok((ids, is_at_end))
+}
+
+/// Removes the next batch of entries and groups. A range deletion is not possible, because each record must be removed
+/// from the state hash.
+fn remove_entries(state: &mut Overlay<'_>, removal: IndexRemovalRecord) -> Result<(), Error> {
+    let id = removal.id.to_be_bytes();
+    let mut work = Work::default();
+    let mut found = Vec::new();
+    let mut next_key = None;
+    for table in [Prefix::IndexEntry, Prefix::IndexGroup] {
+        state.each(&table.key(id), &removal.cursor, |key, value| {
+            if work.entries >= limits::INDEX_STEP_REMOVALS_MAX || work.fills_step() {
+                next_key.get_or_insert_with(|| key.to_vec());
+                return Ok(ControlFlow::Break(()));
+            }
+            work.count(key.len() + value.len());
+            found.push((key.to_vec(), value));
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    for (key, value) in found {
+        state.replace(&key, Some(value.as_slice()), None);
+    }
+    let key = Prefix::IndexRemoval.key(id);
+    if let Some(cursor) = next_key {
+        state.put(&key, IndexRemovalRecord { cursor, ..removal }.encode_to_vec())?;
+    } else {
+        state.delete(&key)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! A lossless syntax tree that borrows from validated JSON. Writing an unchanged tree reproduces the text.
+//!
+//! The functions here are recursive. Validation and the editor bound the depth of every tree.
+
+use std::borrow::Cow;
+
+use crate::database::json;
+
+/// A JSON value.
+#[derive(Clone)]
+pub(super) enum Value<'a> {
+    /// The text of a string, number, boolean or null.
+    Scalar(&'a [u8]),
+    Array(Container<'a>),
+    Object(Container<'a>),
+}
+
+/// The content of an array or object.
+#[derive(Clone, Default)]
+pub(super) struct Container<'a> {
+    /// Elements by index, or members sorted by name.
+    #[allow(clippy::vec_box)] // An insertion shifts only pointers.
+    pub items: Vec<Box<Item<'a>>>,
+    /// Whitespace before the closing bracket.
+    padding: &'a [u8],
+    /// The `order` to assign to the next member that is added.
+    next_order: usize,
+}
+
+/// A member, an element or the root, with the text around its value.
+#[derive(Clone)]
+pub(super) struct Item<'a> {
+    /// The decoded name of a member.
+    pub name: Cow<'a, [u8]>,
+    pub value: Value<'a>,
+    /// The text before the value: whitespace and, for a member, the quoted name and the colon.
+    prefix: Cow<'a, [u8]>,
+    /// Whitespace between the value and the next comma.
+    suffix: &'a [u8],
+    /// Position of a member in the text of its object. Always 0 for elements.
+    order: usize,
+}
+
+/// The measurements that the document limits apply to.
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub bytes: usize,
+    pub members: usize,
+    pub depth: usize,
+}
+
+impl<'a> Value<'a> {
+    pub fn is_null(&self) -> bool {
+        matches!(self, Self::Scalar(b"null"))
+    }
+
+    /// Returns the decoded content if this is a string.
+    pub fn as_string(&self) -> Option<Cow<'a, [u8]>> {
+        match self {
+            Self::Scalar(text) => json::unquote(text),
+            Self::Array(_) | Self::Object(_) => None,
+        }
+    }
+
+    /// Measures the value by visiting all its members.
+    pub fn size(&self) -> Size {
+        let Container { items, padding, .. } = match self {
+            Self::Scalar(text) => return Size { bytes: text.len(), members: 0, depth: 0 },
+            Self::Array(container) | Self::Object(container) => container,
+        };
+        let punctuation = 2 + items.len().saturating_sub(1);
+        let mut size = Size { bytes: punctuation + padding.len(), members: items.len(), depth: 1 };
+        for item in items {
+            let inner = item.value.size();
+            size.bytes += item.overhead_bytes() + inner.bytes;
+            size.members += inner.members;
+            size.depth = size.depth.max(inner.depth + 1);
+        }
+        size
+    }
+
+    pub fn write(&self, out: &mut Vec<u8>) {
+        let (open, container, close) = match self {
+            Self::Scalar(text) => return out.extend_from_slice(text),
+            Self::Array(container) => (b'[', container, b']'),
+            Self::Object(container) => (b'{', container, b'}'),
+        };
+        out.push(open);
+        for (index, item) in container.in_text_order().into_iter().enumerate() {
+            if index > 0 {
+                out.push(b',');
+            }
+            item.write(out);
+        }
+        out.extend_from_slice(container.padding);
+        out.push(close);
+    }
+}
+
+impl<'a> Container<'a> {
+    /// Returns the index of a member, or the index at which to insert it.
+    pub fn find(&self, name: &[u8]) -> Result<usize, usize> {
+        self.items.binary_search_by(|item| (*item.name).cmp(name))
+    }
+
+    pub fn member(&self, name: &[u8]) -> Option<&Value<'a>> {
+        self.find(name).ok().map(|index| &self.items[index].value)
+    }
+
+    pub fn in_text_order(&self) -> Vec<&Item<'a>> {
+        let mut items: Vec<_> = self.items.iter().map(|item| &**item).collect();
+        items.sort_by_key(|item| item.order);
+        items
+    }
+
+    /// Creates a member that will be written after all existing ones. The caller inserts it.
+    pub fn new_member(&mut self, name: Cow<'a, [u8]>, value: Value<'a>) -> Item<'a> {
+        let mut prefix = Vec::with_capacity(name.len() + 3);
+        write_string(&name, &mut prefix);
+        prefix.push(b':');
+        let order = self.next_order;
+        self.next_order += 1;
+        Item { name, value, prefix: prefix.into(), suffix: &[], order }
+    }
+
+    /// Merges the members of `patch` into this object (RFC 7396). Removes and adds members in bulk, because doing so
+    /// one by one would take quadratic time.
+    pub fn merge(&mut self, mut patch: Self) {
+        self.items.retain(|item| !patch.member(&item.name).is_some_and(Value::is_null));
+        patch.items.retain(|item| !item.value.is_null());
+        patch.items.sort_by_key(|item| item.order);
+        let mut added = Vec::new();
+        for item in patch.items {
+            let Item { name, value, .. } = *item;
+            let target = self.find(&name).ok().map(|index| &mut self.items[index].value);
+            match (target, value) {
+                (Some(Value::Object(target)), Value::Object(patch)) => target.merge(patch),
+                (Some(target), value) => *target = without_null_members(value),
+                (None, value) => {
+                    added.push(Box::new(self.new_member(name, without_null_members(value))));
+                }
+            }
+        }
+        self.items.append(&mut added);
+        self.sort_by_name();
+    }
+
+    fn sort_by_name(&mut self) {
+        self.items.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+}
+
+/// Removes null members from an object and its nested objects. A merge patch does not look inside arrays.
+fn without_null_members(mut value: Value<'_>) -> Value<'_> {
+    let mut pending = vec![&mut value];
+    while let Some(next) = pending.pop() {
+        if let Value::Object(object) = next {
+            object.items.retain(|item| !item.value.is_null());
+            pending.extend(object.items.iter_mut().map(|item| &mut item.value));
+        }
+    }
+    value
+}
+
+impl<'a> Item<'a> {
+    pub fn element(value: Value<'a>) -> Self {
+        Self { name: Cow::default(), value, prefix: Cow::default(), suffix: &[], order: 0 }
+    }
+
+    /// Returns the length of the text around the value.
+    pub fn overhead_bytes(&self) -> usize {
+        self.prefix.len() + self.suffix.len()
+    }
+
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.prefix);
+        self.value.write(out);
+        out.extend_from_slice(self.suffix);
+    }
+}
+
+/// Writes UTF-8 text as a JSON string.
+pub(super) fn write_string(text: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    for &byte in text {
+        match byte {
+            b'"' | b'\\' => out.extend([b'\\', byte]),
+            0..0x20 => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
+            _ => out.push(byte),
+        }
+    }
+    out.push(b'"');
+}
+
+/// Builds the tree of a text that [`json`] has validated.
+pub(super) fn parse(text: &[u8]) -> Item<'_> {
+    Parser { rest: text }.item(false)
+}
+
+struct Parser<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Parser<'a> {
+    fn item(&mut self, is_member: bool) -> Item<'a> {
+        let start = self.rest;
+        let mut name = Cow::default();
+        self.whitespace();
+        if is_member {
+            name = json::unquote(self.string()).unwrap_or_default();
+            self.take_while(|byte| byte == b':' || byte.is_ascii_whitespace());
+        }
+        let prefix = Cow::Borrowed(&start[..start.len() - self.rest.len()]);
+        let value = self.value();
+        Item { name, value, prefix, suffix: self.whitespace(), order: 0 }
+    }
+
+    fn value(&mut self) -> Value<'a> {
+        match self.rest.first() {
+            Some(b'[') => Value::Array(self.container(false)),
+            Some(b'{') => Value::Object(self.container(true)),
+            Some(b'"') => Value::Scalar(self.string()),
+            _ => Value::Scalar(self.take_while(|byte| {
+                byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.')
+            })),
+        }
+    }
+
+    fn container(&mut self, is_object: bool) -> Container<'a> {
+        let mut container = Container::default();
+        self.take(1);
+        if matches!(self.rest.trim_ascii_start().first(), Some(b']' | b'}')) {
+            container.padding = self.whitespace();
+            self.take(1);
+            return container;
+        }
+        let mut is_last = false;
+        while !is_last {
+            let mut item = Item { order: container.next_order, ..self.item(is_object) };
+            container.next_order += usize::from(is_object);
+            is_last = self.take(1) != b",";
+            if is_last {
+                container.padding = std::mem::take(&mut item.suffix);
+            }
+            container.items.push(Box::new(item));
+        }
+        if is_object {
+            container.sort_by_name();
+        }
+        container
+    }
+
+    /// Consumes a string, including its quotes.
+    fn string(&mut self) -> &'a [u8] {
+        let mut end = 1;
+        while end < self.rest.len() && self.rest[end] != b'"' {
+            end += if self.rest[end] == b'\\' { 2 } else { 1 };
+        }
+        self.take(end + 1)
+    }
+
+    fn whitespace(&mut self) -> &'a [u8] {
+        self.take_while(|byte| byte.is_ascii_whitespace())
+    }
+
+    fn take_while(&mut self, accepts: impl Fn(u8) -> bool) -> &'a [u8] {
+        self.take(self.rest.iter().position(|byte| !accepts(*byte)).unwrap_or(self.rest.len()))
+    }
+
+    fn take(&mut self, length: usize) -> &'a [u8] {
+        let (taken, rest) = self.rest.split_at(length.min(self.rest.len()));
+        self.rest = rest;
+        taken
+    }
+}

@@ -1,0 +1,235 @@
+//! Size accounting: document counts by collection, and the size limit of the database.
+
+use std::collections::BTreeMap;
+
+use super::records::{self, Prefix};
+use crate::{
+    limits,
+    results::{Error, Stop, refusal},
+    storage::Overlay,
+};
+
+/// The key of the total size of all documents.
+pub(super) const DOCUMENTS: &[u8] = &[Prefix::Size as u8];
+/// The key of [`Others`].
+pub(super) const OTHERS: &[u8] = &[Prefix::Size as u8, 1];
+
+/// A document count and the total size of those documents.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Number of documents.
+    pub documents: u64,
+    /// Total JSON size in bytes, excluding IDs, collection names and metadata.
+    pub bytes: u64,
+}
+
+impl Size {
+    /// Returns the size that counts against the database size limit. It includes a fixed amount for the ID, the
+    /// collection and the metadata of each document, so that many tiny documents cannot fill a disk.
+    #[must_use]
+    pub fn counted_bytes(self) -> u64 {
+        let rest = self.documents.saturating_mul(limits::DOCUMENT_OVERHEAD_BYTES);
+        self.bytes.saturating_add(rest)
+    }
+
+    /// Returns the size of one document with this many bytes of JSON.
+    pub(super) fn of_one(bytes: u64) -> Self {
+        Self { documents: 1, bytes }
+    }
+
+    /// Adds two sizes; `None` on overflow.
+    pub(super) fn plus(self, other: Self) -> Option<Self> {
+        Some(Self {
+            documents: self.documents.checked_add(other.documents)?,
+            bytes: self.bytes.checked_add(other.bytes)?,
+        })
+    }
+
+    /// Subtracts a size; `None` if `other` is larger.
+    pub(super) fn minus(self, other: Self) -> Option<Self> {
+        Some(Self {
+            documents: self.documents.checked_sub(other.documents)?,
+            bytes: self.bytes.checked_sub(other.bytes)?,
+        })
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Error> {
+        let number = |half: &[u8]| half.try_into().map(u64::from_be_bytes);
+        let (documents, size) = bytes.split_at_checked(8).unwrap_or_default();
+        match (number(documents), number(size)) {
+            (Ok(documents), Ok(bytes)) => Ok(Self { documents, bytes }),
+            (Err(_), _) | (_, Err(_)) => Err(Error::corrupt("size", "expected 16 bytes")),
+        }
+    }
+
+    fn encode(self) -> Vec<u8> {
+        [self.documents.to_be_bytes(), self.bytes.to_be_bytes()].concat()
+    }
+}
+
+/// The totals of everything except documents. They share a record, so that a put checks both limits with one lookup.
+#[derive(Default, PartialEq)]
+struct Others {
+    /// Old versions, values, counters and ID prefixes. Each of them counts like a document.
+    size: Size,
+    /// Number of tombstones and `LEFT_COLLECTION` entries.
+    deletions: u64,
+}
+
+impl Others {
+    fn decode(record: Option<&[u8]>) -> Result<Self, Error> {
+        let Some(record) = record else { return Ok(Self::default()) };
+        let (size, deletions) =
+            record.split_last_chunk().ok_or_else(|| Error::corrupt("size", "expected 24 bytes"))?;
+        Ok(Self { size: Size::decode(size)?, deletions: u64::from_be_bytes(*deletions) })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        [self.size.encode().as_slice(), &self.deletions.to_be_bytes()].concat()
+    }
+
+    fn counted_bytes_with_documents(&self, state: &impl records::Records) -> Result<u64, Error> {
+        let documents = size(state.bytes(DOCUMENTS)?.as_deref())?;
+        Ok(documents.counted_bytes().saturating_add(self.size.counted_bytes()))
+    }
+}
+
+/// The size changes of one log entry. They are written once, at the end of the entry.
+#[derive(Debug, Default)]
+pub(super) struct Recount {
+    collections: BTreeMap<String, Change>,
+    /// The change to [`Others::size`].
+    pub others: Change,
+    /// The change to [`Others::deletions`].
+    pub deletions: i64,
+    /// Whether the entry uses a new ID or leaves a collection. A delete only replaces an entry of the change list.
+    pub grows_change_list: bool,
+}
+
+/// A change in size, stored as two sums instead of a difference because sizes are unsigned.
+#[derive(Debug, Default)]
+pub(super) struct Change {
+    added: Size,
+    removed: Size,
+}
+
+impl Change {
+    pub(super) fn add(&mut self, size: Size) -> Result<(), Error> {
+        sum(&mut self.added, size)
+    }
+
+    pub(super) fn remove(&mut self, size: Size) -> Result<(), Error> {
+        sum(&mut self.removed, size)
+    }
+
+    fn apply_to(&self, mut size: Size) -> Result<Size, Error> {
+        sum(&mut size, self.added)?;
+        size.minus(self.removed).ok_or_else(|| {
+            Error::corrupt("size", "subtracting the deleted documents gives a negative total")
+        })
+    }
+
+    fn merge(&mut self, other: &Self) -> Result<(), Error> {
+        self.add(other.added)?;
+        self.remove(other.removed)
+    }
+}
+
+impl Recount {
+    pub(super) fn collection(&mut self, name: &str) -> &mut Change {
+        self.collections.entry(name.to_owned()).or_default()
+    }
+
+    /// Writes the new sizes, and deletes the records of empty collections. Refuses an entry that grows the database
+    /// beyond `bytes_max`; 0 means no limit.
+    pub(super) fn write(self, state: &mut Overlay<'_>, bytes_max: u64) -> Result<(), Stop> {
+        let mut total = Change::default();
+        for (collection, change) in &self.collections {
+            total.merge(change)?;
+            resize(state, &records::collection_size_key(collection), change)?;
+        }
+        resize(state, DOCUMENTS, &total)?;
+        self.write_others(state)?;
+        total.merge(&self.others)?;
+        let growth = total.added.counted_bytes().saturating_sub(total.removed.counted_bytes());
+        if bytes_max == 0 || (growth == 0 && !self.grows_change_list) {
+            return Ok(());
+        }
+        let others = Others::decode(state.get(OTHERS)?.as_deref())?;
+        if self.grows_change_list {
+            check_deletions(others.deletions, bytes_max)?;
+        }
+        let after = others.counted_bytes_with_documents(state)?;
+        if growth == 0 || after <= bytes_max {
+            return Ok(());
+        }
+        let before = after.saturating_sub(growth);
+        let message = format!(
+            "the database is full: this write would grow it from {before} to {after} bytes, but its size limit is \
+             {bytes_max}; delete documents and their revisions, or ask an Operator to raise the limit"
+        );
+        Err(refusal("DATABASE_FULL", message).into())
+    }
+
+    fn write_others(&self, state: &mut Overlay<'_>) -> Result<(), Error> {
+        if self.others.added == self.others.removed && self.deletions == 0 {
+            return Ok(());
+        }
+        let old = state.get(OTHERS)?;
+        let Others { size, deletions } = Others::decode(old.as_deref())?;
+        let deletions = deletions
+            .checked_add_signed(self.deletions)
+            .ok_or_else(|| Error::corrupt("size", "the number of deletions is out of range"))?;
+        let new = Others { size: self.others.apply_to(size)?, deletions };
+        state.replace(OTHERS, old.as_deref(), (new != Others::default()).then(|| new.encode()));
+        Ok(())
+    }
+}
+
+/// Allows as many deletions as the database can hold documents, so that emptying a full database makes room.
+fn check_deletions(deletions: u64, bytes_max: u64) -> Result<(), Stop> {
+    let max = (bytes_max / limits::DOCUMENT_OVERHEAD_BYTES).max(limits::DELETIONS_ALLOWED_MIN);
+    if deletions <= max {
+        return Ok(());
+    }
+    let message = format!(
+        "the database is full: its size limit allows the change feed to remember {max} deletions and collection \
+         changes; shorten their retention (`rookery db settings --tombstones-kept`), or ask an Operator to raise \
+         the limit"
+    );
+    Err(refusal("DATABASE_FULL", message).into())
+}
+
+/// Returns the size to which the limit of the database applies.
+pub(super) fn counted_bytes(state: &impl records::Records) -> Result<u64, Error> {
+    Others::decode(state.bytes(OTHERS)?.as_deref())?.counted_bytes_with_documents(state)
+}
+
+/// Returns whether the stored number of deletions equals the number that waits to be pruned.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn deletions_are_counted(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> bool {
+    let prefix = [Prefix::Due as u8, super::due::Kind::Tombstone as u8];
+    let waiting = records.keys().filter(|key| key.starts_with(&prefix)).count() as u64;
+    Others::decode(records.get(OTHERS).map(Vec::as_slice)).is_ok_and(|it| it.deletions == waiting)
+}
+
+fn sum(to: &mut Size, size: Size) -> Result<(), Error> {
+    *to = to.plus(size).ok_or_else(|| Error::corrupt("size", "the counter overflowed"))?;
+    Ok(())
+}
+
+fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Error> {
+    if change.added == change.removed {
+        return Ok(());
+    }
+    let old = state.get(key)?;
+    let left = change.apply_to(size(old.as_deref())?)?;
+    let new = (left != Size::default()).then(|| left.encode());
+    state.replace(key, old.as_deref(), new);
+    Ok(())
+}
+
+/// Decodes a size record. A missing record counts as zero.
+pub(super) fn size(record: Option<&[u8]>) -> Result<Size, Error> {
+    record.map_or(Ok(Size::default()), Size::decode)
+}

@@ -1,0 +1,78 @@
+//! Limits on queries: their text, their cost, and how many run at a time.
+
+use std::time::Duration;
+
+/// Maximum length of a query, in bytes. Also limits the total length of its search texts.
+pub const QUERY_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of a query's parameters, in bytes.
+pub const QUERY_PARAMETERS_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of a query's parameters in bytes, counting every use of a parameter separately.
+pub const QUERY_EXPANDED_BYTES_MAX: usize = 2 * QUERY_PARAMETERS_BYTES_MAX;
+/// Maximum nesting depth of parentheses and `any`.
+pub const QUERY_DEPTH_MAX: usize = 32;
+/// Maximum number of predicates in a query.
+pub const QUERY_TESTS_MAX: usize = 256;
+/// Maximum number of constants in a query, including the elements of arrays.
+pub const QUERY_CONSTANTS_MAX: usize = 1_000;
+/// Maximum number of words in all search texts of a query.
+pub const QUERY_WORDS_MAX: usize = 1_000;
+/// Maximum number of names and `[]` in a path. No document is nested this deeply.
+pub const QUERY_PATH_STEPS_MAX: usize = 128;
+/// Maximum number of fields in `order by`, and in `group by`.
+pub const QUERY_KEYS_MAX: usize = 4;
+/// Maximum number of columns in `select`.
+pub const QUERY_COLUMNS_MAX: usize = 64;
+/// Maximum number of paths in `include`.
+pub const QUERY_INCLUDES_MAX: usize = 8;
+/// Maximum `offset`.
+pub const QUERY_OFFSET_MAX: usize = 10_000;
+/// Maximum number of characters that an error message or a note quotes from a query.
+pub const QUERY_QUOTE_CHARS_MAX: usize = 60;
+/// Maximum number of paths, and of documents, that are checked for a forgotten `[]`.
+pub const QUERY_HINT_SAMPLES_MAX: usize = 32;
+
+/// Maximum page size of a query.
+pub const QUERY_PAGE_SIZE_MAX: usize = 10_000;
+/// Once a page has this many included documents, it ends after the current row.
+pub const QUERY_PAGE_INCLUDED_MAX: usize = 1_000;
+/// Percentage of the call's timeout after which a streaming query ends its page early.
+pub const QUERY_PAGE_TIME_PERCENT: u32 = 80;
+/// Maximum total size of the documents in one message, in bytes. A single document may exceed it.
+pub const QUERY_MESSAGE_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of the columns of one row, in bytes.
+pub const QUERY_ROW_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum memory for one query's sort keys, groups and IDs, in bytes.
+pub const QUERY_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum number of index entries and documents that a query reads for a page, or to sort or group.
+pub const QUERY_READS_MAX: u64 = 5_000_000;
+/// Maximum number of IDs from an index that are sorted in memory. Above this, the query scans the collection instead.
+pub const QUERY_IDS_MAX: usize = 200_000;
+
+/// A query checks for its deadline and for cancellation whenever it has processed this many bytes.
+pub const QUERY_CHECK_BYTES: usize = 64 * 1024;
+/// A query that takes longer than this restarts on a worker thread.
+pub const QUERY_INLINE_TIME_MAX: Duration = Duration::from_millis(2);
+/// Maximum size of one step of an inline query, in bytes. A larger step makes the query restart on a worker thread.
+pub const QUERY_INLINE_STEP_BYTES_MAX: usize = 192 * 1024;
+/// How long a query runs on a worker thread before it yields to the next query.
+pub const QUERY_TIME_SLICE: Duration = Duration::from_millis(5);
+/// Percentage of the processor cores that worker threads can use. They get at least one core.
+pub const QUERY_CORES_PERCENT: usize = 75;
+/// Maximum number of queries on worker threads per node.
+pub const QUERIES_RUNNING_MAX: usize = 16;
+/// Maximum number of queries on worker threads per certificate and node.
+pub const QUERIES_RUNNING_PER_CERTIFICATE_MAX: usize = QUERIES_RUNNING_MAX / 2;
+/// Maximum number of running and waiting queries per node.
+pub const QUERIES_ADMITTED_MAX: usize = QUERIES_RUNNING_MAX + 64;
+/// Maximum number of running and waiting queries per certificate and node.
+pub const QUERIES_ADMITTED_PER_CERTIFICATE_MAX: usize = 64;
+/// Retry delay for a query that was refused because the node is busy.
+pub const QUERY_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A query that has waited this long in total for its client is aborted if another query needs its slot.
+pub const QUERY_STALL_MAX: Duration = Duration::from_secs(3);
+/// How often a query that waits for its client checks whether it must end.
+pub const QUERY_STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of queries that a node keeps open for other nodes.
+pub const FORWARDED_QUERIES_MAX: usize = 4_096;
+/// How long a node waits for the next message of a forwarded query before it reports that it is still working.
+pub const FORWARDED_QUERY_POLL: Duration = Duration::from_millis(500);

@@ -1,0 +1,336 @@
+//! Reads the candidate documents of a plan.
+
+use std::{
+    cell::{Cell, OnceCell},
+    collections::BTreeSet,
+    ops::{Bound, ControlFlow, Range},
+};
+
+use rookery_proto::document::v1::Document;
+
+use super::{
+    Request, Result, Snapshot,
+    evaluate::Scope,
+    meter::{ALLOCATION_BYTES, Meter},
+    parser::quote,
+    plan::{Access, IndexScan, Ranges, intersect, under, with_prefix},
+    request::Bookmark,
+    syntax::Query,
+};
+use crate::{
+    database::{
+        self, Size,
+        indexes::{self, Group, Index, keys, terms},
+        paths::Kind,
+    },
+    limits,
+};
+
+/// The fixed cost of finding and decrypting a record, expressed as the equivalent number of JSON bytes scanned.
+const READ_BYTES: usize = 1024;
+
+/// Whether to continue a scan.
+pub(super) type Flow = Result<ControlFlow<()>>;
+pub(super) const CONTINUE: Flow = Ok(ControlFlow::Continue(()));
+pub(super) const BREAK: Flow = Ok(ControlFlow::Break(()));
+
+type Visitor<'v> = dyn FnMut(Document) -> Flow + 'v;
+
+pub(super) struct Source<'a> {
+    snapshot: &'a Snapshot,
+    meter: &'a Meter<'a>,
+    query: &'a Query,
+    access: &'a Access,
+    /// Where to resume. This field and `descending` are set only for streaming queries.
+    resume: Option<&'a Bookmark>,
+    descending: bool,
+    /// Whether the index yielded too many IDs, so that the collection was scanned instead.
+    pub has_abandoned_index: Cell<bool>,
+    array_note: OnceCell<String>,
+}
+
+impl<'a> Source<'a> {
+    pub fn new(
+        snapshot: &'a Snapshot,
+        meter: &'a Meter<'a>,
+        request: &'a Request,
+        access: &'a Access,
+    ) -> Self {
+        let query = &request.query;
+        let streams = access.streams(query);
+        Self {
+            snapshot,
+            meter,
+            query,
+            access,
+            resume: request.resume.as_ref().filter(|_| streams),
+            descending: streams && query.order.ties_descending,
+            has_abandoned_index: Cell::new(false),
+            array_note: OnceCell::new(),
+        }
+    }
+
+    /// Visits each candidate document once. If the query streams, candidates arrive in result order, starting after the
+    /// previous page.
+    pub fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
+        let visit: &mut Visitor<'_> = &mut |document: Document| {
+            self.check_for_arrays(&document)?;
+            visit(document)
+        };
+        match self.access {
+            Access::Count => Ok(()),
+            Access::Groups(scan) => {
+                self.entries(&[under(scan.index.large_prefix())], |id| self.propose(id, visit))
+            }
+            Access::Ids(ids) => self.by_ids(ids.iter(), visit),
+            Access::Scan(ranges) => self.by_scan(ranges.as_ref(), visit),
+            Access::Index(scan) => self.by_index(scan, visit),
+        }
+    }
+
+    /// Visits all documents that satisfy the condition, for sorting or grouping.
+    pub fn matches(&self, mut visit: impl FnMut(Document) -> Result<()>) -> Result<()> {
+        if matches!(self.access, Access::Scan(None)) {
+            // Charge for the whole scan up front, so that a large scan moves to a worker thread before any work is
+            // wasted.
+            self.meter.spend(usize::try_from(self.size()?.bytes).unwrap_or(usize::MAX))?;
+        }
+        self.candidates(|document| {
+            self.meter.check_reads()?;
+            if Scope::document(self.meter, &document).passes(self.query.filter.as_ref())? {
+                visit(document)?;
+            }
+            CONTINUE
+        })
+    }
+
+    /// Visits the groups of an aggregate index in key order.
+    pub fn groups(&self, index: &Index, mut visit: impl FnMut(Group) -> Flow) -> Result<()> {
+        self.scan(&[under(index.group_prefix())], |_, value| {
+            self.meter.entries_read.update(|count| count + 1);
+            self.meter.check_reads()?;
+            visit(Group::decode(value)?)
+        })
+    }
+
+    /// Reads a document of any collection.
+    pub fn document(&self, id: &str) -> Result<Option<Document>> {
+        let record = self.snapshot.read.get(self.snapshot.space, &database::document_key(id))?;
+        self.meter.spend(READ_BYTES + record.as_ref().map_or(0, Vec::len))?;
+        record.map(|record| self.decode(id, &record)).transpose()
+    }
+
+    /// Returns the size of the collection.
+    pub fn size(&self) -> Result<Size> {
+        let (read, space) = (&*self.snapshot.read, self.snapshot.space);
+        Ok(match &self.query.collection {
+            Some(name) => database::size_of_collection(read, space, name)?,
+            None => database::size(read, space)?,
+        })
+    }
+
+    /// Returns the hints for the user that were gathered while reading.
+    pub fn notes(&self) -> Result<Vec<String>> {
+        let mut notes = Vec::from_iter(self.array_note.get().cloned());
+        if let Some(index) = self.access.index().filter(|_| self.has_abandoned_index.get()) {
+            let name = quote(&index.name);
+            notes.push(format!(
+                "the index {name} matches too many documents: the collection was scanned"
+            ));
+        }
+        let has_read =
+            self.meter.documents_read.get() > 0 && !matches!(self.access, Access::Ids(_));
+        if let Some(name) = &self.query.collection
+            && !has_read
+            && self.size()?.documents == 0
+        {
+            let hint = self
+                .find_similar_collection(name)?
+                .map(|other| format!("; names are case-sensitive, did you mean `{other}`?"));
+            notes.push(format!(
+                "the collection `{name}` has no documents{}",
+                hint.unwrap_or_default()
+            ));
+        }
+        Ok(notes)
+    }
+
+    /// Looks for a collection whose name differs only in case. It reads at most one page of names.
+    fn find_similar_collection(&self, name: &str) -> Result<Option<String>> {
+        let prefix = database::collection_size_key("");
+        let lower = terms::lower(name);
+        let (mut similar, mut count) = (None, 0);
+        self.scan(&[under(prefix.clone())], |key, _| {
+            let other = str::from_utf8(&key[prefix.len()..])
+                .map_err(|why| database::Error::corrupt("key", why))?;
+            if terms::lower(other) == lower {
+                similar = Some(other.to_owned());
+                return BREAK;
+            }
+            count += 1;
+            if count < limits::PAGE_SIZE_MAX { CONTINUE } else { BREAK }
+        })?;
+        Ok(similar)
+    }
+
+    fn by_index(&self, scan: &IndexScan, visit: &mut Visitor<'_>) -> Result<()> {
+        if let Some(prefix) = &scan.order_prefix {
+            return self
+                .entries(&self.remaining(prefix, &scan.ranges), |id| self.propose(id, visit));
+        }
+        if !scan.is_multivalued && !self.access.streams(self.query) {
+            return self.entries(&scan.ranges, |id| self.propose(id, visit));
+        }
+        let mut ranges = scan.ranges.clone();
+        if scan.is_multivalued {
+            ranges.insert(0, under(scan.index.large_prefix()));
+        }
+        match self.collect_ids(&ranges)? {
+            Some(ids) => self.by_ids(ids.iter(), visit),
+            None => self.by_scan(None, visit),
+        }
+    }
+
+    /// Returns the distinct IDs in ranges of an index, or `None` if there are too many.
+    fn collect_ids(&self, ranges: &Ranges) -> Result<Option<BTreeSet<String>>> {
+        let budget = &self.meter.budget;
+        let (mut ids, mut bytes) = (BTreeSet::new(), 0);
+        self.entries(ranges, |id| {
+            if self.is_remaining(id) && ids.insert(id.to_owned()) {
+                bytes += id.len() + ALLOCATION_BYTES;
+            }
+            // Half of each budget is left for the documents.
+            let is_too_many = ids.len() > budget.ids_max
+                || bytes > budget.memory_bytes_max / 2
+                || self.meter.entries_read.get() > budget.reads_max / 2;
+            self.has_abandoned_index.set(is_too_many);
+            if is_too_many { BREAK } else { CONTINUE }
+        })?;
+        if self.has_abandoned_index.get() {
+            return Ok(None);
+        }
+        self.meter.allocate(bytes)?;
+        Ok(Some(ids))
+    }
+
+    fn by_ids<'i>(
+        &self,
+        mut ids: impl DoubleEndedIterator<Item = &'i String>,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        while let Some(id) = if self.descending { ids.next_back() } else { ids.next() } {
+            if self.is_remaining(id) && self.propose(id, visit)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn by_scan(&self, ids: Option<&Ranges>, visit: &mut Visitor<'_>) -> Result<()> {
+        let collection = self.query.collection.as_deref();
+        let prefix =
+            collection.map_or_else(|| database::document_key(""), database::collection_prefix);
+        let all = [under(Vec::new())];
+        let ranges = with_prefix(&prefix, ids.map_or(&all[..], Vec::as_slice));
+        self.scan(&self.remaining(&prefix, &ranges), |key, value| {
+            let id = str::from_utf8(&key[prefix.len()..])
+                .map_err(|why| database::Error::corrupt("key", why))?;
+            if collection.is_some() {
+                self.propose(id, visit)
+            } else {
+                visit(self.decode(id, value)?)
+            }
+        })
+    }
+
+    fn propose(&self, id: &str, visit: &mut Visitor<'_>) -> Flow {
+        let collection = self.query.collection.as_ref();
+        match self.document(id)? {
+            Some(document) if collection.is_none_or(|name| *name == document.collection) => {
+                visit(document)
+            }
+            _ => CONTINUE,
+        }
+    }
+
+    /// Returns whether an ID comes after the previous page, for a query in ID order.
+    fn is_remaining(&self, id: &str) -> bool {
+        self.resume.is_none_or(|last| {
+            if self.descending { id < last.id.as_str() } else { id > last.id.as_str() }
+        })
+    }
+
+    /// Narrows the ranges to exclude previous pages. A forged page token can only narrow the ranges.
+    fn remaining(&self, prefix: &[u8], ranges: &Ranges) -> Ranges {
+        let Some(last) = self.resume else { return ranges.clone() };
+        let mut key = [prefix, last.components.concat().as_slice(), last.id.as_bytes()].concat();
+        let rest = if self.descending {
+            Vec::new()..key
+        } else {
+            key.push(0);
+            key..keys::after(&[])
+        };
+        intersect(ranges, &[rest])
+    }
+
+    /// Visits the document ID of each index entry.
+    fn entries(
+        &self,
+        ranges: &[Range<Vec<u8>>],
+        mut visit: impl FnMut(&str) -> Flow,
+    ) -> Result<()> {
+        self.scan(ranges, |key, value| {
+            self.meter.entries_read.update(|count| count + 1);
+            visit(indexes::split_entry(key, value)?.1)
+        })
+    }
+
+    fn scan(
+        &self,
+        ranges: &[Range<Vec<u8>>],
+        mut visit: impl FnMut(&[u8], &[u8]) -> Flow,
+    ) -> Result<()> {
+        let (read, space) = (&*self.snapshot.read, self.snapshot.space);
+        let mut ranges = ranges.iter();
+        while let Some(range) = if self.descending { ranges.next_back() } else { ranges.next() } {
+            self.meter.spend(READ_BYTES)?;
+            let mut flow = CONTINUE;
+            let mut step = |key: &[u8], value: Vec<u8>| {
+                flow = self.meter.spend(READ_BYTES + value.len()).and_then(|()| visit(key, &value));
+                *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+            };
+            if self.descending {
+                read.scan_descending(space, &range.start, &range.end, &mut step)?;
+            } else {
+                read.scan(space, &range.start, Bound::Excluded(range.end.as_slice()), &mut step)?;
+            }
+            if flow?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn decode(&self, id: &str, record: &[u8]) -> Result<Document> {
+        self.meter.documents_read.update(|count| count + 1);
+        Ok(database::decode_document(self.snapshot.space, id, record)?)
+    }
+
+    /// Checks the first documents for an array where the query expects an object.
+    fn check_for_arrays(&self, document: &Document) -> Result<()> {
+        if self.meter.documents_read.get() > limits::QUERY_HINT_SAMPLES_MAX as u64 {
+            return Ok(());
+        }
+        for path in &self.query.objects {
+            if Scope::document(self.meter, document)
+                .any_at(path, |value| Ok(value.kind() == Kind::Array))?
+            {
+                self.array_note.get_or_init(|| {
+                    let (array, elements) = (quote(&path.to_string()), quote(&format!("{path}[]")));
+                    format!("{array} is an array; write {elements} to read its elements")
+                });
+            }
+        }
+        Ok(())
+    }
+}

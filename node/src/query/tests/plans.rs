@@ -1,0 +1,122 @@
+//! Tests of plans, suggested indexes and notes.
+
+use super::*;
+
+#[test]
+fn plans_read_only_what_they_need() {
+    let database = Database::sample();
+    for (clauses, plan, entries, documents) in [
+        ("select count()", "read the document count of C", 0, 0),
+        ("limit 2", "scan C", 0, 2),
+        ("where a = 1 and id() = '2'", "look up 1 document by ID", 0, 1),
+        ("where startsWith(id(), '2')", "scan C (1 range of IDs)", 0, 1),
+        ("where a = 1 or a = 2", "scan C", 0, 6),
+        ("where a != 1", "scan C", 0, 6),
+        ("where a in (1)", "scan index a (a fixed)", 3, 3),
+        ("where not exists(a)", "scan index a (a fixed)", 2, 2),
+        ("where b = -1 and (a = 1 and true)", "scan index a b (a fixed, b fixed)", 1, 1),
+        (
+            "where a = 1 and b > 0",
+            "scan index a b (a fixed, 1 range of b); sort the IDs in memory",
+            1,
+            1,
+        ),
+        ("where a = 1 order by b desc limit 1", "scan index a b (a fixed) backwards", 1, 1),
+        (
+            "where a in (0, 1, 2, 3) and a > 1 order by b",
+            "scan index a (2 ranges of a); sort in memory",
+            1,
+            2,
+        ),
+        ("where b > 0 and a > 1", "scan index a (1 range of a); sort the IDs in memory", 1, 1),
+        ("order by a, b limit 2", "scan index a b (all entries)", 2, 2),
+        ("order by a, b desc limit 2", "scan C; sort in memory", 0, 8),
+        (
+            "where L[].q > 5 and L[].q < 9",
+            "scan index L[].q (1 range of L[].q); sort the IDs in memory",
+            2,
+            2,
+        ),
+        (
+            "where any(L[], q > 5 and q < 9)",
+            "scan index L[].q (1 range of L[].q); sort the IDs in memory",
+            1,
+            1,
+        ),
+        (
+            "where search(s, 'tea cafe', and)",
+            "scan index ~s (1 range of s); sort the IDs in memory",
+            1,
+            1,
+        ),
+        ("group by a select avg(b) limit 2", "read the groups of index =a +b", 2, 0),
+        ("group by a select min(b)", "scan C; group in memory", 0, 6),
+        ("where a = 2 group by a select a", "scan index a (a fixed); group in memory", 1, 1),
+    ] {
+        let request = message(&format!("from C {clauses}"));
+        let run = summary(&database, request.clone());
+        assert_eq!(
+            (&*run.plan, run.entries_read, run.documents_read),
+            (plan, entries, documents),
+            "{clauses}"
+        );
+        let planned = summary(&database, QueryDocumentsRequest { plan_only: true, ..request });
+        assert_eq!(
+            (&*planned.plan, planned.rows, planned.documents_read),
+            (plan, 0, 0),
+            "{clauses}"
+        );
+    }
+}
+
+#[test]
+fn only_better_indexes_are_suggested() {
+    let database = Database::sample();
+    for (clauses, expected) in [
+        ("", ""),
+        ("where a = 1 order by b", ""),
+        ("where x != 1", ""),
+        (
+            "where x > 1 and a = 1",
+            r#"{"name":"C/ByAAndX","collection":"C","fields":[{"path":"a"},{"path":"x"}]}"#,
+        ),
+        (
+            "order by `x y` desc",
+            r#"{"name":"C/ByXy","collection":"C","fields":[{"path":"`x y`"}]}"#,
+        ),
+        (
+            "where x[] = 1 and y[] = 1",
+            r#"{"name":"C/ByX","collection":"C","fields":[{"path":"x[]"}]}"#,
+        ),
+        (
+            "where search(x, 'a')",
+            r#"{"name":"C/ByX","collection":"C","fields":[{"path":"x","text":true}]}"#,
+        ),
+        (
+            "group by x select avg(y)",
+            r#"{"name":"C/TotalsByX","collection":"C","group_by":["x"],"sum":["y"]}"#,
+        ),
+    ] {
+        assert_eq!(
+            summary(&database, message(&format!("from C {clauses}"))).suggested_index,
+            expected,
+            "{clauses}"
+        );
+    }
+}
+
+#[test]
+fn notes_explain_surprises() {
+    let mut database = Database::sample();
+    database.put_index("x");
+    for (query, expected) in [
+        ("from c select count()", "did you mean `C`?"),
+        ("from C where L.p = 'x'", "write `L[]`"),
+        ("from C where y = 1", "no index fits"),
+        ("from C where x = 1", "the index `x` would fit, but it is not ready"),
+    ] {
+        let notes = summary(&database, message(query)).notes;
+        assert!(notes.iter().any(|note| note.contains(expected)), "{query}: {notes:?}");
+    }
+    assert!(summary(&database, message("from C where a = 1 select o.a, L[].p")).notes.is_empty());
+}
