@@ -194,8 +194,10 @@ async fn read(shared: Arc<Shared>) -> Result<Mirror> {
 /// Returns whether a fault can explain the error.
 fn is_transient(status: &Status) -> bool {
     let reason = reason(status);
-    // HTTP/2 connection errors carry no reason code.
-    let connection_broke = status.code() == Code::Internal && reason.is_empty();
+    // HTTP/2 connection errors carry no reason code. A node that resumes after a pause finds many cancelled calls and
+    // closes the connection with ENHANCE_YOUR_CALM, which gRPC reports as RESOURCE_EXHAUSTED.
+    let connection_broke =
+        matches!(status.code(), Code::Internal | Code::ResourceExhausted) && reason.is_empty();
     // A node with a wrong clock can reject a valid certificate or prune tombstones early.
     let wrong_clock = matches!(reason.as_str(), "CERTIFICATE_NOT_YET_VALID" | "CHANGES_PRUNED");
     worth_a_retry(status.code()) || connection_broke || wrong_clock
