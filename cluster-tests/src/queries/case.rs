@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use super::{json::Json, reference::Answer};
+use super::{json::Json, parse, reference::Answer, tree::Query};
 use crate::{
     caller::Caller,
     indexes::{aggregate, definition, full_text},
@@ -66,6 +66,12 @@ pub fn examples() -> Result<(Vec<Case>, Vec<IndexDefinition>)> {
 }
 
 impl Case {
+    /// Returns the syntax tree of a worked example, unless the example shows a syntax error.
+    pub fn example_tree(&self) -> Option<Result<Query>> {
+        matches!(self.expected, Expected::Example(Example { error: None, .. }))
+            .then(|| parse::query(&self.text, &self.parameters))
+    }
+
     pub fn row_count(&self) -> usize {
         match &self.expected {
             Expected::Bytes(answer) | Expected::Values(answer) => answer.rows.len(),

@@ -200,7 +200,8 @@ impl<'a> Generator<'a> {
                     .filter_map(Json::as_str)
                     .any(|it| it.contains('/') && !it.contains(' '))
             };
-            query.include = self.chance(0.15).then(|| self.path(|_, values| has_links(values)));
+            query.include =
+                Vec::from_iter(self.chance(0.15).then(|| self.path(|_, values| has_links(values))));
         }
         query.limit = self.chance(0.4).then(|| self.rng.random_range(0..25));
         query.offset = if self.chance(0.15) { self.rng.random_range(1..6) } else { 0 };

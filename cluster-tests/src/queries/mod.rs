@@ -8,6 +8,7 @@ mod case;
 mod data;
 mod generator;
 mod json;
+mod parse;
 pub mod postgres;
 mod reference;
 mod run;

@@ -64,6 +64,7 @@ pub struct Report {
     /// Number of queries that were also compared with PostgreSQL.
     pub in_postgres: usize,
     examples: usize,
+    examples_in_postgres: usize,
     modes: BTreeMap<Mode, Coverage>,
 }
 
@@ -84,8 +85,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { queries, with_rows, in_postgres, examples, modes } = self;
-        write!(f, "{examples} worked examples and {queries} generated queries ")?;
+        let Self { queries, with_rows, in_postgres, examples, examples_in_postgres, modes } = self;
+        write!(f, "{examples} worked examples ({examples_in_postgres} also in PostgreSQL) ")?;
+        write!(f, "and {queries} generated queries ")?;
         write!(f, "({with_rows} with rows, {in_postgres} also compared with PostgreSQL)")?;
         for (mode, Coverage { results, indexed, time }) in modes {
             write!(
@@ -162,17 +164,23 @@ impl Round {
         let mut connection = postgres.connect().await?;
         sql::load(&mut connection, &documents).await?;
         let mut failures = BTreeMap::new();
-        for query in queries {
+        // Each example runs twice: as written against its documented rows, and as a tree like the generated queries.
+        let examples: Vec<_> =
+            cases.iter().filter_map(Case::example_tree).collect::<Result<_>>()?;
+        report.examples_in_postgres = 0;
+        for (number, query) in queries.into_iter().chain(examples).enumerate() {
+            let is_generated = number < count;
             let (text, parameters) = text::print(&query, rng);
             let answer = reference::evaluate(&query, &documents);
             if let Some(sql) = sql::translate(&query, &documents) {
                 if let Err(error) = sql::check(&mut connection, &sql, &query, &answer).await {
                     failures.insert(cases.len(), format!("PostgreSQL: {error:#}\n{sql}"));
                 }
-                report.in_postgres += 1;
+                report.in_postgres += usize::from(is_generated);
+                report.examples_in_postgres += usize::from(!is_generated);
             }
-            report.queries += 1;
-            report.with_rows += usize::from(!answer.rows.is_empty());
+            report.queries += usize::from(is_generated);
+            report.with_rows += usize::from(is_generated && !answer.rows.is_empty());
             let is_computed = query.keys.is_some()
                 || query.columns.iter().any(|it| matches!(it, Field::Lower(_)));
             let expected =

@@ -49,7 +49,7 @@ impl Printer<'_> {
             ("WHERE", join(&query.group_filter, "", |filter| self.condition(filter))),
             ("order by", join(&query.order, ", ", |sort| self.sort(sort))),
             ("select", columns),
-            ("include", join(&query.include, "", |steps| path(steps))),
+            ("include", join(&query.include, ", ", |steps| path(steps))),
         ];
         clauses.push(match (query.limit, query.offset) {
             (limit, 0) => ("limit", join(limit, "", |limit| self.constant(&Json::count(limit)))),

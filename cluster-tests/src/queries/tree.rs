@@ -15,7 +15,7 @@ pub struct Query {
     pub order: Vec<Sort>,
     /// Named `c0`, `c1` and so on.
     pub columns: Vec<Field>,
-    pub include: Option<Path>,
+    pub include: Vec<Path>,
     pub limit: Option<usize>,
     pub offset: usize,
 }

@@ -59,6 +59,8 @@ pub(super) struct IndexScan {
     pub order_prefix: Option<Vec<u8>>,
     /// Whether a document can have several entries, or be a large document.
     pub is_multivalued: bool,
+    /// The IDs to scan if the index matches too many documents.
+    pub id_ranges: Option<Ranges>,
     fit: Fit,
 }
 
@@ -218,7 +220,12 @@ impl<'q> Planner<'q> {
         let fixed: Vec<_> =
             fields.iter().map_while(|field| self.bounds.fixed_component(field)).collect();
         let prefix = |count: usize| [index.entry_prefix(), fixed[..count].concat()].concat();
-        let ranges = self.bounds.ranges(fields.get(fixed.len()));
+        let id_ranges = self.bounds.id_ranges();
+        let ranges = match (fields.get(fixed.len()), &id_ranges) {
+            // In a key, the ID follows the last field.
+            (None, Some(ids)) => ids.clone(),
+            (field, _) => self.bounds.ranges(field),
+        };
         Some(Access::Index(IndexScan {
             index: index.clone(),
             ranges: with_prefix(&prefix(fixed.len()), &ranges),
@@ -226,6 +233,7 @@ impl<'q> Planner<'q> {
                 .gives_order
                 .then(|| prefix(fields.len() - self.query.order.fields.len())),
             is_multivalued: fields.iter().any(IndexedField::is_multivalued),
+            id_ranges,
             fit,
         }))
     }

@@ -187,7 +187,7 @@ impl<'a> Source<'a> {
         }
         match self.collect_ids(&ranges)? {
             Some(ids) => self.by_ids(ids.iter(), visit),
-            None => self.by_scan(None, visit),
+            None => self.by_scan(scan.id_ranges.as_ref(), visit),
         }
     }
 

@@ -13,6 +13,7 @@ fn plans_read_only_what_they_need() {
         ("where a = 1 or a = 2", "scan C", 0, 6),
         ("where a != 1", "scan C", 0, 6),
         ("where a in (1)", "scan index a (a fixed)", 3, 3),
+        ("where a = 1 and id() > '9'", "scan index a (a fixed)", 0, 0),
         ("where not exists(a)", "scan index a (a fixed)", 2, 2),
         ("where b = -1 and (a = 1 and true)", "scan index a b (a fixed, b fixed)", 1, 1),
         (
