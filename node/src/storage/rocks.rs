@@ -34,9 +34,9 @@ use std::{
 
 use parking_lot::RwLock;
 use rocksdb::{
-    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBPinnableSlice, DBRawIteratorWithThreadMode, DBRecoveryMode, FlushOptions, InfoLogger,
-    LogLevel, Options, ReadOptions, SliceTransform, WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB,
+    DBCompressionType, DBPinnableSlice, DBRawIteratorWithThreadMode, DBRecoveryMode, FlushOptions,
+    InfoLogger, LogLevel, Options, ReadOptions, SliceTransform, WriteBatch,
 };
 
 use super::{
@@ -307,6 +307,9 @@ fn family_options(env: &rocksdb::Env, cache: &Cache) -> Result<Options> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+    // A large file's whole index or filter does not fit in a cache shard, so every lookup would decrypt it again.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
