@@ -24,11 +24,14 @@ const AREAS: &[&str] = &[
     "admin",
     "audit",
     "cluster",
+    "config",
     "database",
     "document",
+    "exchange",
     "index",
     "log",
     "monitoring",
+    "operation",
     "peer",
     "security",
 ];
@@ -61,7 +64,10 @@ fn main() -> Result<()> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     fs::write(out.join("shapes.rs"), shapes(&contract, &descriptors)?)?;
     fs::write(out.join("rpcs.rs"), rpcs(&contract)?)?;
-    fs::write(out.join("commands.rs"), commands(&contract)?)?;
+    fs::write(
+        out.join("commands.rs"),
+        commands(&contract, "cluster")? + &commands(&contract, "database")?,
+    )?;
     let secret = contract.secret_messages();
     fs::write(out.join("secret.rs"), secret_messages(&secret))?;
     tonic_prost_build::configure()
@@ -105,6 +111,8 @@ struct Options {
     list: &'static str,
     /// Variant of `ServerOperation` or `DatabaseOperation`.
     operation: String,
+    /// Variant of `RpcRule`, in the lists that allow both. Otherwise empty.
+    rule: &'static str,
     request_bytes_max: u32,
 }
 
@@ -123,6 +131,9 @@ impl Options {
             declared.get_field_by_name(name).is_some_and(|it| it.as_bool() == Some(true))
         };
         let (list, operation) = match (text("server"), text("database")) {
+            (None, Some(database)) if rpc.is_client_streaming() => ("duplex", database),
+            (Some(server), _) if rpc.is_client_streaming() => ("duplex", server),
+            (Some(server), _) if is("on_database") => ("database_streams", server),
             (Some(server), _) if is("always") => ("always", server),
             (Some(server), _) if rpc.is_server_streaming() => ("streams", server),
             (Some(server), _) => ("server", server),
@@ -133,15 +144,29 @@ impl Options {
             (None, None) if is("peer") => ("peer", "peer-call".to_owned()),
             (None, None) => return Err(missing().into()),
         };
+        let rule = match list {
+            "database_streams" | "duplex" if text("server").is_some() => "Server",
+            "database_streams" | "duplex" => "Database",
+            _ => "",
+        };
         let kib = declared.get_field_by_name("request_kib").and_then(|it| it.as_u32());
         let kib = kib.filter(|kib| *kib != 0).unwrap_or(REQUEST_KIB);
-        Ok(Self { list, operation: camel(&operation), request_bytes_max: kib * 1024 })
+        Ok(Self { list, operation: camel(&operation), rule, request_bytes_max: kib * 1024 })
     }
 }
 
 /// The lists of RPCs that the `rpcs` macro contains for each service.
-const LISTS: [&str; 8] =
-    ["server", "database", "reads", "always", "streams", "database_streams", "owner", "peer"];
+const LISTS: [&str; 9] = [
+    "server",
+    "database",
+    "reads",
+    "always",
+    "streams",
+    "database_streams",
+    "duplex",
+    "owner",
+    "peer",
+];
 
 /// Generates the `rpcs` macro and the request traits.
 fn rpcs(contract: &Contract) -> Result<String> {
@@ -176,6 +201,7 @@ fn rpcs(contract: &Contract) -> Result<String> {
     Ok(format!(
         "/// Hands all RPCs to a macro, by service and by who may call them. Columns: comment, method, request, response,\n\
          /// operation, type of its stream, full name, largest request in bytes, whether the response holds a secret.\n\
+         /// In `database_streams` and `duplex`, the kind of rule precedes the method.\n\
          #[macro_export]\nmacro_rules! rpcs {{ ($callback:ident) => {{ $callback! {{\n{rows}}} }} }}\n{requests}"
     ))
 }
@@ -183,8 +209,9 @@ fn rpcs(contract: &Contract) -> Result<String> {
 fn row(contract: &Contract, options: &Options, rpc: &MethodDescriptor) -> String {
     let secret = contract.secret_messages().contains(rpc.output().full_name());
     format!(
-        "#[doc = {:?}] {} {} {} {} {}Stream {:?} {} {secret};\n",
+        "#[doc = {:?}] {} {} {} {} {} {}Stream {:?} {} {secret};\n",
         comment(rpc),
+        options.rule,
         snake(rpc.name()),
         rpc.input().name(),
         rpc.output().name(),
@@ -212,32 +239,61 @@ fn request(area: &str, options: &Options, rpc: &MethodDescriptor) -> Result<Stri
              impl Page for {page} {{ fn next_page_token(&mut self) -> &mut String {{ &mut self.next_page_token }} }}"
         )?;
     }
-    if matches!(options.list, "database" | "reads" | "database_streams") {
-        let field =
-            ["database", "name"].into_iter().find(|it| input.get_field_by_name(it).is_some());
-        let field = field.ok_or_else(|| format!("{} has no database field", input.full_name()))?;
+    if matches!(options.list, "database" | "reads" | "database_streams" | "duplex") {
+        let name = database_name(area, &input);
+        let name = name.ok_or_else(|| format!("{} has no database field", input.full_name()))?;
         writeln!(
             code,
-            "impl DatabaseRequest for {path} {{ fn database(&self) -> &str {{ &self.{field} }} }}"
+            "impl DatabaseRequest for {path} {{ fn database(&self) -> &str {{ {name} }} }}"
+        )?;
+    }
+    if rpc.is_client_streaming() {
+        writeln!(
+            code,
+            "impl DuplexRequest for {path} {{ type Response = {area}::v1::{}; const PATH: &'static str = \"/{}/{}\"; }}",
+            rpc.output().name(),
+            rpc.parent_service().full_name(),
+            rpc.name(),
         )?;
     }
     Ok(code)
 }
 
-/// Generates the `cluster_commands` macro.
-fn commands(contract: &Contract) -> Result<String> {
-    let message = contract.pool.get_message_by_name("rookery.log.v1.ClusterCommand");
-    let message = message.ok_or("rookery.log.v1.ClusterCommand is missing")?;
+/// Returns the expression for the database name in a request: a field of its own, or a field of the header that is
+/// the first case of its oneof.
+fn database_name(area: &str, input: &MessageDescriptor) -> Option<String> {
+    let field = ["database", "name"].into_iter().find(|it| input.get_field_by_name(it).is_some());
+    if let Some(field) = field {
+        return Some(format!("&self.{field}"));
+    }
+    let oneof = input.oneofs().next()?;
+    let header = oneof.fields().next()?;
+    Some(format!(
+        "if let Some({area}::v1::{}::{}::{}(header)) = &self.{} {{ &header.database }} else {{ \"\" }}",
+        snake(input.name()),
+        camel(&oneof.name().replace('_', "-")),
+        camel(&header.name().replace('_', "-")),
+        oneof.name(),
+    ))
+}
+
+/// Generates the `cluster_commands` or the `database_commands` macro.
+fn commands(contract: &Contract, group: &str) -> Result<String> {
+    let name = format!("rookery.log.v1.{}Command", camel(group));
+    let message = contract.pool.get_message_by_name(&name).ok_or(format!("{name} is missing"))?;
     let mut rows = String::new();
-    for field in message.fields() {
+    for field in message
+        .fields()
+        .filter(|it| it.containing_oneof().is_some_and(|oneof| oneof.name() == "command"))
+    {
         let Kind::Message(command) = field.kind() else {
             return Err(format!("{} is not a message", field.full_name()).into());
         };
         writeln!(rows, "{} {};", camel(&field.name().replace('_', "-")), command.name())?;
     }
     Ok(format!(
-        "/// Hands all commands of the cluster group to a macro: variant and message.\n\
-         #[macro_export]\nmacro_rules! cluster_commands {{ ($callback:ident) => {{ $callback! {{\n{rows}}} }} }}\n"
+        "/// Hands all commands of a {group} group to a macro: variant and message.\n\
+         #[macro_export]\nmacro_rules! {group}_commands {{ ($callback:ident) => {{ $callback! {{\n{rows}}} }} }}\n"
     ))
 }
 

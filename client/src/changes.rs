@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::{
     Client, Error,
     client::{Kind, message_bytes_max},
+    duplex::Retries,
     error::Attempt,
 };
 
@@ -71,7 +72,7 @@ impl ChangeFeed {
     /// Fails if a node refuses the feed, for example with `CHANGES_PRUNED`, or if the feed cannot be resumed within the
     /// client's timeout and retry policy. The feed keeps its cursor, so calling this method again loses nothing.
     pub async fn next(&mut self) -> Result<Option<WatchChangesResponse>, Error> {
-        let (mut failures, mut first_failure) = (0, None);
+        let mut retries = Retries::default();
         while !self.is_finished {
             let stream = match &mut self.stream {
                 Some(stream) => stream,
@@ -93,14 +94,7 @@ impl ChangeFeed {
                 return Err(failure.into_error());
             }
             self.client.avoid(&address);
-            failures += 1;
-            let options = self.client.options();
-            let elapsed = first_failure.get_or_insert_with(Instant::now).elapsed();
-            if failures >= options.policy.attempts_max || elapsed >= options.timeout {
-                return Err(failure.into_error());
-            }
-            let retry_after = failure.failure().retry_after;
-            tokio::time::sleep(options.policy.pause(failures, retry_after, rand::random())).await;
+            retries.pause(&self.client, failure.into_error()).await?;
         }
         Ok(None)
     }

@@ -1,5 +1,8 @@
 //! The cluster client. A call selects a node and retries until it succeeds, fails permanently or times out.
 
+mod balance;
+mod configuration;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
@@ -7,7 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rookery_proto::cluster::v1::{GetTopologyRequest, GetTopologyResponse};
+use rookery_proto::{
+    cluster::v1::{GetTopologyRequest, GetTopologyResponse},
+    config::v1::ClientConfiguration,
+};
 use tonic::{
     Response, Status,
     metadata::{Ascii, MetadataValue},
@@ -63,6 +69,9 @@ pub struct Client {
     preferred: Option<Arc<str>>,
     /// The second-factor session token.
     session: Option<MetadataValue<Ascii>>,
+    /// The program's own configuration, which the central one overrides.
+    configuration: ClientConfiguration,
+    unit: Option<configuration::Unit>,
 }
 
 struct Shared {
@@ -70,6 +79,8 @@ struct Shared {
     nodes: Mutex<Nodes>,
     /// Request ID for the next write.
     request_id: Mutex<Option<Uuid>>,
+    configurations: Mutex<configuration::Cache>,
+    balancer: Mutex<balance::Balancer>,
 }
 
 /// The known addresses and their state.
@@ -80,6 +91,7 @@ struct Nodes {
     /// When an address last failed. Failed addresses are tried after the others.
     failed: BTreeMap<Arc<str>, Instant>,
     topology_asked: Option<Instant>,
+    created: Instant,
 }
 
 impl std::fmt::Debug for Client {
@@ -122,14 +134,25 @@ impl Client {
             channels: BTreeMap::new(),
             failed: BTreeMap::new(),
             topology_asked: None,
+            created: Instant::now(),
         };
         let shared = Shared {
             trust: tls::trust(context)?,
             nodes: Mutex::new(nodes),
+            configurations: Mutex::default(),
+            balancer: Mutex::default(),
             request_id: Mutex::new(options.request_id),
         };
         let session = context.session.as_ref().and_then(Session::metadata);
-        Ok(Self { shared: Arc::new(shared), options, pinned: None, preferred: None, session })
+        Ok(Self {
+            shared: Arc::new(shared),
+            options,
+            pinned: None,
+            preferred: None,
+            session,
+            configuration: ClientConfiguration::default(),
+            unit: None,
+        })
     }
 
     /// Returns a copy of this client that connects only to `address`.
@@ -170,10 +193,13 @@ impl Client {
             channels: BTreeMap::new(),
             failed: BTreeMap::new(),
             topology_asked: None,
+            created: Instant::now(),
         };
         let shared = Shared {
             trust: self.shared.trust.clone(),
             nodes: Mutex::new(nodes),
+            configurations: Mutex::default(),
+            balancer: Mutex::default(),
             request_id: Mutex::default(),
         };
         Self { shared: Arc::new(shared), ..self.clone() }
@@ -301,6 +327,7 @@ impl Client {
         match tokio::time::timeout(limit, send(channel, request)).await {
             Ok(Ok(response)) => {
                 self.nodes().failed.remove(address);
+                self.discover_nodes(false);
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(Attempt::of(&status)),
@@ -328,18 +355,30 @@ impl Client {
             Attempt::NotSent(_) | Attempt::Lost(_) | Attempt::Tls(_) | Attempt::Passive(_) => {
                 self.avoid(address);
             }
+            // A node that is cut off from its cluster would delay every call.
+            Attempt::Busy(failure)
+                if matches!(&*failure.reason, "NODE_REMOVED" | "AUTHORIZATION_STALE") =>
+            {
+                self.avoid(address);
+            }
             Attempt::Busy(_) | Attempt::Answered(_) => {}
         }
     }
 
     /// Makes later calls try the other nodes first.
     pub(crate) fn avoid(&self, address: &Arc<str>) {
+        self.nodes().failed.insert(Arc::clone(address), Instant::now());
+        self.discover_nodes(true);
+    }
+
+    /// Requests the topology from time to time, so that the client knows new nodes before the old ones leave.
+    fn discover_nodes(&self, has_failed: bool) {
         let now = Instant::now();
         let ask = {
             let mut nodes = self.nodes();
-            nodes.failed.insert(Arc::clone(address), now);
-            let due = nodes.topology_asked.is_none_or(|at| now - at >= TOPOLOGY_INTERVAL);
-            let ask = due && self.pinned.is_none() && nodes.addresses.len() > 1;
+            let last = nodes.topology_asked.or((!has_failed).then_some(nodes.created));
+            let due = last.is_none_or(|at| now - at >= TOPOLOGY_INTERVAL);
+            let ask = due && self.pinned.is_none() && (!has_failed || nodes.addresses.len() > 1);
             if ask {
                 nodes.topology_asked = Some(now);
             }

@@ -90,7 +90,7 @@ impl Failure {
         self.metadata.get("offset").filter(|_| is_in_query)?.parse().ok()
     }
 
-    fn local(code: Code, message: impl Into<String>) -> Self {
+    pub(crate) fn local(code: Code, message: impl Into<String>) -> Self {
         Self {
             code,
             reason: String::new(),
@@ -191,6 +191,11 @@ impl Error {
     /// Returns the error for a request that the client refuses without sending it.
     pub(crate) fn invalid(message: String) -> Self {
         Self::Invalid(Box::new(Failure::local(Code::InvalidArgument, message)))
+    }
+
+    /// Returns the error for a call that exceeds a limit of the client.
+    pub(crate) fn exhausted(message: String) -> Self {
+        Self::Exhausted(Box::new(Failure::local(Code::ResourceExhausted, message)))
     }
 
     /// Returns the details of the failure; `None` for context, TLS and decoding errors.

@@ -21,6 +21,8 @@
 //! | [`Query`] | queries with typed parameters and results, and automatic paging |
 //! | [`Transaction`] | serializable transactions |
 //! | [`ChangeFeed`] | the changes of a database, resumed after failures |
+//! | [`Worker`] | the documents of a subscription, with progress stored on the server |
+//! | [`BulkInsert`] | a stream of batches, resumed after failures |
 //! | [`admin`] | the admin socket of a node on this machine |
 //!
 //! **A write is never applied twice**: every write has a request ID, and retries reuse it. If the outcome is still
@@ -28,23 +30,34 @@
 
 pub mod admin;
 mod api;
+mod attachments;
+mod bulk;
 mod changes;
 mod client;
 mod connect;
 pub mod context;
 mod documents;
+mod duplex;
 pub mod error;
+mod exchange;
+mod operations;
 mod query;
 pub mod retry;
 pub mod session;
+mod subscriptions;
 mod tls;
 mod transaction;
 
+pub use attachments::AttachmentError;
+pub use bulk::BulkInsert;
 pub use changes::ChangeFeed;
 pub use client::{Client, Options};
 pub use context::Context;
+pub use duplex::{Duplex, DuplexReceiver, DuplexSender};
 pub use error::{Error, Failure};
+pub use exchange::Export;
 pub use query::{Query, QueryPage};
 pub use rookery_proto::{self as proto, Request};
 pub use session::Session;
+pub use subscriptions::Worker;
 pub use transaction::Transaction;

@@ -44,7 +44,10 @@ impl Client {
         request: QueryDocumentsRequest,
     ) -> Result<Streaming<QueryDocumentsResponse>, Error> {
         let deadline = Instant::now() + self.options().timeout;
-        self.call(Kind::Read, request, |channel, request| start(channel, request, deadline)).await
+        self.call_database(Kind::Read, request, |channel, request| {
+            start(channel, request, deadline)
+        })
+        .await
     }
 }
 
@@ -179,13 +182,15 @@ impl Query {
                 .map_err(|_| {
                     Status::deadline_exceeded("the node did not start the query in time")
                 })??;
-            match QueryPage::receive(stream.into_inner()).await {
-                Ok(page) => Ok(Response::new(Ok(page))),
-                Err(status) if is_too_slow(&status) => Ok(Response::new(Err(Error::from(&status)))),
-                Err(status) => Err(status),
-            }
+            let (metadata, stream, extensions) = stream.into_parts();
+            let page = match QueryPage::receive(stream).await {
+                Ok(page) => Ok(page),
+                Err(status) if is_too_slow(&status) => Err(Error::from(&status)),
+                Err(status) => return Err(status),
+            };
+            Ok(Response::from_parts(metadata, page, extensions))
         };
-        self.client.with_policy(policy).call(Kind::Read, request, attempt).await?
+        self.client.with_policy(policy).call_database(Kind::Read, request, attempt).await?
     }
 }
 

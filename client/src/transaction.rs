@@ -34,6 +34,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     ///
+    /// Each attempt is a [unit of work](Client::unit_of_work), unless this client already belongs to one.
+    ///
     /// Read-only transactions are validated too. This requires Read/Write access, unless `body` reads only once.
     /// If `body` fails after several reads, they are also validated, because it may have seen an inconsistent state.
     ///
@@ -48,7 +50,7 @@ impl Client {
     ) -> Result<T, Error> {
         let mut retries = 0;
         loop {
-            let mut transaction = Transaction::new(self.clone(), database);
+            let mut transaction = Transaction::new(self.in_unit_of_work(), database);
             let attempt = body.clone();
             let output = attempt(&mut transaction).await;
             if output.is_err() {

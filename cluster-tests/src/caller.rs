@@ -7,8 +7,8 @@ use rookery_proto::{
     cluster::v1::cluster_service_client::ClusterServiceClient,
     database::v1::database_service_client::DatabaseServiceClient,
     document::v1::{
-        self as document, change_service_client::ChangeServiceClient,
-        document_service_client::DocumentServiceClient,
+        self as document, attachment_service_client::AttachmentServiceClient,
+        change_service_client::ChangeServiceClient, document_service_client::DocumentServiceClient,
         revision_service_client::RevisionServiceClient,
     },
     monitoring::v1::monitoring_service_client::MonitoringServiceClient,
@@ -45,10 +45,27 @@ impl Caller {
         ChangeServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
+    /// Returns a client for the attachment service.
+    #[must_use]
+    pub fn attachments(&self) -> AttachmentServiceClient<Channel> {
+        AttachmentServiceClient::new(self.channel.clone())
+    }
+
     /// Returns a client for the revision service.
     #[must_use]
     pub fn revisions(&self) -> RevisionServiceClient<Channel> {
         RevisionServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// Uploads an attachment in a single message.
+    ///
+    /// # Errors
+    /// The status of the call.
+    pub async fn upload(&self, message: document::PutAttachmentRequest) -> Result<(), Status> {
+        let requests = futures::stream::iter([message]);
+        let mut responses = self.attachments().put_attachment(requests).await?.into_inner();
+        while responses.message().await?.is_some() {}
+        Ok(())
     }
 
     /// Returns a client for the database service.

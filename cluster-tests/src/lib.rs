@@ -74,3 +74,5 @@ pub mod workload;
 #[cfg(feature = "faults")]
 pub mod workloads;
 pub mod writes;
+
+pub use machine::scaled;

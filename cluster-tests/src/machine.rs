@@ -32,6 +32,11 @@ pub fn parameter<T: FromStr>(name: &str, otherwise: T) -> Result<T> {
     }
 }
 
+/// Returns `full` if `ROOKERY_FULL_SIZE=1`, and otherwise `small`, which keeps `./dev test` fast.
+pub fn scaled<T>(small: T, full: T) -> T {
+    if env::var_os("ROOKERY_FULL_SIZE").is_some_and(|value| value == "1") { full } else { small }
+}
+
 /// Returns why this machine cannot inject faults of this kind: no root, a missing program or a missing device. Returns
 /// `None` if it can.
 #[must_use]

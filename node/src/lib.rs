@@ -13,6 +13,7 @@ pub mod consensus;
 pub mod crypto;
 pub mod database;
 pub mod edge;
+pub mod exchange;
 pub mod fault;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -246,6 +246,14 @@ sixteen_bytes!(
 );
 
 impl RequestId {
+    /// Returns an ID that depends only on this one and on `label` (UUID version 8; RFC 9562, appendix B.2).
+    #[must_use]
+    pub fn derive(self, label: &[u8]) -> Self {
+        let digest = Sha256::new().chain_update(self.0).chain_update(label).finalize();
+        let bytes = std::array::from_fn(|index| digest[index]);
+        Self(*uuid::Builder::from_custom_bytes(bytes).as_uuid().as_bytes())
+    }
+
     /// Returns a new random ID (UUID version 7).
     #[must_use]
     pub fn random() -> Self {

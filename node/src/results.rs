@@ -6,6 +6,9 @@
 //! digest of the author and the command: if a request ID is reused for a different command, that command is refused
 //! instead of getting the wrong result.
 //!
+//! The refusal of a bulk batch is not kept. Otherwise a load that filled its database could not be resumed for a day.
+//! `requires_split` describes the exception.
+//!
 //! A result is kept for an hour if the command wrote one document, and for 24 hours otherwise. Retention is measured by
 //! the leaders' wall clocks, which may jump, so every result is also kept for a minimum number of entries. Otherwise a
 //! delayed duplicate of a request could be applied again and restore a permission that was revoked in the meantime.
@@ -31,7 +34,7 @@ use std::{
 
 use prost::Message as _;
 use rookery_proto::log::v1::{
-    Applied, Command, KeptResult, Refusal, applied, command, database_command,
+    Applied, Command, DatabaseCommand, KeptResult, Refusal, applied, command, database_command,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -43,8 +46,10 @@ use crate::{
 
 /// The command version that every build supports.
 pub const FIRST_COMMAND_VERSION: u32 = 1;
+/// The command version that added operations, subscriptions, attachments, conflicts and changes of database groups.
+pub const OPERATIONS_COMMAND_VERSION: u32 = 3;
 /// The highest command version that this build supports.
-pub const COMMAND_VERSION: u32 = 2;
+pub const COMMAND_VERSION: u32 = 3;
 
 /// Returns whether this build can apply entries with this command version.
 #[must_use]
@@ -162,6 +167,8 @@ pub(crate) struct Entry<'a> {
     pub at: Timestamp,
     /// The author of the entry.
     pub author: Author<'a>,
+    /// The cluster's command version when the leader accepted the command.
+    pub version: u32,
 }
 
 /// Applies a command only once for each request ID, and stores the result.
@@ -214,6 +221,11 @@ pub(crate) fn once(
         Err(Stop::Failed(error)) => return Err(error),
     };
     let applied = answer(outcome, revision);
+    if matches!(&applied.outcome, Some(applied::Outcome::Refusal(it)) if !requires_split(it))
+        && matches!(&command.command, Some(command::Command::Database(it)) if is_bulk(it))
+    {
+        return Ok(applied);
+    }
     let kept = KeptResult {
         expires_unix_ms: entry.at.0.saturating_add(kept_ms(command)),
         applied: Some(applied.clone()),
@@ -238,7 +250,10 @@ fn envelope(index: u64, command: &Command) -> Result<(Entry<'_>, RequestId), Ref
             return Err(invalid("author", "a log entry must have exactly one author".to_owned()));
         }
     };
-    Ok((Entry { index, at: Timestamp(command.at_unix_ms), author }, request_id))
+    Ok((
+        Entry { index, at: Timestamp(command.at_unix_ms), author, version: command.version },
+        request_id,
+    ))
 }
 
 /// Returns the SHA-256 digest of the author and command.
@@ -264,6 +279,53 @@ fn digest(index: u64, command: &Command) -> Result<[u8; 32], Error> {
 /// [`Error::Storage`] if the store cannot be read.
 pub(crate) fn is_kept(read: &dyn Read, space: Space, id: RequestId) -> Result<bool, Error> {
     Ok(read.get(space, &result_key(id.as_bytes()))?.is_some())
+}
+
+/// Returns whether a command is a batch of a bulk insert or an import.
+pub(crate) fn is_bulk(command: &DatabaseCommand) -> bool {
+    matches!(command.command, Some(database_command::Command::BulkBatch(_)))
+}
+
+/// Returns whether a refused bulk batch must be sent in parts. Such a refusal is kept, so that a retry can never apply
+/// the whole batch in addition to its parts.
+pub(crate) fn requires_split(refusal: &Refusal) -> bool {
+    refusal.reason == "LIMIT_EXCEEDED"
+}
+
+/// Returns the unexpired result of a request ID, if it belongs to this author and command.
+///
+/// # Errors
+/// Fails if the result cannot be read.
+pub(crate) fn kept(
+    read: &dyn Read,
+    space: Space,
+    id: &[u8],
+    author: Thumbprint,
+    command: &DatabaseCommand,
+    now: Timestamp,
+) -> Result<Option<Applied>, Error> {
+    let Some(bytes) = read.get(space, &result_key(id))? else { return Ok(None) };
+    let kept = decode(&bytes)?;
+    let command = Command {
+        author: author.as_bytes().to_vec(),
+        command: Some(command::Command::Database(command.clone())),
+        ..Command::default()
+    };
+    let is_valid = kept.expires_unix_ms >= now.0 && kept.digest == digest(0, &command)?;
+    Ok(kept.applied.filter(|_| is_valid))
+}
+
+/// Returns the stored result for a request ID.
+///
+/// # Errors
+/// Fails if the record cannot be read.
+pub(crate) fn stored_result(
+    read: &dyn Read,
+    space: Space,
+    id: &[u8],
+) -> Result<Option<Applied>, Error> {
+    let Some(bytes) = read.get(space, &result_key(id))? else { return Ok(None) };
+    Ok(decode(&bytes)?.applied)
 }
 
 enum Lookup {
@@ -302,10 +364,18 @@ fn kept_ms(command: &Command) -> i64 {
     let is_frequent = matches!(
         &command.command,
         Some(command::Command::Database(database)) if database.writes.len() == 1
-            || matches!(database.command, Some(database_command::Command::RunDue(_)))
+            || matches!(database.command, Some(database_command::Command::RunDue(_) | database_command::Command::StepOperation(_) | database_command::Command::ReportOperation(_)))
+            || database.command.as_ref().is_some_and(is_from_worker)
     );
     let kept = if is_frequent { limits::WRITE_RESULT_KEPT } else { limits::REQUEST_RESULT_KEPT };
     millis(kept)
+}
+
+/// Returns whether a node sends this command for a subscription worker. Only that node knows the request ID.
+fn is_from_worker(command: &database_command::Command) -> bool {
+    use rookery_proto::log::v1::subscription_command::Action::{Acknowledge, Open, Renew};
+    let database_command::Command::Subscription(command) = command else { return false };
+    matches!(command.action, Some(Open(_) | Acknowledge(_) | Renew(_)))
 }
 
 fn millis(duration: Duration) -> i64 {

@@ -32,10 +32,11 @@ const IMPORTS: &[(&str, &str)] = &[
     ("studio", "certificates limits"),
     ("cluster", "audit authz certificates limits names results storage"),
     ("database", "authz limits names results storage"),
+    ("exchange", "database limits storage"),
     ("query", "database limits names results storage"),
     (
         "consensus",
-        "audit authz certificates clock cluster config database fault jobs limits names query results storage tls",
+        "audit authz certificates clock cluster config database exchange fault jobs limits names query results storage tls",
     ),
     ("own_certificate", "certificates clock cluster config consensus crypto limits names tls"),
     (
@@ -46,7 +47,7 @@ const IMPORTS: &[(&str, &str)] = &[
     ("background", "authz cluster cluster_secret consensus edge jobs limits names"),
     (
         "services",
-        "audit authz certificates clock cluster cluster_secret config consensus crypto database edge limits names own_certificate query second_factor storage tls",
+        "audit authz certificates clock cluster cluster_secret config consensus crypto database edge exchange limits names own_certificate query results second_factor storage tls",
     ),
     (
         "server",
@@ -73,12 +74,15 @@ const CONSENSUS: &[(&str, &str)] = &[
     ("groups", "identity peers types"),
     ("membership", "peers types"),
     ("reads", "peers"),
+    ("replica_calls", "groups peers"),
     ("queries", "groups peers"),
     ("duties", "membership"),
+    ("placement", "groups membership peers types"),
     ("mod", "freshness groups peers"),
     ("peer_calls", "groups peers queries types"),
     ("proposals", "peer_calls peers types"),
     ("audit", "disk_space proposals"),
+    ("operations", "proposals"),
     ("leader_calls", "peers proposals"),
     (
         "lifecycle",
@@ -331,8 +335,17 @@ fn files_and_functions_of_the_architecture_exist() {
 
 #[test]
 fn services_and_pages_do_not_import_their_neighbours() {
-    const SHARED: &[&str] =
-        &["certificate_view", "contract", "database_commands", "node_keys", "parse"];
+    const SHARED: &[&str] = &[
+        "bulk",
+        "uploads",
+        "certificate_view",
+        "contract",
+        "database_commands",
+        "database_group",
+        "node_keys",
+        "operation",
+        "parse",
+    ];
     let services = imports(&["services"]);
     for (service, imports) in &services {
         let other = imports

@@ -22,14 +22,18 @@ macro_rules! area {
 area!(admin);
 area!(audit);
 area!(cluster);
+area!(config);
 area!(database);
 area!(document);
+area!(exchange);
 area!(index);
 area!(log);
 area!(monitoring);
+area!(operation);
 area!(peer);
 area!(security);
 
+mod client_configuration;
 pub mod codec;
 
 /// Version of the peer protocol. Peers with a different version are refused.
@@ -59,6 +63,14 @@ pub trait Page {
 pub trait DatabaseRequest {
     /// Returns the name of the database.
     fn database(&self) -> &str;
+}
+
+/// A message that a client sends in a bidirectional stream. Only the first one has to name the database.
+pub trait DuplexRequest: DatabaseRequest + codec::Received + Clone + 'static {
+    /// The messages that the server sends.
+    type Response: codec::Received + std::fmt::Debug + 'static;
+    /// The HTTP/2 path of the RPC.
+    const PATH: &'static str;
 }
 
 include!(concat!(env!("OUT_DIR"), "/rpcs.rs"));

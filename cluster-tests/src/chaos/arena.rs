@@ -10,7 +10,10 @@ use std::{
 use anyhow::{Context as _, Result};
 use rookery_proto::{
     cluster::v1::{GetTopologyRequest, RemoveNodeRequest, TransferLeaderRequest},
-    database::v1::DeleteDatabaseRequest,
+    database::v1::{
+        DeleteDatabaseRequest, GetDatabaseRequest, RemoveDatabaseNodeRequest,
+        SetDatabaseReplicasRequest,
+    },
 };
 
 use super::{
@@ -77,6 +80,8 @@ pub struct Arena {
     /// Whether the spare node is a member of the cluster.
     spare_is_member: bool,
     spares: usize,
+    /// Whether a node was removed from the main database.
+    lacks_replica: bool,
     /// Outcomes of the requested cluster changes. The snapshot count is filled in from the logs by [`Arena::effects`].
     effects: Effects,
     /// Descriptions of abnormal exits: crashes of spare nodes that have since been removed, and non-zero exit codes
@@ -122,6 +127,7 @@ impl Arena {
             sidecars,
             spare_is_member: false,
             spares: 0,
+            lacks_replica: false,
             effects: Effects::default(),
             wrong_ends: Vec::new(),
             network,
@@ -233,6 +239,7 @@ impl Arena {
             Action::Transfer(group, to) => self.transfer(*group, *to).await,
             Action::Join => self.join().await?,
             Action::Leave => self.leave().await?,
+            Action::DropReplica(at) => self.drop_replica(*at).await?,
             Action::Recreate => self.recreate().await?,
         }
         Ok(())
@@ -265,6 +272,44 @@ impl Arena {
         }
         anyhow::ensure!(!self.spare_is_member, "the node that joined could not be removed");
         Ok(())
+    }
+
+    async fn drop_replica(&mut self, at: usize) -> Result<()> {
+        let (name, node) = (DATABASE.to_owned(), link(at));
+        let request = RemoveDatabaseNodeRequest { name, node, request_id: request_id() };
+        let admin = self.cluster.admin(at)?;
+        self.lacks_replica = true;
+        eventually("the removal of a replica starts", HEAL_LIMIT, async || {
+            Ok(admin.databases().remove_database_node(limited(request.clone())).await.map(drop)?)
+        })
+        .await
+    }
+
+    /// Waits until the main database is on all original members again.
+    ///
+    /// # Errors
+    /// The removal or the addition does not finish even though all nodes are healthy.
+    pub async fn restore_replicas(&mut self) -> Result<()> {
+        if !std::mem::take(&mut self.lacks_replica) {
+            return Ok(());
+        }
+        let admin = self.cluster.admin(0)?;
+        let name = || DATABASE.to_owned();
+        // This call is refused until the removal has finished.
+        eventually("the replica is removed", HEAL_LIMIT, async || {
+            let replicas = MEMBERS as u32;
+            let request =
+                SetDatabaseReplicasRequest { name: name(), replicas, ..Default::default() };
+            Ok(admin.databases().set_database_replicas(limited(request)).await?)
+        })
+        .await?;
+        eventually("the replica is added again", 3 * HEAL_LIMIT, async || {
+            let request = limited(GetDatabaseRequest { name: name() });
+            let database = admin.databases().get_database(request).await?.into_inner().database;
+            anyhow::ensure!(database.is_some_and(|it| it.nodes.len() == MEMBERS));
+            Ok(())
+        })
+        .await
     }
 
     /// Stops every node, and checks the exit codes and logs.
@@ -389,7 +434,11 @@ impl Arena {
 
     async fn recreate(&mut self) -> Result<()> {
         let admins = self.admins()?;
-        let delete = DeleteDatabaseRequest { name: BRIEF.to_owned(), request_id: request_id() };
+        let delete = DeleteDatabaseRequest {
+            name: BRIEF.to_owned(),
+            request_id: request_id(),
+            keep_seconds: 0,
+        };
         let create = rookery_proto::database::v1::CreateDatabaseRequest {
             size_bytes_max: None,
             name: BRIEF.to_owned(),

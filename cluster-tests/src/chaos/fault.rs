@@ -82,11 +82,13 @@ pub enum Kind {
     Transfer,
     /// A database is deleted and recreated under the same name.
     Recreate,
+    /// F35, F1: a node leaves a database and rejoins it without its log, while a node is killed.
+    Regroup,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::KillFollower,
         Self::KillLeader,
         Self::KillAll,
@@ -123,6 +125,7 @@ impl Kind {
         Self::MembershipInTrouble,
         Self::Transfer,
         Self::Recreate,
+        Self::Regroup,
     ];
 
     /// Returns the name for reports: lower case with hyphens.
@@ -156,6 +159,7 @@ impl Kind {
                 | Self::SwizzleClog
                 | Self::Membership
                 | Self::MembershipInTrouble
+                | Self::Regroup
         )
     }
 
@@ -190,6 +194,7 @@ impl Kind {
             | Self::Loss
             | Self::DieCatchingUp
             | Self::ClockStrobe
+            | Self::Regroup
             | Self::Membership => (2500, 6000),
             Self::Transfer | Self::Recreate => (1000, 2500),
         }
@@ -280,6 +285,8 @@ pub enum Action {
     Leave,
     /// Deletes and recreates the temporary database.
     Recreate,
+    /// Starts removing a node from the main database. It is added again when the faults are healed.
+    DropReplica(usize),
 }
 
 /// An action with its time, in milliseconds after the start of the step.
@@ -374,6 +381,13 @@ impl Script<'_> {
                 for (place, follower) in (0..).zip(self.cast.followers.clone()) {
                     self.at(place * 600, Action::Transfer(self.planned.group, follower));
                 }
+            }
+            Kind::Regroup => {
+                let after = self.dice.random_range(1..800);
+                let killed = if self.dice.random_bool(0.5) { leader } else { victim };
+                self.at(0, Action::DropReplica(anybody));
+                self.at(after, Action::Kill(killed));
+                self.at(after + 300, Action::Start(killed));
             }
             Kind::Recreate => self.at(0, Action::Recreate),
         }

@@ -88,7 +88,7 @@ impl Health {
             Action::Enable(from, to, _) | Action::Cleanse(from, to) => {
                 self.proxies.insert((*from, *to), Link::Impaired);
             }
-            Action::Join | Action::Leave => self.open = true,
+            Action::Join | Action::Leave | Action::DropReplica(_) => self.open = true,
         }
     }
 

@@ -182,6 +182,7 @@ impl Run<'_> {
             self.violated("L2", &name, what);
         }
         self.arena.remove_spare().await?;
+        self.arena.restore_replicas().await?;
         self.close_interval(&name);
         self.health.healed();
         self.work.mode("healthy");

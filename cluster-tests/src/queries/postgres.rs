@@ -72,6 +72,16 @@ impl Postgres {
         Ok(server)
     }
 
+    /// Returns a `psql` command that connects to this server.
+    #[must_use]
+    pub fn psql(&self) -> Command {
+        let mut command = Command::new(program("psql"));
+        command
+            .args(["--no-psqlrc", "--username=postgres", "--port=5432", "--host"])
+            .arg(self.folder.path());
+        command
+    }
+
     /// Opens a connection.
     ///
     /// # Errors

@@ -181,7 +181,8 @@ async fn administer(cluster: &mut Cluster) -> Result<Vec<(&'static str, usize, S
     let mut export = everywhere[1].audit().export(ExportRequest { request_id }).await?.into_inner();
     while export.message().await?.is_some() {}
     let id = note("delete-database", 2, true);
-    let delete = database::DeleteDatabaseRequest { name: "sales".into(), request_id: id };
+    let delete =
+        database::DeleteDatabaseRequest { name: "sales".into(), request_id: id, keep_seconds: 0 };
     everywhere[2].databases().delete_database(delete).await?;
     Ok(done)
 }

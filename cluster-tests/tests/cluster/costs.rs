@@ -1,5 +1,7 @@
 //! The cost of a put and a get, measured in operation counts, which do not depend on the speed of the machine.
 
+use std::time::Instant;
+
 use anyhow::{Context as _, Result};
 use cluster_tests::cluster::Cluster;
 use tokio::{
@@ -8,6 +10,9 @@ use tokio::{
 };
 
 const CALLS: usize = 300;
+
+/// While a database is written to, its leader polls for background work. A slow machine makes more polls per put.
+const POLL_READS_PER_SECOND: f64 = 30.0;
 
 /// Each row has a type of work, its metric, and the maximum count per put and per get, summed over all three nodes. The
 /// metrics include background work (heartbeats, registry freshness checks), so the limits are higher than the exact
@@ -36,9 +41,11 @@ async fn put_and_get_stay_within_their_cost_budgets() -> Result<()> {
     // Create the document before the measurement, so that all measured writes are updates.
     client.put("sales", "a", "{\"n\":100}").await?;
     let before = work(&cluster).await?;
+    let start = Instant::now();
     for n in 0..CALLS {
         client.put("sales", "a", &format!("{{\"n\":{}}}", 100 + n)).await?;
     }
+    let poll_reads = start.elapsed().as_secs_f64() * POLL_READS_PER_SECOND;
     let between = work(&cluster).await?;
     for _ in 0..CALLS {
         client.get("sales", "a").await?;
@@ -46,7 +53,8 @@ async fn put_and_get_stay_within_their_cost_budgets() -> Result<()> {
     let after = work(&cluster).await?;
     let mut problems = Vec::new();
     for (at, (name, _, put_max, get_max)) in COSTS.into_iter().enumerate() {
-        let put = (between[at] - before[at]) / CALLS as f64;
+        let polls = if name == "reads" { poll_reads } else { 0.0 };
+        let put = (between[at] - before[at] - polls) / CALLS as f64;
         let get = (after[at] - between[at]) / CALLS as f64;
         eprintln!("{name}: {put:.2} for a put, {get:.2} for a get");
         if put > put_max || get > get_max {

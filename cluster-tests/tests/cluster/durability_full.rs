@@ -14,10 +14,17 @@ use cluster_tests::{
     cluster::{Cluster, HEAL_LIMIT},
     disks::file_system::Disks,
     identity::Identity,
+    indexes, request,
     wait::eventually,
     workload::Load,
 };
-use rookery_proto::security::v1::{Access, Clearance, LogOutRequest};
+use rookery_client::{Client, Context};
+use rookery_proto::{
+    database::v1::CompactDatabaseRequest,
+    index::v1::DeleteIndexRequest,
+    operation::v1::OperationState,
+    security::v1::{Access, Clearance, LogOutRequest},
+};
 use tonic::Code;
 
 use crate::second_factor::{self, Holder};
@@ -127,6 +134,18 @@ impl Full {
         Ok(())
     }
 
+    /// Leaves enough space for writes on every disk, but not enough for a compaction.
+    async fn compaction_fails(&self) -> Result<()> {
+        (0..3).try_for_each(|node| self.fill(node, RESERVE_MIB))?;
+        let client = Client::new(&Context::from_package(&fs::read(&self.cluster.package)?)?)?;
+        let started =
+            client.compact_database(request!(DATABASE, CompactDatabaseRequest {})).await?;
+        let ended = client.wait_for_operation(DATABASE, &started.operation_id).await?;
+        let outcome = (ended.state(), ended.reason.as_str(), ended.failures.len());
+        anyhow::ensure!(outcome == (OperationState::Failed, "DISK_FULL", 3), "{ended:?}");
+        Ok(())
+    }
+
     async fn reads_everywhere(&self) -> Result<()> {
         for caller in &self.everywhere {
             let read = eventually("a read", HEAL_LIMIT, async || {
@@ -183,6 +202,9 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         written.check(caller, DATABASE).await?;
     }
 
+    full.compaction_fails().await?;
+    full.everywhere[0].put_index(DATABASE, &indexes::definition("ByN", "Items", &["n"])).await?;
+
     // Fill all disks completely. Each node must release its reserved disk space so that a revocation can still succeed.
     for node in 0..3 {
         full.fill(node, 0)?;
@@ -204,6 +226,8 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         anyhow::ensure!(status.message().contains("Free up disk space"), "{status:?}");
     }
     full.reads_everywhere().await.context("all full")?;
+    let delete = request!(DATABASE, DeleteIndexRequest { name: "ByN" });
+    full.everywhere[0].indexes().delete_index(delete).await.context("deleting an index")?;
     full.revoke(&victims.pop().context("a victim")?).await.context("all full")?;
     // A node must also start on a full disk.
     full.cluster.nodes[2].kill()?;

@@ -211,7 +211,7 @@ async fn a_deleted_database_is_shredded_though_the_node_is_killed_meanwhile() ->
         let group_id = data_key(&admin, &name).await?.group_id;
         // Copy the keyring before the deletion, as an attacker could.
         let keyring = fs::read(cluster.nodes[0].data().join("keyring"))?;
-        let request = DeleteDatabaseRequest { name, request_id: request_id() };
+        let request = DeleteDatabaseRequest { name, request_id: request_id(), keep_seconds: 0 };
         admin.databases().delete_database(request).await?;
         tokio::time::sleep(Duration::from_millis(u64::from(round) * 4)).await;
         cluster.nodes[0].kill()?;

@@ -712,6 +712,7 @@ async fn a_deleted_database_leaves_no_grant_behind(cluster: &mut Cluster) -> Res
     let request = rookery_proto::database::v1::DeleteDatabaseRequest {
         name: "gone".into(),
         request_id: request_id(),
+        keep_seconds: 0,
     };
     admin.databases().delete_database(request).await?;
     admin.create_database("gone", 3).await?;

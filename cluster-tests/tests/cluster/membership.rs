@@ -145,10 +145,10 @@ async fn database_starts_even_if_one_of_its_nodes_was_just_removed() -> Result<(
     for node in &followers[1..] {
         let voters = async || {
             let voters = cluster.group(*node, "sales").await?.voters;
-            anyhow::ensure!(voters == ids[1..], "{voters:?}");
+            anyhow::ensure!(voters.len() == 3 && !voters.contains(&ids[0]), "{voters:?}");
             Ok(())
         };
-        eventually("the removed node has no vote", HEAL_LIMIT, voters).await?;
+        eventually("the removed node is replaced", HEAL_LIMIT, voters).await?;
     }
     cluster.finish().await
 }

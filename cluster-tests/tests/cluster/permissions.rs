@@ -4,7 +4,13 @@
 //! contains the rule from the specification, and the observed decisions must match it. The golden file is meant for
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
+mod conflicts;
 mod documents;
+mod exchange;
+mod files;
+mod groups;
+mod maintenance;
+mod operations;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -111,13 +117,20 @@ fn rows() -> Vec<Row> {
     let mut add = |service: &str, method: &str, variant: &'static str, rule: Rule| {
         rows.push(Row { path: format!("{service}{method}"), variant, rule });
     };
-    for &(service, method, access) in documents::METHODS {
+    for &(service, method, access) in
+        documents::METHODS.iter().chain(files::METHODS).chain(operations::METHODS)
+    {
         add(service, method, "sales", Sales(access));
         add(service, method, "other", NotGranted);
         add(service, method, "missing", NotGranted);
     }
     for kind in documents::WRITE_KINDS {
         add(documents::DOCUMENTS, "BatchWrite", kind, Sales(Access::ReadWrite));
+    }
+    conflicts::add_rows(&mut add);
+    for method in exchange::METHODS {
+        add(exchange::SERVICE, method, "sales", Operator);
+        add(exchange::SERVICE, method, "missing", Operator);
     }
     add(DATABASES, "ListDatabases", "", Registered);
     add(DATABASES, "GetDatabase", "sales", Sales(Access::Read));
@@ -132,7 +145,13 @@ fn rows() -> Vec<Row> {
     add(DATABASES, "DisableDatabase", "other", Operator);
     add(DATABASES, "EnableDatabase", "other", Operator);
     add(DATABASES, "SetDatabaseLimit", "other", Operator);
+    for method in groups::METHODS {
+        add(DATABASES, method, "missing", Operator);
+    }
     add(DATABASES, "DeleteDatabase", "missing", Operator);
+    for &(method, variant, rule) in maintenance::ROWS {
+        add(DATABASES, method, variant, rule);
+    }
     add(SECURITY, "WhoAmI", "", Public);
     add(SECURITY, "ListCertificates", "", Operator);
     add(SECURITY, "GetCertificate", "", Operator);
@@ -240,7 +259,25 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         Ok(identity.thumbprint())
     };
     let (_, method) = row.path.rsplit_once('/').context("a path")?;
+    if let Some(message) = operations::message(method, row.variant) {
+        return Ok(message);
+    }
+    if let Some(message) = files::message(method, row.variant) {
+        return Ok(message);
+    }
     if let Some(message) = documents::message(method, row.variant, etags) {
+        return Ok(message);
+    }
+    if let Some(message) = maintenance::message(method, row.variant) {
+        return Ok(message);
+    }
+    if let Some(message) = groups::message(method) {
+        return Ok(message);
+    }
+    if let Some(message) = conflicts::message(method, row.variant) {
+        return Ok(message);
+    }
+    if let Some(message) = exchange::message(method, row.variant) {
         return Ok(message);
     }
     Ok(match method {
@@ -269,9 +306,11 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
             size_bytes_max: 1 << 30,
             request_id: request_id(),
         }),
-        "DeleteDatabase" => {
-            bytes(&database::DeleteDatabaseRequest { name: variant, request_id: request_id() })
-        }
+        "DeleteDatabase" => bytes(&database::DeleteDatabaseRequest {
+            name: variant,
+            request_id: request_id(),
+            keep_seconds: 0,
+        }),
         "WhoAmI" => bytes(&security::WhoAmIRequest {}),
         "ExportServerCertificates" => bytes(&security::ExportServerCertificatesRequest::default()),
         "ListCertificates" => bytes(&security::ListCertificatesRequest::default()),
@@ -554,6 +593,7 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
     let mut etags = BTreeMap::new();
     for database in ["sales", "other"] {
         admin.create_database(database, 3).await?;
+        files::plant(&admin, database).await?;
         etags.insert(database, documents::plant(&admin, database).await?);
     }
     let people = people(&mut cluster).await?;

@@ -93,6 +93,7 @@ async fn demoting_an_operator_or_deleting_a_database_revokes_permissions() -> Re
         let request = rookery_proto::database::v1::DeleteDatabaseRequest {
             name: "sales".into(),
             request_id: cluster_tests::caller::request_id(),
+            keep_seconds: 0,
         };
         admin.databases().delete_database(request).await.map(drop)
     };

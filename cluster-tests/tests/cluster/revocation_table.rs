@@ -63,8 +63,11 @@ impl Revocation {
                 admin.security().edit_certificate(request).await.map(drop)
             }
             Self::DeleteDatabase => {
-                let request =
-                    DeleteDatabaseRequest { name: SALES.database.into(), request_id: request_id() };
+                let request = DeleteDatabaseRequest {
+                    name: SALES.database.into(),
+                    request_id: request_id(),
+                    keep_seconds: 0,
+                };
                 admin.databases().delete_database(request).await.map(drop)
             }
         }

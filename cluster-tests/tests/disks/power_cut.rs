@@ -111,7 +111,7 @@ async fn cut_while_deleting(disks: &Disks, cluster: &mut Cluster, round: u32) ->
     admin.create_database(&doomed, cluster.nodes.len().try_into()?).await?;
     admin.put(&doomed, "a", "{}").await?;
     let name = doomed.clone();
-    let request = DeleteDatabaseRequest { name, request_id: request_id() };
+    let request = DeleteDatabaseRequest { name, request_id: request_id(), keep_seconds: 0 };
     let deleting = tokio::spawn(async move { admin.databases().delete_database(request).await });
     tokio::time::sleep(Duration::from_millis(rand::random_range(DELETION_MS))).await;
     cut(disks, cluster)?;

@@ -9,6 +9,7 @@
 //! | `journey` | generate, download, import, look around, revoke |
 //! | `editor` | the document editor, its notice about changes by others, and restoring, with and without JavaScript |
 //! | `queries` | the query editor, paging, export and indexes, with and without JavaScript |
+//! | `databases` | attachments, import and export, operations, subscriptions, node changes, delete and restore |
 //! | `live` | live updates: audit records, certificate replacement progress, sessions, nodes that change roles |
 //! | `screens` | screenshots, contrast, labels, keyboard, layout and console messages of every page |
 //! | `bad_input` | markup, huge values, other sites, forged fields, outdated versions |
@@ -17,6 +18,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod bad_input;
+mod databases;
 mod editor;
 mod figures;
 mod forms;

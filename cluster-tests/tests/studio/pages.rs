@@ -4,6 +4,7 @@
 //! shows. When you add or change a page, update this file first.
 
 use anyhow::Result;
+use cluster_tests::browser::html;
 
 use crate::world::World;
 
@@ -45,6 +46,7 @@ const fn page(
 const USER: (&str, Needs) = ("(user)", Nothing);
 const OPERATOR: (&str, Needs) = ("(operator)", Nothing);
 const ADMIN: (&str, Needs) = ("(cluster-admin)", Server("generate-admin-certificate"));
+const DOCUMENTS: (&str, Needs) = ("Documents", Nothing);
 const CANCEL: (&str, Needs) = ("Cancel", Nothing);
 
 /// Every page that is opened with GET.
@@ -202,6 +204,7 @@ pub const PAGES: &[Page] = &[
         Nothing,
         &[
             ("Create", Server("create-database")),
+            ("Deleted databases", Server("view-database-record")),
             ("Documents in sales sales", Nothing),
             ("Documents in other other", Nothing),
         ],
@@ -272,6 +275,91 @@ pub const PAGES: &[Page] = &[
         "/studio/database/change-feed?db=sales",
         Database("sales", "configure-database"),
         &[("Save", Database("sales", "configure-database"))],
+    ),
+    page(
+        "databases-deleted",
+        "/studio/databases/deleted",
+        Server("view-database-record"),
+        &[
+            ("Restore archive", Server("restore-deleted-database")),
+            ("Destroy archive", Server("delete-database")),
+        ],
+    ),
+    page(
+        "databases-destroy",
+        "/studio/databases/deleted/destroy?id={deleted}",
+        Server("view-database-record"),
+        &[("Destroy this database", Server("delete-database")), CANCEL],
+    ),
+    page(
+        "database-nodes",
+        "/studio/database/nodes?db=sales",
+        Server("view-database-record"),
+        &[
+            DOCUMENTS,
+            ("Demote n1", Server("reorder-database-nodes")),
+            ("Remove n1", Server("remove-database-node")),
+            ("Demote n2", Server("reorder-database-nodes")),
+            ("Remove n2", Server("remove-database-node")),
+            ("Demote n3", Server("reorder-database-nodes")),
+            ("Remove n3", Server("remove-database-node")),
+            ("Save replicas", Server("set-database-distribution")),
+            ("Save preference", Server("reorder-database-nodes")),
+        ],
+    ),
+    page(
+        "database-node-remove",
+        "/studio/database/nodes/change?db=sales&action=Remove&node=n3",
+        Server("view-database-record"),
+        &[("Remove this node", Server("remove-database-node")), CANCEL],
+    ),
+    page(
+        "database-operations",
+        "/studio/database/operations?db=sales",
+        Database("sales", "view-operations"),
+        &[DOCUMENTS],
+    ),
+    page(
+        "database-operation",
+        "/studio/database/operation?db=sales&id={operation}",
+        Database("sales", "view-operations"),
+        &[DOCUMENTS],
+    ),
+    page(
+        "database-subscriptions",
+        "/studio/database/subscriptions?db=sales",
+        Database("sales", "consume-subscription"),
+        &[
+            DOCUMENTS,
+            ("New subscription", Database("sales", "manage-subscription")),
+            ("Edit billing", Database("sales", "manage-subscription")),
+            ("Disable billing", Database("sales", "manage-subscription")),
+            ("Delete billing", Database("sales", "manage-subscription")),
+        ],
+    ),
+    page(
+        "database-subscription-create",
+        "/studio/database/subscription?db=sales",
+        Nothing,
+        &[("Save", Database("sales", "manage-subscription")), CANCEL],
+    ),
+    page(
+        "database-subscription-delete",
+        "/studio/database/subscription?db=sales&action=Delete&name=billing",
+        Database("sales", "consume-subscription"),
+        &[("Delete this subscription", Database("sales", "manage-subscription")), CANCEL],
+    ),
+    page(
+        "database-storage",
+        "/studio/database/storage?db=sales",
+        Database("sales", "view-statistics"),
+        &[DOCUMENTS, ("Compact", Server("compact-database"))],
+    ),
+    page(
+        "database-import",
+        "/studio/database/import?db=sales",
+        Database("sales", "view-database"),
+        &[DOCUMENTS, ("Import", Server("import-database")), ("Export", Server("export-database"))],
     ),
     page(
         "documents",
@@ -363,6 +451,21 @@ pub const PAGES: &[Page] = &[
         "/studio/documents/deleted?db=sales",
         Database("sales", "read-revisions"),
         &[("Restore orders/9", Database("sales", "revert-revisions"))],
+    ),
+    page(
+        "document-attachments",
+        "/studio/document/attachments?db=sales&id=orders/1",
+        Database("sales", "read-document"),
+        &[
+            ("Delete file", Database("sales", "write-attachment")),
+            ("Upload", Database("sales", "write-attachment")),
+        ],
+    ),
+    page(
+        "document-attachment-delete",
+        "/studio/document/attachments/delete?db=sales&id=orders/1&name=file",
+        Database("sales", "read-document"),
+        &[("Delete this attachment", Database("sales", "write-attachment")), CANCEL],
     ),
     page(
         "document-counters",
@@ -513,21 +616,34 @@ pub const FILES: &[(&str, Needs)] = &[
         "/studio/document/history/download?db=sales&id=orders/1&version={etag}",
         Database("sales", "read-revisions"),
     ),
+    (
+        "/studio/document/attachments/download?db=sales&id=orders/1&name=file",
+        Database("sales", "read-attachment"),
+    ),
     ("/studio/query/fields?db=sales&collection=orders", Database("sales", "list-documents")),
     ("/studio/certificates/server/live", Server("view-server-certificate-replacement")),
     ("/studio/audit/live", Server("view-audit")),
 ];
 
-/// Returns a function that inserts the targets' thumbprints and the etag of `orders/1` into a path.
+/// Returns a function that replaces the placeholders in a path with thumbprints, an etag and IDs.
 pub async fn paths(world: &World) -> Result<impl Fn(&str) -> String + use<>> {
     let user = world.certificate("target-user").await?.thumbprint;
     let operator = world.certificate("target-operator").await?.thumbprint;
     let admin = world.certificate("target-admin").await?.thumbprint;
     let etag = world.cluster.admin(0)?.document("sales", "orders/1").await?.etag;
+    let mut site = world.site("cluster-admin")?;
+    let mut first_id = async |list: &str| {
+        let link = html::attribute(&site.get(list).await?.text(), "tbody a", "href");
+        anyhow::Ok(link.unwrap_or_default().rsplit('=').next().unwrap_or_default().to_owned())
+    };
+    let operation = first_id("/studio/database/operations?db=sales").await?;
+    let deleted = first_id("/studio/databases/deleted").await?;
     Ok(move |path: &str| {
         path.replace("{user}", &user)
             .replace("{operator}", &operator)
             .replace("{admin}", &admin)
             .replace("{etag}", &etag)
+            .replace("{operation}", &operation)
+            .replace("{deleted}", &deleted)
     })
 }

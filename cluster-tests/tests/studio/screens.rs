@@ -1,6 +1,7 @@
 //! Every page in a real browser: screenshots for human review, and automatic checks.
 //!
-//! Each page is shown in three widths, light and dark. A script in the page looks for usability problems
+//! A full run shows each page in three widths, light and dark. The default run shows two of these six variants, which
+//! differ from page to page. A script in the page looks for usability problems
 //! (`cluster_tests::browser`, `look.js`). The screenshots are in `studio-screenshots` in the target folder.
 
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use anyhow::{Context as _, Result};
 use cluster_tests::{
     browser::{self, Browser, MEDIUM, NARROW, Theme, WIDE},
     identity::Identity,
+    scaled,
 };
 
 use crate::{
@@ -23,6 +25,7 @@ pub struct Album {
     contrast_lowest: f64,
     texts: u64,
     pictures: usize,
+    pages: usize,
 }
 
 impl Album {
@@ -33,7 +36,14 @@ impl Album {
             std::fs::remove_dir_all(&folder)?;
         }
         std::fs::create_dir_all(&folder)?;
-        Ok(Self { folder, problems: Vec::new(), contrast_lowest: 21.0, texts: 0, pictures: 0 })
+        Ok(Self {
+            folder,
+            problems: Vec::new(),
+            contrast_lowest: 21.0,
+            texts: 0,
+            pictures: 0,
+            pages: 0,
+        })
     }
 
     /// Returns the screenshot folder.
@@ -47,48 +57,57 @@ impl Album {
         browser.shoot(&self.folder.join(format!("{name}.png"))).await
     }
 
-    /// Opens a page and checks it in every size and theme.
+    /// Returns the sizes and themes for the next page. The first size is always the wide one.
+    fn variants(&mut self) -> Vec<(browser::Size, Theme)> {
+        let mut themes = [Theme::Light, Theme::Dark];
+        themes.rotate_left(self.pages % 2);
+        let small = [NARROW, NARROW, MEDIUM][self.pages % 3];
+        self.pages += 1;
+        let all = [WIDE, MEDIUM, NARROW].map(|size| themes.map(|theme| (size, theme)));
+        scaled(vec![(WIDE, themes[0]), (small, themes[1])], all.concat())
+    }
+
+    /// Opens a page and checks it in several sizes and themes.
     async fn page(&mut self, browser: &Browser, name: &str, url: &str) -> Result<()> {
-        for size in [NARROW, MEDIUM, WIDE] {
-            browser.resize(size).await?;
-            browser.goto(url).await?;
-            self.themes(browser, name, size).await?;
+        let mut loaded = None;
+        for (size, theme) in self.variants().into_iter().rev() {
+            if loaded.replace(size) != Some(size) {
+                browser.resize(size).await?;
+                browser.goto(url).await?;
+            }
+            let problems = self.look(browser, name, size, theme).await?;
+            self.note(name, problems);
         }
         self.keyboard(browser, name).await
     }
 
-    /// Checks the current page in every size and theme without reloading it. Use this for pages that are shown only
-    /// once.
+    /// Checks the current page without reloading it. Use this for pages that are shown only once.
     pub async fn shown(&mut self, browser: &Browser, name: &str) -> Result<()> {
-        // Start with the width at which the page was loaded. Layout shifts after that are caused by the resizing in
-        // this test.
-        self.themes(browser, name, WIDE).await?;
-        self.keyboard(browser, name).await?;
-        for size in [NARROW, MEDIUM] {
+        for (size, theme) in self.variants() {
             browser.resize(size).await?;
-            for theme in [Theme::Light, Theme::Dark] {
-                browser.prefer(theme).await?;
-                let found = browser.look(size, theme).await?;
-                self.note(
-                    name,
-                    found.problems.into_iter().filter(|it| !it.contains("moved while")),
-                );
-                self.shoot(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;
-            }
+            let mut problems = self.look(browser, name, size, theme).await?;
+            // The page was loaded in the wide window. Later layout shifts are caused by resizing it.
+            problems.retain(|problem| size == WIDE || !problem.contains("moved while"));
+            self.note(name, problems);
         }
-        browser.resize(WIDE).await
+        browser.resize(WIDE).await?;
+        self.keyboard(browser, name).await
     }
 
-    async fn themes(&mut self, browser: &Browser, name: &str, size: browser::Size) -> Result<()> {
-        for theme in [Theme::Light, Theme::Dark] {
-            browser.prefer(theme).await?;
-            let found = browser.look(size, theme).await.with_context(|| name.to_owned())?;
-            self.contrast_lowest = self.contrast_lowest.min(found.contrast_lowest);
-            self.texts += found.texts;
-            self.note(name, found.problems);
-            self.shoot(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;
-        }
-        Ok(())
+    /// Takes a screenshot and returns the problems of the page.
+    async fn look(
+        &mut self,
+        browser: &Browser,
+        name: &str,
+        size: browser::Size,
+        theme: Theme,
+    ) -> Result<Vec<String>> {
+        browser.prefer(theme).await?;
+        let found = browser.look(size, theme).await.with_context(|| name.to_owned())?;
+        self.contrast_lowest = self.contrast_lowest.min(found.contrast_lowest);
+        self.texts += found.texts;
+        self.shoot(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;
+        Ok(found.problems)
     }
 
     async fn keyboard(&mut self, browser: &Browser, name: &str) -> Result<()> {
@@ -103,7 +122,7 @@ impl Album {
 
     /// Prints a summary, and fails if there are problems.
     pub fn judge(self) -> Result<()> {
-        let Self { folder, problems, contrast_lowest, texts, pictures } = self;
+        let Self { folder, problems, contrast_lowest, texts, pictures, .. } = self;
         println!(
             "{pictures} screenshots in {}; {texts} texts measured, lowest contrast {contrast_lowest:.2}",
             folder.display()
@@ -115,7 +134,7 @@ impl Album {
 }
 
 #[tokio::test]
-async fn every_page_is_legible_labelled_and_stable_in_every_size_and_theme() -> Result<()> {
+async fn every_page_is_legible_labelled_and_stable() -> Result<()> {
     if !browser::is_here("the pages in a browser") {
         return Ok(());
     }

@@ -299,15 +299,19 @@ impl Walk {
         sites: &mut BTreeMap<&str, Site>,
     ) -> Result<()> {
         let mut cells = PEOPLE.map(|_| String::new());
-        for (at, name) in PEOPLE.into_iter().enumerate() {
-            let may = self.rights.may(name, form.needs);
-            let before = world.state().await?;
-            let site = sites.get_mut(name).context("a site")?;
-            let answer = form.post(world, site, may).await?;
-            let html = Html::read(&answer.text());
-            cells[at] = self.status(form.name, name, form.needs, &answer, &html);
+        let before = world.state().await?;
+        for may in [false, true] {
+            for (at, name) in PEOPLE.into_iter().enumerate() {
+                if self.rights.may(name, form.needs) != may {
+                    continue;
+                }
+                let site = sites.get_mut(name).context("a site")?;
+                let answer = form.post(world, site, may).await?;
+                let html = Html::read(&answer.text());
+                cells[at] = self.status(form.name, name, form.needs, &answer, &html);
+            }
             if !may && world.state().await? != before {
-                self.problems.push(format!("{} by {name} changed something", form.name));
+                self.problems.push(format!("{}: a refused request changed something", form.name));
             }
         }
         self.row(form.name, cells)

@@ -13,7 +13,9 @@ use cluster_tests::{
 use rookery_proto::{
     cluster::v1::{GetTopologyRequest, ListJoinTokensRequest, TransferLeaderRequest},
     database::v1::ListDatabasesRequest,
-    document::v1::{ListDocumentsRequest, PutDocumentRequest},
+    document::v1::{
+        ListDocumentsRequest, Patch, PatchByQueryRequest, PutDocumentRequest, patch::Change,
+    },
     security::v1::{
         Access, Certificate, Clearance, DisableCertificateRequest, ListCertificatesRequest,
         WhoAmIRequest,
@@ -71,7 +73,8 @@ impl World {
         Ok(this)
     }
 
-    /// Adds settings, old versions of `orders/2`, a counter, an index and the deleted `orders/9` to `sales`.
+    /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation and
+    /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`.
     pub async fn with_history(self) -> Result<Self> {
         let mut site = self.site("cluster-admin")?;
         let mut post = async |path: &str, fields: &[(&str, &str)]| {
@@ -95,6 +98,14 @@ impl World {
         post("/studio/document/delete", &[("id", "orders/9"), ("etag", &etag)]).await?;
         let index = [("name", "ByTotal"), ("collection", "orders"), ("fields0", "total")];
         post("/studio/index/edit", &index).await?;
+        let subscription = [("name", "billing"), ("query", "from orders where total > 100")];
+        post("/studio/database/subscription", &subscription).await?;
+        let attachments = "/studio/document/attachments?db=sales&id=orders/1";
+        assert_eq!(site.post_file(attachments, b"An invoice.", &[]).await?.status, 303);
+        self.cluster.admin(0)?.create_database("archive", 3).await?;
+        let deletion = [("db", "archive"), ("typed", "archive"), ("keep_days", "7")];
+        assert_eq!(site.post("/studio/database/delete", &deletion).await?.status, 303);
+        self.run_failing_patch(&mut site).await?;
         eventually("the index is ready", HEAL_LIMIT, async || {
             let page = site.get("/studio/indexes?db=sales").await?.text();
             anyhow::ensure!(page.contains(">ready<"), "{page}");
@@ -102,6 +113,28 @@ impl World {
         })
         .await?;
         Ok(self)
+    }
+
+    /// Runs an operation that fails on every document, and checks that its page lists the failures.
+    async fn run_failing_patch(&self, site: &mut Site) -> Result<()> {
+        let change = Some(Change::JsonPatch(br#"[{"op":"remove","path":"/missing"}]"#.to_vec()));
+        let request = PatchByQueryRequest {
+            database: "sales".to_owned(),
+            query: "from orders".to_owned(),
+            patch: Some(Patch { change, ..Default::default() }),
+            ..Default::default()
+        };
+        let started = self.cluster.admin(0)?.documents().patch_by_query(request).await?;
+        let id = started.into_inner().operation_id;
+        eventually("all operations end", HEAL_LIMIT, async || {
+            let active = site.get("/studio/database/operations?db=sales&active=true").await?.text();
+            anyhow::ensure!(active.contains("No operations."), "{active}");
+            Ok(())
+        })
+        .await?;
+        let page = site.get(&format!("/studio/database/operation?db=sales&id={id}")).await?.text();
+        anyhow::ensure!(page.contains("done with failures") && page.contains("orders/3"), "{page}");
+        Ok(())
     }
 
     /// Returns the certificate of a user, or `None` for the user without a certificate.

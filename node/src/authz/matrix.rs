@@ -251,7 +251,7 @@ const B1: &[Row] = &[
     ("Admin JS console", "Y Y - - - - - -", &["run-admin-script"]),
     ("activate / renew / force-update licence, set limits", "Y Y - - - - - -", &["activate-licence", "set-licence-limits"]),
     ("get SNMP used OIDs", "Y Y - - - - - -", &["view-snmp-oids"]),
-    ("create / delete / enable / disable database", "Y Y Y - - - - -", &["create-database", "delete-database", "enable-database", "disable-database", "set-database-limit"]),
+    ("create / delete / enable / disable database", "Y Y Y - - - - -", &["create-database", "delete-database", "enable-database", "disable-database", "restore-deleted-database", "set-database-limit"]),
     ("enable / disable ongoing task", "Y Y Y - - - - -", &["set-task-state"]),
     ("define / delete external replication", "Y Y Y - - - - -", &["define-external-replication", "delete-external-replication"]),
     ("create / delete / reset ETL", "Y Y Y - - - - -", &["create-etl", "delete-etl", "reset-etl"]),
@@ -314,6 +314,7 @@ const B2: &[Row] = &[
     ("documents compression, refresh config put", "Y Y Y Y - - - -", &["configure-storage"]),
     ("db settings put / get admin settings", "Y Y Y Y - - - -", &["configure-database"]),
     ("db settings sample, client/studio configuration get", "Y Y Y Y Y Y - -", &["view-configuration"]),
+    ("receive documents from another cluster", "Y Y Y Y Y - - -", &["receive-replication"]),
     ("kill running query / operation (db)", "Y Y Y Y Y - - -", &["kill-operation"]),
     ("db operations state", "Y Y Y Y Y Y - -", &["view-operations"]),
     ("db debug info package", "Y Y Y Y Y* Y* - -", &["database-debug-package"]),
@@ -350,9 +351,9 @@ const B2: &[Row] = &[
     ("/studio index", "Y Y Y Y Y Y Y -", &["view-studio"]),
 ];
 
-/// Specification rows that have no operation: pull replication to another cluster (hub, sink), memory dumps containing
+/// Specification rows that have no operation: replication hubs, memory dumps containing
 /// keys, CPU credits, and raw Raft commands, which would bypass all checks.
-const ABSENT: &[(u32, u32)] = &[(2, 26), (2, 27), (2, 52), (2, 53), (2, 55)];
+const ABSENT: &[(u32, u32)] = &[(2, 26), (2, 52), (2, 53), (2, 55)];
 
 /// Operations without a row in the specification's tables.
 #[rustfmt::skip]

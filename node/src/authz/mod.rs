@@ -31,6 +31,7 @@ mod policy;
 mod registration;
 mod rpc;
 mod second_factor;
+mod task;
 
 #[cfg(test)]
 mod matrix;
@@ -47,3 +48,4 @@ pub use policy::{
 pub use registration::{Caller, Registration};
 pub use rpc::{Rpc, RpcRule, is_implemented, rpcs, rule_of};
 pub use second_factor::{Gap, SecondFactor, Session};
+pub use task::{TaskRight, decide_task};

@@ -227,6 +227,7 @@ operations! {
         "B1.16b" DeleteDatabase "delete-database" Operator "Deletes a database and every grant on it.";
         "B1.16c" EnableDatabase "enable-database" Operator "Enables a database.";
         "B1.16d" DisableDatabase "disable-database" Operator "Disables a database.";
+        "B1.16e" RestoreDeletedDatabase "restore-deleted-database" Operator "Restores a deleted database that is still kept.";
         "B1.16f" SetDatabaseLimit "set-database-limit" Operator "Sets the size limit of a database.";
         "B1.17" SetTaskState "set-task-state" Operator "Enables or disables an ongoing task.";
         "B1.18a" DefineExternalReplication "define-external-replication" Operator "Defines an external replication.";
@@ -359,6 +360,7 @@ operations! {
         "B2.25" ViewConfiguration "view-configuration" Read "Shows the client configuration.";
         // Rows 26 and 27 of the specification (replication through a hub) are omitted, because a hub uses its own list
         // of certificates instead of grants.
+        "B2.27b" ReceiveReplication "receive-replication" ReadWrite "Merges documents from another database.";
         "B2.28" KillOperation "kill-operation" ReadWrite "Stops a running query or operation.";
         "B2.29" ViewOperations "view-operations" Read "Shows running operations.";
         "B2.30" DatabaseDebugPackage "database-debug-package" ReadFiltered "Creates a debug package for the database.";

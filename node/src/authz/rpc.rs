@@ -12,6 +12,8 @@ pub struct Rpc {
     pub rule: RpcRule,
     /// Maximum request size in bytes.
     pub request_bytes_max: usize,
+    /// Whether both sides send a stream of messages.
+    pub is_duplex: bool,
 }
 
 /// The access rule of an RPC.
@@ -33,6 +35,7 @@ macro_rules! rules {
         always { $($always_rpcs:tt)* }
         streams { $($stream_rpcs:tt)* }
         database_streams { $($database_stream_rpcs:tt)* }
+        duplex { $($duplex_rpcs:tt)* }
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {
@@ -45,16 +48,32 @@ macro_rules! rules {
         /// itself checks calls between nodes (`Probe`) against the thumbprints in the formation file.
         pub const RPCS: &[&[Rpc]] = &[$(
             rules!(@ServerOperation Server $($server_rpcs)* $($always_rpcs)* $($stream_rpcs)* $($peer_rpcs)*),
-            rules!(@DatabaseOperation Database $($database_rpcs)* $($read_rpcs)* $($database_stream_rpcs)*),
+            rules!(@DatabaseOperation Database $($database_rpcs)* $($read_rpcs)*),
+            rules!(@streams false $($database_stream_rpcs)*),
+            rules!(@streams true $($duplex_rpcs)*),
             rules!(@owner $($owner_rpcs)*),
         )*];
+    };
+    (@rule Server $operation:ident) => { RpcRule::Server(ServerOperation::$operation) };
+    (@rule Database $operation:ident) => { RpcRule::Database(DatabaseOperation::$operation) };
+    (@streams $is_duplex:literal $(
+        $(#[$doc:meta])*
+        $rule:ident $method:ident $request:ident $response:ident $operation:ident $stream:ident $name:literal
+            $bytes_max:literal $secret:literal;
+    )*) => {
+        &[$(Rpc {
+            name: $name,
+            rule: rules!(@rule $rule $operation),
+            request_bytes_max: $bytes_max,
+            is_duplex: $is_duplex,
+        },)*]
     };
     (@owner $(
         $(#[$doc:meta])*
         $method:ident $request:ident $response:ident $operation:ident $stream:ident $name:literal $bytes_max:literal
             $secret:literal;
     )*) => {
-        &[$(Rpc { name: $name, rule: RpcRule::AdminSocket, request_bytes_max: $bytes_max },)*]
+        &[$(Rpc { name: $name, rule: RpcRule::AdminSocket, request_bytes_max: $bytes_max, is_duplex: false },)*]
     };
     (@$table:ident $rule:ident $(
         $(#[$doc:meta])*
@@ -65,6 +84,7 @@ macro_rules! rules {
             name: $name,
             rule: RpcRule::$rule($table::$operation),
             request_bytes_max: $bytes_max,
+            is_duplex: false,
         },)*]
     };
 }

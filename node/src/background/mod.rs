@@ -3,6 +3,7 @@
 
 mod cluster_secret;
 mod connections;
+mod deleted_databases;
 mod expiry_notices;
 mod last_used;
 mod metrics;
@@ -51,6 +52,7 @@ jobs! {
     "sealing key and command version" "after a change of the registry" Drop node_record::keep_current;
     "well-known admins" "once" Drop well_known_admins::declare;
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
+    "deleted databases" "every second, on the cluster leader" Drop deleted_databases::destroy_regularly;
     "last use of certificates" "every minute, and at shutdown" Finish last_used::record_regularly;
     "metrics sampling" "every 10 seconds" Drop metrics::sample_regularly;
 }

@@ -332,7 +332,7 @@ async fn export(session: &mut Session, out: Option<&Path>) -> Result<()> {
     session.out.one("file", &row)
 }
 
-fn new_file(path: &Path) -> Result<File> {
+pub(super) fn new_file(path: &Path) -> Result<File> {
     let opened: io::Result<File> =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     opened.map_err(|error| CommandError::file(path, &error))

@@ -282,7 +282,7 @@ pub(super) fn row(certificate: &proto::Certificate) -> Row {
     let c = certificate.clone();
     let short = c.thumbprint.get(..12).unwrap_or_default().to_owned();
     let secondaries: Vec<_> = c.secondaries.iter().map(secondary).collect();
-    Row::new()
+    let row = Row::new()
         .with("name", c.name)
         .with("thumbprint", c.thumbprint)
         .with("short", short)
@@ -307,7 +307,12 @@ pub(super) fn row(certificate: &proto::Certificate) -> Row {
         .with("last_used", time(c.last_used_unix_ms))
         .with("last_used_node", c.last_used_node)
         .with("etag", c.etag)
-        .with("second_factor", second_factor(certificate))
+        .with("second_factor", second_factor(certificate));
+    if c.kept_grants.is_empty() {
+        row
+    } else {
+        row.with("deleted_databases", grants(&c.kept_grants))
+    }
 }
 
 fn second_factor(certificate: &proto::Certificate) -> &'static str {

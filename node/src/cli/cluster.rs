@@ -98,6 +98,7 @@ const GROUPS: &[Column] = &[
     column("term"),
     column("applied_index"),
     column("lag"),
+    column("replication"),
     wide("committed_index"),
     wide("snapshot_index"),
     wide("voters"),
@@ -288,7 +289,12 @@ fn status_rows(status: &proto::GetStatusResponse) -> Vec<Row> {
             } else {
                 node.groups.as_slice()
             };
-            groups.iter().map(|group| group_row(node, group)).collect::<Vec<_>>()
+            let row = |group: &proto::GroupStatus| {
+                let is_lacking = status.under_replicated.contains(&group.group);
+                let text = super::db::group::replication_text(is_lacking);
+                group_row(node, group).with("replication", (group.group_id != 0).then_some(text))
+            };
+            groups.iter().map(row).collect::<Vec<_>>()
         })
         .collect()
 }

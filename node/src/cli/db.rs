@@ -1,10 +1,15 @@
 //! `rookery db`: databases.
 
+pub(super) mod group;
+
+mod deleted;
+mod maintenance;
+
 use clap::{Args, Subcommand};
 use rookery_client::{Client, proto::database::v1 as proto};
 
 use super::{
-    Action, Column, Result, Row, Session,
+    Column, Result, Row, Session,
     output::{column, period, time, wide},
 };
 
@@ -14,7 +19,11 @@ const PAGE_SIZE: u32 = 500;
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
     /// List the databases you can read
-    List,
+    List {
+        /// List deleted databases that can still be restored (requires Operator clearance)
+        #[arg(long)]
+        deleted: bool,
+    },
     /// Create a database
     Create {
         /// Database name
@@ -50,18 +59,26 @@ pub(super) enum Verb {
         /// Database name
         name: String,
     },
+    /// Show or change the nodes of a database
+    #[command(subcommand)]
+    Group(group::Verb),
+    /// Set the number of replicas that the cluster maintains
+    Replicas(group::Replicas),
     /// Show document counts for a database or its collections
     Stats(Stats),
+    /// Export a database to a file (requires Operator clearance)
+    Export(super::exchange::Export),
+    /// Import an export, a JSON Lines file or a RavenDB dump (requires Operator clearance)
+    Import(super::exchange::Import),
     /// Show the full database record (requires Operator clearance)
     Record {
         /// Database name
         name: String,
     },
-    /// Delete a database, including its documents, grants and encryption key
-    Delete {
-        /// Database name
-        name: String,
-    },
+    #[command(flatten)]
+    Maintenance(maintenance::Verb),
+    #[command(flatten)]
+    Deletion(deleted::Verb),
     /// Enable a disabled database
     Enable {
         /// Database name
@@ -82,6 +99,9 @@ pub(super) struct Stats {
     /// Show one row per collection instead of totals
     #[arg(long)]
     collections: bool,
+    /// Show old versions, attachments, tombstones, values and the size on each disk
+    #[arg(long, conflicts_with_all = ["collections", "stale"])]
+    storage: bool,
     /// Allow a stale read from the connected node
     #[arg(long)]
     stale: bool,
@@ -101,7 +121,8 @@ impl Verb {
         let client = session.client()?;
         let request_id = String::new();
         let record = match self {
-            Self::List => return list(session).await,
+            Self::List { deleted: false } => return list(session).await,
+            Self::List { deleted: true } => return deleted::list(session).await,
             Self::Create { name, replicas, nodes, size_max: size_bytes_max } => {
                 let replicas = replicas.unwrap_or_default();
                 let request = proto::CreateDatabaseRequest {
@@ -124,18 +145,16 @@ impl Verb {
                 let answer = client.get_database(proto::GetDatabaseRequest { name }).await?;
                 return session.out.one("name", &row(answer.database.unwrap_or_default()));
             }
+            Self::Group(verb) => return verb.run(session, &client).await,
+            Self::Replicas(replicas) => return replicas.run(session, &client).await,
             Self::Stats(stats) => return stats.run(session).await,
+            Self::Export(export) => return export.run(session, &client).await,
+            Self::Import(import) => return import.run(session, &client).await,
             Self::Record { name } => {
                 client.get_database_record(proto::GetDatabaseRecordRequest { name }).await?.record
             }
-            Self::Delete { name } => {
-                session
-                    .confirm(Action::Delete, &format!("database {name:?} and all its documents"))?;
-                let request = proto::DeleteDatabaseRequest { name: name.clone(), request_id };
-                client.delete_database(request).await?;
-                let row = Row::new().with("name", name).with("deleted", true);
-                return session.out.one("name", &row);
-            }
+            Self::Maintenance(verb) => return verb.run(session).await,
+            Self::Deletion(verb) => return verb.run(session).await,
             Self::Enable { name } => {
                 client
                     .enable_database(proto::EnableDatabaseRequest { name, request_id })
@@ -174,6 +193,9 @@ const COLLECTION_COLUMNS: &[Column] = &[column("collection"), column("documents"
 
 impl Stats {
     async fn run(self, session: &mut Session) -> Result<()> {
+        if self.storage {
+            return maintenance::storage(session, self.name).await;
+        }
         let request = proto::GetDatabaseStatisticsRequest {
             name: self.name.clone(),
             page_size: if self.collections { PAGE_SIZE } else { 1 },
@@ -272,6 +294,7 @@ pub(super) fn row(database: proto::Database) -> Row {
         .with("state", state_name(database.state))
         .with("access", access_word(database.access))
         .with("nodes", database.nodes)
+        .with("replication", group::replication_text(database.under_replicated))
         .with("size_max", limit(database.size_bytes_max))
         .with("created", time(database.created_unix_ms))
 }
@@ -283,6 +306,8 @@ pub(super) fn record_row(record: proto::DatabaseRecord) -> Row {
         .with("state", state_name(record.state))
         .with("nodes", record.nodes)
         .with("node_ids", record.node_ids)
+        .with("replicas", record.replicas)
+        .with("replace_after", group::replace_after_text(record.replace_after_seconds))
         .with("size_max", limit(record.size_bytes_max))
         .with("created", time(record.created_unix_ms))
         .with("created_by", record.created_by)

@@ -2,6 +2,7 @@
 
 mod batch;
 mod bulk;
+mod by_query;
 mod history;
 mod query;
 mod watch;
@@ -30,14 +31,19 @@ pub(super) enum Verb {
     Get(Get),
     /// Store a document; if the ID ends in a slash, a sequence number is appended
     Put(write::Put),
-    /// Change part of a document or its metadata
+    /// Change part of a document or its metadata, or of all documents that match a query
     ///
     /// The document keeps its expiry and refresh times unless you set new ones. Use "never" to remove them.
     Patch(write::Patch),
-    /// Delete a document
+    /// Delete a document, or all documents that match a query
     Delete {
+        /// Database name
+        database: String,
+        /// Document ID
+        #[arg(required_unless_present = "query", conflicts_with = "query")]
+        id: Option<String>,
         #[command(flatten)]
-        document: DocumentArgs,
+        selection: by_query::Selection,
         /// Fail unless the document's current etag matches this value
         #[arg(long)]
         etag: Option<String>,
@@ -138,7 +144,13 @@ impl Verb {
             Self::Get(get) => get.run(session).await,
             Self::Put(put) => put.run(session).await,
             Self::Patch(patch) => patch.run(session).await,
-            Self::Delete { document, etag } => delete(session, document, etag).await,
+            Self::Delete { database, id: Some(id), selection, etag } => {
+                selection.check_unused()?;
+                delete(session, DocumentArgs { database, id }, etag).await
+            }
+            Self::Delete { database, id: None, selection, .. } => {
+                selection.delete(session, &database).await
+            }
             Self::List { database, prefix, collection, limit, ids_only, stale } => {
                 let request = proto::ListDocumentsRequest {
                     database,
@@ -230,6 +242,8 @@ pub(super) fn row(document: &proto::Document, with_json: bool) -> Row {
         .with("created", time(document.created_unix_ms))
         .with("@expires", time(document.expires_unix_ms))
         .with("@refresh", time(document.refresh_unix_ms));
+    let row = super::attachment::with_attachments(row, &document.attachments);
+    let row = if document.conflicted { row.with("conflicted", true) } else { row };
     if with_json { row.with_json("document", &document.json) } else { row }
 }
 
@@ -240,7 +254,7 @@ fn input(json: Option<String>, file: Option<PathBuf>) -> Result<Vec<u8>> {
     read(file.as_deref().unwrap_or(Path::new("-")), limits::DOCUMENT_BYTES_MAX)
 }
 
-fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
+pub(super) fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open(path)?
         .take(bytes_max as u64 + 1)

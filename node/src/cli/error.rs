@@ -104,6 +104,17 @@ impl CommandError {
         }
     }
 
+    /// Returns the error for a batch that was refused within a stream.
+    pub(super) fn refused_batch(reason: String, message: &str) -> Self {
+        let (exit, kind) = match reason.as_str() {
+            "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" => (Exit::Usage, "invalid"),
+            "LIMIT_EXCEEDED" | "DATABASE_FULL" => (Exit::Unavailable, "exhausted"),
+            _ => (Exit::Conflict, "conflict"),
+        };
+        let message = format!("{message} ({reason})");
+        Self { reason, ..Self::new(exit, kind, message) }
+    }
+
     pub(super) fn is_broken_pipe(&self) -> bool {
         self.broken_pipe
     }

@@ -201,7 +201,10 @@ impl Build {
         let (state, advice) = match index.state() {
             IndexState::Ready => return print_one(out, &index),
             IndexState::Failed => return Err(build_failure(&index)),
-            IndexState::Stopped => ("stopped", "Resume its build with `rookery index start`"),
+            IndexState::Stopped => (
+                "stopped",
+                "A build also stops at the size limit of the database. Resume it with `rookery index start`",
+            ),
             IndexState::Disabled => ("disabled", "Build it with `rookery index enable`"),
             IndexState::Unspecified | IndexState::Building | IndexState::Removing => {
                 ("not ready", "Check it with `rookery index list`")

@@ -16,6 +16,8 @@
 //! | `init`, `dev` | PKI and configuration for a new cluster; a playground |
 //! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc`, `index` | commands that call the cluster's services |
 //! | `value`, `counter`, `revisions`, `expiration` | compare-exchange values, counters, and database settings |
+//! | `conflict`, `client_config` | conflicts between databases; the configuration of client libraries |
+//! | `operation` | long-running operations and their progress display |
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
 //! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
 //! | `monitoring` | open connections, rates and latencies |
@@ -25,12 +27,15 @@
 //! | `bench` | a load test |
 
 mod admin;
+mod attachment;
 mod audit;
 mod bench;
 mod cert;
 mod cert_server;
 mod certificate_ref;
+mod client_config;
 mod cluster;
+mod conflict;
 mod contexts;
 mod counter;
 mod db;
@@ -39,17 +44,20 @@ mod doc;
 mod effective;
 mod error;
 mod examples;
+mod exchange;
 mod expiration;
 mod index;
 mod init;
 mod keys;
 mod listing;
 mod monitoring;
+mod operation;
 mod output;
 mod recover;
 mod revisions;
 mod second_factor;
 mod server;
+mod subscription;
 mod trust;
 mod value;
 mod write_args;
@@ -158,12 +166,27 @@ enum Command {
     /// Read and change the counters of documents
     #[command(subcommand)]
     Counter(counter::Verb),
+    /// Process documents with workers whose progress is stored in the database
+    #[command(subcommand)]
+    Subscription(subscription::Verb),
+    /// Store and download the files of documents
+    #[command(subcommand)]
+    Attachment(attachment::Verb),
     /// Configure document history, and find deleted documents
     #[command(subcommand)]
     Revisions(revisions::Verb),
     /// Configure document expiration
     #[command(subcommand)]
     Expiration(expiration::Verb),
+    /// Show and cancel long-running operations
+    #[command(subcommand)]
+    Operation(operation::Verb),
+    /// Inspect and resolve conflicts with documents from other databases
+    #[command(subcommand)]
+    Conflict(conflict::Verb),
+    /// Configure client libraries centrally
+    #[command(subcommand)]
+    ClientConfig(client_config::Verb),
     /// Read, verify and export the audit log
     #[command(subcommand)]
     Audit(audit::Verb),
@@ -262,8 +285,13 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Index(verb) => verb.run(&mut session).await,
         Command::Value(verb) => verb.run(&mut session).await,
         Command::Counter(verb) => verb.run(&mut session).await,
+        Command::Subscription(verb) => verb.run(&mut session).await,
+        Command::Attachment(verb) => verb.run(&mut session).await,
         Command::Revisions(verb) => verb.run(&mut session).await,
         Command::Expiration(verb) => verb.run(&mut session).await,
+        Command::Conflict(verb) => verb.run(&mut session).await,
+        Command::ClientConfig(verb) => verb.run(&mut session).await,
+        Command::Operation(verb) => verb.run(&mut session).await,
         Command::Audit(verb) => verb.run(&mut session).await,
         Command::Metrics(metrics) => metrics.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
@@ -338,6 +366,7 @@ enum Action {
     Delete,
     Disable,
     Remove,
+    Revert,
 }
 
 impl Action {
@@ -347,6 +376,7 @@ impl Action {
             Self::Delete => ("Delete", "deleting"),
             Self::Disable => ("Disable", "disabling"),
             Self::Remove => ("Remove", "removing"),
+            Self::Revert => ("Revert", "reverting"),
         }
     }
 }

@@ -7,6 +7,7 @@ use super::{
     Action, Column, Format, Out, Result, Row, Session,
     doc::DocumentArgs,
     listing::{Limit, Listing},
+    operation::Follow,
     output::{column, period, time},
     seconds,
 };
@@ -29,6 +30,23 @@ pub(super) enum Verb {
     },
     /// Delete the history of a document, but not its current version
     Delete(DocumentArgs),
+    /// Return all documents to their state at a point in time, and delete those created since
+    Revert(Revert),
+}
+
+/// Arguments for `rookery revisions revert`.
+#[derive(Debug, Args)]
+pub(super) struct Revert {
+    /// Database name
+    database: String,
+    /// Time to return to, such as 2030-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME")]
+    to: jiff::Timestamp,
+    /// Collection to revert [default: all collections that keep revisions]
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    collection: Option<String>,
+    #[command(flatten)]
+    follow: Follow,
 }
 
 /// Arguments for `rookery revisions set`.
@@ -75,6 +93,7 @@ impl Verb {
         let client = session.client()?;
         match self {
             Self::Set(set) => print_rules(&mut session.out, &set.apply(&client).await?),
+            Self::Revert(revert) => revert.run(session, &client).await,
             Self::Show { database } => {
                 let request = proto::GetRevisionSettingsRequest { database };
                 let settings = client.get_revision_settings(request).await?;
@@ -108,6 +127,23 @@ impl Verb {
                 session.out.one("id", &row.with("deleted_versions", deleted))
             }
         }
+    }
+}
+
+impl Revert {
+    async fn run(self, session: &mut Session, client: &Client) -> Result<()> {
+        let Self { database, to, collection, follow } = self;
+        let scope =
+            collection.as_ref().map_or_else(String::new, |name| format!("collection {name:?} of "));
+        session.confirm(Action::Revert, &format!("{scope}database {database:?} to {to}"))?;
+        let request = proto::RevertDatabaseRequest {
+            database: database.clone(),
+            to_unix_ms: to.as_millisecond(),
+            collection: collection.unwrap_or_default(),
+            request_id: String::new(),
+        };
+        let id = client.revert_database(request).await?.operation_id;
+        follow.run(session, client, &database, &id).await
     }
 }
 

@@ -358,10 +358,10 @@ fn json_fields_are_never_renamed_or_removed() {
         "name thumbprint short thumbprint_sha1 clearance databases state disabled valid_from expires subject issuer \
          serial key_algorithm generated certificates secondaries note owner created created_by last_used last_used_node etag second_factor",
     );
-    check(db::row(Default::default()), "name state access nodes size_max created");
+    check(db::row(Default::default()), "name state access nodes replication size_max created");
     check(
         db::record_row(Default::default()),
-        "name id state nodes node_ids size_max created created_by revision",
+        "name id state nodes node_ids replicas replace_after size_max created created_by revision",
     );
     let stored = document::Document { json: b"{}".to_vec(), ..Default::default() };
     check(

@@ -38,6 +38,13 @@ impl std::str::FromStr for DueTime {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::parse_at(text, jiff::Timestamp::now())
+    }
+}
+
+impl DueTime {
+    /// Parses a time. A duration is counted from `now`.
+    pub(super) fn parse_at(text: &str, now: jiff::Timestamp) -> Result<Self, &'static str> {
         const EXPECTED: &str =
             "expected a duration such as 30m, a time such as 2030-01-31T12:00:00Z, or \"never\"";
         if text == "never" {
@@ -45,7 +52,7 @@ impl std::str::FromStr for DueTime {
         }
         let duration = super::duration(text).ok();
         let timestamp = match duration {
-            Some(duration) => jiff::Timestamp::now().checked_add(duration),
+            Some(duration) => now.checked_add(duration),
             None => text.parse(),
         };
         let unix_ms = timestamp.map_err(|_| EXPECTED)?.as_millisecond();

@@ -6,8 +6,8 @@ use std::{
 };
 
 use rookery_proto::log::v1::{
-    CertificateRecord, CreateDatabase, DatabaseRecord, DeleteDatabase, Refusal, SetDatabaseLimit,
-    SetDatabaseState, cluster_outcome,
+    CertificateRecord, CreateDatabase, DatabaseRecord, DeleteDatabase, Refusal, Replication,
+    SetDatabaseLimit, SetDatabaseState, cluster_outcome,
 };
 
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     cluster::{ApplyContext, Error, Outcome, Registry, check, command::Command, records},
     limits,
     names::{DatabaseId, DatabaseName, NodeName},
-    results::{refusal, refusal_at},
+    results::{FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION, refusal, refusal_at},
 };
 
 /// Default replica count for a database.
@@ -28,18 +28,7 @@ impl Command for CreateDatabase {
 
     fn check(&self) -> Result<(), Refusal> {
         check::database_name(&self.name)?;
-        if self.nodes.len() > limits::NODES_MAX {
-            return Err(check::too_many("nodes", limits::NODES_MAX));
-        }
-        let mut seen = BTreeSet::new();
-        for (place, name) in self.nodes.iter().enumerate() {
-            let field = format!("nodes[{place}]");
-            NodeName::parse(name).map_err(|e| check::invalid(&field, e))?;
-            if !seen.insert(name) {
-                return Err(check::invalid(field, "this node is listed twice"));
-            }
-        }
-        Ok(())
+        check_node_names(&self.nodes)
     }
 
     fn revokes(&self, _: &Registry) -> bool {
@@ -58,6 +47,8 @@ impl Command for CreateDatabase {
             return Err(refusal("LIMIT_EXCEEDED", message).into());
         }
         let node_ids = state.place(self)?;
+        let is_maintained = state.entry.version >= OPERATIONS_COMMAND_VERSION;
+        let replication = is_maintained.then(|| replication(self)).transpose()?;
         let mut settings = state.settings()?;
         let record = DatabaseRecord {
             id: settings.next_database_id,
@@ -69,6 +60,8 @@ impl Command for CreateDatabase {
             created_by: state.author(),
             revision: state.entry.index,
             size_bytes_max: self.size_bytes_max,
+            replication,
+            ..DatabaseRecord::default()
         };
         settings.next_database_id += 1;
         state.registry.next_database_id = settings.next_database_id;
@@ -137,13 +130,24 @@ impl Command for DeleteDatabase {
         ServerOperation::DeleteDatabase
     }
 
-    fn check(&self) -> Result<(), Refusal> {
-        check::database_name(&self.name).map(drop)
+    fn since(&self) -> u32 {
+        match self.keep_seconds {
+            0 => FIRST_COMMAND_VERSION,
+            _ => OPERATIONS_COMMAND_VERSION,
+        }
     }
 
-    /// Deletes the database and all grants on it in the same log entry.
+    fn check(&self) -> Result<(), Refusal> {
+        check::database_name(&self.name)?;
+        super::deleted_databases::check_keep_time(self.keep_seconds)
+    }
+
+    /// Deletes the database and all grants on it in the same log entry, unless the database is kept.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (name, found) = state.existing(&self.name)?;
+        if self.keep_seconds != 0 {
+            return state.keep_deleted(&found, self.keep_seconds);
+        }
         state.drop_grants(found.id)?;
         state.forget_database(&name, found.id)?;
         Ok(cluster_outcome::Outcome::Database(DatabaseRecord::clone(&found)))
@@ -193,7 +197,7 @@ impl ApplyContext<'_, '_> {
         Ok(nodes.into_iter().take(replicas).map(|(_, id)| id).collect())
     }
 
-    fn drop_grants(&mut self, database: u64) -> Result<(), Error> {
+    pub(super) fn drop_grants(&mut self, database: u64) -> Result<(), Error> {
         let id = DatabaseId(database);
         let granted: Vec<_> =
             self.registry.entries().granted(id).into_iter().flatten().copied().collect();
@@ -207,11 +211,43 @@ impl ApplyContext<'_, '_> {
         Ok(())
     }
 
-    fn existing(&self, name: &str) -> Result<(DatabaseName, Arc<DatabaseRecord>), Refusal> {
+    pub(super) fn existing(
+        &self,
+        name: &str,
+    ) -> Result<(DatabaseName, Arc<DatabaseRecord>), Refusal> {
         let name = check::database_name(name)?;
         let found = self.registry.database(&name).map(Arc::clone).ok_or_else(|| {
             refusal_at("NOT_FOUND", "name", format!("database {name} does not exist"))
         })?;
         Ok((name, found))
     }
+}
+
+/// Validates the `nodes` field of a command.
+pub(super) fn check_node_names(nodes: &[String]) -> Result<(), Refusal> {
+    if nodes.len() > limits::NODES_MAX {
+        return Err(check::too_many("nodes", limits::NODES_MAX));
+    }
+    let mut seen = BTreeSet::new();
+    for (place, name) in nodes.iter().enumerate() {
+        let field = format!("nodes[{place}]");
+        NodeName::parse(name).map_err(|e| check::invalid(&field, e))?;
+        if !seen.insert(name) {
+            return Err(check::invalid(field, "this node is listed twice"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the replication settings of a new database. Named nodes are not replaced for being unreachable.
+fn replication(create: &CreateDatabase) -> Result<Replication, Refusal> {
+    let default = limits::REPLACE_AFTER_DEFAULT.as_secs();
+    let (field, count, replace_after_seconds) = match (create.nodes.len(), create.replicas) {
+        (0, 0) => ("replicas", REPLICAS_DEFAULT, default),
+        (0, replicas) => ("replicas", replicas as usize, default),
+        (named, _) => ("nodes", named, 0),
+    };
+    let replicas = u32::try_from(count).ok().filter(|_| count <= limits::DATABASE_VOTERS_MAX);
+    let replicas = replicas.ok_or_else(|| check::too_many(field, limits::DATABASE_VOTERS_MAX))?;
+    Ok(Replication { replicas, replace_after_seconds })
 }

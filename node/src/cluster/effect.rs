@@ -9,7 +9,7 @@ use rookery_proto::log::v1::{
 
 use super::{Registry, done, second_factor, takes_rights_away};
 use crate::{
-    authz::Clearance,
+    authz::{Clearance, DatabaseOperation},
     names::{DatabaseName, NodeId, Thumbprint},
 };
 
@@ -60,13 +60,14 @@ pub fn is_unprivileged(registry: &Registry, author: &Thumbprint, command: &Clust
         Some(C::RecordAction(action)) => {
             action.database_id != 0 && !is_administrative(registry, Some(author), command)
         }
+        Some(C::SetClientConfiguration(_)) => !is_administrative(registry, Some(author), command),
         Some(C::EnrolSecondFactor(enrol)) => own(&enrol.thumbprint),
         Some(C::RemoveSecondFactor(remove)) => own(&remove.thumbprint),
         _ => false,
     }
 }
 
-/// Returns whether a command revokes existing permissions, and may therefore use the reserved disk space.
+/// Returns whether a command revokes existing permissions or frees space, and may therefore use the reserved disk space.
 #[must_use]
 pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &ClusterCommand) -> bool {
     use cluster_command::Command as C;
@@ -91,6 +92,12 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
             !set.enabled && database(&set.name).is_some_and(|it| it.enabled)
         }
         Some(C::DeleteDatabase(delete)) => database(&delete.name).is_some(),
+        Some(C::DestroyDeletedDatabase(destroy)) => registry.kept_database(destroy.id).is_ok(),
+        Some(C::RecordAction(action))
+            if action.operation == DatabaseOperation::DeleteIndex.name() =>
+        {
+            true
+        }
         Some(C::RemoveNode(remove)) => registry.node(NodeId(remove.node_id)).is_some(),
         // A renewal does not count as a revocation: it adds permissions, and any holder of a registered key can trigger
         // one.

@@ -30,9 +30,12 @@ mod audit;
 mod certificate;
 mod certificates;
 mod check;
+mod client_configuration;
 mod command;
 mod databases;
+mod deleted_databases;
 mod effect;
+mod groups;
 pub mod list;
 mod nodes;
 mod overwrite;
@@ -65,6 +68,10 @@ pub use self::{
     certificate::{Certificate, CertificateEntry},
     certificates::{confirmed, is_primary},
     effect::{idle_answer, is_administrative, is_unprivileged, revokes},
+    groups::{
+        placement::{Layout, Placement, change_operation},
+        plan::NodeHealth,
+    },
     registry::{Registry, lost_rights},
     second_factor::{lock_left_ms, locked, may_manage, recovery_codes_left, used},
     server_certificates::{is_running, swap_reason},
@@ -246,6 +253,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
         registry.cluster_id = settings.cluster_id;
         registry.revision = settings.registry_revision;
         registry.next_database_id = settings.next_database_id;
+        registry.client_configuration = settings.client_configuration.unwrap_or_default();
     }
     records::all::<CertificateRecord>(read, space, |record| registry.set_certificate(record))?;
     records::all::<DatabaseRecord>(read, space, |record| registry.set_database(record))?;
@@ -447,7 +455,7 @@ impl ApplyContext<'_, '_> {
     fn forget_database(&mut self, name: &DatabaseName, id: u64) -> Result<(), Error> {
         self.changed = true;
         records::delete::<DatabaseRecord>(self.overlay, &id.to_be_bytes())?;
-        self.registry.remove_database(name);
+        self.registry.remove_database(name, DatabaseId(id));
         Ok(())
     }
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use rookery_proto::log::v1::{
-    CertificateRecord, ClusterSettings, CreateJoinToken, DatabaseRecord, FormCluster,
-    FormedCluster, JoinNode, JoinTokenRecord, NodeRecord, PutCertificate, Refusal, RemoveNode,
-    RevokeJoinToken, cluster_outcome,
+    CertificateRecord, ClusterSettings, CreateJoinToken, FormCluster, FormedCluster, JoinNode,
+    JoinTokenRecord, NodeRecord, PutCertificate, Refusal, RemoveNode, RevokeJoinToken,
+    cluster_outcome,
 };
 use subtle::ConstantTimeEq as _;
 
@@ -79,6 +79,7 @@ impl Command for FormCluster {
         }
         state.written_by_the_node()?;
         let settings = ClusterSettings {
+            client_configuration: None,
             cluster_id: self.cluster_id.clone(),
             next_node_id: self.nodes.len() as u64 + 1,
             next_database_id: 1,
@@ -246,7 +247,7 @@ impl Command for RemoveNode {
 
     /// Marks a node as removed, revokes its certificates, and removes it from its databases.
     ///
-    /// Refused if one of its databases has at most two replicas; the refusal names these databases.
+    /// Refused if one of its databases has at most two voters; the refusal names these databases.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let id = NodeId(self.node_id);
         let Some(node) = state.registry.node(id).map(|node| NodeRecord::clone(node)) else {
@@ -260,18 +261,7 @@ impl Command for RemoveNode {
         let had = std::iter::once(&node.thumbprint).chain(&node.other_thumbprints).cloned();
         let had: Vec<Vec<u8>> = had.collect();
         state.shares_no_certificate(id, &had)?;
-        let held: Vec<DatabaseRecord> = state
-            .registry
-            .databases()
-            .filter(|database| database.node_ids.contains(&self.node_id))
-            .map(|database| DatabaseRecord::clone(database))
-            .collect();
-        leaves_majorities(&held)?;
-        for mut database in held {
-            database.node_ids.retain(|other| *other != self.node_id);
-            database.revision = state.entry.index;
-            state.store_database(database)?;
-        }
+        state.leave_databases(self.node_id)?;
         let node = NodeRecord {
             removed: true,
             revision: state.entry.index,
@@ -432,24 +422,4 @@ impl ApplyContext<'_, '_> {
         let refused = refusal_at("NODE_CERTIFICATE_SHARED", "node_id", message);
         Err(with(refused, "node", other))
     }
-}
-
-/// Refuses to remove a node that holds one of the last two replicas of a database: the remaining replica could not
-/// elect a leader. This must be checked in `apply`, because a database may be created during the removal.
-fn leaves_majorities(held: &[DatabaseRecord]) -> Result<(), Refusal> {
-    let lost: Vec<&str> = held
-        .iter()
-        .filter(|database| database.node_ids.len() <= 2)
-        .map(|database| database.name.as_str())
-        .collect();
-    if lost.is_empty() {
-        return Ok(());
-    }
-    let names = lost.iter().take(limits::REFUSAL_NAMES_MAX).copied();
-    let names = names.collect::<Vec<_>>().join(", ");
-    let message = format!(
-        "{} databases have too few replicas to remain available without this node: {names}. Delete them first",
-        lost.len()
-    );
-    Err(with(refusal_at("NODE_IN_USE", "node_id", message), "databases", names))
 }

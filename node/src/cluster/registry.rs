@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
+use rookery_proto::config::v1::ClientConfiguration;
 use rookery_proto::log::v1::{
     CertificateRecord, CertificateReplacement, ClusterSecretRecord, DatabaseRecord, NodeRecord,
     SecondFactorRecord,
@@ -32,6 +33,8 @@ pub struct Registry {
     pub cluster_id: String,
     /// The next database ID to assign. A lower ID without a record belongs to a deleted database.
     pub next_database_id: u64,
+    /// The client configuration of the whole cluster.
+    pub client_configuration: ClientConfiguration,
     certificates: OrdMap<Thumbprint, Arc<Certificate>>,
     entries: Entries,
     databases: OrdMap<DatabaseId, Arc<DatabaseRecord>>,
@@ -54,7 +57,7 @@ impl Registry {
         !self.cluster_id.is_empty()
     }
 
-    /// Returns whether a database was created and later deleted, as of this revision.
+    /// Returns whether a database was created and later deleted permanently, as of this revision.
     #[must_use]
     pub fn was_deleted(&self, id: DatabaseId) -> bool {
         id.0 < self.next_database_id && !self.databases.contains_key(&id)
@@ -240,7 +243,7 @@ impl Registry {
         self.databases.get(&id)
     }
 
-    /// Returns all databases, ordered by ID.
+    /// Returns all databases, ordered by ID. This includes deleted ones that are still kept.
     pub fn databases(&self) -> impl Iterator<Item = &Arc<DatabaseRecord>> {
         self.databases.values()
     }
@@ -420,15 +423,21 @@ impl Registry {
     pub(super) fn set_database(&mut self, record: DatabaseRecord) -> Result<(), Error> {
         let name = DatabaseName::parse(&record.name).map_err(|e| Error::corrupt("database", e))?;
         let id = DatabaseId(record.id);
-        self.database_by_key.insert(name.key().to_owned(), id);
+        if record.deletion.is_none() {
+            self.database_by_key.insert(name.key().to_owned(), id);
+        } else {
+            self.remove_database(&name, id);
+        }
         self.databases.insert(id, Arc::new(record));
         Ok(())
     }
 
-    pub(super) fn remove_database(&mut self, name: &DatabaseName) {
-        if let Some(id) = self.database_by_key.remove(name.key()) {
-            self.databases.remove(&id);
+    pub(super) fn remove_database(&mut self, name: &DatabaseName, id: DatabaseId) {
+        // The name of a deleted database may already belong to another one.
+        if self.database_by_key.get(name.key()) == Some(&id) {
+            self.database_by_key.remove(name.key());
         }
+        self.databases.remove(&id);
     }
 
     pub(super) fn set_node(&mut self, record: NodeRecord) -> Result<(), Error> {
@@ -493,13 +502,18 @@ fn facts(record: &SecondFactorRecord) -> Result<Option<SecondFactor>, Error> {
 /// here.
 #[must_use]
 pub fn lost_rights(before: &Registry, after: &Registry) -> Vec<Thumbprint> {
+    // Access to a kept database already ended when it was deleted.
+    let is_obsolete = |id: DatabaseId| {
+        after.database_by_id(id).is_none()
+            && before.database_by_id(id).is_some_and(|record| record.deletion.is_some())
+    };
     let lost = before.certificates.diff(&after.certificates).filter_map(|item| match item {
         DiffItem::Add(..) => None,
         DiffItem::Remove(thumbprint, _) => Some(*thumbprint),
         DiffItem::Update { old: (thumbprint, old), new: (_, new) } => {
             let (old, new) = (&old.registration, &new.registration);
             let bare = after.lacks_second_factor(new) && !before.lacks_second_factor(old);
-            (bare || is_narrower(old, new)).then_some(*thumbprint)
+            (bare || is_narrower(old, new, is_obsolete)).then_some(*thumbprint)
         }
     });
     let lost: BTreeSet<Thumbprint> =
@@ -523,8 +537,12 @@ fn newly_bare<'a>(
         .map(|certificate| certificate.registration.thumbprint)
 }
 
-/// Returns whether a registration lost any permission between `old` and `new`.
-fn is_narrower(old: &Registration, new: &Registration) -> bool {
+/// Returns whether a registration lost any permission between `old` and `new`. Ignores grants on obsolete databases.
+fn is_narrower(
+    old: &Registration,
+    new: &Registration,
+    is_obsolete: impl Fn(DatabaseId) -> bool,
+) -> bool {
     // If several nodes share a certificate, it stays a node certificate when one of them is removed. The removed node's
     // channels are then closed by node ID.
     let left_the_cluster = old.node.is_some() && new.node.is_none();
@@ -533,7 +551,9 @@ fn is_narrower(old: &Registration, new: &Registration) -> bool {
     let disabled = new.disabled && !old.disabled;
     let weaker = !new.clearance.covers(old.clearance);
     let closed = !new.clearance.covers(Clearance::Operator)
-        && old.grants.iter().any(|(id, access)| new.grants.get(id).is_none_or(|now| now < access));
+        && old.grants.iter().any(|(id, access)| {
+            new.grants.get(id).is_none_or(|now| now < access) && !is_obsolete(*id)
+        });
     let shut = shuts(old.second_factor.as_ref(), new.second_factor.as_ref());
     left_the_cluster || no_node_any_more || disabled || weaker || closed || shut
 }

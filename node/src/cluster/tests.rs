@@ -1,6 +1,8 @@
 //! Tests for the state machine: authorization at a log position, and agreement between replicas.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod client_configuration;
+mod deleted_databases;
 mod own_node;
 mod second_factor;
 mod server_certificates;
@@ -71,6 +73,7 @@ enum EntryAuthor {
 use EntryAuthor::{Cert, Node};
 
 mod entries;
+mod groups;
 mod lists;
 mod overwrite;
 mod purge;
@@ -164,7 +167,7 @@ fn create(name: &str, nodes: &[&str], replicas: u32) -> cluster_command::Command
 }
 
 fn drop_database(name: &str) -> cluster_command::Command {
-    cluster_command::Command::DeleteDatabase(DeleteDatabase { name: name.into() })
+    cluster_command::Command::DeleteDatabase(DeleteDatabase { name: name.into(), keep_seconds: 0 })
 }
 
 fn enable(name: &str, enabled: bool) -> cluster_command::Command {
@@ -1028,6 +1031,7 @@ fn command_and_record_encodings_are_stable() {
         revision: 4,
         founding_node_ids: vec![2],
         size_bytes_max: 5,
+        ..DatabaseRecord::default()
     };
     let token = JoinTokenRecord {
         id: "t".into(),
@@ -1037,6 +1041,7 @@ fn command_and_record_encodings_are_stable() {
         created_by: vec![4],
     };
     let settings = ClusterSettings {
+        client_configuration: None,
         cluster_id: "i".into(),
         next_node_id: 2,
         next_database_id: 3,
@@ -1081,7 +1086,7 @@ const GOLDEN_RECORDS: [&str; 5] = [
 
 /// Generates random commands. Most are refused for various reasons, but enough are applied.
 fn random_command() -> impl Strategy<Value = (usize, usize, usize, usize, usize)> {
-    (0..11usize, 0..9usize, 0..6usize, 0..5usize, 0..4usize)
+    (0..14usize, 0..9usize, 0..6usize, 0..5usize, 0..4usize)
 }
 
 fn command_of(
@@ -1113,6 +1118,9 @@ fn command_of(
         7 => token(["t", "u"][what % 2], 1_000),
         8 => join(["t", "u"][what % 2], ["n4", "n3"][usize::from(access == 0)]),
         9 => remove(u64::from(access) + 1),
+        11 => deleted_databases::keep(database, 3_600),
+        12 => deleted_databases::restore(u64::from(access), database),
+        13 => deleted_databases::destroy(u64::from(access), false),
         _ => revoke_token("t"),
     };
     // Some request IDs occur twice.

@@ -19,7 +19,7 @@ use std::{
 
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use rookery_proto::log::v1::{Proposal, proposal};
+use rookery_proto::log::v1::{Proposal, database_command, proposal};
 
 use super::{Consensus, Error, Group};
 use crate::{
@@ -105,7 +105,12 @@ impl Consensus {
         let level = self.room.level();
         let needed = match &proposal.command {
             Some(proposal::Command::Cluster(command)) => self.may_use_reserve(author, command),
-            Some(proposal::Command::Database(_)) | None => false,
+            // Otherwise the index that filled the disk would fill it again. The audit record that precedes this command
+            // is rate-limited.
+            Some(proposal::Command::Database(command)) => {
+                matches!(command.command, Some(database_command::Command::DeleteIndex(_)))
+            }
+            None => false,
         };
         if level == Level::None {
             return Err(disk_full(&format!(

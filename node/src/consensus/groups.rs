@@ -2,12 +2,14 @@
 
 pub mod applied;
 pub mod committer;
+pub mod fence;
 pub(super) mod idle;
 pub(super) mod log_compaction;
 pub(super) mod log_sizes;
 pub mod log_store;
 pub(super) mod lost_leaders;
 pub mod network;
+mod open_views;
 pub mod peer_service;
 mod read_index;
 mod scrub;
@@ -20,7 +22,7 @@ mod raft_tests;
 mod storage_tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::Bound,
     sync::Arc,
     time::{Duration, Instant},
@@ -32,6 +34,7 @@ use tokio::sync::watch;
 
 use self::{
     applied::{AppliedState, GroupState},
+    fence::Fence,
     idle::Rest,
     log_store::LogStore,
     network::{CommitNotices, GroupNetwork},
@@ -40,10 +43,10 @@ use self::{
 };
 use super::{Consensus, Error, identity::NODE_SPACE, types::GroupQuota};
 use crate::{
-    cluster::Registry,
+    cluster::{Layout, Placement as _, Registry},
     consensus::{
         peers::members::member,
-        types::{Member, Types},
+        types::{Member, Metrics, Types},
     },
     database,
     jobs::ShutdownPolicy,
@@ -57,6 +60,8 @@ pub type Raft = openraft::Raft<Types, StateMachine>;
 
 /// Key prefix of the markers for databases whose data this node holds.
 const MARKER: &[u8] = b"group/";
+/// The value of a marker while its replica is being destroyed.
+const DESTROYING: &[u8] = b"destroying";
 
 /// A Raft group on this node.
 pub struct Group {
@@ -74,6 +79,8 @@ pub struct Group {
     pub(super) rest: Rest,
     /// The part of the free disk space that this group can still claim.
     pub(super) disk_quota: GroupQuota,
+    /// The fence of the database when this replica was started.
+    pub(super) fence: Fence,
 }
 
 impl Group {
@@ -89,6 +96,21 @@ impl Group {
         self.raft.is_leader()
     }
 
+    /// Returns a copy of the Raft metrics.
+    pub(super) fn metrics(&self) -> Metrics {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    /// Returns whether this replica may start elections (see [`fence`]).
+    fn may_campaign(&self) -> bool {
+        self.fence.is_reached(self.raft.metrics().borrow_watched().last_log_index)
+    }
+
+    /// Fails if the replica is being destroyed. The client then retries, and another replica serves it.
+    pub(super) fn check_not_retired(&self) -> Result<(), Error> {
+        if self.state.is_retired() { Err(Error::NotLeader) } else { Ok(()) }
+    }
+
     /// Waits until this node has applied `index`.
     ///
     /// # Errors
@@ -100,20 +122,29 @@ impl Group {
         let mut applied = self.state.subscribe();
         let waited = tokio::time::timeout_at(
             deadline.into(),
-            applied.wait_for(|state| state.index >= index),
+            applied.wait_for(|state| state.index >= index || self.state.is_retired()),
         );
         match waited.await {
             Err(_) => Err(Error::Timeout),
             Ok(Err(_)) => Err(Error::Stopped("the group was shut down".to_owned())),
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(_)) => self.check_not_retired(),
         }
     }
+}
+
+/// Returns the members in a replica's latest membership entry.
+pub(super) fn layout_of(metrics: &Metrics) -> Layout {
+    let membership = &metrics.membership_config;
+    let nodes = membership.nodes().map(|(id, _)| *id).collect();
+    Layout { nodes, voters: membership.voter_ids().collect() }
 }
 
 /// The groups running on this node, by ID.
 #[derive(Default)]
 pub struct Groups {
     running: RwLock<BTreeMap<GroupId, Arc<Group>>>,
+    /// For databases without a local replica: the node that accepted the last forwarded write, and when.
+    leader_hints: RwLock<BTreeMap<GroupId, (NodeId, Instant)>>,
 }
 
 impl Groups {
@@ -131,8 +162,21 @@ impl Groups {
         self.running.write().insert(group.id, group);
     }
 
-    fn remove(&self, id: GroupId) -> Option<Arc<Group>> {
-        self.running.write().remove(&id)
+    /// Returns the node that recently accepted a write for a database.
+    pub(super) fn leader_hint(&self, id: GroupId) -> Option<NodeId> {
+        let (node, at) = *self.leader_hints.read().get(&id)?;
+        (at.elapsed() < crate::limits::LEADER_HINT_LIFE).then_some(node)
+    }
+
+    /// Records whether a node accepted a forwarded write.
+    pub(super) fn note_forwarded(&self, id: GroupId, node: NodeId, accepted: bool) {
+        let mut hints = self.leader_hints.write();
+        hints.retain(|group, (hint, at)| {
+            (*group, *hint) != (id, node) && at.elapsed() < crate::limits::LEADER_HINT_LIFE
+        });
+        if accepted {
+            hints.insert(id, (node, Instant::now()));
+        }
     }
 }
 
@@ -225,10 +269,19 @@ impl Consensus {
         })
     }
 
+    /// Returns this node's replica if clients may use it. A replica that is joining or leaving may be empty or cut off
+    /// from the log.
+    pub(super) fn serving_group(&self, id: GroupId) -> Option<Arc<Group>> {
+        let group = self.groups.find(id)?;
+        let Some(database) = id.database() else { return Some(group) };
+        let serves = self.registry().database_by_id(database)?.is_served_by(self.node_id().0);
+        (serves || group.is_leader()).then_some(group)
+    }
+
     /// Returns the applied position of this node's replica of a database. Returns `None` if the node has no replica, or
     /// if the replica may lag behind because the disk is full.
     pub fn watch_replica(&self, database: DatabaseId) -> Option<watch::Receiver<AppliedState>> {
-        let group = self.groups.find(database.into())?;
+        let group = self.serving_group(database.into())?;
         (!self.is_full()).then(|| group.state.subscribe())
     }
 
@@ -236,13 +289,14 @@ impl Consensus {
     pub(super) async fn start_cluster_group(&self) -> Result<Arc<Group>, Error> {
         let machine =
             ClusterMachine { consensus: self.this.clone(), cluster: self.cluster.clone() };
-        self.start_group(GroupId::CLUSTER, Arc::new(machine)).await
+        self.start_group(GroupId::CLUSTER, Arc::new(machine), Fence::default()).await
     }
 
     async fn start_group(
         &self,
         id: GroupId,
         machine: Arc<dyn Machine>,
+        fence: Fence,
     ) -> Result<Arc<Group>, Error> {
         if let Some(running) = self.groups.find(id) {
             return Ok(running);
@@ -262,7 +316,8 @@ impl Consensus {
         let sent = log_compaction::SnapshotTransfers::default();
         let network = GroupNetwork::new(self.channels()?, id, sent.clone());
         let notices = network.notices();
-        let config = self.raft_config(id).map_err(|e| stopped(&e))?;
+        let may_campaign = fence.is_reached(position.last_log_id.as_ref().map(|last| last.index));
+        let config = self.raft_config(id, may_campaign).map_err(|e| stopped(&e))?;
         let raft = Raft::new(self.node_id().0, config, network, log, state_machine)
             .await
             .map_err(|e| stopped(&e))?;
@@ -287,12 +342,16 @@ impl Consensus {
         });
         let rest = Rest::default();
         let disk_quota = GroupQuota::default();
-        let group = Arc::new(Group { id, raft, state, reads, notices, rest, disk_quota });
+        let group = Arc::new(Group { id, raft, state, reads, notices, rest, disk_quota, fence });
         self.groups.insert(group.clone());
         Ok(group)
     }
 
-    fn raft_config(&self, id: GroupId) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
+    fn raft_config(
+        &self,
+        id: GroupId,
+        enable_elect: bool,
+    ) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
         let times = &self.config.raft;
         let config = openraft::Config {
             cluster_name: format!("{}/{id}", self.identity().cluster_id),
@@ -305,6 +364,7 @@ impl Consensus {
             // Disable openraft's automatic purging. `log_compaction` decides what to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: times.snapshot_after_entries.max(1_000),
+            enable_elect,
             enable_pre_vote: Some(true),
             // After a restart, a former leader must be elected again. If it were restored as the leader of its old
             // term, it would not know what was committed, and would serve stale reads. Entries that it sent before they
@@ -315,33 +375,50 @@ impl Consensus {
         Ok(Arc::new(config.validate()?))
     }
 
-    /// Starts the database groups that this node should hold according to the registry. Stops the groups of deleted
-    /// databases, and destroys their keys and data.
+    /// Starts the database groups that this node should hold according to the registry. Stops the others, and
+    /// destroys their keys and data.
     pub(super) async fn reconcile_groups(&self) -> Result<(), Error> {
         let registry = self.registry();
         if !registry.is_formed() {
             return Ok(());
         }
         let me = self.node_id();
-        let wanted: BTreeSet<DatabaseId> = registry
-            .databases()
-            .filter(|record| record.node_ids.contains(&me.0))
-            .map(|record| DatabaseId(record.id))
-            .collect();
-        for id in &wanted {
-            let group = GroupId::from(*id);
-            if self.groups.find(group).is_none()
-                && let Err(error) = self.start_database(&registry, *id).await
-            {
-                self.not_started(*id, &error);
+        let held = self.held_databases()?;
+        for (id, is_destroying) in &held {
+            if *is_destroying {
+                self.destroy_replica(*id)?; // A crash interrupted this.
             }
         }
-        for id in self.held_databases()? {
-            if !wanted.contains(&id) && registry.was_deleted(id) {
+        let wanted = registry.databases().filter(|record| record.is_held_by(me.0));
+        let wanted: Vec<DatabaseId> = wanted.map(|record| DatabaseId(record.id)).collect();
+        for id in wanted {
+            if let Some(group) = self.groups.find(id.into()) {
+                if group.may_campaign() {
+                    group.raft.runtime_config().elect(true);
+                }
+            } else if let Err(error) = self.start_database(&registry, id).await {
+                self.not_started(id, &error);
+            }
+        }
+        for (id, is_destroying) in held {
+            if is_destroying || !self.is_surplus(id) {
+                continue;
+            }
+            // A node that is replaying the cluster log may see a removal after which it was added again.
+            let deadline = Instant::now() + crate::limits::GROUP_STEP_INTERVAL;
+            if registry.was_deleted(id) || self.fresh(deadline).await.is_ok() {
                 self.drop_database(id).await?;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a database was deleted or has moved off this node. A node that was removed from the cluster
+    /// keeps its data.
+    fn is_surplus(&self, id: DatabaseId) -> bool {
+        let (registry, me) = (self.registry(), self.node_id());
+        let has_moved = registry.database_by_id(id).is_some_and(|record| !record.is_held_by(me.0));
+        registry.was_deleted(id) || (has_moved && registry.node(me).is_some())
     }
 
     /// Reports that a database cannot be started. A storage error stops the node, because it affects the whole node,
@@ -360,13 +437,16 @@ impl Consensus {
         let mut marker = Batch::default();
         marker.put(NODE_SPACE, marker_key(id), Vec::new());
         self.store.write(marker, Durability::Synced)?;
-        let group = self.start_group(id.into(), Arc::new(DatabaseMachine)).await?;
+        let fence = Fence::new(record.fence);
+        let group = self.start_group(id.into(), Arc::new(DatabaseMachine), fence).await?;
         self.start_due_task(group.id);
+        self.start_operations_task(group.id);
         // Every founding node initializes the group with the same voters, even if one of them has already been removed
         // from the cluster. The remaining voters form a majority, and their leader then drops the removed node from the
         // group. If the voter sets differed, a founding node could become the leader of a separate, empty group.
-        // openraft rejects this call if the group already has a log.
-        if !record.founding_node_ids.contains(&self.node_id().0) {
+        // openraft rejects this call if the group already has a log. A fence proves that the group exists, and a
+        // founding node with an empty log may then be one that was removed and added again.
+        if record.fence.is_some() || !record.founding_node_ids.contains(&self.node_id().0) {
             return Ok(());
         }
         let members: BTreeMap<u64, Member> = record
@@ -385,11 +465,20 @@ impl Consensus {
     }
 
     async fn drop_database(&self, id: DatabaseId) -> Result<(), Error> {
-        let group = GroupId::from(id);
-        if let Some(running) = self.groups.remove(group) {
+        // Decide under the lock: once this node has confirmed that it was added again, no append may reach a replica
+        // that is then destroyed.
+        let running = {
+            let mut groups = self.groups.running.write();
+            if !self.is_surplus(id) {
+                return Ok(());
+            }
+            groups.remove(&GroupId::from(id))
+        };
+        if let Some(running) = running {
             if let Err(e) = running.raft.shutdown().await {
                 tracing::warn!(database = %id, error = %e, "database group did not shut down cleanly");
             }
+            running.state.retire();
             // Wait for tasks that are still applying entries and hold a reference to the state. Without the group's
             // key, they would fail and stop the node.
             let patience = Instant::now() + Duration::from_secs(5);
@@ -399,13 +488,18 @@ impl Consensus {
         }
         // Also wait for the entries and votes that openraft queued before it stopped. It does not queue new ones.
         self.committer.drained().await.map_err(|error| Error::Stopped(error.to_string()))?;
+        self.destroy_replica(id)
+    }
+
+    fn destroy_replica(&self, id: DatabaseId) -> Result<(), Error> {
+        let group = GroupId::from(id);
         // This synced write also persists the database's removal from the registry, which was an earlier, unsynced
         // write to the same write-ahead log. Otherwise a power failure could undo the deletion after the key is
         // destroyed, and the node would restart with a database that it cannot open.
         let mut marker = Batch::default();
-        marker.put(NODE_SPACE, marker_key(id), Vec::new());
+        marker.put(NODE_SPACE, marker_key(id), DESTROYING.to_vec());
         self.store.write(marker, Durability::Synced)?;
-        tracing::info!(database = %id, "shredding a deleted database");
+        tracing::info!(database = %id, "shredding the local replica of a database");
         // Destroy the key first: then the database is unreadable, even if a crash prevents the deletion of its records.
         self.sentinel.forget(group)?;
         self.store.destroy_key(group)?;
@@ -416,12 +510,13 @@ impl Consensus {
         Ok(())
     }
 
-    fn held_databases(&self) -> Result<Vec<DatabaseId>, Error> {
+    /// Returns the databases with data on this node, and whether each is being destroyed.
+    fn held_databases(&self) -> Result<Vec<(DatabaseId, bool)>, Error> {
         let mut held = Vec::new();
         let end = [MARKER, &[0xff; 9]].concat();
-        self.store.scan(NODE_SPACE, MARKER, Bound::Excluded(&end), &mut |key, _| {
+        self.store.scan(NODE_SPACE, MARKER, Bound::Excluded(&end), &mut |key, value| {
             if let Some(id) = key.strip_prefix(MARKER).and_then(|rest| rest.try_into().ok()) {
-                held.push(DatabaseId(u64::from_be_bytes(id)));
+                held.push((DatabaseId(u64::from_be_bytes(id)), value[..] == *DESTROYING));
             }
             ControlFlow::Continue(())
         })?;

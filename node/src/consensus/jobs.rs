@@ -18,6 +18,9 @@ macro_rules! jobs {
 jobs! {
     "registry duties" "on registry change, or every 500 ms" follow;
     "leader duties" "on registry change, or every 500 ms" lead;
+    "database replicas" "every 500 ms, on the cluster leader" maintain_replicas;
+    "database group changes" "on registry change, or every 500 ms" change_groups;
+    "preferred leaders" "every 500 ms" yield_to_preferred_leaders;
     "registry freshness" "three times per lease, or on demand" keep_fresh;
     "stalled disk" "every 375 ms" watch_disk;
     "stale registry on a leader" "every 250 ms" watch_freshness;

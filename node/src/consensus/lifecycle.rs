@@ -47,6 +47,7 @@ impl Consensus {
             store: parts.store,
             room: parts.room,
             full_disks: super::disk_space::FullDisks::default(),
+            replica_calls: Default::default(),
             disk_claims: super::proposals::disk_claims::DiskClaims::default(),
             late_answers: super::handover::late_leaders::LateAnswers::default(),
             last_appends: super::groups::lost_leaders::LastAppends::default(),

@@ -8,8 +8,11 @@
 //! | --- | --- |
 //! | `lifecycle`, `jobs` | starts and stops the groups; the background jobs of a member |
 //! | `membership`, `duties` | forming, joining and leaving a cluster; reactions to registry changes |
+//! | `placement` | adds, removes and replaces the nodes of databases |
 //! | `proposals` | turns authorized commands into log entries, on this node or on the leader |
 //! | `reads`, `queries` | database reads and queries, on this node or on a node that holds them |
+//! | `replica_calls` | statistics, the transaction list and compaction of one replica |
+//! | `operations` | advances long-running operations on the leader of their database |
 //! | `leader_calls` | calls that only the leader of a group can serve |
 //! | `own_commands` | commands that a node proposes on its own behalf |
 //! | `audit` | reading the audit log, signing checkpoints, and recording denials |
@@ -36,12 +39,15 @@ pub mod jobs;
 mod leader_calls;
 mod lifecycle;
 mod membership;
+mod operations;
 mod own_commands;
 mod peer_calls;
 pub mod peers;
+mod placement;
 mod proposals;
 mod queries;
 mod reads;
+mod replica_calls;
 mod status;
 pub mod types;
 
@@ -58,7 +64,7 @@ pub use error::Error;
 pub use groups::Group;
 pub use identity::Identity;
 pub use peer_calls::Peers;
-pub use queries::QueryMessages;
+pub use queries::{ExportMessages, QueryMessages};
 
 use self::{
     freshness::{Freshness, Promises},
@@ -133,6 +139,7 @@ pub struct Consensus {
     cluster: Arc<Cluster>,
     groups: Groups,
     queries: queries::Queries,
+    replica_calls: replica_calls::ReplicaCalls,
     committer: Arc<Committer>,
     channels: OnceLock<Arc<Channels>>,
     local: OnceLock<Arc<dyn peers::node_calls::Local>>,
@@ -271,6 +278,12 @@ impl Consensus {
     #[must_use]
     pub fn leader_time(&self) -> Timestamp {
         self.freshness.leader_wall(self.clock.boot())
+    }
+
+    /// Returns whether enough clocks agree on the cluster time to base something permanent on it.
+    #[must_use]
+    pub fn is_time_confirmed(&self) -> bool {
+        self.cluster_time.is_to_last()
     }
 
     async fn wait_fresh(&self, deadline: Instant) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use rookery_proto::{
-    log::v1::{DatabaseCommand, Proposal, Refusal, proposal},
+    log::v1::{DatabaseCommand, Proposal, Refusal, database_command::Command, proposal},
     peer::v1::{self as peer, forward_request, forward_response},
 };
 
@@ -14,6 +14,7 @@ use super::{
     Consensus, Denial, Error, Fresh,
     groups::{
         Raft,
+        fence::Fence,
         peer_service::{PeerHandler, PeerRefusal},
         snapshot::SnapshotSink,
     },
@@ -36,6 +37,10 @@ pub struct Peers(pub Arc<Consensus>);
 impl PeerHandler for Peers {
     fn raft(&self, group: GroupId) -> Option<Raft> {
         self.0.groups.find(group).map(|group| group.raft.clone())
+    }
+
+    fn fence(&self, group: GroupId) -> Option<Fence> {
+        self.0.groups.find(group).map(|group| group.fence)
     }
 
     fn is_member(&self, thumbprint: &Thumbprint) -> bool {
@@ -282,7 +287,9 @@ impl Consensus {
             forward_request::Call::Propose(mut proposal) => {
                 proposal.origin_node_id = from.0;
                 decide_proposal(&fresh, from, &author, &proposal)?.map_err(|()| malformed())?;
-                enabled(&fresh, GroupId(proposal.group))?;
+                if needs_enabled_database(&proposal) {
+                    enabled(&fresh, GroupId(proposal.group))?;
+                }
                 let applied =
                     self.propose_here(Author::Certificate(author), proposal, deadline).await?;
                 Ok(forward_response::Result::Applied(applied))
@@ -302,13 +309,29 @@ impl Consensus {
                 let key = QueryKey { node: from, author, group: step.group, id: step.id };
                 // Cancelling needs no permission, because the client may have just lost access.
                 if matches!(step.action, Some(peer::query_step::Action::Cancel(_))) {
-                    self.queries.close(key);
+                    self.queries.forwarded.close(key);
                     return Ok(forward_response::Result::Read(Vec::new()));
                 }
                 let database = GroupId(step.group).database().ok_or_else(malformed)?;
                 let permit =
                     decide_read(&fresh, author, DatabaseOperation::QueryDocuments, database)?;
                 let message = Box::pin(self.serve_forwarded_query(&permit, key, step, deadline));
+                message.await.map(forward_response::Result::Read)
+            }
+            forward_request::Call::Replica(call) => {
+                let database = GroupId(call.group).database().ok_or_else(malformed)?;
+                let action = call.action.ok_or_else(malformed)?;
+                enabled(&fresh, GroupId(call.group))?;
+                let answer =
+                    Box::pin(self.serve_replica(&fresh, author, database, action, deadline))
+                        .await?;
+                Ok(forward_response::Result::Read(prost::Message::encode_to_vec(&answer)))
+            }
+            forward_request::Call::Export(step) => {
+                let key = QueryKey { node: from, author, group: step.group, id: step.id };
+                let database = GroupId(step.group).database().ok_or_else(malformed)?;
+                let permit = decide_export(&fresh, author, database);
+                let message = Box::pin(self.serve_forwarded_export(permit, key, step, deadline));
                 message.await.map(forward_response::Result::Read)
             }
             forward_request::Call::Lead(call) => {
@@ -369,8 +392,26 @@ fn decide_read(
     let caller = fresh.registry.caller(Some(author));
     let permit =
         authz::decide_database(caller, operation, database, fresh.at, fresh.registry.revision)?;
-    enabled(fresh, GroupId::from(database))?;
+    if !operation.serves_while_disabled() {
+        enabled(fresh, GroupId::from(database))?;
+    }
     Ok(permit)
+}
+
+fn needs_enabled_database(proposal: &Proposal) -> bool {
+    let Some(proposal::Command::Database(command)) = &proposal.command else { return false };
+    !matches!(command.command, Some(Command::CancelOperation(_) | Command::ReportOperation(_)))
+}
+
+fn decide_export(
+    fresh: &Fresh,
+    author: Thumbprint,
+    database: DatabaseId,
+) -> Result<authz::DatabasePermit, Error> {
+    let (caller, revision) = (fresh.registry.caller(Some(author)), fresh.registry.revision);
+    let _permit =
+        authz::decide_server(caller, ServerOperation::ExportDatabase, fresh.at, revision)?;
+    decide_read(fresh, author, DatabaseOperation::ListDocuments, database)
 }
 
 /// Refuses forwarded calls to a disabled or deleted database.
@@ -409,22 +450,40 @@ pub(super) fn decide_proposal(
                 return Ok(Ok(()));
             }
             let operation = cluster::operation(command);
-            let _permit = authz::decide_server(caller, operation, fresh.at, revision)?;
-            let of_members = operation == ServerOperation::PeerCall;
-            if of_members && !fresh.registry.is_certificate_of(from, author) {
-                let why = "a node cannot write on behalf of another node";
-                return Err(Error::refused("NOT_A_MEMBER", why));
-            }
-            Ok(Ok(()))
+            decide_server_command(fresh, from, author, operation).map(Ok)
         }
         Some(proposal::Command::Database(command)) if proposal.group != GroupId::CLUSTER.0 => {
+            if matches!(command.command, Some(Command::ReportOperation(_))) {
+                return decide_server_command(fresh, from, author, ServerOperation::PeerCall)
+                    .map(Ok);
+            }
             let operation = client_operation(command)?;
             let id = DatabaseId(proposal.group);
             let _permit = authz::decide_database(caller, operation, id, fresh.at, revision)?;
+            if let Some(kind) = database::operations::kind(command) {
+                fresh.decide_task(*author, kind, id)?;
+            }
             Ok(Ok(()))
         }
         Some(_) | None => Ok(Err(())),
     }
+}
+
+fn decide_server_command(
+    fresh: &Fresh,
+    from: NodeId,
+    author: &Thumbprint,
+    operation: ServerOperation,
+) -> Result<(), Error> {
+    let caller = fresh.registry.caller(Some(*author));
+    let _permit = authz::decide_server(caller, operation, fresh.at, fresh.registry.revision)?;
+    if operation == ServerOperation::PeerCall && !fresh.registry.is_certificate_of(from, author) {
+        return Err(Error::refused(
+            "NOT_A_MEMBER",
+            "a node cannot write on behalf of another node",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the operation that a client needs for a command. Refuses commands that only the leader may propose.

@@ -3,6 +3,9 @@
 //! A forwarded query stays open on the other node, so all its messages come from one snapshot. This node fetches them
 //! one at a time, and the other node authorizes the client for each message. While the query is still running, the
 //! other node responds with empty messages. This distinguishes a slow query from an unreachable node.
+//! Exports are forwarded in the same way.
+
+mod exports;
 
 use std::{
     collections::BTreeMap,
@@ -15,9 +18,10 @@ use futures::{
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
-use prost::Message as _;
+use prost::Message;
 use rookery_proto::{
     document::v1::{Position, QueryDocumentsRequest, QueryDocumentsResponse},
+    exchange::v1::ExportDatabaseResponse,
     log::v1::Refusal,
     peer::v1::{QueryStep, forward_request::Call, forward_response, query_step::Action},
 };
@@ -26,6 +30,7 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
+pub use self::exports::ExportMessages;
 use super::{Consensus, Error, Group, groups::state_machine::MachineError, peers::forwarding};
 use crate::{
     authz::DatabasePermit,
@@ -36,14 +41,45 @@ use crate::{
 };
 
 /// The messages of a running query. Dropping the stream cancels the query.
-pub type QueryMessages = BoxStream<'static, Result<QueryDocumentsResponse, Error>>;
+pub type QueryMessages = Messages<QueryDocumentsResponse>;
+
+type Messages<M> = BoxStream<'static, Result<M, Error>>;
+
+/// A message of a stream that can be forwarded. Its encoding is never empty.
+pub(super) trait Streamed: Message + Default + Send + 'static {
+    fn call(step: QueryStep) -> Call;
+
+    fn is_last(&self) -> bool;
+
+    /// Returns the error for a stream whose node has failed.
+    fn interrupted() -> Refusal;
+}
+
+impl Streamed for QueryDocumentsResponse {
+    fn call(step: QueryStep) -> Call {
+        Call::Query(step)
+    }
+
+    fn is_last(&self) -> bool {
+        self.summary.is_some()
+    }
+
+    fn interrupted() -> Refusal {
+        query::interrupted()
+    }
+}
 
 /// The queries that run on this node.
 #[derive(Default)]
 pub(super) struct Queries {
     scheduler: Arc<Scheduler>,
-    forwarded: Arc<Mutex<BTreeMap<QueryKey, Arc<OpenQuery>>>>,
+    pub forwarded: Forwarded<QueryDocumentsResponse>,
+    exports: Forwarded<ExportDatabaseResponse>,
 }
+
+/// The streams that this node serves for other nodes.
+#[derive(Default)]
+pub(super) struct Forwarded<M>(Arc<Mutex<BTreeMap<QueryKey, Arc<OpenQuery<M>>>>>);
 
 /// Identifies a forwarded query. Only the same node can continue it, for the same client and database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,13 +90,13 @@ pub(super) struct QueryKey {
     pub id: u64,
 }
 
-struct OpenQuery {
-    messages: tokio::sync::Mutex<QueryMessages>,
+struct OpenQuery<M> {
+    messages: tokio::sync::Mutex<Messages<M>>,
     /// Closes the query at its deadline, in case the forwarding node has failed.
     expiry: tokio::task::AbortHandle,
 }
 
-impl Drop for OpenQuery {
+impl<M> Drop for OpenQuery<M> {
     fn drop(&mut self) {
         self.expiry.abort();
     }
@@ -80,7 +116,10 @@ impl Consensus {
         let work = async {
             match self.readable_replica(permit.database(), request.message().stale_ok) {
                 Some(group) => self.query_here(&group, permit, request, deadline, deadline).await,
-                None => Box::pin(self.query_there(permit, request.message(), deadline)).await,
+                None => {
+                    Box::pin(self.query_there(permit, request.message().encode_to_vec(), deadline))
+                        .await
+                }
             }
         };
         self.while_it_stands(permit.database(), std::pin::pin!(work)).await
@@ -97,45 +136,54 @@ impl Consensus {
         if !request.message().stale_ok {
             self.linearize(group, start_deadline).await?;
         }
-        let (read, space, applied) =
-            group.state.view_with_record().map_err(|error| match error {
-                MachineError::Storage(error) => Error::Storage(error),
-                MachineError::Entry { .. } | MachineError::Record { .. } => {
-                    Error::Stopped(error.to_string())
-                }
-            })?;
-        let position =
-            Position { index: applied.state().index, registry_revision: permit.revision() };
+        self.query_replica(
+            group,
+            request,
+            permit.author().thumbprint(),
+            permit.revision(),
+            deadline,
+        )
+    }
+
+    /// Starts an authorized query on the current state of a local replica.
+    pub(super) fn query_replica(
+        &self,
+        group: &Group,
+        request: Request,
+        author: Option<Thumbprint>,
+        registry_revision: u64,
+        deadline: Instant,
+    ) -> Result<QueryMessages, Error> {
         // Renewed certificates share the limits of their registration.
-        let owner = permit.author().thumbprint().map(|it| self.registry().primary(&it));
+        let owner = author.map(|it| self.registry().primary(&it));
         let messages = self.queries.scheduler.start(
             request,
-            Snapshot { read, space, position },
+            snapshot(group, registry_revision)?,
             owner,
             deadline,
         )?;
         Ok(messages.map_err(Error::from).boxed())
     }
 
-    async fn query_there(
+    async fn query_there<M: Streamed>(
         &self,
         permit: &DatabasePermit,
-        request: &QueryDocumentsRequest,
+        request: Vec<u8>,
         deadline: Instant,
-    ) -> Result<QueryMessages, Error> {
+    ) -> Result<Messages<M>, Error> {
         let author = forwarding::client(permit.author())?;
         let group = GroupId::from(permit.database()).0;
         let mut last = Error::NoLeader;
         for node in self.other_replicas(permit.database())? {
             let consensus = self.arc().ok_or(Error::NotLeader)?;
             let key = QueryKey { node, author, group, id: rand::random() };
-            let mut remote = RemoteQuery { consensus, key, deadline, is_open: true };
+            let mut remote = RemoteQuery { consensus, key, deadline, wrap: M::call, is_open: true };
             match remote
-                .step(Action::Start(request.encode_to_vec()), limits::PEER_ANSWER_TIMEOUT)
+                .step::<M>(Action::Start(request.clone()), limits::PEER_ANSWER_TIMEOUT)
                 .await
             {
                 Ok(first) => {
-                    let rest = stream::try_unfold(remote, RemoteQuery::next_message);
+                    let rest = stream::try_unfold(remote, RemoteQuery::next_message::<M>);
                     return Ok(stream::iter(first.map(Ok)).chain(rest).boxed());
                 }
                 Err(error) if error.is_unavailable() => last = error,
@@ -162,23 +210,23 @@ impl Consensus {
             })?;
             let request = Request::new(message, Reader::from(permit)).map_err(refused)?;
             // A forwarded query is never forwarded again, so this node must hold the database.
-            let group = self.group(permit.database().into())?;
+            let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
             let messages =
                 self.query_here(&group, permit, request, step_deadline, deadline).await?;
-            self.queries.open(key, messages, deadline)?;
+            self.queries.forwarded.open(key, messages, deadline)?;
         }
         let time_left = step_deadline.saturating_duration_since(Instant::now());
-        self.queries.poll(key, limits::FORWARDED_QUERY_POLL.min(time_left / 2)).await
+        self.queries.forwarded.poll(key, limits::FORWARDED_QUERY_POLL.min(time_left / 2)).await
     }
 }
 
-impl Queries {
-    fn open(&self, key: QueryKey, messages: QueryMessages, deadline: Instant) -> Result<(), Error> {
-        let mut open = self.forwarded.lock();
+impl<M: Streamed> Forwarded<M> {
+    fn open(&self, key: QueryKey, messages: Messages<M>, deadline: Instant) -> Result<(), Error> {
+        let mut open = self.0.lock();
         if open.len() >= limits::FORWARDED_QUERIES_MAX {
             return Err(refused(query::busy()));
         }
-        let forwarded = Arc::downgrade(&self.forwarded);
+        let forwarded = Arc::downgrade(&self.0);
         let expiry = tokio::spawn(async move {
             sleep_until((deadline + limits::DEADLINE_SLACK).into()).await;
             if let Some(forwarded) = forwarded.upgrade() {
@@ -193,18 +241,18 @@ impl Queries {
     }
 
     async fn poll(&self, key: QueryKey, wait: Duration) -> Result<Vec<u8>, Error> {
-        let lost = || refused(query::interrupted());
-        let open = self.forwarded.lock().get(&key).cloned().ok_or_else(lost)?;
+        let lost = || refused(M::interrupted());
+        let open = self.0.lock().get(&key).cloned().ok_or_else(lost)?;
         let mut messages = open.messages.try_lock().map_err(|_| lost())?;
         let Ok(next) = timeout(wait, messages.next()).await else { return Ok(Vec::new()) };
-        if !matches!(&next, Some(Ok(message)) if message.summary.is_none()) {
+        if !matches!(&next, Some(Ok(message)) if !message.is_last()) {
             self.close(key);
         }
         Ok(next.ok_or_else(lost)??.encode_to_vec())
     }
 
     pub(super) fn close(&self, key: QueryKey) {
-        self.forwarded.lock().remove(&key);
+        self.0.lock().remove(&key);
     }
 }
 
@@ -213,11 +261,12 @@ struct RemoteQuery {
     consensus: Arc<Consensus>,
     key: QueryKey,
     deadline: Instant,
+    wrap: fn(QueryStep) -> Call,
     is_open: bool,
 }
 
 impl RemoteQuery {
-    async fn next_message(mut self) -> Result<Option<(QueryDocumentsResponse, Self)>, Error> {
+    async fn next_message<M: Streamed>(mut self) -> Result<Option<(M, Self)>, Error> {
         while self.is_open {
             if Instant::now() >= self.deadline {
                 return Err(refused(query::deadline_exceeded()));
@@ -226,18 +275,18 @@ impl RemoteQuery {
                 Ok(Some(message)) => return Ok(Some((message, self))),
                 Ok(None) => {}
                 // Do not retry: no other node has this snapshot, and repeating a step could skip a message.
-                Err(error) if error.is_unavailable() => return Err(refused(query::interrupted())),
+                Err(error) if error.is_unavailable() => return Err(refused(M::interrupted())),
                 Err(error) => return Err(error),
             }
         }
         Ok(None)
     }
 
-    async fn step(
+    async fn step<M: Streamed>(
         &mut self,
         action: Action,
         wait: Duration,
-    ) -> Result<Option<QueryDocumentsResponse>, Error> {
+    ) -> Result<Option<M>, Error> {
         let until = (Instant::now() + wait).min(self.deadline + limits::DEADLINE_SLACK);
         let response = self
             .consensus
@@ -246,16 +295,15 @@ impl RemoteQuery {
         let forward_response::Result::Read(bytes) = response else {
             return Err(Error::unexpected_answer());
         };
-        let message = QueryDocumentsResponse::decode(bytes.as_slice())
-            .map_err(|_| Error::unexpected_answer())?;
-        self.is_open = message.summary.is_none();
+        let message = M::decode(bytes.as_slice()).map_err(|_| Error::unexpected_answer())?;
+        self.is_open = !message.is_last();
         Ok((!bytes.is_empty()).then_some(message))
     }
 
     fn call(&self, action: Action) -> Call {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u32::try_from(time_left.as_millis()).unwrap_or(u32::MAX);
-        Call::Query(QueryStep {
+        (self.wrap)(QueryStep {
             group: self.key.group,
             id: self.key.id,
             timeout_ms,
@@ -280,6 +328,19 @@ impl Drop for RemoteQuery {
     }
 }
 
+fn snapshot(group: &Group, registry_revision: u64) -> Result<Snapshot, Error> {
+    let view = group.state.view_with_record();
+    group.check_not_retired()?;
+    let (read, space, applied) = view.map_err(|error| match error {
+        MachineError::Storage(error) => Error::Storage(error),
+        MachineError::Entry { .. } | MachineError::Record { .. } => {
+            Error::Stopped(error.to_string())
+        }
+    })?;
+    let position = Position { index: applied.state().index, registry_revision };
+    Ok(Snapshot { read, space, position })
+}
+
 fn refused(refusal: Refusal) -> Error {
     Error::Refused(Box::new(refusal))
 }
@@ -290,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn forwarded_query_is_private_and_ends_when_cancelled_or_expired() {
-        let queries = Queries::default();
+        let queries = Forwarded::<QueryDocumentsResponse>::default();
         let key = QueryKey { node: NodeId(1), author: Thumbprint::of(b"a"), group: 1, id: 7 };
         queries
             .open(key, stream::pending().boxed(), Instant::now() + limits::DEADLINE_MAX)

@@ -9,7 +9,7 @@ use rookery_proto::{
 
 use super::{Consensus, Error, Group, peers::forwarding};
 use crate::{
-    authz::DatabasePermit,
+    authz::{DatabaseOperation, DatabasePermit},
     database::requests::{self, AnyRead, View},
     limits,
     names::{DatabaseId, GroupId, NodeId},
@@ -43,7 +43,7 @@ impl Consensus {
         database: DatabaseId,
         stale_ok: bool,
     ) -> Option<Arc<Group>> {
-        let group = self.groups.find(GroupId::from(database))?;
+        let group = self.serving_group(database.into())?;
         (stale_ok || !self.is_full() || group.is_leader()).then_some(group)
     }
 
@@ -72,13 +72,17 @@ impl Consensus {
         let registry = self.registry();
         let record = registry.database_by_id(permit.database());
         let is_consistent = read.is_consistent();
+        let shows_operations = permit.operation() == DatabaseOperation::ViewOperations;
+        let pause = shows_operations.then(|| self.operations_pause(group)).flatten();
         let mut answer = |state: &dyn crate::storage::Read, space| {
             read.answer(&View {
                 read: state,
                 space,
                 position: Position { index, registry_revision: permit.revision() },
                 node: &self.config.node.name,
+                cluster_id: &registry.cluster_id,
                 size_bytes_max: record.map_or(0, |record| record.size_bytes_max),
+                pause: pause.as_ref(),
             })
         };
         let answered = if is_consistent {
@@ -87,6 +91,7 @@ impl Consensus {
         } else {
             group.state.read(answer)
         };
+        group.check_not_retired()?;
         Ok(answered?)
     }
 
@@ -97,6 +102,7 @@ impl Consensus {
     /// deadline expires.
     pub(super) async fn linearize(&self, group: &Group, deadline: Instant) -> Result<(), Error> {
         loop {
+            group.check_not_retired()?;
             match group.reads.index(deadline).await {
                 Ok(index) => return group.wait_applied(index, deadline).await,
                 Err(error) if error.is_transient() => {
@@ -164,7 +170,7 @@ impl Consensus {
         let decoded = requests::decode(&read.rpc, &read.request, permit);
         let mut read = decoded.map_err(|refusal| Error::Refused(Box::new(refusal)))?;
         // A forwarded read is never forwarded again, so this node must hold the database.
-        let group = self.group(permit.database().into())?;
+        let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
         self.read_here(&group, permit, read.as_mut(), deadline).await?;
         Ok(read.encode_answer())
     }

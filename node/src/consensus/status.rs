@@ -22,7 +22,7 @@ impl Consensus {
         join_all(asked).await
     }
 
-    async fn status_of(&self, id: NodeId) -> NodeStatus {
+    pub(super) async fn status_of(&self, id: NodeId) -> NodeStatus {
         if id == self.node_id() {
             return self.status_local();
         }
@@ -93,9 +93,7 @@ impl Consensus {
         let registry = self.registry();
         let name = match group.id.database() {
             None => "cluster".to_owned(),
-            Some(id) => registry
-                .database_by_id(id)
-                .map_or_else(|| format!("database {id}"), |record| record.name.clone()),
+            Some(id) => registry.database_label(id),
         };
         let (applied_index, hash) = group.state.applied();
         let membership = metrics.membership_config.membership();

@@ -14,6 +14,7 @@ use rookery_proto::{
 };
 
 use super::{
+    conflicts::Stamp,
     context::Context,
     due,
     position::Position,
@@ -54,14 +55,40 @@ pub(super) fn record_deletion(
     context: &mut Context<'_, '_>,
     id: &str,
     old: &DocumentRecord,
+    stamp: Stamp,
 ) -> Result<Position, Error> {
     remove_put(context, id, old);
-    let position = append(context, ChangeKind::Deleted, id, &old.collection)?;
+    write_tombstone(context, id, &old.collection, stamp)
+}
+
+/// Records the deletion of a document that does not exist in this database.
+pub(super) fn replace_tombstone(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    collection: &str,
+    stamp: Stamp,
+) -> Result<(), Error> {
+    let old = remove_tombstone(context, id)?;
+    context.sizes.grows_change_list |= old.is_none();
+    // Readers of the old collection may not have seen the deletion yet.
+    let collection = old.as_ref().map_or(collection, |old| old.collection.as_str());
+    write_tombstone(context, id, collection, stamp).map(drop)
+}
+
+fn write_tombstone(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    collection: &str,
+    stamp: Stamp,
+) -> Result<Position, Error> {
+    let position = append(context, ChangeKind::Deleted, id, collection)?;
     let tombstone = DeletionRecord {
-        collection: old.collection.clone(),
+        collection: collection.to_owned(),
         revision: position.index,
         ordinal: position.ordinal,
         deleted_unix_ms: context.now,
+        vector: stamp.vector,
+        modified_unix_ms: (stamp.modified_unix_ms != context.now).then_some(stamp.modified_unix_ms),
     };
     context.state.replace(&Prefix::Tombstone.key(id), None, Some(tombstone.encode_to_vec()));
     Ok(position)

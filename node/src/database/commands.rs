@@ -40,5 +40,17 @@ pub(super) fn typed(command: &DatabaseCommand) -> &dyn Command {
         Some(Kind::DeleteIndex(command)) => command,
         Some(Kind::SetIndexState(command)) => command,
         Some(Kind::ResetIndex(command)) => command,
+        Some(Kind::MergeDocuments(command)) => command,
+        Some(Kind::AcceptSource(command)) => command,
+        Some(Kind::ResolveConflict(command)) => command,
+        Some(Kind::SetConflictRules(command)) => command,
+        Some(Kind::StartOperation(command)) => command,
+        Some(Kind::StepOperation(command)) => command,
+        Some(Kind::ReportOperation(command)) => command,
+        Some(Kind::CancelOperation(command)) => command,
+        Some(Kind::Subscription(command)) => command,
+        Some(Kind::StoreChunk(command)) => command,
+        Some(Kind::DiscardUpload(command)) => command,
+        Some(Kind::BulkBatch(command)) => command,
     }
 }

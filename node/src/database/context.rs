@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{
     limits,
-    results::{Author, Entry, Error},
+    names::Timestamp,
+    results::{Author, Entry, Error, Stop},
     storage::Overlay,
 };
 
@@ -21,6 +22,8 @@ pub(super) struct Context<'a, 's> {
     pub indexes: Maintenance,
     /// The log index of the entry.
     pub index: u64,
+    /// The command version of the entry.
+    pub version: u32,
     /// The time of the entry, in milliseconds since 1970.
     pub now: i64,
     /// The thumbprint of the author. Empty if the node itself is the author.
@@ -34,6 +37,10 @@ pub(super) struct Context<'a, 's> {
     pub batch_ids: BTreeSet<String>,
     /// Caches the positions of documents, so that updating several counters reads their document only once.
     pub document_positions: BTreeMap<String, Option<Position>>,
+    /// The size limit of the database. 0: no limit.
+    pub size_bytes_max: u64,
+    /// Whether deletions ignore `purge_on_delete`.
+    pub keeps_histories: bool,
     read_bytes: usize,
     next_ordinal: u32,
 }
@@ -46,6 +53,7 @@ impl<'a, 's> Context<'a, 's> {
             sizes: Recount::default(),
             indexes: Maintenance::default(),
             index: entry.index,
+            version: entry.version,
             now: entry.at.0,
             author: match entry.author {
                 Author::Certificate(thumbprint) => thumbprint.as_bytes().to_vec(),
@@ -55,9 +63,49 @@ impl<'a, 's> Context<'a, 's> {
             history_budget_bytes: limits::HISTORY_COPY_BYTES_MAX,
             batch_ids: BTreeSet::new(),
             document_positions: BTreeMap::new(),
+            size_bytes_max: 0,
+            keeps_histories: false,
             read_bytes: 0,
             next_ordinal: 0,
         })
+    }
+
+    /// Applies a part of the entry with its own budgets and size check. If it is refused, only this part is rolled back.
+    pub(super) fn nested<T>(
+        &mut self,
+        apply: impl FnOnce(&mut Context<'_, '_>) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        let checkpoint = self.state.checkpoint();
+        let entry = Entry {
+            index: self.index,
+            at: Timestamp(self.now),
+            author: Author::Node(""),
+            version: self.version,
+        };
+        let mut inner = Context {
+            author: self.author.clone(),
+            indexes: std::mem::take(&mut self.indexes),
+            size_bytes_max: self.size_bytes_max,
+            keeps_histories: self.keeps_histories,
+            next_ordinal: self.next_ordinal,
+            ..Context::new(&entry, self.state)?
+        };
+        let result = apply(&mut inner);
+        let Context { settings, sizes, indexes, next_ordinal, .. } = inner;
+        (self.indexes, self.next_ordinal) = (indexes.without_claims(), next_ordinal);
+        let result =
+            result.and_then(|it| sizes.write(self.state, self.size_bytes_max).map(|()| it));
+        if result.is_ok() {
+            self.settings = settings;
+        } else {
+            self.state.undo_to(checkpoint);
+        }
+        result
+    }
+
+    /// Returns how many bytes have been read and patched.
+    pub(super) fn work_bytes(&self) -> usize {
+        self.read_bytes + (limits::PATCH_WORK_BYTES_MAX - self.patch_budget_bytes)
     }
 
     /// Reads a record that may be large, and counts its size for [`Context::check_reads`].
@@ -65,6 +113,11 @@ impl<'a, 's> Context<'a, 's> {
         let record = self.state.get(key)?;
         self.read_bytes += record.as_ref().map_or(0, Vec::len);
         Ok(record)
+    }
+
+    /// Counts other work as if it had read this many bytes.
+    pub(super) fn charge_read(&mut self, bytes: usize) {
+        self.read_bytes += bytes;
     }
 
     /// Refuses a command that has read too much. Without a limit, a small batch could read gigabytes.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use rookery_proto::{
     document::v1::AddToCounter,
-    log::v1::{CountersRecord, DocumentResult, DocumentWrite, Refusal},
+    log::v1::{CountersRecord, DocumentResult, DocumentWrite, Refusal, SetCounter},
 };
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     authz::DatabaseOperation,
     limits,
-    results::{Error, Stop},
+    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 type Counters = BTreeMap<String, i64>;
@@ -59,6 +59,46 @@ impl Write for AddToCounter {
         };
         save(context, id, old_count, counters)?;
         Ok(result)
+    }
+}
+
+impl Write for SetCounter {
+    fn operation(&self) -> DatabaseOperation {
+        DatabaseOperation::WriteSeries
+    }
+
+    fn since(&self) -> u32 {
+        OPERATIONS_COMMAND_VERSION
+    }
+
+    fn target(&self, _: &str) -> Target<'_> {
+        Target::Counter(&self.name)
+    }
+
+    fn check(&self, _: &DocumentWrite) -> Result<(), Refusal> {
+        check::name("name", "counter name", &self.name, limits::COUNTER_NAME_BYTES_MAX)
+    }
+
+    fn apply(
+        &self,
+        write: &DocumentWrite,
+        context: &mut Context<'_, '_>,
+    ) -> Result<DocumentResult, Stop> {
+        let id = &write.id;
+        let unchanged =
+            DocumentResult { id: id.clone(), unchanged: true, ..DocumentResult::default() };
+        // The document may have expired, or the import may have left it out.
+        let Some(position) = documents::current_position(context, id)? else {
+            return Ok(unchanged);
+        };
+        let mut counters = load_for_write(context, id)?;
+        let old_count = counters.len();
+        let existed = counters.insert(self.name.clone(), self.value).is_some();
+        if (existed && self.keep_existing) || counters.len() > limits::COUNTERS_MAX {
+            return Ok(unchanged);
+        }
+        save(context, id, old_count, counters)?;
+        Ok(DocumentResult { counter: self.value, ..writes::stored(context, id, position) })
     }
 }
 

@@ -1,10 +1,15 @@
 //! Stores and deletes documents, and updates all records that depend on them.
 
 use prost::Message as _;
-use rookery_proto::log::v1::DocumentRecord;
+use rookery_proto::log::v1::{AttachmentRecord, DocumentRecord};
 
 use super::{
-    Size, changes, context::Context, counters, due, history, indexes, position::Position, records,
+    Size, attachments, changes,
+    conflicts::{self, Stamp},
+    context::Context,
+    counters, due, history, indexes,
+    position::Position,
+    records,
 };
 use crate::results::{Error, Stop};
 
@@ -27,6 +32,8 @@ pub(super) struct Content {
     pub json: Vec<u8>,
     pub expires_unix_ms: i64,
     pub refresh_unix_ms: i64,
+    /// `None` keeps the attachments of the previous version.
+    pub attachments: Option<Vec<AttachmentRecord>>,
 }
 
 impl Content {
@@ -34,7 +41,7 @@ impl Content {
     pub(super) fn new(context: &Context<'_, '_>, collection: String, json: Vec<u8>) -> Self {
         let lifetime_ms = context.settings.lifetime_ms(&collection);
         let expires_unix_ms = lifetime_ms.map_or(0, |ms| context.now.saturating_add(ms));
-        Self { collection, json, expires_unix_ms, refresh_unix_ms: 0 }
+        Self { collection, json, expires_unix_ms, refresh_unix_ms: 0, attachments: None }
     }
 
     pub(super) fn equals(&self, record: &DocumentRecord) -> bool {
@@ -42,6 +49,7 @@ impl Content {
             && self.expires_unix_ms == record.expires_unix_ms
             && self.refresh_unix_ms == record.refresh_unix_ms
             && self.json == record.json
+            && self.attachments.as_ref().is_none_or(|all| *all == record.attachments)
     }
 }
 
@@ -61,7 +69,7 @@ pub(super) fn load_unexpired(
 ) -> Result<Option<StoredDocument>, Stop> {
     match load(context, id)? {
         Some(document) if is_expired(context, &document) => {
-            delete(context, id, document, Vec::new()).map(|()| None)
+            delete_expired(context, id, document).map(|()| None)
         }
         document => Ok(document),
     }
@@ -95,7 +103,19 @@ pub(super) fn store(
     old: Option<StoredDocument>,
     content: Content,
 ) -> Result<Position, Stop> {
-    let Content { collection, json, expires_unix_ms, refresh_unix_ms } = content;
+    let stamp = Stamp::local(context, id, old.as_ref().map(|old| &old.record))?;
+    store_stamped(context, id, old, content, stamp)
+}
+
+/// Like [`store`], for a version that results from a merge or resolves a conflict.
+pub(super) fn store_stamped(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: Option<StoredDocument>,
+    content: Content,
+    stamp: Stamp,
+) -> Result<Position, Stop> {
+    let Content { collection, json, expires_unix_ms, refresh_unix_ms, attachments } = content;
     let old_record = old.as_ref().map(|old| &old.record);
     let position = changes::record_put(context, id, old_record, &collection)?;
     let record = DocumentRecord {
@@ -103,11 +123,16 @@ pub(super) fn store(
         json,
         revision: position.index,
         ordinal: position.ordinal,
-        modified_unix_ms: context.now,
+        modified_unix_ms: stamp.modified_unix_ms,
+        vector: stamp.vector,
+        conflicted: stamp.conflicted,
         created_unix_ms: old_record.map_or(context.now, |old| old.created_unix_ms),
         expires_unix_ms,
         refresh_unix_ms,
         author: context.author.clone(),
+        attachments: attachments
+            .or_else(|| Some(old_record?.attachments.clone()))
+            .unwrap_or_default(),
     };
     replace(context, id, old.as_ref(), Some(&record))?;
     match old {
@@ -117,37 +142,85 @@ pub(super) fn store(
     Ok(position)
 }
 
-/// Deletes a document and its counters. `author` is empty if the document expired.
+/// Deletes a document and its counters.
 pub(super) fn delete(
     context: &mut Context<'_, '_>,
     id: &str,
     old: StoredDocument,
     author: Vec<u8>,
 ) -> Result<(), Stop> {
-    let position = changes::record_deletion(context, id, &old.record)?;
+    let stamp = Stamp::local(context, id, Some(&old.record))?;
+    delete_stamped(context, id, old, author, stamp)
+}
+
+/// Like [`delete`], for an expired document. The deletion has no author.
+fn delete_expired(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: StoredDocument,
+) -> Result<(), Stop> {
+    let stamp = Stamp::expiry(context, id, &old.record)?;
+    delete_stamped(context, id, old, Vec::new(), stamp)
+}
+
+/// Like [`delete`], for a deletion that results from a merge or resolves a conflict.
+pub(super) fn delete_stamped(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: StoredDocument,
+    author: Vec<u8>,
+    stamp: Stamp,
+) -> Result<(), Stop> {
+    let position = changes::record_deletion(context, id, &old.record, stamp)?;
     replace(context, id, Some(&old), None)?;
     counters::delete_all(context, id)?;
     history::record_deletion(context, id, old.record, position, author)
 }
 
-/// Processes a document from the due list: deletes it if it has expired, and refreshes it otherwise. Returns the size of
-/// its JSON.
+/// Replaces the stamp of a document whose content stays the same. The feed reports the change, but no revision is kept.
+pub(super) fn restamp(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    old: &StoredDocument,
+    stamp: Stamp,
+) -> Result<(), Stop> {
+    let Position { index: revision, ordinal } =
+        changes::record_put(context, id, Some(&old.record), &old.record.collection)?;
+    let Stamp { modified_unix_ms, vector, conflicted } = stamp;
+    let record = DocumentRecord {
+        revision,
+        ordinal,
+        modified_unix_ms,
+        vector,
+        conflicted,
+        ..old.record.clone()
+    };
+    Ok(replace(context, id, Some(old), Some(&record))?)
+}
+
+/// Processes a document from the due list: deletes it if it has expired, and refreshes it otherwise. Returns the cost
+/// in bytes.
 pub(super) fn expire_or_refresh(context: &mut Context<'_, '_>, id: &str) -> Result<usize, Stop> {
     let old = load(context, id)?.ok_or_else(|| records::missing("document"))?;
-    let bytes = old.record.json.len();
+    let bytes = old.record.json.len() + attachments::work_bytes(&old.record.attachments);
     if is_expired(context, &old) {
-        delete(context, id, old, Vec::new())?;
+        delete_expired(context, id, old)?;
     } else {
         let Position { index, ordinal } =
             changes::record_put(context, id, Some(&old.record), &old.record.collection)?;
-        let record =
-            DocumentRecord { revision: index, ordinal, refresh_unix_ms: 0, ..old.record.clone() };
+        let record = DocumentRecord {
+            revision: index,
+            ordinal,
+            refresh_unix_ms: 0,
+            vector: conflicts::refreshed_vector(context, &old.record),
+            ..old.record.clone()
+        };
         replace(context, id, Some(&old), Some(&record))?;
     }
     Ok(bytes)
 }
 
-/// Replaces the document record, and updates the indexes, the collection index, the due list and the sizes.
+/// Replaces the document record, and updates indexes, reference counts, the due list and the sizes.
 fn replace(
     context: &mut Context<'_, '_>,
     id: &str,
@@ -156,6 +229,11 @@ fn replace(
 ) -> Result<(), Error> {
     context.document_positions.remove(id);
     indexes::update(context, id, old.map(|old| &old.record), new)?;
+    attachments::update(
+        context,
+        old.map(|old| old.record.attachments.as_slice()).unwrap_or_default(),
+        new.map(|new| new.attachments.as_slice()).unwrap_or_default(),
+    )?;
     let Context { state, sizes, .. } = context;
     let old_bytes = old.map(|old| old.bytes.as_slice());
     state.replace(&records::document_key(id), old_bytes, new.map(DocumentRecord::encode_to_vec));

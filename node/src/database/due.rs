@@ -11,13 +11,14 @@ use std::ops::ControlFlow;
 use rookery_proto::log::v1::{DatabaseOutcome, RunDue};
 
 use super::{
-    changes,
+    attachments, changes,
     commands::Command,
+    conflicts,
     context::Context,
-    documents, history, indexes,
+    documents, history, indexes, operations,
     records::{Keyspace, Prefix, Records, text},
     settings::Settings,
-    values,
+    subscriptions, values,
 };
 use crate::{
     authz::DatabaseOperation,
@@ -46,10 +47,31 @@ pub(super) enum Kind {
     History = 5,
     /// All histories are checked against new rules. There is at most one such item.
     Sweep = 6,
+    /// An ended operation is deleted. The item is its ID.
+    Operation = 7,
+    /// A worker's hold on a subscription expires. The item is the name of the subscription.
+    Hold = 10,
+    /// The content of an attachment has no references. The item is its content ID.
+    Attachment = 11,
+    /// The oldest losing version of a conflict expires. The item is the document ID.
+    Conflict = 13,
 }
 
 const KINDS: [Kind; 6] =
     [Kind::Expiry, Kind::Refresh, Kind::Value, Kind::Tombstone, Kind::History, Kind::Sweep];
+
+/// Kinds from later command versions. Adding them to `KINDS` would change the order in which existing entries run.
+const LATER_KINDS: &[Kind] = &[Kind::Conflict, Kind::Operation, Kind::Hold, Kind::Attachment];
+
+/// Returns all kinds in the order for a log index. They take turns going first, so that a backlog of one kind does not
+/// starve the others.
+fn kinds_in_turn(index: u64) -> Vec<Kind> {
+    let (mut kinds, mut later) = (KINDS.to_vec(), LATER_KINDS.to_vec());
+    let round = index / KINDS.len() as u64;
+    kinds.rotate_left((index % KINDS.len() as u64) as usize);
+    later.rotate_left((index % LATER_KINDS.len() as u64) as usize);
+    if round.is_multiple_of(2) { [kinds, later] } else { [later, kinds] }.concat()
+}
 
 impl Kind {
     pub(super) fn key(self, unix_ms: i64, item: &[u8]) -> Vec<u8> {
@@ -89,7 +111,15 @@ impl Kind {
         let delay_ms = match self {
             Self::Expiry if !settings.documents_expire() => return Ok(items),
             Self::Tombstone => settings.tombstones_kept_ms(),
-            Self::Expiry | Self::Refresh | Self::Value | Self::History | Self::Sweep => 0,
+            Self::Expiry
+            | Self::Refresh
+            | Self::Value
+            | Self::History
+            | Self::Conflict
+            | Self::Attachment
+            | Self::Sweep
+            | Self::Operation
+            | Self::Hold => 0,
         };
         state.each(&[Prefix::Due as u8, self as u8], &[], |key, _| {
             let parts = key.get(2..).and_then(<[u8]>::split_first_chunk);
@@ -128,7 +158,11 @@ impl Kind {
                 budget.spend(0);
             }
             Self::History => history::clean_up(context, &text(&item.name)?, budget)?,
+            Self::Attachment => attachments::clean_up(context, &item.name, budget)?,
+            Self::Conflict => conflicts::expire(context, &text(&item.name)?, budget)?,
             Self::Sweep => history::continue_sweep(context, budget)?,
+            Self::Operation => budget.spend(operations::expire(context, &item.name)?),
+            Self::Hold => budget.spend(subscriptions::expire_hold(context, &text(&item.name)?)?),
         }
         Ok(())
     }
@@ -178,7 +212,7 @@ pub fn next_due(read: &dyn Read, space: Space) -> Result<Option<Timestamp>, Erro
         return Ok(Some(Timestamp(0)));
     }
     let mut first_items = Vec::new();
-    for kind in KINDS {
+    for kind in KINDS.iter().chain(LATER_KINDS) {
         first_items.extend(kind.items(&state, &settings, i64::MAX, 1)?);
     }
     Ok(first_items.iter().map(|item| item.due_unix_ms).min().map(Timestamp))
@@ -191,10 +225,7 @@ impl Command for RunDue {
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         let mut budget = Budget::new(limits::DUE_ITEMS_MAX);
-        // The kinds take turns going first, so that a backlog of one kind does not starve the others.
-        let mut kinds = KINDS;
-        kinds.rotate_left((context.index % KINDS.len() as u64) as usize);
-        'kinds: for kind in kinds {
+        'kinds: for kind in kinds_in_turn(context.index) {
             for item in kind.items(context.state, &context.settings, context.now, budget.items)? {
                 kind.run(context, &item, &mut budget)?;
                 if budget.is_exhausted() || context.indexes.work.fills_step() {

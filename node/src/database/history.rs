@@ -15,7 +15,7 @@ use rookery_proto::log::v1::{
 };
 
 use super::{
-    Size, check,
+    Size, attachments, check,
     commands::Command,
     context::Context,
     due::{self, Budget},
@@ -73,11 +73,15 @@ pub(super) fn record_deletion(
     history.head.deleted_unix_ms = Some(context.now);
     match context.settings.revision_rule(&old.collection) {
         None => {}
-        Some(rule) if rule.purge_on_delete && history.is_all_from(&old.collection) => {
+        Some(rule)
+            if rule.purge_on_delete
+                && !context.keeps_histories
+                && history.is_all_from(&old.collection) =>
+        {
             history.hide_all(context)?;
         }
         // A rule must not purge versions that were kept under the rule of another collection.
-        Some(rule) if rule.purge_on_delete => {}
+        Some(rule) if rule.purge_on_delete && !context.keeps_histories => {}
         Some(_) => {
             let marker = VersionRecord {
                 collection: old.collection.clone(),
@@ -88,6 +92,8 @@ pub(super) fn record_deletion(
                 author,
                 deleted: true,
                 bytes: 0,
+                attachments: Vec::new(),
+                created_unix_ms: None,
             };
             history.push_version(context, old)?;
             history.push(context, marker);
@@ -108,9 +114,15 @@ pub(super) fn clean_up(
         let json_key = key(id, history.head.first_stored, JSON);
         let json = context.state.get(&json_key)?;
         context.state.replace(&json_key, json.as_deref(), None);
-        context.state.delete(&key(id, history.head.first_stored, METADATA))?;
+        let metadata_key = key(id, history.head.first_stored, METADATA);
+        let metadata = context.state.get(&metadata_key)?;
+        context.state.replace(&metadata_key, metadata.as_deref(), None);
+        let version: VersionRecord = records::parse(&metadata.unwrap_or_default())?;
+        attachments::release(context, &version.attachments)?;
         history.head.first_stored += 1;
-        budget.spend(json.map_or(0, |json| json.len()));
+        budget.spend(
+            json.map_or(0, |json| json.len()) + attachments::work_bytes(&version.attachments),
+        );
     }
     budget.spend(0);
     history.save(context, next_trim)
@@ -191,8 +203,12 @@ impl<'a> History<'a> {
         document: DocumentRecord,
     ) -> Result<(), Stop> {
         charge_copy(context, document.json.len())?;
-        let version = VersionRecord { replaced_unix_ms: context.now, ..metadata(&document) };
+        let created_unix_ms =
+            context.settings.0.keeps_creation_times.then_some(document.created_unix_ms);
+        let version =
+            VersionRecord { replaced_unix_ms: context.now, created_unix_ms, ..metadata(&document) };
         context.sizes.others.add(Size::of_one(version.bytes))?;
+        attachments::retain(context, &version.attachments)?;
         context.state.replace(&key(self.id, self.head.next, JSON), None, Some(document.json));
         self.head.versions += 1;
         self.head.bytes += version.bytes;
@@ -347,6 +363,8 @@ pub(super) fn metadata(document: &DocumentRecord) -> VersionRecord {
         author: document.author.clone(),
         deleted: false,
         bytes: document.json.len() as u64,
+        attachments: document.attachments.clone(),
+        created_unix_ms: None,
     }
 }
 

@@ -10,6 +10,7 @@
 //! **Invariant:** a ready index has exactly the entries of all documents in its collection. An unfinished one has exactly
 //! those of the documents up to its cursor. Writes rely on this to update the state hash without reading entries.
 
+mod accounting;
 mod catalog;
 mod characters;
 mod commands;

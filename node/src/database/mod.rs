@@ -14,9 +14,13 @@
 //! **Invariant:** the rules in [`check()`] are part of the log format. Entries outlive builds, so the rules and limits
 //! that `apply` enforces may change only with a new `Command` version.
 
+mod attachments;
+mod bulk;
 mod changes;
 mod check;
 mod commands;
+mod conflicts;
+mod contents;
 mod context;
 mod counters;
 mod documents;
@@ -25,6 +29,7 @@ mod history;
 mod identifiers;
 pub mod indexes;
 pub mod json;
+pub mod operations;
 pub mod page_token;
 pub mod patch;
 pub mod paths;
@@ -32,16 +37,22 @@ mod position;
 mod read;
 mod records;
 pub mod requests;
+pub mod sample_data;
 mod settings;
 mod sizes;
+pub mod statistics;
+pub mod subscriptions;
 mod values;
 mod writes;
 
 use rookery_proto::log::v1::{
-    Applied, Command, DatabaseCommand, DatabaseOutcome, Refusal, applied, command,
+    Applied, Command, DatabaseCommand, DatabaseOutcome, Refusal, applied, command, database_command,
 };
 
 pub use crate::results::Error;
+pub(crate) use attachments::{attachments_bytes, check_attachment_size};
+pub use conflicts::source_id;
+pub(crate) use contents::Contents;
 pub use due::next_due;
 pub use read::{Collections, ListQuery, Page, collections, get, list, size};
 pub(crate) use read::{decode_document, size_of_collection};
@@ -121,8 +132,12 @@ fn run(
     state: &mut Overlay<'_>,
 ) -> Result<DatabaseOutcome, Stop> {
     let mut context = Context::new(entry, state)?;
+    context.size_bytes_max = size_bytes_max;
     let outcome = typed(command).apply(&mut context)?;
-    context.sizes.write(context.state, size_bytes_max)?;
+    // An index build stops itself at the size limit. Refusing its entry would block all due items.
+    let is_exempt = context.settings.0.first_counted_index_id.is_some()
+        && matches!(command.command, Some(database_command::Command::RunDue(_)));
+    context.sizes.write(context.state, if is_exempt { 0 } else { size_bytes_max })?;
     Ok(outcome)
 }
 

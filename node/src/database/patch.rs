@@ -75,6 +75,16 @@ pub fn diff(old: &[u8], new: &[u8]) -> Result<Vec<u8>, Refusal> {
     Ok(patch.unwrap_or_else(replace_root))
 }
 
+/// Returns `preferred` with the members that only `other` has, at every level of nested objects. Returns `None` if either
+/// argument or the result is not a valid document.
+pub(super) fn union(preferred: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+    let mut root = parse_document(preferred).ok()?;
+    root.value.add_missing(parse_document(other).ok()?.value);
+    let mut text = Vec::new();
+    root.write(&mut text);
+    json::validate(&text).is_ok().then_some(text)
+}
+
 fn field(change: &Change) -> &'static str {
     match change {
         Change::JsonPatch(_) => "json_patch",

@@ -217,7 +217,10 @@ struct PageBuilder<'q> {
 impl PageBuilder<'_> {
     /// Adds a document, or ends the page if the document does not fit.
     fn add(&mut self, mut document: Document) -> ControlFlow<()> {
-        let bytes = document.id.len() + document.collection.len() + document.json.len();
+        let bytes = document.id.len()
+            + document.collection.len()
+            + document.json.len()
+            + super::attachments_bytes(&document.attachments);
         if self.query.ids_only {
             document.json = Vec::new(); // The JSON still counts, because it had to be read.
         }

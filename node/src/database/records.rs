@@ -15,12 +15,20 @@
 //! | `18` length (2 bytes), ID, number (8 bytes), `00` or `01` | `VersionRecord`, or the JSON of that version |
 //! | `19` ID | `HistoryRecord` |
 //! | `1a` | `SettingsRecord` |
+//! | `1b` name | `SubscriptionRecord` |
+//! | `1c` | `OperationsRecord` |
+//! | `1c` ID (8 bytes), nothing or `01` | `OperationRecord`, or the `StartOperation` of an active operation |
 //! | `1d` key | `ValueRecord` |
 //! | `1e` ID | `CountersRecord` |
+//! | `1f 00` content ID (16 bytes) | `ContentRecord` |
+//! | `1f 01` content ID, number (4 bytes) | a chunk of an attachment |
 //! | `21` collection | `IndexesRecord` |
 //! | `22` index ID (4 bytes) | `IndexRemovalRecord` |
 //! | `23` index ID, components, ID | length of the document ID (2 bytes) |
 //! | `24` index ID, components | `GroupRecord` |
+//! | `30` length (2 bytes), ID, number (8 bytes) | `LosingVersionRecord` |
+//! | `32` source | `SourceRecord` |
+//! | `33` ID | `ConflictRecord` |
 //!
 //! Numbers in keys are big endian. The last component of a key has no length prefix, so records are sorted bytewise by
 //! it. `00` to `0f` belong to the layer above (applied position, membership), `70` to `7f` to [`crate::results`].
@@ -52,17 +60,37 @@ pub(super) enum Prefix {
     Version = 0x18,
     History = 0x19,
     Settings = 0x1a,
+    Subscription = 0x1b,
+    Operation = 0x1c,
     Value = 0x1d,
     Counters = 0x1e,
+    Attachment = 0x1f,
     Indexes = 0x21,
     IndexRemoval = 0x22,
     IndexEntry = 0x23,
     IndexGroup = 0x24,
+    LosingVersion = 0x30,
+    Source = 0x32,
+    Conflict = 0x33,
 }
 
 impl Prefix {
     pub(super) fn key(self, rest: impl AsRef<[u8]>) -> Vec<u8> {
         [&[self as u8], rest.as_ref()].concat()
+    }
+
+    /// Returns the first ID or name after `after` that has a record of this kind.
+    pub(super) fn next_name(
+        self,
+        state: &impl Records,
+        after: &str,
+    ) -> Result<Option<String>, Error> {
+        let mut name = None;
+        state.each(&self.key(""), &self.key(format!("{after}\0")), |key, _| {
+            name = Some(name_in(key)?);
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(name)
     }
 }
 
@@ -214,5 +242,7 @@ pub(super) fn document(database: DatabaseId, id: String, record: DocumentRecord)
         created_unix_ms: record.created_unix_ms,
         expires_unix_ms: record.expires_unix_ms,
         refresh_unix_ms: record.refresh_unix_ms,
+        conflicted: record.conflicted,
+        attachments: super::attachments::describe(record.attachments),
     }
 }

@@ -2,10 +2,14 @@
 //!
 //! An RPC with the option `read` only needs an implementation of [`ReadRequest`].
 
+mod attachments;
 mod changes;
+mod conflicts;
 mod documents;
+mod operations;
 mod revisions;
 mod settings;
+mod subscriptions;
 mod values;
 
 use prost::{DecodeError, Message};
@@ -18,6 +22,7 @@ use rookery_proto::{
         Position,
     },
     log::v1::Refusal,
+    operation::v1::Operation,
 };
 
 use crate::{
@@ -59,8 +64,12 @@ pub struct View<'a> {
     pub position: Position,
     /// Name of the node that sends the response.
     pub node: &'a str,
+    /// The ID of the cluster.
+    pub cluster_id: &'a str,
     /// The size limit of the database.
     pub size_bytes_max: u64,
+    /// Why operations must wait, if they must. Set only for reads of operations.
+    pub pause: Option<&'a Refusal>,
 }
 
 impl View<'_> {
@@ -93,6 +102,18 @@ pub trait ReadRequest: Message + Clone + Default + ReadRpc + 'static {
     /// Fails if the request is refused or a record cannot be read.
     fn answer(query: &Self::Query, reader: Reader, view: &View<'_>)
     -> Result<Self::Response, Stop>;
+
+    /// Serves the request without a replica if it asks for a group change. The registry stores these operations.
+    fn find_group_change(
+        &self,
+        _changes: impl FnOnce() -> Vec<Operation>,
+    ) -> Option<Self::Response> {
+        None
+    }
+
+    /// Adds the group changes to a response that lists operations.
+    fn add_group_changes(&self, _: &mut Self::Response, _changes: impl FnOnce() -> Vec<Operation>) {
+    }
 }
 
 /// The RPC that a request belongs to.
@@ -188,6 +209,7 @@ macro_rules! reads {
         always { $($always_rpcs:tt)* }
         streams { $($stream_rpcs:tt)* }
         database_streams { $($database_stream_rpcs:tt)* }
+        duplex { $($duplex_rpcs:tt)* }
         owner { $($owner_rpcs:tt)* }
         peer { $($peer_rpcs:tt)* }
     })*) => {

@@ -16,7 +16,7 @@ use super::{
     check::{self, invalid, over_limit},
     commands::Command,
     context::Context,
-    history,
+    history, operations,
     position::Position,
     records::{self, Prefix, Records},
 };
@@ -24,7 +24,7 @@ use crate::{
     authz::DatabaseOperation,
     limits,
     names::DatabaseId,
-    results::{Error, Stop, refusal_at, with},
+    results::{Error, FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION, Stop, refusal_at, with},
     storage::Overlay,
 };
 
@@ -92,6 +92,10 @@ impl Command for SetRevisionRules {
         Some(DatabaseOperation::ConfigureRevisions)
     }
 
+    fn since(&self) -> u32 {
+        if self.starts_operation { OPERATIONS_COMMAND_VERSION } else { FIRST_COMMAND_VERSION }
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check::etag("expected_etag", &self.expected_etag)?;
         check_per_collection("rules", &self.rules, |rule: &RevisionRule| {
@@ -109,14 +113,20 @@ impl Command for SetRevisionRules {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
-        if context.settings.may_have_histories() && context.settings.0.revision_rules != self.rules
+        let mut operation_id = 0;
+        if self.starts_operation {
+            operation_id = operations::start_trim(context)?;
+        } else if context.settings.may_have_histories()
+            && context.settings.0.revision_rules != self.rules
         {
             history::start_sweep(context)?;
         }
         update(context, &self.expected_etag, |settings| {
             settings.revision_rules.clone_from(&self.rules);
             settings.may_have_histories |= !self.rules.is_empty();
+            settings.keeps_creation_times |= self.starts_operation;
         })
+        .map(|outcome| DatabaseOutcome { operation_id, ..outcome })
     }
 }
 
@@ -170,7 +180,7 @@ impl Command for SetTombstoneRetention {
 }
 
 /// Validates a list with one element per collection. `check_element` returns the name of the element's collection.
-fn check_per_collection<T>(
+pub(super) fn check_per_collection<T>(
     field: &str,
     list: &[T],
     check_element: impl Fn(&T) -> Result<&String, Refusal>,
@@ -191,7 +201,7 @@ fn check_per_collection<T>(
     Ok(())
 }
 
-fn update(
+pub(super) fn update(
     context: &mut Context<'_, '_>,
     expected_etag: &str,
     change: impl FnOnce(&mut SettingsRecord),

@@ -70,7 +70,7 @@ impl Size {
 /// The totals of everything except documents. They share a record, so that a put checks both limits with one lookup.
 #[derive(Default, PartialEq)]
 struct Others {
-    /// Old versions, values, counters and ID prefixes. Each of them counts like a document.
+    /// Old versions, attachments, values, counters and ID prefixes. Each of them counts like a document.
     size: Size,
     /// Number of tombstones and `LEFT_COLLECTION` entries.
     deletions: u64,

@@ -1,15 +1,21 @@
 //! Tests for the state machine and reads.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod attachments;
 mod bounds;
+mod conflicts;
+mod convergence;
 mod expiration;
 mod feed;
 mod formats;
+mod index_sizes;
 mod indexes;
 mod model;
+mod operations;
 mod random;
 mod revisions;
 mod script;
+mod subscriptions;
 mod writes;
 
 use proptest::prelude::*;

@@ -7,7 +7,7 @@
 //! A failed precondition takes priority over the refusal of an earlier write. That write may be based on a stale read,
 //! and only `CONCURRENCY` tells the client to retry.
 
-mod documents;
+pub(super) mod documents;
 
 use std::collections::BTreeSet;
 
@@ -96,6 +96,10 @@ fn typed(write: &DocumentWrite) -> Option<&dyn Write> {
         Operation::PutValue(kind) => kind,
         Operation::DeleteValue(kind) => kind,
         Operation::AddToCounter(kind) => kind,
+        Operation::SetCounter(kind) => kind,
+        Operation::LinkAttachment(kind) => kind,
+        Operation::DeleteAttachment(kind) => kind,
+        Operation::PutWithAttachments(kind) => kind,
     })
 }
 

@@ -30,7 +30,8 @@ use crate::{
         allowance::Limit,
         decision::{CallContext, RequestExtensions, arrived},
         grpc,
-        request_body::{self, Bounds, ReadError},
+        request_body::{self, Bounds, ReadError, StreamBody},
+        request_streams::AdmittedBody,
         rpcs::{self, Gate, Rpc},
     },
     limits,
@@ -74,6 +75,10 @@ impl Edge {
             Some(_) => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
         };
         let bounds = Bounds { bytes_max, shape: rpc.shape, gzip };
+        if matches!(rpc.gate, Gate::Duplex(_)) {
+            parts.extensions.insert(AdmittedBody::new(StreamBody::new(body, bounds)));
+            return Ok(next.run(Request::from_parts(parts, Body::empty())).await);
+        }
         let mut memory = self.budget.request(&connection.allowance);
         let message = request_body::read(body, bounds, &mut memory).await;
         let message = message.map_err(|why| self.over(why))?;
@@ -85,7 +90,7 @@ impl Edge {
         Ok(response)
     }
 
-    /// Returns the maximum message size for this caller and RPC; `None` if the caller sends a stream of messages.
+    /// Returns the maximum message size for this caller and RPC; `None` if the stream is limited as a whole.
     async fn message_bytes_max(
         &self,
         arrived: RequestExtensions,
@@ -95,13 +100,15 @@ impl Edge {
         let within_rate = self.budget.call(&arrived.connection.allowance);
         within_rate.map_err(|why| self.over(why.into()))?;
         match rpc.gate {
-            Gate::Rule(rule) => self.judge(arrived, extensions, rule, rpc).await.map(Some),
+            Gate::Rule(rule) | Gate::Duplex(rule) => {
+                self.judge(arrived, extensions, rule, rpc).await.map(Some)
+            }
             Gate::Open => Ok(Some(limits::STRANGER_REQUEST_BYTES_MAX)),
             Gate::Stream => Ok(None),
         }
     }
 
-    fn over(&self, why: ReadError) -> Status {
+    pub(super) fn over(&self, why: ReadError) -> Status {
         match why {
             ReadError::Refused(status) => status,
             ReadError::Exceeded(exceeded) => {
@@ -175,7 +182,8 @@ fn bytes_max(caller: Option<&Registration>, rule: RpcRule, rpc: &Rpc) -> usize {
 /// Middleware for Studio pages. Limits the number of large forms that are read concurrently.
 pub async fn admit_form(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     let reads_nothing = matches!(*request.method(), Method::GET | Method::HEAD);
-    if reads_nothing || form_bytes(request.body()) <= limits::REQUEST_BYTES_MAX {
+    let is_streamed = crate::studio::is_upload(&request);
+    if reads_nothing || is_streamed || form_bytes(request.body()) <= limits::REQUEST_BYTES_MAX {
         return next.run(request).await;
     }
     let caller = edge.identify_extensions(request.extensions()).await;

@@ -176,7 +176,17 @@ impl Budget {
     pub fn request<'a>(&'a self, of: &'a Allowance) -> Memory<'a> {
         Memory { budget: self, of, bytes: 0, charged: [0; 2] }
     }
+
+    /// Releases memory that [`Memory::detach`] kept reserved.
+    pub fn release(&self, of: &Allowance, charge: Charge) {
+        drop(Memory { budget: self, of, bytes: 0, charged: charge.0 });
+    }
 }
+
+/// Reserved memory that must be passed to [`Budget::release`].
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Charge([usize; 2]);
 
 /// Memory reserved for a request, released on drop.
 #[derive(Debug)]
@@ -212,6 +222,11 @@ impl Memory<'_> {
         let retry_after = limits::REQUEST_MEMORY_RETRY;
         let full = ExceededLimit { limit: Limit::Memory, retry_after };
         if of_certificate && of_node { Ok(()) } else { Err(full) }
+    }
+
+    /// Keeps the memory reserved without borrowing the budget.
+    pub fn detach(mut self) -> Charge {
+        Charge(std::mem::take(&mut self.charged))
     }
 }
 

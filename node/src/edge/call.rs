@@ -5,7 +5,7 @@
 //! replaces them with INVALID_ARGUMENT or RESOURCE_EXHAUSTED and a client-facing message.
 
 use std::{
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -20,7 +20,7 @@ use axum::{
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper::body::{Frame, SizeHint};
-use tokio::time::{Instant, Sleep, sleep, timeout_at};
+use tokio::time::{Instant, Sleep, error::Elapsed, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::{
@@ -32,6 +32,7 @@ use crate::{
         unread::MeteredBody,
     },
     limits, second_factor,
+    studio::UploadState,
 };
 
 /// The call deadline, attached to every request as an extension.
@@ -66,7 +67,10 @@ pub async fn call(
         request.extensions_mut().insert(SessionDigest(digest));
     }
 
-    let response = match timeout_at(deadline + limits::DEADLINE_SLACK, next.run(request)).await {
+    let upload = UploadState::attach(&mut request);
+    let end = deadline + limits::DEADLINE_SLACK;
+    let outcome = run_until(end, upload.as_ref(), pin!(next.run(request))).await;
+    let response = match outcome {
         Ok(response) if is_grpc => own_status(response),
         Ok(response) => response,
         Err(_elapsed) if is_grpc => convert::deadline_exceeded().into_http(),
@@ -82,6 +86,19 @@ pub async fn call(
     let unread = open_call.connection().unread.clone();
     let response = MeteredBody::response(response, unread, deadline, is_grpc);
     bounded(response, open_call, is_grpc, limits::STREAM_LIFE_MAX)
+}
+
+/// Runs a handler until `end`. A Studio upload that has started by then may take as long as a stream.
+async fn run_until<F: Future>(
+    end: Instant,
+    upload: Option<&UploadState>,
+    mut handler: Pin<&mut F>,
+) -> Result<F::Output, Elapsed> {
+    match timeout_at(end, handler.as_mut()).await {
+        Err(_) if upload.is_some_and(UploadState::has_started) => {}
+        outcome => return outcome,
+    }
+    timeout_at(end + limits::STREAM_LIFE_MAX, handler).await
 }
 
 /// Returns whether a request is a gRPC call.
@@ -354,6 +371,20 @@ mod tests {
             let lived = began.elapsed() >= LIFE;
             assert_eq!(lived, reason == "STREAM_LIFE_ENDED");
         }
+    }
+
+    #[tokio::test]
+    async fn only_a_started_upload_outlives_the_deadline() {
+        let upload = UploadState::default();
+        for state in [None, Some(&upload)] {
+            let stalled = pin!(sleep(limits::DEADLINE_DEFAULT));
+            assert!(run_until(Instant::now(), state, stalled).await.is_err());
+        }
+        let started = pin!(async {
+            upload.start();
+            sleep(LIFE).await;
+        });
+        assert!(run_until(Instant::now(), Some(&upload), started).await.is_ok());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | PERMISSION_DENIED | `CLEARANCE_TOO_LOW`, `DATABASE_ACCESS_DENIED`, rules about certificates | asks an administrator |
 //! | PERMISSION_DENIED | `JOIN_TOKEN_REFUSED`, `SECOND_FACTOR_WRONG_CODE` | asks an administrator |
 //! | INVALID_ARGUMENT | `INVALID_ARGUMENT`, `REQUEST_ID_REUSED`, `MALFORMED_REQUEST`; field path in `BadRequest` | corrects the call |
+//! | INVALID_ARGUMENT | `ATTACHMENT_MISMATCH` | uploads the file again |
 //! | NOT_FOUND, ALREADY_EXISTS | `NOT_FOUND`; `ALREADY_EXISTS`, `NAME_IN_USE` | uses another name |
 //! | ABORTED | `CONCURRENCY` | reads again and repeats the change |
 //! | FAILED_PRECONDITION | `DATABASE_DISABLED`, `NOT_FORMED`, `ALREADY_FORMED`, `NODE_ID_REUSED` | fixes the cause |
@@ -22,6 +23,8 @@
 //! | RESOURCE_EXHAUSTED | `DATABASE_FULL` | deletes documents, or asks for a higher size limit |
 //! | UNAVAILABLE | `NO_LEADER`, `NO_QUORUM`, `NOT_LEADER`, `AUTHORIZATION_STALE`; `RetryInfo` | retries on any node |
 //! | UNAVAILABLE | `QUERY_INTERRUPTED`; `RetryInfo` | requests the page again |
+//! | UNAVAILABLE | `EXPORT_INTERRUPTED` | starts the export again |
+//! | UNAVAILABLE | `STREAM_IDLE`, `SUBSCRIPTION_INTERRUPTED` | opens a new stream |
 //! | UNAVAILABLE | `NODE_STOPPED` | asks another node |
 //! | DEADLINE_EXCEEDED | `DEADLINE_EXCEEDED` with `outcome = unknown` | retries with the same `request_id` |
 //!
@@ -156,7 +159,7 @@ pub fn denied(denied: &Denied) -> Status {
 /// Returns the gRPC code for a state machine's refusal reason.
 fn code_of(reason: &str) -> Code {
     match reason {
-        "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" => Code::InvalidArgument,
+        "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" | "ATTACHMENT_MISMATCH" => Code::InvalidArgument,
         "ALREADY_EXISTS" | "NAME_IN_USE" => Code::AlreadyExists,
         "NOT_FOUND" => Code::NotFound,
         "CONCURRENCY" | "UNIQUE_VIOLATION" => Code::Aborted,
@@ -170,9 +173,12 @@ fn code_of(reason: &str) -> Code {
         | "OWN_CERTIFICATE"
         | "JOIN_TOKEN_REFUSED"
         | "SECOND_FACTOR_WRONG_CODE"
+        | "SOURCE_IN_USE"
         | "SETUP_OVER" => Code::PermissionDenied,
         "DEADLINE_EXCEEDED" => Code::DeadlineExceeded,
-        "QUERY_INTERRUPTED" => Code::Unavailable,
+        "EXPORT_INTERRUPTED" | "QUERY_INTERRUPTED" | "SUBSCRIPTION_INTERRUPTED" => {
+            Code::Unavailable
+        }
         "ENTRY_REFUSED" => Code::Internal,
         other if other.starts_with("CERTIFICATE_") => Code::Unauthenticated,
         // WELL_KNOWN, DATABASE_DISABLED, NOT_FORMED, ALREADY_FORMED, NODE_ID_REUSED, SECONDARY_CERTIFICATE,

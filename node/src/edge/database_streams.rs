@@ -49,6 +49,7 @@ pub type Messages<M> = BoxStream<'static, Result<Response<M>, Status>>;
 pub(super) struct Shutdown(pub Arc<CancellationToken>);
 
 /// Reauthorizes the caller of an open stream.
+#[derive(Clone)]
 pub struct Authorizer {
     edge: Arc<Edge>,
     extensions: Extensions,
@@ -75,9 +76,21 @@ impl Authorizer {
         &self,
         message: Q,
     ) -> Result<DatabaseCall<Q>, Status> {
+        self.authorize_as(self.operation, message).await
+    }
+
+    /// Same as [`Self::authorize`], for a step that needs another database operation.
+    ///
+    /// # Errors
+    /// See [`Self::authorize`].
+    pub async fn authorize_as<Q: DatabaseRequest>(
+        &self,
+        operation: DatabaseOperation,
+        message: Q,
+    ) -> Result<DatabaseCall<Q>, Status> {
         let mut extensions = self.extensions.clone();
         extensions.insert(Deadline(Instant::now() + limits::STREAM_STEP_TIMEOUT));
-        let call = self.edge.call_to_database(message, extensions, self.operation).await?;
+        let call = self.edge.call_to_database(message, extensions, operation).await?;
         if call.permit.database() != self.database {
             let message =
                 "The database was deleted, and a new one has the same name. Open a new stream.";
@@ -88,7 +101,7 @@ impl Authorizer {
 }
 
 /// A request that consists only of a database name.
-struct NameOnly(String);
+pub struct NameOnly(pub String);
 
 impl DatabaseRequest for NameOnly {
     fn database(&self) -> &str {
@@ -171,6 +184,18 @@ impl DatabaseStream {
             }
         }
     }
+}
+
+/// Converts an internal timeout to UNAVAILABLE, so that the client resumes the stream. DEADLINE_EXCEEDED would
+/// wrongly suggest that the client's own deadline had passed.
+#[must_use]
+pub fn resumable(status: Status) -> Status {
+    if status.code() != Code::DeadlineExceeded {
+        return status;
+    }
+    let message = "This node could not reach a quorum of the database's replicas in time. Resume the stream on \
+                   another node.";
+    convert::Answer::new(Code::Unavailable, "NO_QUORUM", message).retry().status()
 }
 
 fn shutting_down() -> Status {

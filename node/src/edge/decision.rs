@@ -114,6 +114,10 @@ pub struct Call<Q, P = Permit> {
     extensions: Extensions,
 }
 
+/// A request extension for database calls that also need a server operation, such as exports.
+#[derive(Clone, Copy)]
+pub struct AlsoRequires(pub ServerOperation);
+
 /// A call to one database.
 pub type DatabaseCall<Q> = Call<Q, DatabasePermit>;
 
@@ -124,6 +128,11 @@ impl<Q, P> Call<Q, P> {
     /// See [`Edge::decide`].
     pub async fn also(&self, edge: &Edge, operation: ServerOperation) -> Result<Permit, Status> {
         edge.decide_extensions(&self.extensions, operation).await.map(|(permit, _)| permit)
+    }
+
+    /// Attaches the decision to a later message of the same stream.
+    pub(super) fn carrying<M>(self, message: M) -> Call<M, P> {
+        Call { message, permit: self.permit, context: self.context, extensions: self.extensions }
     }
 
     /// Returns the request extensions, for streams that are authorized again for each message.
@@ -199,12 +208,20 @@ impl Edge {
         extensions: Extensions,
         operation: DatabaseOperation,
     ) -> Result<DatabaseCall<Q>, Status> {
-        let context = self.context(&extensions).await?;
+        let context = match extensions.get::<AlsoRequires>() {
+            // Boxed to keep the futures of ordinary calls small.
+            Some(server) => Box::pin(self.decide_extensions(&extensions, server.0)).await?.1,
+            None => self.context(&extensions).await?,
+        };
         let permit = self.database_permit(&context, message.database(), operation)?;
         Ok(Call { message, permit, context, extensions })
     }
 
-    fn database_permit(
+    /// Authorizes an additional database operation for the caller of `context`.
+    ///
+    /// # Errors
+    /// See [`Self::decide_database`].
+    pub fn database_permit(
         &self,
         context: &CallContext,
         name: &str,
@@ -233,7 +250,7 @@ impl Edge {
         let id = DatabaseId(record.id);
         let decided = authz::decide_database(context.caller(), operation, id, context.at, revision);
         let permit = self.recorded(decided, operation.name(), context, name)?;
-        if !record.enabled && !serves_while_disabled(operation) {
+        if !record.enabled && !operation.serves_while_disabled() {
             return Err(disabled(record));
         }
         Ok(permit)
@@ -328,11 +345,6 @@ pub(super) fn arrived(extensions: &Extensions) -> Result<RequestExtensions, Stat
         .map_or_else(|| Instant::now() + limits::DEADLINE_DEFAULT, |deadline| deadline.0);
     let session = extensions.get::<SessionDigest>().copied();
     Ok(RequestExtensions { connection, deadline, session })
-}
-
-/// Returns whether an operation is allowed on a disabled database. Only viewing its properties is allowed.
-fn serves_while_disabled(operation: DatabaseOperation) -> bool {
-    operation == DatabaseOperation::ViewDatabase
 }
 
 fn disabled(record: &DatabaseRecord) -> Status {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use rookery_proto::{
     cluster::v1::{Node, NodeStatus},
-    log::v1::{Applied, ClusterCommand, DatabaseCommand, JoinTokenRecord},
-    peer::v1::{LocalAnswer, LocalCall, leader_call::Action},
+    exchange::v1::ExportFormat,
+    log::v1::{Applied, ClusterCommand, DatabaseCommand, JoinTokenRecord, ReportOperation},
+    peer::v1::{LocalAnswer, LocalCall, ReplicaAnswer, leader_call::Action, replica_call},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -13,7 +14,7 @@ use crate::{
     authz::{DatabasePermit, Permit},
     cluster::Registry,
     consensus::{
-        Denial, Error, Fresh, QueryMessages, State,
+        Denial, Error, ExportMessages, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
         groups::applied::AppliedState,
         peers::node_calls::Silence,
@@ -91,6 +92,14 @@ pub trait Engine: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<Applied, Error>;
 
+    /// Records the progress of an operation that runs on this node, with this node as the author.
+    async fn report_operation(
+        &self,
+        database: DatabaseId,
+        report: ReportOperation,
+        deadline: Instant,
+    ) -> Result<Applied, Error>;
+
     /// Executes a read on the permit's database, on this node or on another one with a replica.
     async fn read(
         &self,
@@ -98,6 +107,23 @@ pub trait Engine: Send + Sync + 'static {
         read: &mut dyn AnyRead,
         deadline: Instant,
     ) -> Result<(), Error>;
+
+    /// Inspects the replica of the permit's database on `node`, or else on any node.
+    async fn inspect_replica(
+        &self,
+        permit: &DatabasePermit,
+        node: Option<NodeId>,
+        action: replica_call::Action,
+        deadline: Instant,
+    ) -> Result<ReplicaAnswer, Error>;
+
+    /// Starts an export of the permit's database. The deadline applies only to the start.
+    async fn export(
+        &self,
+        permit: &DatabasePermit,
+        format: ExportFormat,
+        deadline: Instant,
+    ) -> Result<ExportMessages, Error>;
 
     /// Starts a query on the permit's database, on this node or on another one with a replica.
     async fn query(

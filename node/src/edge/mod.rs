@@ -56,6 +56,7 @@ pub mod ops;
 pub mod own_expiry;
 pub mod reflection;
 mod request_body;
+pub mod request_streams;
 pub mod rpcs;
 pub mod streams;
 pub mod unread;

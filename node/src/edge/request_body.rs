@@ -117,6 +117,85 @@ pub async fn read(
     }
 }
 
+/// The body of a call that has a stream of request messages.
+pub struct StreamBody {
+    body: Body,
+    bounds: Bounds,
+    /// The unread part of the last frame.
+    rest: Bytes,
+}
+
+/// The validated header of a message.
+#[derive(Debug, Clone, Copy)]
+pub struct Header {
+    /// Size of the message on the wire.
+    pub length: usize,
+    is_compressed: bool,
+}
+
+impl StreamBody {
+    pub fn new(body: Body, bounds: Bounds) -> Self {
+        Self { body, bounds, rest: Bytes::new() }
+    }
+
+    /// Reads the header of the next message. Returns `None` at the end of the stream.
+    pub async fn header(&mut self) -> Result<Option<Header>, Status> {
+        if !self.has_more().await? {
+            return Ok(None);
+        }
+        let header = self.read_exact(HEADER_BYTES).await?;
+        let mut header = header.as_slice();
+        let (flag, length) = (header.get_u8(), header.get_u32() as usize);
+        if length > self.bounds.bytes_max {
+            return Err(convert::too_large(self.bounds.bytes_max));
+        }
+        if flag > u8::from(self.bounds.gzip) {
+            return Err(convert::malformed());
+        }
+        Ok(Some(Header { length, is_compressed: flag == 1 }))
+    }
+
+    /// Reads and decompresses the message after a header, and counts its elements. `memory` must already cover the
+    /// length in the header.
+    pub async fn message(
+        &mut self,
+        header: Header,
+        memory: &mut Memory<'_>,
+    ) -> Result<Vec<u8>, ReadError> {
+        let mut bytes = self.read_exact(header.length).await?;
+        if header.is_compressed {
+            let pieces = VecDeque::from([Bytes::from_static(&[0; HEADER_BYTES]), bytes.into()]);
+            let mut unpacked = unpack(Message { pieces }, self.bounds, memory).await?;
+            unpacked.skip(HEADER_BYTES);
+            bytes = unpacked.pieces.make_contiguous().concat();
+        }
+        match self.bounds.shape.map_or(Ok(()), |shape| codec::check(shape, &bytes)) {
+            Ok(()) => Ok(bytes),
+            Err(Refusal::Malformed) => Err(convert::malformed().into()),
+            Err(refusal) => Err(Status::from(refusal).into()),
+        }
+    }
+
+    async fn read_exact(&mut self, length: usize) -> Result<Vec<u8>, Status> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            if !self.has_more().await? {
+                return Err(convert::malformed());
+            }
+            let count = self.rest.len().min(length - bytes.len());
+            bytes.extend_from_slice(&self.rest.split_to(count));
+        }
+        Ok(bytes)
+    }
+
+    async fn has_more(&mut self) -> Result<bool, Status> {
+        if self.rest.is_empty() {
+            self.rest = data(&mut self.body).await?.unwrap_or_default();
+        }
+        Ok(!self.rest.is_empty())
+    }
+}
+
 /// Receives and discards the rest of a refused request in the background, so that its stream ends normally. HTTP/2
 /// closes a connection after too many stream resets. The stream is still reset if the request is too large or too slow.
 pub fn discard(body: Body) {

@@ -31,6 +31,8 @@ pub struct Rpc {
 pub enum Gate {
     /// Authorized by the rule in the .proto file.
     Rule(RpcRule),
+    /// Same as `Rule`, for a bidirectional stream. The size limit applies to each message.
+    Duplex(RpcRule),
     /// Open to all callers, but only for small requests.
     Open,
     /// The client sends a stream. The service authorizes the caller before it reads any message.
@@ -51,7 +53,10 @@ static TABLE: LazyLock<Vec<Rpc>> = LazyLock::new(|| {
         let place = codec::REQUESTS.binary_search_by(|(rpc, _)| (*rpc).cmp(name)).ok()?;
         codec::REQUESTS.get(place).map(|(_, shape)| *shape)
     };
-    let contract = authz::rpcs().map(|rpc| (rpc.name, Gate::Rule(rpc.rule), rpc.request_bytes_max));
+    let contract = authz::rpcs().map(|rpc| {
+        let gate = if rpc.is_duplex { Gate::Duplex(rpc.rule) } else { Gate::Rule(rpc.rule) };
+        (rpc.name, gate, rpc.request_bytes_max)
+    });
     let others = OTHERS.map(|(name, gate)| (name, gate, limits::REQUEST_BYTES_MAX));
     let mut table: Vec<Rpc> = contract
         .chain(others)

@@ -323,7 +323,8 @@ fn judge(command: &Command, applied: &Applied, before: StateView<'_>, after: Sta
     match clearance {
         None => panic!("an unregistered caller ran {:?}", kind(cluster)),
         Some(Clearance::User) => {
-            let own = matches!(cluster.command, Some(C::EndSession(_) | C::EnrolSecondFactor(_)));
+            let own = matches!(cluster.command, Some(C::EndSession(_) | C::EnrolSecondFactor(_)))
+                || matches!(&cluster.command, Some(C::SetClientConfiguration(set)) if set.database_id != 0);
             assert!(own, "a User did {:?}", kind(cluster));
         }
         Some(Clearance::Operator) => {

@@ -1,5 +1,8 @@
 //! Fuzzes JSON validation, database commands, record keys and page tokens.
 
+mod attachments;
+mod conflicts;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
@@ -177,9 +180,21 @@ fn check_applied(
         applied::Outcome::Refusal(refusal) => {
             assert_eq!(data(before), data(after), "a refusal changed something");
             assert!(!refusal.reason.is_empty() && refusal.message.len() < 4_096);
-            // These are envelope fields, or the etag of a revert, which is invalid if it names a deletion.
-            let needs_entry =
-                ["request_id", "author", ".etag"].iter().any(|it| refusal.field.ends_with(it));
+            // These are envelope fields, cursors, or the etag of a revert, which is invalid if it names a deletion.
+            // Merged versions are also compared with the index and the time of the entry.
+            let needs_entry = [
+                "request_id",
+                "author",
+                "to_unix_ms",
+                "after",
+                "acknowledge",
+                "scan_cursor",
+                ".etag",
+                ".vector",
+                ".modified_unix_ms",
+            ]
+            .iter()
+            .any(|it| refusal.field.ends_with(it));
             if refusal.reason == "INVALID_ARGUMENT" && !needs_entry {
                 assert_eq!(
                     database::check(body).as_ref(),
@@ -212,14 +227,21 @@ fn check_result(write: &DocumentWrite, result: &DocumentResult, before: &Replica
             assert!(put.collection.as_ref().is_none_or(|name| *name == stored.collection));
             assert!(*id == write.id || get(before, id).is_none(), "a generated ID was in use");
         }
-        Operation::Patch(_) | Operation::Revert(_) => {
+        Operation::Patch(_)
+        | Operation::Revert(_)
+        | Operation::LinkAttachment(_)
+        | Operation::DeleteAttachment(_)
+        | Operation::PutWithAttachments(_) => {
             assert_eq!(get(after, id).expect("the document exists").etag, result.etag);
             assert_eq!(get(before, id) == get(after, id), result.unchanged);
         }
         Operation::Delete(_) | Operation::Check(_) => {
             assert_eq!(get(after, id).unwrap_or_default().etag, result.etag);
         }
-        Operation::PutValue(_) | Operation::DeleteValue(_) | Operation::AddToCounter(_) => {}
+        Operation::PutValue(_)
+        | Operation::DeleteValue(_)
+        | Operation::AddToCounter(_)
+        | Operation::SetCounter(_) => {}
     }
 }
 
@@ -248,8 +270,15 @@ fn check_reads(replica: &Replica, index: u64) {
 
     let reader = Reader { caller: None, database: DatabaseId(GROUP) };
     let position = Position { index, registry_revision: 5 };
-    let view =
-        View { read: &replica.memory, space: replica.space, position, node: "", size_bytes_max: 0 };
+    let view = View {
+        read: &replica.memory,
+        space: replica.space,
+        position,
+        node: "",
+        cluster_id: "",
+        pause: None,
+        size_bytes_max: 0,
+    };
     let request = ReadChangesRequest { from_start: true, with_documents: true, ..<_>::default() };
     let feed = ReadChangesRequest::answer(&request.query(reader).unwrap(), reader, &view).unwrap();
     let mut copy: Vec<_> = feed.changes.into_iter().filter_map(|it| it.document).collect();
@@ -312,6 +341,9 @@ pub(super) fn command_seeds() -> Vec<Vec<u8>> {
         ]),
         revisions_seed(),
         expiration_seed(),
+        operations_seed(),
+        attachments::seed(),
+        conflicts::seed(),
     ]
 }
 
@@ -332,6 +364,55 @@ fn revisions_seed() -> Vec<u8> {
         rules(1),
         other(Kind::RunDue(RunDue {})),
         other(Kind::DeleteRevisions(DeleteRevisions { id: "ab".into() })),
+    ])
+}
+
+fn operations_seed() -> Vec<u8> {
+    use rookery_proto::log::v1::{self as log, start_operation::Task};
+    let start = |task| {
+        other(Kind::StartOperation(log::StartOperation {
+            kind: "k".into(),
+            task,
+            ..<_>::default()
+        }))
+    };
+    let step = |id| {
+        let matches = [("ab", "7-2-0"), ("cd", "7-1-0")].map(|(id, etag)| log::QueryMatch {
+            id: id.into(),
+            etag: etag.into(),
+            conflicts: 0,
+        });
+        other(Kind::StepOperation(log::StepOperation {
+            id,
+            matches: matches.into(),
+            ..<_>::default()
+        }))
+    };
+    let rules = |versions_max| {
+        let rules = vec![RevisionRule { versions_max, ..<_>::default() }];
+        other(Kind::SetRevisionRules(SetRevisionRules {
+            rules,
+            starts_operation: true,
+            ..<_>::default()
+        }))
+    };
+    let patch = Patch { change: Some(Change::MergePatch(r#"{"x":1}"#.into())), ..<_>::default() };
+    let revert = log::RevertDatabase { to_unix_ms: NOW + 3_600_000, ..<_>::default() };
+    seed(&[
+        rules(3),
+        batch([put("ab", "c", "{}"), put("cd", "c", "{}")]),
+        start(Some(Task::ChangeByQuery(log::ChangeByQuery {
+            patch: Some(patch),
+            ..<_>::default()
+        }))),
+        step(3),
+        start(Some(Task::RevertDatabase(revert))),
+        step(5),
+        rules(1),
+        step(7),
+        start(None),
+        other(Kind::ReportOperation(log::ReportOperation { id: 9, run: 1, ..<_>::default() })),
+        other(Kind::CancelOperation(log::CancelOperation { id: 9, kind: "k".into() })),
     ])
 }
 

@@ -17,6 +17,9 @@ use crate::storage::StateHash;
 
 /// Number of mutated inputs for each state machine.
 const MUTATED: u64 = 1_000;
+/// Number of seeds that each state machine had in command version 2. Later seeds follow them and are mutated separately,
+/// so that adding one cannot hide a change in the existing commands.
+const VERSION_2_SEEDS: usize = 7;
 /// Number of commands of each kind.
 const FIELDS_TRIED: u8 = 48;
 
@@ -48,6 +51,12 @@ fn print(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>])
         let state = hex::encode(&state.to_bytes()[..8]);
         let _ = writeln!(printed, "{group} {number:2} {all} {state} {}", outcomes.join(" "));
     }
+    let (earlier, later) = seeds.split_at(VERSION_2_SEEDS);
+    print_mutated(printed, group, replies, earlier);
+    print_mutated(printed, &format!("{group} version 3"), replies, later);
+}
+
+fn print_mutated(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>]) {
     let mut all = Sha256::new();
     for (number, seed) in (0..MUTATED).zip(seeds.iter().cycle()) {
         let script = Sha256::digest(number.to_be_bytes());
@@ -63,7 +72,7 @@ fn print(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>])
 
 /// Generates commands of every kind with pseudorandom authors and fields, and prints a summary of the replies.
 fn print_kinds(printed: &mut String) {
-    for kind in 1..128 {
+    for kind in 1..=u8::MAX {
         let mut outcomes = BTreeSet::new();
         let mut all = Sha256::new();
         for variant in 0..FIELDS_TRIED {

@@ -22,6 +22,7 @@ mod cluster;
 mod database;
 #[cfg(test)]
 mod golden;
+pub(crate) mod import;
 mod indexes;
 mod input;
 mod names;
@@ -74,6 +75,7 @@ pub const TARGETS: &[Target] = &[
         seeds: database::document_seeds,
         cases: 4 * USUAL,
     },
+    Target { name: "import", run: import::file, seeds: import::seeds, cases: USUAL },
     Target { name: "patch", run: patch::apply, seeds: patch::seeds, cases: 2 * USUAL },
     Target { name: "query", run: query::text, seeds: query::seeds, cases: 2 * USUAL },
     Target {

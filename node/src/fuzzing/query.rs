@@ -4,13 +4,21 @@ use std::sync::LazyLock;
 
 use rookery_proto::document::v1::QueryDocumentsRequest;
 
-use crate::query::testing::{Database, message};
+use crate::query::{
+    Filter,
+    testing::{Database, message},
+};
 
 static DATABASE: LazyLock<Database> = LazyLock::new(Database::sample);
 
 /// Checks that error offsets lie within the query, and that indexes and paging do not change the results.
 pub(super) fn text(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
+    if let Some(offset) =
+        Filter::parse(&text, b"").err().and_then(|mut it| it.metadata.remove("offset"))
+    {
+        assert!(text.is_char_boundary(offset.parse().unwrap()));
+    }
     match DATABASE.rows(QueryDocumentsRequest { index: "-".into(), ..message(&text) }) {
         Ok(rows) => {
             for row in &rows {

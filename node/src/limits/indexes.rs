@@ -59,3 +59,5 @@ pub const TERM_CHARS_MAX: usize = 50;
 pub const NUMBER_DECIMALS_MAX: i64 = 1_000;
 /// Maximum number of digits before the decimal point. Stored numbers have up to 309, and their sums a few more.
 pub const NUMBER_WHOLE_DIGITS_MAX: i64 = 400;
+/// Bytes that an entry or a group adds to the size of its database, in addition to its key and value.
+pub const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 64;

@@ -1,19 +1,27 @@
 //! All of the node's limits: queues, messages, names, documents and timeouts.
 
+mod attachments;
 mod audit;
 mod certificates;
+mod conflicts;
 mod connections;
 mod consensus;
+mod databases;
 mod documents;
+mod exchange;
+mod groups;
 mod indexes;
+mod operations;
 mod patch;
 mod queries;
 mod requests;
 mod storage;
 mod studio;
+mod subscriptions;
 mod telemetry;
 
 pub use self::{
-    audit::*, certificates::*, connections::*, consensus::*, documents::*, indexes::*, patch::*,
-    queries::*, requests::*, storage::*, studio::*, telemetry::*,
+    attachments::*, audit::*, certificates::*, conflicts::*, connections::*, consensus::*,
+    databases::*, documents::*, exchange::*, groups::*, indexes::*, operations::*, patch::*,
+    queries::*, requests::*, storage::*, studio::*, subscriptions::*, telemetry::*,
 };

@@ -9,7 +9,7 @@ pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Maximum request size in bytes for a caller without a registered certificate. Such requests do not use the memory
 /// budget of [`REQUESTS_BYTES_MAX`], so a flood of them does not affect registered callers.
 pub const STRANGER_REQUEST_BYTES_MAX: usize = TINY_REQUEST_BYTES;
-/// Maximum size of all requests that a client sends in one stream, in bytes.
+/// Maximum size of all requests that a client sends in one reflection stream, in bytes.
 pub const CLIENT_STREAM_BYTES_MAX: usize = 1024 * 1024;
 /// Memory budget in bytes for all requests in progress. Large requests have a separate budget of the same size. One
 /// certificate may use half of each budget.
@@ -57,6 +57,8 @@ pub const DATABASE_STREAMS_MAX: usize = 1_000;
 pub const DATABASE_STREAMS_PER_CERTIFICATE_MAX: usize = DATABASE_STREAMS_MAX / 2;
 /// Timeout for authorizing and reading one message of a database stream.
 pub const STREAM_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for receiving the next complete message of a bidirectional stream.
+pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often an idle change feed sends its cursor, and how often a feed confirms that its replica is up to date.
 pub const FEED_CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between the reads of a change feed that has caught up. It batches the changes of a busy database.
@@ -65,3 +67,5 @@ pub const FEED_READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
 pub const FEED_CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a change feed polls for changes on a node without a replica.
 pub const FEED_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Highest limit that the client configuration can set for the calls in a unit of work.
+pub const REQUESTS_PER_UNIT_MAX: u32 = 10_000;

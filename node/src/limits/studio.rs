@@ -61,3 +61,16 @@ pub const STUDIO_SAMPLED_DOCUMENTS_MAX: u32 = 50;
 pub const STUDIO_SAMPLED_BYTES_MAX: usize = 512 * 1024;
 /// Maximum time that the index list page spends counting entries.
 pub const STUDIO_INDEX_COUNT_TIME_MAX: Duration = Duration::from_millis(750);
+
+/// Maximum number of attachments and imports that a node receives from browsers concurrently.
+pub const STUDIO_UPLOADS_MAX: usize = 16;
+/// Maximum number of concurrent uploads for one certificate on a node.
+pub const STUDIO_UPLOADS_PER_CERTIFICATE_MAX: usize = 4;
+/// Maximum number of fields in an upload form, including the file.
+pub const STUDIO_UPLOAD_FIELDS_MAX: usize = 8;
+/// Maximum number of bytes that are read from an upload before its file begins, or between two parts of the file.
+pub const STUDIO_UPLOAD_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Size of the messages in which an uploaded file is passed on, in bytes.
+pub const STUDIO_UPLOAD_CHUNK_BYTES: usize = 256 * 1024;
+/// How long the rest of a failed upload is read and discarded before the error page is sent.
+pub const STUDIO_UPLOAD_DRAIN_TIME: Duration = Duration::from_secs(3);

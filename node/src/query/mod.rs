@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `lexer`, `parser`, `syntax` | from text and parameters to a validated query |
 //! | `request` | validation of the other request fields; page tokens |
+//! | `filter` | queries with only `from` and `where`, for operations and subscriptions |
 //! | `plan` | the choice of an index, its bounds, and the suggestion of a better one |
 //! | `source` | reads the candidate documents of a plan |
 //! | `evaluate`, `sorting`, `groups` | conditions and columns, `order by`, `group by` |
@@ -17,6 +18,7 @@
 
 mod evaluate;
 mod execute;
+mod filter;
 mod groups;
 mod lexer;
 mod meter;
@@ -38,6 +40,7 @@ use std::sync::Arc;
 use rookery_proto::{document::v1::Position, log::v1::Refusal};
 
 pub use self::{
+    filter::{Filter, FilterPage},
     request::Request,
     scheduler::{Scheduler, busy},
 };

@@ -53,6 +53,7 @@ impl<'a> Output<'a> {
             } else {
                 scope.select(&query.columns)?
             },
+            attachments: document.attachments.clone(),
             ..*document
         })?;
         for path in &query.includes {

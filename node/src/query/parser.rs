@@ -26,7 +26,23 @@ type Result<T> = std::result::Result<T, Refusal>;
 
 /// Parses a query. `parameters` is a valid JSON object, or missing.
 pub(super) fn parse<'a>(text: &'a str, parameters: Value<'a>) -> Result<Query> {
-    let parser = Parser {
+    parser(text, parameters).clauses()
+}
+
+/// Like [`parse`], but allows only `from` and `where`.
+pub(super) fn parse_filter<'a>(text: &'a str, parameters: Value<'a>) -> Result<Query> {
+    let mut parser = parser(text, parameters);
+    parser.selection()?;
+    if parser.peek(0).kind != TokenKind::End {
+        return Err(
+            parser.unexpected("the end of the query (only `from` and `where` are allowed here)")
+        );
+    }
+    Ok(parser.query)
+}
+
+fn parser<'a>(text: &'a str, parameters: Value<'a>) -> Parser<'a> {
+    Parser {
         text,
         tokens: tokenize(text),
         next: 0,
@@ -34,8 +50,7 @@ pub(super) fn parse<'a>(text: &'a str, parameters: Value<'a>) -> Result<Query> {
         usage: Usage::default(),
         is_in_any: false,
         query: Query::default(),
-    };
-    parser.clauses()
+    }
 }
 
 /// Quotes a part of a query for a message, shortened and without control characters.
@@ -77,10 +92,15 @@ struct UnresolvedSort {
 }
 
 impl<'a> Parser<'a> {
-    fn clauses(mut self) -> Result<Query> {
+    fn selection(&mut self) -> Result<()> {
         self.expect("from")?;
         self.query.collection = self.source()?;
         self.query.filter = self.filter()?;
+        Ok(())
+    }
+
+    fn clauses(mut self) -> Result<Query> {
+        self.selection()?;
         let first_key = self.peek(2).offset;
         self.group_by()?;
         let sorts = self.clause("order by", limits::QUERY_KEYS_MAX, Self::sort)?;

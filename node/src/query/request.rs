@@ -21,7 +21,8 @@ pub struct Request {
     pub(super) query: Query,
     /// Where the previous page ended.
     pub(super) resume: Option<Bookmark>,
-    reader: Reader,
+    pub(super) reads_max: u64,
+    pub(super) reader: Reader,
 }
 
 /// The content of a page token. It does not depend on the plan, so another node or index can continue from it.
@@ -44,20 +45,10 @@ impl Request {
     /// # Errors
     /// `INVALID_ARGUMENT` or `LIMIT_EXCEEDED` for the invalid field. Errors in the query text include their position.
     pub fn new(message: QueryDocumentsRequest, reader: Reader) -> Result<Self, Refusal> {
-        check_sizes(&message)?;
-        if !message.parameters.is_empty() {
-            json::validate(&message.parameters).map_err(|error| {
-                let reason =
-                    if error.rule.is_limit() { "LIMIT_EXCEEDED" } else { "INVALID_ARGUMENT" };
-                refusal_at(
-                    reason,
-                    "parameters",
-                    format!("the parameters must be a valid JSON object; {error}"),
-                )
-            })?;
-        }
+        check(&message)?;
         let query = parser::parse(&message.query, Value::new(&message.parameters))?;
-        let mut request = Self { message, query, resume: None, reader };
+        let mut request =
+            Self { message, query, resume: None, reads_max: limits::QUERY_READS_MAX, reader };
         if !request.message.page_token.is_empty() {
             let invalid =
                 |why: TokenError| refusal_at("INVALID_ARGUMENT", "page_token", why.to_string());
@@ -76,7 +67,7 @@ impl Request {
         self.binding().encode(&bookmark.encode_to_vec())
     }
 
-    fn decode_token(&self) -> Result<Bookmark, TokenError> {
+    pub(super) fn decode_token(&self) -> Result<Bookmark, TokenError> {
         let bytes = self.binding().decode(&self.message.page_token)?;
         let bookmark = Bookmark::decode(bytes.as_slice()).map_err(|_| TokenError::Malformed)?;
         let expected =
@@ -94,6 +85,22 @@ impl Request {
             .field(self.message.query.as_bytes())
             .field(&self.message.parameters)
     }
+}
+
+/// Validates everything that the parser relies on.
+pub(super) fn check(message: &QueryDocumentsRequest) -> Result<(), Refusal> {
+    check_sizes(message)?;
+    if !message.parameters.is_empty() {
+        json::validate(&message.parameters).map_err(|error| {
+            let reason = if error.rule.is_limit() { "LIMIT_EXCEEDED" } else { "INVALID_ARGUMENT" };
+            refusal_at(
+                reason,
+                "parameters",
+                format!("the parameters must be a valid JSON object; {error}"),
+            )
+        })?;
+    }
+    Ok(())
 }
 
 fn check_sizes(message: &QueryDocumentsRequest) -> Result<(), Refusal> {

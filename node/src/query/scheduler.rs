@@ -101,8 +101,8 @@ impl Scheduler {
         owner: Option<Thumbprint>,
         deadline: Instant,
     ) -> Result<BoxStream<'static, Result<QueryDocumentsResponse, Stop>>, Stop> {
-        let execution =
-            Execution::new(request, snapshot, Budget::until(deadline)).map_err(Error::into_stop)?;
+        let budget = Budget { reads_max: request.reads_max, ..Budget::until(deadline) };
+        let execution = Execution::new(request, snapshot, budget).map_err(Error::into_stop)?;
         match execution.run(&Inline { until: Instant::now() + limits::QUERY_INLINE_TIME_MAX }) {
             Ok(message) => return Ok(stream::iter([Ok(message)]).boxed()),
             Err(Error::Interrupted) => {}

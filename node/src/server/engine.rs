@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use rookery_proto::{
     cluster::v1::{Node, NodeStatus},
-    log::v1::{Applied, ClusterCommand, DatabaseCommand, JoinTokenRecord},
-    peer::v1::{LocalAnswer, LocalCall, leader_call::Action},
+    exchange::v1::ExportFormat,
+    log::v1::{Applied, ClusterCommand, DatabaseCommand, JoinTokenRecord, ReportOperation},
+    peer::v1::{LocalAnswer, LocalCall, ReplicaAnswer, leader_call::Action, replica_call},
 };
 use tokio::{
     sync::watch,
@@ -16,7 +17,7 @@ use crate::{
     authz::{DatabasePermit, Permit},
     cluster::Registry,
     consensus::{
-        Consensus, Denial, Error, Fresh, QueryMessages, State,
+        Consensus, Denial, Error, ExportMessages, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
         groups::applied::AppliedState,
         peers::node_calls::Silence,
@@ -109,6 +110,15 @@ impl Engine for RaftEngine {
         self.consensus.propose_database(permit, request_id, command, deadline.into_std()).await
     }
 
+    async fn report_operation(
+        &self,
+        database: DatabaseId,
+        report: ReportOperation,
+        deadline: Instant,
+    ) -> Result<Applied, Error> {
+        self.consensus.report_operation(database, report, deadline.into_std()).await
+    }
+
     async fn read(
         &self,
         permit: &DatabasePermit,
@@ -116,6 +126,25 @@ impl Engine for RaftEngine {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.consensus.read(permit, read, deadline.into_std()).await
+    }
+
+    async fn inspect_replica(
+        &self,
+        permit: &DatabasePermit,
+        node: Option<NodeId>,
+        action: replica_call::Action,
+        deadline: Instant,
+    ) -> Result<ReplicaAnswer, Error> {
+        self.consensus.inspect_replica(permit, node, action, deadline.into_std()).await
+    }
+
+    async fn export(
+        &self,
+        permit: &DatabasePermit,
+        format: ExportFormat,
+        deadline: Instant,
+    ) -> Result<ExportMessages, Error> {
+        self.consensus.export(permit, format, deadline.into_std()).await
     }
 
     async fn query(

@@ -401,7 +401,8 @@ impl RunningNode {
             task.abort();
         }
         let store = self.store;
-        spawn_blocking(move || store.flush()).await??;
+        // A running compaction would otherwise delay the exit.
+        spawn_blocking(move || store.flush().map(|()| store.stop_compactions())).await??;
         tracing::info!("stopped");
         Ok(())
     }

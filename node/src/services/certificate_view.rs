@@ -23,10 +23,21 @@ pub(in crate::services) fn grants<'a>(
     registry: &Registry,
 ) -> Vec<Grant> {
     let named = grants.filter_map(|(id, access)| {
-        let record = registry.database_by_id(*id)?; // Grants on deleted databases have no effect.
+        // Grants on deleted databases have no effect, and the name may now belong to another database.
+        let record = registry.database_by_id(*id).filter(|it| it.deletion.is_none())?;
         Some(Grant { database: record.name.clone(), access: (*access).into() })
     });
     named.collect()
+}
+
+/// Returns the grants that would apply again if their deleted databases were restored.
+fn kept_grants(registration: &Registration, registry: &Registry) -> Vec<Grant> {
+    let kept = registration.grants.iter().filter_map(|(id, access)| {
+        let record = registry.database_by_id(*id).filter(|it| it.deletion.is_some())?;
+        let database = format!("{} (ID {})", record.name, record.id);
+        Some(Grant { database, access: (*access).into() })
+    });
+    kept.collect()
 }
 
 /// Returns the API message for a registered certificate's entry: the primary and its secondaries.
@@ -69,6 +80,7 @@ fn shown(all: &[&cluster::Certificate], registry: &Registry, at: Timestamp) -> O
         name: registration.name.clone(),
         clearance: registration.clearance.into(),
         grants: grants(registration.grants.iter(), registry),
+        kept_grants: kept_grants(registration, registry),
         not_before_unix_ms: registration.not_before.0,
         not_after_unix_ms: registration.not_after.0,
         state: state(registration, at),

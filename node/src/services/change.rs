@@ -9,13 +9,12 @@ use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use rookery_proto::document::v1::{ReadChangesRequest, WatchChangesRequest, WatchChangesResponse};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::Services;
 use crate::{
     edge::{
-        convert,
-        database_streams::{Authorizer, Messages},
+        database_streams::{Authorizer, Messages, resumable},
         decision::DatabaseCall,
     },
     limits,
@@ -54,7 +53,7 @@ pub(super) struct Pacer(Mutex<BTreeMap<Option<Thumbprint>, Instant>>);
 
 impl Pacer {
     /// Reserves one read and returns when it may start.
-    fn reserve(&self, owner: Option<Thumbprint>, now: Instant) -> Instant {
+    pub(super) fn reserve(&self, owner: Option<Thumbprint>, now: Instant) -> Instant {
         let mut turns = self.0.lock();
         turns.retain(|_, next| *next > now);
         let next = turns.entry(owner).or_insert(now);
@@ -99,7 +98,8 @@ impl Feed {
                 collection: call.message.collection,
                 prefix: call.message.prefix,
                 with_documents: call.message.with_documents,
-                stale_ok: false,
+                with_versions: call.message.with_versions,
+                ..ReadChangesRequest::default()
             },
             index: 0,
             is_current: false,
@@ -166,17 +166,6 @@ impl Feed {
             current: page.current,
         }))
     }
-}
-
-/// Converts an internal read timeout to UNAVAILABLE, so that the client resumes the stream. DEADLINE_EXCEEDED would
-/// wrongly suggest that the client's own deadline had passed.
-fn resumable(status: Status) -> Status {
-    if status.code() != Code::DeadlineExceeded {
-        return status;
-    }
-    let message = "This node could not reach a quorum of the database's replicas in time. Resume the stream from its \
-                   last cursor on another node.";
-    convert::Answer::new(Code::Unavailable, "NO_QUORUM", message).retry().status()
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::{
     authz::ServerOperation,
-    cluster::Registry,
+    cluster::{Placement as _, Registry},
     consensus,
     edge::{
         convert,
@@ -66,7 +66,10 @@ impl Service {
             self.0.engine.status_all(context.deadline).await
         };
         let cluster_id = context.registry.cluster_id.clone();
-        Ok(GetStatusResponse { cluster_id, nodes })
+        let lacking =
+            context.registry.databases_by_name(None).filter(|it| it.is_under_replicated());
+        let under_replicated = lacking.map(|record| record.name.clone()).collect();
+        Ok(GetStatusResponse { cluster_id, nodes, under_replicated })
     }
 
     pub async fn create_join_token(

@@ -6,14 +6,16 @@ use std::{pin::Pin, sync::Arc};
 
 use axum::Router;
 use futures::Stream;
-use tonic::{Request, Response, Status, codec::CompressionEncoding};
+use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
 
-use super::Services;
+use super::{Services, client_configuration::RevisionHeader};
 use crate::{
     authz::{DatabaseOperation, ServerOperation},
     edge::{
         database_streams::DatabaseStream,
+        decision::AlsoRequires,
         grpc::{admitted, with},
+        request_streams::Requests,
     },
     limits,
 };
@@ -30,6 +32,19 @@ macro_rules! bounded {
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip)
     };
+}
+
+/// Returns the database operation of a stream. A stream with a server rule needs that operation in every decision, and
+/// accesses its database with `$access`.
+macro_rules! stream_operation {
+    (Database $operation:ident, $request:ident, $access:ident) => {
+        ($request, DatabaseOperation::$operation)
+    };
+    (Server $operation:ident, $request:ident, $access:ident) => {{
+        let mut request = $request;
+        request.extensions_mut().insert(AlsoRequires(ServerOperation::$operation));
+        (request, DatabaseOperation::$access)
+    }};
 }
 
 macro_rules! contract {
@@ -80,8 +95,16 @@ macro_rules! contract {
         }
         database_streams {
             $(
-                $(#[$b_doc:meta])* $b_method:ident $b_request:ident $b_response:ident $b_operation:ident $b_stream:ident
+                $(#[$b_doc:meta])* $b_rule:ident
+                $b_method:ident $b_request:ident $b_response:ident $b_operation:ident $b_stream:ident
                 $b_name:literal $b_bytes:literal $b_secret:literal;
+            )*
+        }
+        duplex {
+            $(
+                $(#[$x_doc:meta])* $x_rule:ident
+                $x_method:ident $x_request:ident $x_response:ident $x_operation:ident $x_stream:ident
+                $x_name:literal $x_bytes:literal $x_secret:literal;
             )*
         }
         owner {
@@ -108,7 +131,7 @@ macro_rules! contract {
             ) -> Result<Response<rookery_proto::$area::v1::$d_response>, Status> {
                 let operation = DatabaseOperation::$d_operation;
                 let call = self.services().decide_database(request, operation).await?;
-                Self::$d_method(self, call).await.map(Response::new)
+                RevisionHeader::of(&call).add_to(Self::$d_method(self, call).await.map(Response::new))
             })*
 
             $(async fn $r_method(
@@ -117,7 +140,7 @@ macro_rules! contract {
             ) -> Result<Response<rookery_proto::$area::v1::$r_response>, Status> {
                 let operation = DatabaseOperation::$r_operation;
                 let call = self.services().decide_database(request, operation).await?;
-                self.services().read(call).await
+                RevisionHeader::of(&call).add_to(self.services().read(call).await)
             })*
 
             $(async fn $a_method(
@@ -148,9 +171,26 @@ macro_rules! contract {
                     request: Request<rookery_proto::$area::v1::$b_request>,
                 ) -> Result<Response<Self::$b_stream>, Status> {
                     let services = self.services();
-                    let call = services.decide_database(request, DatabaseOperation::$b_operation).await?;
+                    let (request, operation) = stream_operation!($b_rule $b_operation, request, ListDocuments);
+                    let call = services.decide_database(request, operation).await?;
                     let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &call)?;
-                    Self::$b_method(self, call).await.map(|messages| stream.respond(messages))
+                    RevisionHeader::of(&call).add_to(Self::$b_method(self, call).await.map(|messages| stream.respond(messages)))
+                }
+            )*
+
+            $(
+                type $x_stream = Answers<rookery_proto::$area::v1::$x_response>;
+
+                async fn $x_method(
+                    &self,
+                    request: Request<Streaming<rookery_proto::$area::v1::$x_request>>,
+                ) -> Result<Response<Self::$x_stream>, Status> {
+                    let (request, operation) = stream_operation!($x_rule $x_operation, request, BatchWrite);
+                    let (services, extensions) = (self.services(), request.into_parts().1);
+                    let (first, rest) =
+                        Requests::<rookery_proto::$area::v1::$x_request>::open(&services.edge, extensions, operation).await?;
+                    let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &first.call)?;
+                    Self::$x_method(self, first.call, rest).await.map(|messages| stream.respond(messages))
                 }
             )*
 

@@ -1,5 +1,8 @@
 //! The database service: create, list, show, enable, disable, configure and delete databases.
 
+mod deleted;
+mod maintenance;
+
 use std::{sync::Arc, time::Duration};
 
 use rookery_proto::{
@@ -20,7 +23,7 @@ use tonic::Status;
 
 use crate::{
     authz::{self, Access, DatabaseOperation, Permit},
-    cluster::Registry,
+    cluster::{Placement as _, Registry},
     consensus,
     database::{page_token::Binding, requests::PendingRead},
     edge::{
@@ -29,7 +32,9 @@ use crate::{
     },
     limits,
     names::{DatabaseId, DatabaseName, NodeId},
-    services::{Services, page_size, page_start, propose, request_id, unexpected_outcome},
+    services::{
+        Services, database_group, page_size, page_start, propose, request_id, unexpected_outcome,
+    },
 };
 
 /// How long `CreateDatabase` waits for the leader of the new database.
@@ -110,7 +115,10 @@ impl Service {
         let name = name(&asked.name)?;
         let record = context.registry.database(&name);
         let record = record.ok_or_else(|| convert::not_found("database", &name))?;
+        let nodes = self.0.engine.status_all(context.deadline).await;
+        let members = database_group::members(&context.registry, record, &nodes);
         let record = Some(self.record(record, &context.registry));
+        let record = record.map(|record| DatabaseRecord { members, ..record });
         Ok(GetDatabaseRecordResponse { record })
     }
 
@@ -184,10 +192,14 @@ impl Service {
     ) -> Result<DeleteDatabaseResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
-        let delete = log::DeleteDatabase { name: name(&asked.name)?.as_str().to_owned() };
+        let delete = log::DeleteDatabase {
+            name: name(&asked.name)?.as_str().to_owned(),
+            keep_seconds: asked.keep_seconds,
+        };
         let command = log::cluster_command::Command::DeleteDatabase(delete);
-        propose(&self.0, permit, &context, id, command).await?;
-        Ok(DeleteDatabaseResponse {})
+        let outcome = propose(&self.0, permit, &context, id, command).await?;
+        let record = Some(self.record(&database_of(outcome)?, &context.registry));
+        Ok(DeleteDatabaseResponse { record })
     }
 }
 
@@ -245,6 +257,21 @@ impl Service {
             created_unix_ms: record.created_unix_ms,
             created_by: hex::encode(&record.created_by),
             revision: record.revision,
+            replicas: record.policy().replicas,
+            replace_after_seconds: record.policy().replace_after_seconds,
+            members: Vec::new(),
+            preferred_nodes: record
+                .preferred_ids
+                .iter()
+                .map(|id| database_group::node_name(registry, *id))
+                .collect(),
+            under_replicated: record.is_under_replicated(),
+            group_operation_id: record
+                .change()
+                .map(database_group::operation_id)
+                .unwrap_or_default(),
+            deleted_unix_ms: record.deletion.map_or(0, |it| it.deleted_unix_ms),
+            kept_until_unix_ms: record.deletion.map_or(0, |it| it.kept_until_unix_ms),
             size_bytes_max: record.size_bytes_max,
         }
     }
@@ -254,7 +281,9 @@ fn name(text: &str) -> Result<DatabaseName, Status> {
     DatabaseName::parse(text).map_err(|why| convert::invalid("name", why))
 }
 
-fn database_of(outcome: log::cluster_outcome::Outcome) -> Result<log::DatabaseRecord, Status> {
+pub(super) fn database_of(
+    outcome: log::cluster_outcome::Outcome,
+) -> Result<log::DatabaseRecord, Status> {
     match outcome {
         log::cluster_outcome::Outcome::Database(record) => Ok(record),
         log::cluster_outcome::Outcome::FormedCluster(_)
@@ -279,6 +308,7 @@ fn shown(record: &log::DatabaseRecord, access: Access, registry: &Registry) -> D
         name: record.name.clone(),
         state: state(record).into(),
         access: access.title().to_owned(),
+        under_replicated: record.is_under_replicated(),
         nodes: node_names(record, registry),
         created_unix_ms: record.created_unix_ms,
         size_bytes_max: record.size_bytes_max,

@@ -79,7 +79,7 @@ impl Services {
     }
 }
 
-fn single_write_status(refusal: Refusal) -> Status {
+pub(super) fn single_write_status(refusal: Refusal) -> Status {
     let field = refusal.field.trim_start_matches("writes[0]").trim_start_matches('.').to_owned();
     convert::refusal(Refusal { field, ..refusal })
 }

@@ -1,17 +1,20 @@
 //! The document service, which handles document writes and queries.
 
+mod bulk_write;
+
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use rookery_proto::{
     document::v1::{
-        BatchWriteRequest, BatchWriteResponse, DeleteDocumentRequest, DeleteDocumentResponse,
+        BatchWriteRequest, BatchWriteResponse, DeleteByQueryRequest, DeleteByQueryResponse,
+        DeleteDocumentRequest, DeleteDocumentResponse, PatchByQueryRequest, PatchByQueryResponse,
         PatchDocumentRequest, PatchDocumentResponse, PutDocumentRequest, PutDocumentResponse,
         PutWrite, QueryDocumentsRequest, QueryDocumentsResponse, ReserveIdentifiersRequest,
         ReserveIdentifiersResponse, Write, WriteResult, write,
     },
     log::v1::{
-        DatabaseCommand, DeleteDocument, DocumentResult, DocumentWrite, PutDocument,
+        ChangeByQuery, DatabaseCommand, DeleteDocument, DocumentResult, DocumentWrite, PutDocument,
         ReserveIdentifiers, database_command::Command, document_write::Operation,
     },
 };
@@ -86,6 +89,29 @@ impl Service {
         let (result, position) =
             self.0.write_one(permit, &context, &request.request_id, write).await?;
         Ok(DeleteDocumentResponse { deleted: result.deleted, position })
+    }
+
+    pub async fn patch_by_query(
+        &self,
+        call: DatabaseCall<PatchByQueryRequest>,
+    ) -> Result<PatchByQueryResponse, Status> {
+        let PatchByQueryRequest { query, parameters, patch, dry_run, stop_on_failure, .. } =
+            call.message.clone();
+        if patch.is_none() {
+            return Err(convert::invalid("patch", "is required"));
+        }
+        let task = ChangeByQuery { query, parameters, patch, dry_run, stop_on_failure };
+        Ok(PatchByQueryResponse { operation_id: self.0.change_by_query(call, task).await? })
+    }
+
+    pub async fn delete_by_query(
+        &self,
+        call: DatabaseCall<DeleteByQueryRequest>,
+    ) -> Result<DeleteByQueryResponse, Status> {
+        let DeleteByQueryRequest { query, parameters, dry_run, stop_on_failure, .. } =
+            call.message.clone();
+        let task = ChangeByQuery { query, parameters, patch: None, dry_run, stop_on_failure };
+        Ok(DeleteByQueryResponse { operation_id: self.0.change_by_query(call, task).await? })
     }
 
     pub async fn batch_write(

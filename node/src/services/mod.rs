@@ -31,24 +31,33 @@ macro_rules! service {
 }
 
 pub mod admin;
+mod attachment;
 mod audit;
+mod bulk;
 mod certificate_view;
 mod change;
+mod client_configuration;
 mod cluster;
+mod conflict;
 mod contract;
 mod database;
 mod database_commands;
+mod database_group;
 mod document;
+mod exchange;
 mod index;
 pub mod key;
 mod monitoring;
 pub mod node_keys;
+mod operation;
 mod parse;
 mod revision;
 pub mod second_factor;
 mod security;
 mod server_certificate;
+mod subscription;
 mod trust;
+mod uploads;
 
 use std::{ops::Deref, sync::Arc};
 
@@ -91,6 +100,12 @@ pub struct Services {
     stream_slots: Arc<StreamSlots>,
     /// The rate limit of change feeds that are catching up.
     feed_pacer: change::Pacer,
+    /// Free slots for heavy operations.
+    heavy_operations: Arc<tokio::sync::Semaphore>,
+    /// Limits the threads that evaluate subscription queries.
+    subscription_filters: Arc<tokio::sync::Semaphore>,
+    /// Running uploads of attachments.
+    upload_slots: uploads::UploadSlots,
 }
 
 impl Services {
@@ -103,6 +118,13 @@ impl Services {
             code_checks: Arc::default(),
             stream_slots: Arc::default(),
             feed_pacer: change::Pacer::default(),
+            heavy_operations: Arc::new(tokio::sync::Semaphore::new(
+                crate::limits::HEAVY_OPERATIONS_MAX,
+            )),
+            subscription_filters: Arc::new(tokio::sync::Semaphore::new(
+                crate::limits::SUBSCRIPTION_FILTERS_MAX,
+            )),
+            upload_slots: uploads::UploadSlots::default(),
         })
     }
 
@@ -115,10 +137,15 @@ impl Services {
         let mut room = Room::default();
         loop {
             let (permit, context) = (&call.permit, &call.context);
+            let changes = || database_group::operations(&context.registry, permit.database());
+            if let Some(answer) = call.message.find_group_change(changes) {
+                return Ok(Response::new(answer));
+            }
             let mut read = PendingRead::new(&call.message, permit).map_err(invalid_read)?;
             let answered = self.engine.read(permit, &mut read, context.deadline).await;
             answered.map_err(convert::status)?;
-            let answer = read.into_response().ok_or_else(unexpected_outcome)?;
+            let mut answer = read.into_response().ok_or_else(unexpected_outcome)?;
+            call.message.add_group_changes(&mut answer, changes);
             let unread = &context.connection.unread;
             if let Some(response) = room.fit(unread, answer, context.deadline).await? {
                 return Ok(response);

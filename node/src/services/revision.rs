@@ -4,16 +4,20 @@ use std::sync::Arc;
 
 use rookery_proto::{
     document::v1::{
-        DeleteRevisionsRequest, DeleteRevisionsResponse, RevertDocumentRequest,
-        RevertDocumentResponse, RevisionRule, SetRevisionSettingsRequest,
-        SetRevisionSettingsResponse,
+        DeleteRevisionsRequest, DeleteRevisionsResponse, RevertDatabaseRequest,
+        RevertDatabaseResponse, RevertDocumentRequest, RevertDocumentResponse, RevisionRule,
+        SetRevisionSettingsRequest, SetRevisionSettingsResponse,
     },
-    log::v1::{self as log, document_write::Operation},
+    log::v1::{self as log, document_write::Operation, start_operation::Task},
 };
 use tonic::Status;
 
 use crate::{
-    edge::decision::{Call, DatabaseCall},
+    edge::{
+        convert,
+        decision::{Call, DatabaseCall},
+    },
+    results::OPERATIONS_COMMAND_VERSION,
     services::{Services, database_commands::log_write},
 };
 
@@ -34,6 +38,23 @@ impl Service {
         Ok(RevertDocumentResponse { etag: result.etag, changed: !result.unchanged, position })
     }
 
+    pub async fn revert_database(
+        &self,
+        call: DatabaseCall<RevertDatabaseRequest>,
+    ) -> Result<RevertDatabaseResponse, Status> {
+        let RevertDatabaseRequest { to_unix_ms, collection, .. } = call.message.clone();
+        let time = jiff::Timestamp::from_millisecond(to_unix_ms)
+            .map_err(|_| convert::invalid("to_unix_ms", "is not a valid time"))?;
+        let scope = if collection.is_empty() { "all collections" } else { &collection };
+        let start = log::StartOperation {
+            unit: "documents".to_owned(),
+            description: format!("revert {scope} to {time}"),
+            task: Some(Task::RevertDatabase(log::RevertDatabase { to_unix_ms, collection })),
+            ..log::StartOperation::default()
+        };
+        Ok(RevertDatabaseResponse { operation_id: self.0.start_operation(call, start).await? })
+    }
+
     pub async fn delete_revisions(
         &self,
         call: DatabaseCall<DeleteRevisionsRequest>,
@@ -52,12 +73,17 @@ impl Service {
         let SetRevisionSettingsRequest { rules, expected_etag, .. } = call.message.clone();
         let details =
             format!("rules: [{}]", rules.iter().map(describe).collect::<Vec<_>>().join("; "));
+        let starts_operation =
+            call.context.registry.command_version() >= OPERATIONS_COMMAND_VERSION;
         let command = log::database_command::Command::SetRevisionRules(log::SetRevisionRules {
             rules,
             expected_etag,
+            starts_operation,
         });
         let (outcome, _) = self.0.administer_database(call, command, details).await?;
-        Ok(SetRevisionSettingsResponse { etag: outcome.settings_etag })
+        let operation_id =
+            if starts_operation { outcome.operation_id.to_string() } else { String::new() };
+        Ok(SetRevisionSettingsResponse { etag: outcome.settings_etag, operation_id })
     }
 }
 

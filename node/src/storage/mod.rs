@@ -190,6 +190,15 @@ pub enum Durability {
     Buffered,
 }
 
+/// The size of a group on disk before and after a compaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Compacted {
+    /// The size before.
+    pub bytes_before: u64,
+    /// The size after.
+    pub bytes_after: u64,
+}
+
 /// The encrypted store of a node.
 pub trait Store: Read + 'static {
     /// Applies a batch atomically.
@@ -211,6 +220,23 @@ pub trait Store: Read + 'static {
     /// [`Error::Folder`] for the cluster group, because its records include the node's own data. Otherwise same as for
     /// [`Store::write`].
     fn clear_group(&self, group: GroupId) -> Result<()>;
+
+    /// Estimates the size of a group's state and log in the table files. The default suits stores without files.
+    ///
+    /// # Errors
+    /// [`Error::Engine`] if the storage fails.
+    fn disk_bytes(&self, _group: GroupId) -> Result<u64> {
+        Ok(0)
+    }
+
+    /// Rewrites a group's table files without deleted and overwritten records, and blocks until that is done. Returns
+    /// `None` if the disk has too little free space.
+    ///
+    /// # Errors
+    /// [`Error::Engine`] if the storage fails.
+    fn compact_group(&self, _group: GroupId) -> Result<Option<Compacted>> {
+        Ok(Some(Compacted::default()))
+    }
 
     /// Creates a data key for a group. Does nothing if the group already has one.
     ///

@@ -34,6 +34,13 @@ struct Savepoint {
     before: Vec<(Vec<u8>, Option<Option<Vec<u8>>>)>,
 }
 
+/// A position in the undo log.
+#[derive(Clone, Copy)]
+pub struct Checkpoint {
+    changes: usize,
+    hash: StateHash,
+}
+
 /// The sum of the hashes of all records, as little-endian words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StateHash([u64; 4]);
@@ -194,15 +201,28 @@ impl<'a> Overlay<'a> {
     /// Reverts all changes since the last [`Overlay::mark`], and stops the recording that [`Overlay::watch`] started.
     /// The mark stays in place, so later changes can be reverted too.
     pub fn undo(&mut self) {
+        let Some(marked) = &self.marked else { return };
+        self.undo_to(Checkpoint { changes: 0, hash: marked.hash });
+        self.watched = None;
+    }
+
+    /// Returns the current position after the last [`Overlay::mark`], for [`Overlay::undo_to`].
+    #[must_use]
+    pub fn checkpoint(&self) -> Checkpoint {
+        let changes = self.marked.as_ref().map_or(0, |marked| marked.before.len());
+        Checkpoint { changes, hash: self.hash }
+    }
+
+    /// Reverts the changes since a checkpoint. The mark must not have moved in between.
+    pub fn undo_to(&mut self, checkpoint: Checkpoint) {
         let Some(marked) = &mut self.marked else { return };
-        for (key, before) in marked.before.drain(..).rev() {
+        for (key, before) in marked.before.drain(checkpoint.changes..).rev() {
             match before {
                 Some(value) => drop(self.pending.insert(key, value)),
                 None => drop(self.pending.remove(&key)),
             }
         }
-        self.hash = marked.hash;
-        self.watched = None;
+        self.hash = checkpoint.hash;
     }
 
     /// Starts recording the original value of every key that is changed.

@@ -57,6 +57,7 @@ use crate::{
     os,
 };
 
+mod compaction;
 mod files;
 mod readers;
 mod reseal;
@@ -870,6 +871,14 @@ impl Store for Rocks {
             }
         }
         self.write(batch, Durability::Synced)
+    }
+
+    fn disk_bytes(&self, group: GroupId) -> Result<u64> {
+        compaction::disk_bytes(self, group)
+    }
+
+    fn compact_group(&self, group: GroupId) -> Result<Option<super::Compacted>> {
+        compaction::compact(self, group)
     }
 
     fn create_key(&self, group: GroupId) -> Result<()> {

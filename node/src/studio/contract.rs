@@ -12,11 +12,15 @@ use rookery_proto::{
     cluster::v1::cluster_service_client::ClusterServiceClient,
     database::v1::database_service_client::DatabaseServiceClient,
     document::v1::{
+        attachment_service_client::AttachmentServiceClient,
         document_service_client::DocumentServiceClient,
         revision_service_client::RevisionServiceClient,
+        subscription_service_client::SubscriptionServiceClient,
     },
+    exchange::v1::exchange_service_client::ExchangeServiceClient,
     index::v1::index_service_client::IndexServiceClient,
     monitoring::v1::monitoring_service_client::MonitoringServiceClient,
+    operation::v1::operation_service_client::OperationServiceClient,
     security::v1::{
         second_factor_service_client::SecondFactorServiceClient,
         security_service_client::SecurityServiceClient,
@@ -123,6 +127,14 @@ clients! {
     documents: DocumentServiceClient;
     /// Returns the client for old versions of documents.
     revisions: RevisionServiceClient;
+    /// Returns the client for attachments.
+    attachments: AttachmentServiceClient;
+    /// Returns the client for subscriptions.
+    subscriptions: SubscriptionServiceClient;
+    /// Returns the client for long-running operations.
+    operations: OperationServiceClient;
+    /// Returns the client for import and export.
+    exchange: ExchangeServiceClient;
     /// Returns the client for indexes.
     indexes: IndexServiceClient;
     /// Returns the client for nodes and groups.

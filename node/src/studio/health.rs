@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use rookery_proto::cluster::v1::{GroupStatus, NodeStatus};
+use rookery_proto::{
+    cluster::v1::{GroupStatus, NodeStatus},
+    database::v1::Database,
+};
 
 use super::words;
 
@@ -96,6 +99,17 @@ pub fn troubles(nodes: &[NodeStatus], now: i64) -> Vec<Trouble> {
     all.extend(of_groups(nodes));
     all.sort_by_key(|trouble| trouble.grade);
     all
+}
+
+/// Returns a warning if any database has fewer replicas than it should.
+#[must_use]
+pub fn under_replicated(databases: &[Database]) -> Option<Trouble> {
+    let mut affected = databases.iter().filter(|database| database.under_replicated);
+    let first = &affected.next()?.name;
+    Some(warn(match affected.count() {
+        0 => format!("Database {first} is under-replicated."),
+        more => format!("Database {first} and {more} more are under-replicated."),
+    }))
 }
 
 fn of_node(status: &NodeStatus, now: i64) -> Vec<Trouble> {

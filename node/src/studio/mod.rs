@@ -24,6 +24,7 @@
 //! | [`rights`] | the user's permissions in one database |
 //! | [`schema`] | databases, collections and fields, as suggestions |
 //! | [`form_body`] | forms with a size limit |
+//! | [`upload`], [`download`], [`slots`] | streamed files, and limits on concurrent transfers |
 //! | [`areas`] | the top-level sections: menu entries, paths and routes |
 //! | the others | one section each: a handler reads its query or form, makes calls, and fills a template |
 //!
@@ -44,6 +45,7 @@ pub mod contract;
 mod cookie;
 mod databases;
 mod documents;
+mod download;
 mod form;
 mod form_body;
 mod guard;
@@ -61,7 +63,9 @@ mod refusal_page;
 mod rights;
 mod schema;
 mod second_factor;
+mod slots;
 mod time_fields;
+mod upload;
 mod visible;
 mod visit;
 mod words;
@@ -75,6 +79,7 @@ use axum::{
 };
 
 use self::contract::Contract;
+pub use self::upload::{UploadState, is_upload};
 use crate::limits;
 
 /// Returns the Studio routes. `contract` is the gRPC service router, including the middleware that applies to every

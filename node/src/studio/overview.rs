@@ -190,7 +190,11 @@ pub async fn page(visit: Visit) -> Answer {
     drop(refused);
     let (hour, now) = (Hour::until(frame.now()), frame.now());
     let troubles = match frame.may("view-cluster-status") {
-        true => health::troubles(&nodes, now),
+        true => {
+            let mut troubles = health::troubles(&nodes, now);
+            troubles.extend(health::under_replicated(&databases));
+            troubles
+        }
         false => Vec::new(), // The user lacks permission to view the cluster status.
     };
     let noticed = PartialCount { number: notices.len(), more: more_notices };

@@ -34,6 +34,12 @@ impl Rights {
         Self(rights.collect())
     }
 
+    /// Returns whether this is an operation on a database, rather than on the server.
+    #[must_use]
+    pub fn contains(&self, operation: &str) -> bool {
+        self.0.contains_key(operation)
+    }
+
     /// Returns whether an operation is allowed. Unknown operations are not allowed.
     #[must_use]
     pub fn may(&self, operation: &str) -> bool {

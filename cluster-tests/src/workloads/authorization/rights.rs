@@ -136,7 +136,8 @@ impl Subject<'_> {
                 (self.edit(Clearance::Unspecified, access), Rights { access, ..now })
             }
             _ => {
-                let request = DeleteDatabaseRequest { name, request_id: request_id() };
+                let request =
+                    DeleteDatabaseRequest { name, request_id: request_id(), keep_seconds: 0 };
                 let rights = Rights { database: false, access: None, ..now };
                 (Change::DeleteDatabase(request), rights)
             }

@@ -4,7 +4,7 @@ use rand::{RngExt as _, rngs::StdRng};
 use rookery_proto::{database::v1::*, document::v1::*};
 use tonic::{Code, Status};
 
-use super::{PREFIX, indexes};
+use super::{PREFIX, conflicts, files, indexes};
 use crate::{caller::Caller, request, writes};
 
 /// Number of document IDs in use at one time.
@@ -39,7 +39,13 @@ pub enum Kind {
     SetExpiration,
     SetRetention,
     ChangeIndex,
+    Merge,
+    Subscribe,
     Query,
+    PatchByQuery,
+    DeleteByQuery,
+    Attachment,
+    BulkInsert,
 }
 
 /// Every kind of step with its relative weight.
@@ -63,7 +69,13 @@ pub const MIX: &[(Kind, usize)] = &[
     (Kind::SetExpiration, 1),
     (Kind::SetRetention, 1),
     (Kind::ChangeIndex, 2),
+    (Kind::Merge, 3),
+    (Kind::Subscribe, 1),
     (Kind::Query, 2),
+    (Kind::PatchByQuery, 1),
+    (Kind::DeleteByQuery, 1),
+    (Kind::Attachment, 5),
+    (Kind::BulkInsert, 2),
 ];
 
 #[derive(Debug)]
@@ -94,8 +106,12 @@ impl Step {
             (self.kind, status.code()),
             (Transaction | PutValue, Code::Aborted)
                 | (MergePatch | Transaction | AddToCounter | DeleteCounter, Code::NotFound)
-                | (Revert | DeleteRevisions, Code::NotFound)
+                | (Revert | DeleteRevisions | Attachment, Code::NotFound)
                 | (ChangeIndex, Code::NotFound)
+                // A leader whose clock is behind sees versions from the future.
+                | (Merge, Code::NotFound | Code::InvalidArgument)
+                | (PatchByQuery | DeleteByQuery, Code::ResourceExhausted)
+                | (Subscribe, Code::AlreadyExists | Code::FailedPrecondition | Code::InvalidArgument)
                 | (ChangeIndex | Query, Code::FailedPrecondition)
         )
     }
@@ -122,6 +138,9 @@ impl Step {
             Kind::AddToCounter => writes::add_to_counter(id, &counter, i64::from(*number)),
             Kind::DeleteCounter => writes::delete_counter(id, &counter),
             Kind::JsonPatch => return self.patch(caller, database).await,
+            Kind::PatchByQuery | Kind::DeleteByQuery => {
+                return self.change_by_query(caller, database).await;
+            }
             Kind::Transaction => return self.copy(caller, database).await,
             Kind::Reserve => {
                 let request = request!(
@@ -129,6 +148,11 @@ impl Step {
                     ReserveIdentifiersRequest { prefix: generated, count: 3_u32 }
                 );
                 return caller.documents().reserve_identifiers(request).await.map(drop);
+            }
+            Kind::Attachment => return files::attachment(caller, database, id, *number).await,
+            Kind::BulkInsert => {
+                let put = writes::put_in(id, collection, &json);
+                return files::bulk_insert(caller, database, put).await;
             }
             Kind::Revert => return self.revert(caller, database).await,
             Kind::DeleteRevisions => {
@@ -138,6 +162,12 @@ impl Step {
             Kind::SetRevisions => return self.set_revisions(caller, database).await,
             Kind::SetExpiration => return self.set_expiration(caller, database).await,
             Kind::SetRetention => return set_retention(caller, database, RETENTION_SHORT).await,
+            Kind::Subscribe => {
+                return super::subscriptions::advance(caller, database, collection).await;
+            }
+            Kind::Merge => {
+                return conflicts::merge(caller, database, id, collection, *number).await;
+            }
             Kind::ChangeIndex => {
                 return indexes::change(caller, database, collection, *number).await;
             }
@@ -160,6 +190,18 @@ impl Step {
         };
         let request = request!(database, PatchDocumentRequest { id: &self.id, patch: patch });
         caller.documents().patch_document(request).await.map(drop)
+    }
+
+    /// Starts an operation on the document and its copy, without waiting for it.
+    async fn change_by_query(&self, caller: &Caller, database: &str) -> Result<(), Status> {
+        let query = format!("from @all_docs where id() in ('{0}', '{0}/copy')", self.id);
+        if self.kind == Kind::DeleteByQuery {
+            let request = request!(database, DeleteByQueryRequest { query: query });
+            return caller.documents().delete_by_query(request).await.map(drop);
+        }
+        let patch = writes::merge(&format!(r#"{{"number":{}}}"#, self.number));
+        let request = request!(database, PatchByQueryRequest { query: query, patch: patch });
+        caller.documents().patch_by_query(request).await.map(drop)
     }
 
     /// Copies the document to another document and to a value, unless it has changed since it was read.

@@ -7,8 +7,11 @@
 //! The workload uses its own ID prefix and collections, so it can share a database with other workloads.
 
 mod commands;
+mod conflicts;
+mod files;
 mod indexes;
 mod mirror;
+mod subscriptions;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 

@@ -42,6 +42,13 @@ const ROWS: &str = r#"
 0 rookery db list
 0 rookery db show stock
 0 rookery db record stock
+0 rookery db group show stock
+5 rookery db group add stock n9
+5 rookery db group remove stock n9 --yes
+5 rookery db group promote stock n9
+5 rookery db group demote stock n9
+0 rookery db group order stock
+0 rookery db replicas stock 3
 0 rookery doc put stock a '{"n":1}'
 0 rookery doc get stock a
 0 rookery doc list stock --all -o jsonl > stock.jsonl
@@ -61,6 +68,18 @@ const ROWS: &str = r#"
 0 rookery doc revisions stock a -o name > etags
 0 rookery doc diff stock a $(cat etags)
 0 rookery doc revert stock a $(tail -n 1 etags)
+2 rookery revisions revert stock --to never --yes
+0 rookery operation list stock
+5 rookery operation show stock 999
+5 rookery operation watch stock 999
+5 rookery operation cancel stock 999
+0 rookery subscription create stock all 'from @all_docs' --from start
+0 rookery subscription consume stock all --batches 1
+0 rookery subscription update stock all --disable
+0 rookery subscription list stock
+0 rookery subscription delete stock all --yes
+0 rookery db export stock --out stock.rookery
+0 rookery db import stock stock.rookery --on-existing skip
 0 rookery revisions delete stock a --yes
 0 rookery revisions deleted stock
 0 echo '{"op":"delete","id":"b"}' | rookery doc batch stock --file -
@@ -70,11 +89,21 @@ const ROWS: &str = r#"
 0 rookery value get stock k
 0 rookery value list stock
 0 rookery value delete stock k
+0 rookery attachment put stock a stock.jsonl
+0 rookery attachment get stock a stock.jsonl --out attached.jsonl
+0 rookery attachment delete stock a stock.jsonl
 0 rookery counter add stock a views 1
 0 rookery counter get stock a
 0 rookery counter delete stock a views
 0 rookery expiration set stock --off
 0 rookery expiration show stock
+0 rookery conflict rule stock manual
+0 rookery conflict list stock
+5 rookery conflict show stock a
+5 rookery conflict resolve stock a --keep 1
+2 rookery conflict accept-source stock malformed aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
+0 rookery client-config set --db stock --requests-per-unit 30
+0 rookery client-config show
 0 rookery db settings stock
 0 rookery doc delete stock a
 0 rookery db stats stock
@@ -128,6 +157,11 @@ const ROWS: &str = r#"
 0 rookery recovery-export --out recovery.bin --config $NODE/rookery.toml
 9 rookery recover verify-store --data $NODE/data --master-key $NODE/master.key
 9 rookery recover reseal --data $NODE/data --master-key $NODE/master.key --new-master-key $NODE/master.key
+0 rookery db sample-data stock
+0 rookery db compact stock
+0 rookery db transactions stock
+5 rookery db undelete 999
+5 rookery db destroy 999 --yes
 0 rookery db delete stock --yes
 0 rookery context delete admin --yes
 - rookery dev --nodes 1

@@ -34,6 +34,9 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
     for line in blocks("docs/documents.md")?.concat() {
         problems.extend(reader.run(&folder, &line).await?);
     }
+    for line in blocks("docs/databases.md")?.concat() {
+        problems.extend(reader.run(&folder, &line).await?);
+    }
     for (number, block) in blocks("docs/operations.md")?.iter().enumerate() {
         problems.extend(operations(cluster, number, block).await?);
     }

@@ -4,10 +4,14 @@
 //! `failover`.
 
 mod bad_input;
+mod client_configuration;
+pub mod conflicts;
+mod database_life;
 mod expiration;
 mod failover;
 mod feed;
-mod fixture;
+mod files;
+pub mod fixture;
 mod revisions;
 mod updates;
 

@@ -25,11 +25,14 @@ pub async fn revert_restores_the_original_bytes(db: &Database) -> Result<()> {
         let repeated = db.revert("a", &reverted.etag).await?;
         ensure!(!repeated.changed && repeated.etag == reverted.etag, "{repeated:?}");
     }
+    db.write(writes::put("a", "{}")).await?;
+    db.expect_exit(0, &format!("doc revert DB a {first}")).await?;
+    ensure!(db.get("a").await?.json == json.as_bytes());
     Ok(())
 }
 
 pub async fn histories_are_trimmed_to_their_limits(db: &Database) -> Result<()> {
-    db.keep_versions(3).await?;
+    db.expect_exit(0, "revisions set DB --versions 3 --yes").await?;
     let mut newest_first = Vec::new();
     for n in 0..=10 {
         newest_first.insert(0, db.write(writes::put("a", &format!(r#"{{"n":{n}}}"#))).await?.etag);

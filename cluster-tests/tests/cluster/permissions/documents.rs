@@ -17,6 +17,7 @@ pub const DOCUMENTS: &str = "/rookery.document.v1.DocumentService/";
 const CHANGES: &str = "/rookery.document.v1.ChangeService/";
 const INDEXES: &str = "/rookery.index.v1.IndexService/";
 const REVISIONS: &str = "/rookery.document.v1.RevisionService/";
+const SUBSCRIPTIONS: &str = "/rookery.document.v1.SubscriptionService/";
 
 /// Service, method and required access.
 pub const METHODS: &[(&str, &str, Access)] = &[
@@ -39,6 +40,12 @@ pub const METHODS: &[(&str, &str, Access)] = &[
     (INDEXES, "DeleteIndex", Admin),
     (CHANGES, "WatchChanges", Read),
     (CHANGES, "ReadChanges", Read),
+    (SUBSCRIPTIONS, "CreateSubscription", ReadWrite),
+    (SUBSCRIPTIONS, "UpdateSubscription", ReadWrite),
+    (SUBSCRIPTIONS, "DeleteSubscription", ReadWrite),
+    (SUBSCRIPTIONS, "ListSubscriptions", Read),
+    (SUBSCRIPTIONS, "GetSubscription", Read),
+    (SUBSCRIPTIONS, "Consume", Read),
     (REVISIONS, "ListRevisions", Read),
     (REVISIONS, "GetRevision", Read),
     (REVISIONS, "DiffRevisions", Read),
@@ -64,7 +71,7 @@ pub async fn plant(admin: &Caller, database: &str) -> Result<String> {
     Ok(admin.put(database, PLANTED, "{}").await?)
 }
 
-/// Returns a valid request, or `None` if the method is not in [`METHODS`]. No request changes the planted document.
+/// Returns a request, or `None` if the method is not in [`METHODS`]. No request changes the planted document.
 /// `etags` holds that document's etag for each database.
 pub fn message(method: &str, variant: &str, etags: &BTreeMap<&str, String>) -> Option<Vec<u8>> {
     let database = if WRITE_KINDS.contains(&variant) { "sales" } else { variant };
@@ -97,6 +104,18 @@ pub fn message(method: &str, variant: &str, etags: &BTreeMap<&str, String>) -> O
         "DeleteIndex" => encode!(DeleteIndexRequest { name: "absent" }),
         "WatchChanges" => encode!(WatchChangesRequest { from_start: true, until_current: true }),
         "ReadChanges" => encode!(ReadChangesRequest { from_start: true }),
+        // These three fail after authorization, which saves their audit records.
+        "CreateSubscription" => encode!(CreateSubscriptionRequest {}),
+        "UpdateSubscription" => encode!(UpdateSubscriptionRequest {}),
+        "DeleteSubscription" => encode!(DeleteSubscriptionRequest {}),
+        "ListSubscriptions" => encode!(ListSubscriptionsRequest {}),
+        "GetSubscription" => encode!(GetSubscriptionRequest { name: "absent" }),
+        "Consume" => {
+            let worker = uuid::Uuid::new_v4().to_string();
+            let open =
+                cluster_tests::request!(database, ConsumeOpen { name: "absent", worker: worker });
+            bytes(&ConsumeRequest { message: Some(consume_request::Message::Open(open)) })
+        }
         "ListRevisions" => encode!(ListRevisionsRequest { id: PLANTED }),
         "GetRevision" => encode!(GetRevisionRequest { id: PLANTED, etag: etag }),
         "DiffRevisions" => {

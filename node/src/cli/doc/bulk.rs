@@ -1,27 +1,32 @@
-//! `rookery doc bulk`: imports a JSON Lines file in concurrent batches.
+//! `rookery doc bulk`: loads a JSON Lines file as a bulk insert that can be resumed.
+
+mod batches;
+mod resume;
 
 use std::{
-    io::{BufRead, Read as _},
+    io::BufReader,
     path::{Path, PathBuf},
+    sync::mpsc,
     time::{Duration, Instant},
 };
 
 use clap::Args;
-use futures::stream::{self, StreamExt as _};
-use rookery_client::{Client, proto::document::v1 as proto};
-use serde::{Deserialize, de::IgnoredAny};
-use serde_json::value::RawValue;
-
-use super::{json_error, open, write::put_expiry};
-use crate::{
-    cli::{CommandError, Format, Out, Result, Row, Session, write_args::DueTime},
-    limits,
+use indicatif::{ProgressBar, ProgressStyle};
+use rookery_client::{
+    BulkInsert,
+    proto::document::v1::{BulkWriteResponse, OnExisting, Write},
+    retry::Policy,
 };
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_stream::wrappers::ReceiverStream;
 
-/// Maximum line length in a bulk file: a document plus its ID and collection.
-const LINE_BYTES_MAX: usize = limits::DOCUMENT_BYTES_MAX + 64 * 1024;
-/// Maximum total document size per `bulk` batch, in bytes.
-const BULK_BYTES_MAX: usize = 4 * 1024 * 1024;
+use self::{
+    batches::{Batch, Batches, InvalidLine},
+    resume::{Fingerprint, LoadSession},
+};
+use super::open;
+use crate::cli::{CommandError, Format, Out, Result, Row, Session, message};
+
 /// Maximum number of failures that `bulk` prints.
 const FAILURES_SHOWN_MAX: usize = 20;
 
@@ -33,159 +38,183 @@ pub(in crate::cli) struct Bulk {
     /// File with lines such as {"id": "orders/1", "collection": "Orders", "document": {…}}; `-` for stdin
     #[arg(short, long)]
     file: PathBuf,
+    /// Keep existing documents instead of overwriting them
+    #[arg(long)]
+    skip_existing: bool,
     /// Documents per batch; each batch is written atomically
-    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    batch: u32,
-    /// Number of concurrent batches
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    batch: u16,
+    /// Number of concurrent batches; use 1 to write them in the order of the file
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=8))]
     parallel: u8,
+    /// Continue an interrupted load of the same file, within 24 hours
+    #[arg(long, value_name = "SESSION", conflicts_with = "batch")]
+    resume: Option<LoadSession>,
+    /// Line at which to continue, exactly as printed by the interrupted command [default: 1]
+    #[arg(long, value_name = "N", requires = "resume")]
+    from_line: Option<u64>,
 }
 
-/// A line of a bulk file, as printed by `doc list -o jsonl`. The document is sent byte for byte.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Line<'a> {
-    id: String,
-    collection: Option<String>,
-    #[serde(rename = "@expires")]
-    expires: Option<DueTime>,
-    #[serde(rename = "@refresh")]
-    refresh: Option<DueTime>,
-    #[serde(borrow)]
-    document: &'a RawValue,
-    /// The etag and the following fields are ignored: they describe the exported version, and the import assigns new
-    /// values.
-    #[serde(default, rename = "etag")]
-    _etag: IgnoredAny,
-    #[serde(default, rename = "revision")]
-    _revision: IgnoredAny,
-    #[serde(default, rename = "modified")]
-    _modified: IgnoredAny,
-    #[serde(default, rename = "created")]
-    _created: IgnoredAny,
-}
+/// The batches that were handed to the client, without their writes. An error in the file comes last.
+type SentBatches = mpsc::Receiver<std::result::Result<Batch, InvalidLine>>;
+type Writes = ReceiverStream<(u64, Vec<Write>)>;
 
-/// Writes that are sent together, and the line number where they start.
-#[derive(Debug, Default)]
-struct Batch {
-    first_line: u64,
-    writes: Vec<proto::Write>,
-    bytes: usize,
-}
+impl Bulk {
+    pub(super) async fn run(self, session: &mut Session) -> Result<()> {
+        // Only the timeout limits how long a load waits for the cluster.
+        let policy = Policy { attempts_max: u32::MAX, ..Policy::default() };
+        let client = session.client()?.with_policy(policy);
+        let id = session.global.request_id.unwrap_or_else(uuid::Uuid::new_v4);
+        let mut load = self.load_session(id)?;
+        let progress = progress(&self.file, &session.out);
+        let mut report = Report { resume_line: self.from_line.unwrap_or(1), ..Report::default() };
+        let (writes, sent) = self.read_in_background(load, report.resume_line, progress.clone())?;
+        let on_existing = if self.skip_existing { OnExisting::Skip } else { OnExisting::Overwrite };
+        let insert = client
+            .bulk_insert(&self.database, load.id, on_existing, writes)
+            .with_parallelism(self.parallel.into());
+        let started = Instant::now();
+        let result = tokio::select! {
+            result = self.follow(insert, sent, &mut report, &mut session.out) => result,
+            Ok(()) = interrupted() => Err(CommandError::cancelled()),
+        };
+        progress.finish_and_clear();
+        if let Err(error) = result {
+            report.fail(error);
+        }
+        if session.out.format != Format::Jsonl {
+            session.out.one("documents", &report.row(&self.database, started.elapsed()))?;
+        }
+        if let Some(offset) = report.invalid_offset {
+            // Nothing from the invalid line on was sent, so the user may correct it.
+            load.fingerprint = self.fingerprint(offset).ok().flatten().or(load.fingerprint);
+        }
+        let warning = if report.failed_documents > 0 {
+            "Resume only with unchanged input. Load corrected batches from a separate file.\n  "
+        } else {
+            ""
+        };
+        let hint = format!("{warning}Continue with: {}", load.command(report.resume_line));
+        report.first_failure.map_or(Ok(()), |error| Err(error.hint(&hint)))
+    }
 
-/// Splits a file of JSON lines into batches. Stops after the first error.
-struct Batches<R> {
-    reader: R,
-    writes_max: usize,
-    line: u64,
-    /// A line that did not fit into the previous batch.
-    held: Option<(u64, proto::Write, usize)>,
-    ended: bool,
-}
+    /// Returns the session to resume, or a new one with this ID. Refuses to resume with an edited file.
+    fn load_session(&self, id: uuid::Uuid) -> Result<LoadSession> {
+        let load = self.resume.unwrap_or_else(|| LoadSession::new(id, self.batch.into()));
+        if let Some(expected) = load.fingerprint
+            && self.fingerprint(expected.bytes)?.is_some_and(|actual| actual != expected)
+        {
+            return Err(CommandError::usage(
+                "the file has changed since the load started, and resuming could store lines twice; resume with the \
+                 original file, and load corrected lines from a separate file",
+            ));
+        }
+        Ok(LoadSession { fingerprint: self.fingerprint(u64::MAX)?, ..load })
+    }
 
-impl<R: BufRead> Iterator for Batches<R> {
-    type Item = std::result::Result<Batch, String>;
+    fn fingerprint(&self, bytes_max: u64) -> Result<Option<Fingerprint>> {
+        Fingerprint::read(&self.file, bytes_max).map_err(|e| CommandError::file(&self.file, &e))
+    }
 
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut batch = Batch::default();
-        while !self.ended && batch.writes.len() < self.writes_max {
-            let next = match self.held.take() {
-                Some(held) => Ok(Some(held)),
-                None => self.read_line(),
-            };
-            match next {
-                Ok(Some((line, write, bytes))) => {
-                    if !batch.writes.is_empty() && batch.bytes + bytes > BULK_BYTES_MAX {
-                        self.held = Some((line, write, bytes));
-                        return Some(Ok(batch));
-                    }
-                    if batch.writes.is_empty() {
-                        batch.first_line = line;
-                    }
-                    batch.bytes += bytes;
-                    batch.writes.push(write);
-                }
-                Ok(None) => self.ended = true,
-                Err(problem) => {
-                    self.ended = true;
-                    return Some(Err(problem));
+    /// Parses the file on a separate thread, so that slow input delays neither responses nor signals.
+    fn read_in_background(
+        &self,
+        load: LoadSession,
+        from_line: u64,
+        progress: ProgressBar,
+    ) -> Result<(Writes, SentBatches)> {
+        let reader = BufReader::with_capacity(256 * 1024, progress.wrap_read(open(&self.file)?));
+        let mut batches = Batches::new(reader, load, from_line);
+        let (writes_sender, writes) = tokio::sync::mpsc::channel(1);
+        let (sent_sender, sent) = mpsc::channel();
+        std::thread::spawn(move || {
+            let first = batches.next();
+            if !batches.has_ended() {
+                // A process that is killed cannot print anything later.
+                let hint = format!("If interrupted, continue with: {}", load.command(from_line));
+                progress.suspend(|| message(&hint));
+            }
+            for mut batch in first.into_iter().chain(batches) {
+                let writes = batch.as_mut().ok().and_then(|batch| {
+                    Some((*batch.lines.first()?, std::mem::take(&mut batch.writes)))
+                });
+                if sent_sender.send(batch).is_err()
+                    || writes.is_none_or(|writes| writes_sender.blocking_send(writes).is_err())
+                {
+                    break;
                 }
             }
-        }
-        (!batch.writes.is_empty()).then_some(Ok(batch))
-    }
-}
-
-impl<R: BufRead> Batches<R> {
-    fn new(reader: R, writes_max: usize) -> Self {
-        Self { reader, writes_max, line: 0, held: None, ended: false }
+        });
+        Ok((ReceiverStream::new(writes), sent))
     }
 
-    fn read_line(&mut self) -> std::result::Result<Option<(u64, proto::Write, usize)>, String> {
-        let mut bytes = Vec::new();
+    /// Runs the insert and adds its responses to the report.
+    async fn follow(
+        &self,
+        mut insert: BulkInsert<'_>,
+        sent: SentBatches,
+        report: &mut Report,
+        out: &mut Out,
+    ) -> Result<()> {
+        let started = Instant::now();
         loop {
-            bytes.clear();
-            self.line += 1;
-            let at = |problem: String| format!("line {}: {problem}", self.line);
-            let read = (&mut self.reader)
-                .take(LINE_BYTES_MAX as u64 + 1)
-                .read_until(b'\n', &mut bytes)
-                .map_err(|e| at(e.to_string()))?;
-            if read == 0 {
-                return Ok(None);
+            let response = insert.next().await?;
+            let batch = sent.try_recv().ok().transpose().map_err(|line| {
+                report.invalid_offset = Some(line.offset);
+                CommandError::usage(format!("invalid input at {}", line.problem))
+            })?;
+            let Some((batch, response)) = batch.zip(response) else { return Ok(()) };
+            report.add(&batch, response);
+            if out.format == Format::Jsonl {
+                out.json_line(&report.row(&self.database, started.elapsed()))?;
             }
-            if read > LINE_BYTES_MAX {
-                return Err(at(format!("the line is longer than {LINE_BYTES_MAX} bytes")));
-            }
-            if bytes.trim_ascii().is_empty() {
-                continue;
-            }
-            let line: Line<'_> = serde_json::from_slice(bytes.trim_ascii_end())
-                .map_err(|e| json_error(self.line, &e))?;
-            let json = line.document.get().as_bytes().to_vec();
-            let size =
-                json.len() + line.id.len() + line.collection.as_ref().map_or(0, String::len) + 32;
-            let put = proto::PutWrite {
-                collection: line.collection,
-                json,
-                expires_unix_ms: put_expiry(line.expires).map_err(|e| at(e.to_owned()))?,
-                refresh_unix_ms: line.refresh.unwrap_or_default().unix_ms,
-            };
-            let operation = Some(proto::write::Operation::Put(put));
-            return Ok(Some((
-                self.line,
-                proto::Write { id: line.id, precondition: None, operation },
-                size,
-            )));
         }
     }
 }
 
-/// Result of a bulk import.
+async fn interrupted() -> std::io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = tokio::signal::ctrl_c() => result,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Result of a bulk insert.
 #[derive(Default)]
 struct Report {
     documents: u64,
+    skipped_documents: u64,
     bytes: u64,
     batches: u64,
     failed_documents: u64,
     failures: Vec<String>,
     first_failure: Option<CommandError>,
+    /// All lines before this one are stored.
+    resume_line: u64,
+    /// The start of the line that could not be parsed, in bytes.
+    invalid_offset: Option<u64>,
 }
 
 impl Report {
-    fn add(&mut self, ended: std::result::Result<BatchResult, CommandError>) {
-        match ended {
-            Ok(BatchResult { documents, bytes, failure: None, .. }) => {
-                self.batches += 1;
-                self.documents += documents;
-                self.bytes += bytes;
+    fn add(&mut self, batch: &Batch, response: BulkWriteResponse) {
+        let last_line = batch.lines.last().copied().unwrap_or_default();
+        if !response.reason.is_empty() {
+            self.failed_documents += batch.lines.len() as u64;
+            let mut error = CommandError::refused_batch(response.reason, &response.message);
+            let index = response.field.split(['[', ']']).nth(1);
+            if let Some(line) = index.and_then(|it| batch.lines.get(it.parse::<usize>().ok()?)) {
+                error = error.context(&format!("line {line}"));
             }
-            Ok(BatchResult { first_line, documents, failure: Some(failure), .. }) => {
-                self.failed_documents += documents;
-                let what = format!("batch starting at line {first_line} ({documents} documents)");
-                self.fail(failure.context(&what));
-            }
-            Err(failed) => self.fail(failed),
+            let lines = format!("lines {} to {last_line} were not stored", response.sequence);
+            return self.fail(error.context(&lines));
+        }
+        self.batches += 1;
+        self.documents += u64::from(response.written);
+        self.skipped_documents += u64::from(response.skipped);
+        self.bytes += batch.bytes as u64;
+        if self.first_failure.is_none() {
+            self.resume_line = last_line + 1;
         }
     }
 
@@ -203,6 +232,7 @@ impl Report {
         Row::new()
             .with("database", database)
             .with("documents", self.documents)
+            .with("skipped_documents", self.skipped_documents)
             .with("bytes", self.bytes)
             .with("batches", self.batches)
             .with("failed_documents", self.failed_documents)
@@ -212,153 +242,12 @@ impl Report {
     }
 }
 
-/// Result of one batch.
-struct BatchResult {
-    first_line: u64,
-    documents: u64,
-    bytes: u64,
-    failure: Option<CommandError>,
-}
-
-impl Bulk {
-    pub(super) async fn run(self, session: &mut Session) -> Result<()> {
-        let client = session.client()?;
-        let started = Instant::now();
-        let progress = progress(&self.file, &session.out);
-        let reader = open(&self.file)?;
-        let batches = Batches::new(reader, self.batch as usize);
-        let sends = stream::iter(batches).map(|batch| send(&client, &self.database, batch));
-        let mut sends = std::pin::pin!(sends.buffer_unordered(usize::from(self.parallel)));
-        let mut report = Report::default();
-        while let Some(ended) = sends.next().await {
-            report.add(ended);
-            progress.set_position(report.bytes);
-            if session.out.format == Format::Jsonl {
-                session.out.json_line(&report.row(&self.database, started.elapsed()))?;
-            }
-        }
-        progress.finish_and_clear();
-        if session.out.format != Format::Jsonl {
-            session.out.one("documents", &report.row(&self.database, started.elapsed()))?;
-        }
-        match report.first_failure {
-            Some(failed) => Err(failed),
-            None => Ok(()),
-        }
-    }
-}
-
-async fn send(
-    client: &Client,
-    database: &str,
-    batch: std::result::Result<Batch, String>,
-) -> std::result::Result<BatchResult, CommandError> {
-    let batch =
-        batch.map_err(|problem| CommandError::usage(format!("invalid input at {problem}")))?;
-    let done = BatchResult {
-        first_line: batch.first_line,
-        documents: batch.writes.len() as u64,
-        bytes: batch.bytes as u64,
-        failure: None,
-    };
-    let request = proto::BatchWriteRequest {
-        database: database.to_owned(),
-        writes: batch.writes,
-        request_id: String::new(),
-    };
-    Ok(match client.batch_write(request).await {
-        Ok(_) => done,
-        Err(e) => BatchResult { failure: Some(e.into()), ..done },
-    })
-}
-
-fn progress(file: &Path, out: &Out) -> indicatif::ProgressBar {
+fn progress(file: &Path, out: &Out) -> ProgressBar {
     let length = std::fs::metadata(file).map(|m| m.len()).unwrap_or_default();
     if length == 0 || out.format == Format::Jsonl {
-        return indicatif::ProgressBar::hidden();
+        return ProgressBar::hidden();
     }
     // The progress bar is drawn on standard error, and only if that is a terminal.
-    indicatif::ProgressBar::new(length).with_style(indicatif::ProgressStyle::default_bar())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, clippy::panic)]
-    use super::*;
-    use crate::cli::doc::{COLUMNS, row};
-
-    fn batches(text: &str, writes_max: usize) -> Vec<std::result::Result<Batch, String>> {
-        Batches::new(text.as_bytes(), writes_max).collect()
-    }
-
-    #[test]
-    fn documents_keep_their_bytes() {
-        let json = r#"{ "b":1.10,"a" : 12345678901234567890123 , "é":"\u00e9"}"#;
-        let text = format!("{{\"id\":\"a\",\"collection\":\"C\",\"document\":{json}}}\n");
-        let batch = batches(&text, 10).remove(0).unwrap();
-        let Some(proto::write::Operation::Put(put)) = &batch.writes[0].operation else {
-            panic!("not a put")
-        };
-        assert_eq!(put.json, json.as_bytes());
-        assert_eq!((put.collection(), batch.writes[0].id.as_str()), ("C", "a"));
-    }
-
-    #[test]
-    fn listed_documents_can_be_stored_again() {
-        let stored = proto::Document {
-            id: "a/1".into(),
-            collection: "C".into(),
-            etag: "7".into(),
-            revision: 7,
-            modified_unix_ms: 1_800_000_000_000,
-            created_unix_ms: 1_700_000_000_000,
-            expires_unix_ms: 1_900_000_000_123,
-            refresh_unix_ms: 1_850_000_000_000,
-            json: b"{ \"a\" :\r\n 1.10, \"b\": \"\\n\" }".to_vec(),
-        };
-        let listed = crate::cli::output::written(Format::Jsonl, |out| {
-            out.list(COLUMNS, "id", &[row(&stored, true), row(&stored, true)])
-        });
-        assert_eq!(listed.lines().count(), 2, "{listed}");
-        let batch = batches(&listed, 10).remove(0).unwrap();
-        let Some(proto::write::Operation::Put(put)) = &batch.writes[1].operation else {
-            panic!("not a put")
-        };
-        assert_eq!((batch.writes[1].id.as_str(), put.collection()), ("a/1", "C"));
-        assert_eq!(put.expires_unix_ms, stored.expires_unix_ms);
-        assert_eq!(put.refresh_unix_ms, stored.refresh_unix_ms);
-        assert_eq!(put.json, b"{ \"a\" :   1.10, \"b\": \"\\n\" }");
-    }
-
-    #[test]
-    fn batches_are_split_by_count_and_by_size() {
-        let line = |n: usize, size: usize| {
-            format!("{{\"id\":\"{n}\",\"document\":{{\"x\":\"{}\"}}}}\n\n", "x".repeat(size))
-        };
-        let small: String = (0..5).map(|n| line(n, 1)).collect();
-        let sizes: Vec<_> =
-            batches(&small, 2).into_iter().map(|b| b.unwrap().writes.len()).collect();
-        assert_eq!(sizes, [2, 2, 1]);
-        let large: String = (0..3).map(|n| line(n, 3 * 1024 * 1024)).collect();
-        let cut: Vec<_> = batches(&large, 100)
-            .into_iter()
-            .map(|b| b.unwrap())
-            .map(|b| (b.first_line, b.writes.len()))
-            .collect();
-        assert_eq!(cut, [(1, 1), (3, 1), (5, 1)]);
-    }
-
-    #[test]
-    fn malformed_line_is_reported_and_stops_the_import() {
-        let check = |text: &str, words: &str| {
-            let ended = batches(text, 1).into_iter().last().unwrap();
-            let problem = ended.unwrap_err();
-            assert!(problem.contains(words), "{words:?} is not in {problem}");
-        };
-        let good = "{\"id\":\"a\",\"document\":{}}\n";
-        check(&format!("{good}nonsense\n{good}"), "line 2, column 2: ");
-        check("{\"id\":\"a\",\"document\":{},\"extra\":1}\n", "unknown field `extra`");
-        check("{\"id\":\"a\"}\n", "missing field `document`");
-        check(&"x".repeat(LINE_BYTES_MAX + 10), "is longer than");
-    }
+    let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes}, {eta} left");
+    ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }

@@ -5,6 +5,7 @@ use rookery_client::proto::document::v1 as proto;
 use super::DocumentArgs;
 use crate::cli::{
     Column, CommandError, Result, Row, Session,
+    attachment::with_attachments,
     output::{column, time, wide},
 };
 
@@ -65,12 +66,13 @@ pub(super) async fn revert(
 }
 
 fn row(revision: &proto::Revision) -> Row {
-    Row::new()
+    let row = Row::new()
         .with("etag", revision.etag.as_str())
         .with("collection", revision.collection.as_str())
         .with("modified", time(revision.modified_unix_ms))
         .with("author", revision.author.as_str())
         .with("current", revision.current)
         .with("deleted", revision.deleted)
-        .with("bytes", revision.bytes)
+        .with("bytes", revision.bytes);
+    with_attachments(row, &revision.attachments)
 }

@@ -154,7 +154,7 @@ fn print_notes(summary: &QuerySummary) {
 }
 
 /// Parses `NAME=VALUE`. Numbers keep all their digits.
-fn parameter(text: &str) -> std::result::Result<(String, Box<RawValue>), String> {
+pub(super) fn parameter(text: &str) -> std::result::Result<(String, Box<RawValue>), String> {
     let (name, value) = text
         .split_once('=')
         .filter(|(name, _)| !name.is_empty())
@@ -172,7 +172,7 @@ fn parameter(text: &str) -> std::result::Result<(String, Box<RawValue>), String>
 }
 
 /// Converts a client error. If the error has a query offset, appends the offending line and marks the position.
-fn locate(error: rookery_client::Error, query: &str) -> CommandError {
+pub(super) fn locate(error: rookery_client::Error, query: &str) -> CommandError {
     let offset = error.failure().and_then(rookery_client::Failure::query_offset);
     match offset.and_then(|offset| excerpt(query, offset)) {
         Some([line, marker]) => CommandError::from(error).hint(&line).hint(&marker),

@@ -4,7 +4,7 @@ use clap::Args;
 use rookery_client::proto::document::v1 as proto;
 
 use crate::cli::{
-    CommandError, Result, Row, Session,
+    CommandError, Result, Row, Session, conflict,
     output::{Format, time},
 };
 
@@ -29,6 +29,9 @@ pub(in crate::cli) struct Watch {
     /// Include document contents
     #[arg(long)]
     documents: bool,
+    /// Include contents, modification times and version vectors, as another database needs them for a merge
+    #[arg(long, conflicts_with = "documents")]
+    versions: bool,
     /// Exit after catching up
     #[arg(long)]
     until_current: bool,
@@ -43,6 +46,7 @@ impl Watch {
             collection: self.collection.unwrap_or_default(),
             prefix: self.prefix.unwrap_or_default(),
             with_documents: self.documents,
+            with_versions: self.versions,
             until_current: self.until_current,
         });
         let mut last_current = String::new();
@@ -84,6 +88,9 @@ fn row(change: proto::Change) -> Row {
         .with("collection", change.collection)
         .with("etag", change.etag)
         .with("cursor", change.cursor);
+    if let Some(version) = &change.version {
+        return conflict::with_version(row, version);
+    }
     match change.document {
         Some(document) => row
             .with("@expires", time(document.expires_unix_ms))

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use rookery_client::proto::document::v1::{self as proto, patch::Change, precondition::Condition};
 
-use super::{DocumentArgs, input};
+use super::{DocumentArgs, by_query::Selection, input};
 use crate::cli::{
     CommandError, Result, Row, Session,
     output::Format,
@@ -81,10 +81,13 @@ pub(super) fn put_expiry(expires: Option<DueTime>) -> std::result::Result<i64, &
 /// Arguments for `rookery doc patch`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Patch {
-    #[command(flatten)]
-    document: DocumentArgs,
+    /// Database name
+    database: String,
+    /// Document ID; omit it with --where
+    #[arg(required_unless_present = "query")]
+    id: Option<String>,
     /// JSON Patch (an array) or merge patch (an object); omit it to change only the metadata
-    #[arg(required_unless_present_any = ["file", "collection", "expires", "refresh"])]
+    #[arg(required_unless_present_any = ["file", "collection", "expires", "refresh", "query"], conflicts_with = "query")]
     patch: Option<String>,
     /// File containing the patch; `-` for stdin
     #[arg(short, long, conflicts_with = "patch")]
@@ -93,14 +96,25 @@ pub(in crate::cli) struct Patch {
     #[arg(long)]
     etag: Option<String>,
     /// JSON object to store, unpatched, if the document does not exist
-    #[arg(long, value_name = "JSON")]
+    #[arg(long, value_name = "JSON", conflicts_with = "query")]
     if_missing: Option<String>,
+    #[command(flatten)]
+    selection: Selection,
     #[command(flatten)]
     metadata: Metadata,
 }
 
 impl Patch {
-    pub(super) async fn run(self, session: &mut Session) -> Result<()> {
+    pub(super) async fn run(mut self, session: &mut Session) -> Result<()> {
+        if self.selection.query.is_some() {
+            // Without an ID, the patch is the second positional argument.
+            self.patch = self.id.take();
+        }
+        if self.patch.is_some() && self.file.is_some() {
+            return Err(CommandError::usage(
+                "pass the patch as an argument or with --file, not both",
+            ));
+        }
         let Metadata { collection, expires, refresh } = self.metadata;
         let has_patch = self.patch.is_some() || self.file.is_some();
         let patch = proto::Patch {
@@ -110,18 +124,30 @@ impl Patch {
             expires_unix_ms: expires.map(|due| due.unix_ms),
             refresh_unix_ms: refresh.map(|due| due.unix_ms),
         };
+        if patch == proto::Patch::default() {
+            return Err(CommandError::usage(
+                "pass a patch, --file, --collection, --expires or --refresh",
+            ));
+        }
+        let times = [("--expires", expires), ("--refresh", refresh)];
+        let Some(id) = self.id else {
+            return self
+                .selection
+                .patch(session, &self.database, patch, |e| patch_error(e, &times))
+                .await;
+        };
+        self.selection.check_unused()?;
         let request = proto::PatchDocumentRequest {
-            database: self.document.database,
-            id: self.document.id.clone(),
+            database: self.database,
+            id: id.clone(),
             patch: Some(patch),
             precondition: precondition(self.etag.map(Condition::Etag)),
             request_id: String::new(),
         };
-        let times = [("--expires", expires), ("--refresh", refresh)];
         let response =
             session.client()?.patch_document(request).await.map_err(|e| patch_error(e, &times))?;
         let row = Row::new()
-            .with("id", self.document.id)
+            .with("id", id)
             .with("etag", response.etag)
             .with("changed", response.changed)
             .with("index", response.position.unwrap_or_default().index);

@@ -135,7 +135,9 @@ fn thing(message: &str) -> String {
             word.extend(c.to_lowercase());
         }
     }
-    words.retain(|word| word != "state" && word != "record");
+    words.retain(|word| {
+        !matches!(word.as_str(), "state" | "record" | "group" | "change" | "replicas" | "nodes")
+    });
     words.split_first().map_or_else(String::new, |(_, rest)| rest.join(" "))
 }
 
@@ -259,7 +261,7 @@ fn shown_value(field: &FieldDescriptor, value: &Value) -> String {
         Value::U64(it) => it.to_string(),
         Value::F32(it) => it.to_string(),
         Value::F64(it) => it.to_string(),
-        Value::EnumNumber(it) => it.to_string(),
+        Value::EnumNumber(it) => enum_word(field, *it),
         Value::String(it) => match SECRET_WORDS.iter().any(|word| name.contains(word)) {
             true => "(not shown)".to_owned(),
             false => it.clone(),
@@ -280,6 +282,17 @@ fn shown_message(message: &DynamicMessage) -> String {
         .map(|(field, value)| format!("{}: {}", field.name(), shown_value(&field, value)))
         .collect();
     format!("{{{}}}", shown.join("; "))
+}
+
+/// Returns the name of a group change's kind or state. Older enums stay numbers, because their audit records must not
+/// change.
+fn enum_word(field: &FieldDescriptor, number: i32) -> String {
+    let kind = field.kind();
+    let named =
+        kind.as_enum().filter(|it| it.full_name().starts_with("rookery.log.v1.GroupChange"));
+    let value = named.and_then(|it| it.get_value(number));
+    let word = value.and_then(|it| Some(it.name().split_once('_')?.1.to_lowercase()));
+    word.unwrap_or_else(|| number.to_string())
 }
 
 fn number_word(field: &str, number: u32) -> String {

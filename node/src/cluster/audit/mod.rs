@@ -110,6 +110,12 @@ impl Witness {
         if let Some(cluster_command::Command::RecordAction(action)) = &cluster.command {
             of_action(&mut record, action, registry);
         }
+        if let Some(cluster_command::Command::SetClientConfiguration(set)) = &cluster.command
+            && let Some(database) = registry.database_by_id(DatabaseId(set.database_id))
+        {
+            record.database = escaped(&database.name);
+            record.target = format!("database {}", record.database);
+        }
         let is_unprivileged = Thumbprint::from_bytes(&command.author)
             .is_ok_and(|author| is_unprivileged(registry, &author, cluster));
         let trace = typed(cluster).map_or(Trace::Administrative, Command::trace);
@@ -184,6 +190,9 @@ fn operation_name(command: &ClusterCommand, kind: &str) -> String {
     match &command.command {
         Some(C::SetCertificateState(set)) if !set.disabled => {
             return "enable-certificate".to_owned();
+        }
+        Some(C::SetClientConfiguration(set)) if set.database_id != 0 => {
+            return DatabaseOperation::PutClientConfiguration.name().to_owned();
         }
         Some(C::NoteWrongCode(_)) => return "wrong-second-factor-code".to_owned(),
         _ => {}

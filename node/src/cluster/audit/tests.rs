@@ -227,7 +227,7 @@ fn every_command_writes_one_record_with_actor_operation_and_changes() {
     assert_eq!(edited.target, format!("certificate {}", alice.thumbprint()));
     assert_eq!(changes(&edited), [format!("{label} | clearance: \"User\" -> \"Operator\"")]);
 
-    fixture.by_root(C::DeleteDatabase(DeleteDatabase { name: "sales".into() }));
+    fixture.by_root(C::DeleteDatabase(DeleteDatabase { name: "sales".into(), keep_seconds: 0 }));
     let deleted = changes(&fixture.last());
     let grant = format!("{label} | grants: \"{{database_id: 1; access: ReadWrite}}\" -> \"\"");
     assert!(deleted.contains(&grant), "{deleted:#?}");

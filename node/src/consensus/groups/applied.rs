@@ -9,7 +9,10 @@
 //! | `applied` | 2 (version) ‖ generation (4, big endian) ‖ state hash (32) ‖ `SnapshotMeta` |
 //! | `staging` | generation (4, big endian) of a snapshot whose transfer is in progress or was interrupted |
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -20,6 +23,7 @@ use tokio::{
 };
 
 use super::{
+    open_views::OpenViews,
     snapshot::{self, Staging},
     state_machine::MachineError,
 };
@@ -104,6 +108,8 @@ pub struct GroupState {
     generation: RwLock<u32>,
     applied: watch::Sender<AppliedState>,
     staging: Mutex<Slot>,
+    views: OpenViews,
+    retired: AtomicBool,
 }
 
 /// The generation of the snapshot that is being received.
@@ -128,6 +134,8 @@ impl GroupState {
             group,
             generation: RwLock::new(generation),
             applied: watch::Sender::new(applied.state()),
+            retired: AtomicBool::new(false),
+            views: OpenViews::default(),
             staging: Mutex::new(Slot {
                 active: leftover.filter(|leftover| *leftover != generation),
                 highest: generation.max(leftover.unwrap_or_default()),
@@ -137,6 +145,20 @@ impl GroupState {
             state.discard(leftover)?;
         }
         Ok(Arc::new(state))
+    }
+
+    /// Marks the replica as about to be destroyed. Aborts any incoming snapshot and wakes all subscribers.
+    pub(in crate::consensus) fn retire(&self) {
+        let mut slot = self.staging.lock();
+        slot.active = None;
+        self.retired.store(true, Ordering::SeqCst);
+        self.applied.send_modify(|_| {});
+    }
+
+    /// Returns whether the replica is being destroyed. If so, the result of a preceding read must be discarded.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.retired.load(Ordering::SeqCst)
     }
 
     /// Returns the group ID.
@@ -164,7 +186,12 @@ impl GroupState {
     #[must_use]
     pub fn view(&self) -> (Arc<dyn Read>, Space) {
         let generation = self.generation.read();
-        (self.store.view(), self.space_of(*generation))
+        (self.views.track(self.store.view()), self.space_of(*generation))
+    }
+
+    /// Returns the age of the oldest [`GroupState::view`] that is still open.
+    pub(in crate::consensus) fn oldest_view_age(&self) -> Option<std::time::Duration> {
+        self.views.oldest_age()
     }
 
     /// Returns a view of the state, along with its keyspace and `applied` record.
@@ -229,6 +256,9 @@ impl GroupState {
     /// Starts a new generation for a snapshot, discarding any other snapshot that is being received.
     pub(in crate::consensus) fn stage(self: &Arc<Self>) -> Result<Staging, snapshot::Error> {
         let mut slot = self.staging.lock();
+        if self.is_retired() {
+            return Err(snapshot::Error::Superseded);
+        }
         let generation = slot.highest.checked_add(1).ok_or(snapshot::Error::Refused(
             "would exceed the maximum number of snapshots that this replica can receive",
         ))?;
@@ -267,7 +297,7 @@ impl GroupState {
         let mut batch = Batch::default();
         if slot.active == Some(generation) {
             batch.delete_range(self.space_of(generation), [], None);
-        } else if slot.active.is_some() {
+        } else if slot.active.is_some() || self.is_retired() {
             return Ok(());
         }
         batch.delete(record_space(self.group), STAGING);

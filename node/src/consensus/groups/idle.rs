@@ -116,7 +116,7 @@ impl Presence {
         first_heard.is_none_or(|at| at.elapsed() >= time)
     }
 
-    fn answered_within(&self, node: NodeId, time: Duration) -> bool {
+    pub(in crate::consensus) fn answered_within(&self, node: NodeId, time: Duration) -> bool {
         let last_answer = self.nodes.lock().get(&node).and_then(|process| process.last_answer);
         last_answer.is_some_and(|at| at.elapsed() < time)
     }

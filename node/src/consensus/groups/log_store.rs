@@ -151,6 +151,15 @@ fn read_message<M: Message + Default>(
     bytes.map(|bytes| M::decode(bytes.as_slice()).map_err(|_| malformed(what))).transpose()
 }
 
+/// Reads an entry from the store. Returns `None` if it was purged or is not written yet.
+pub(in crate::consensus) fn stored_entry(
+    read: &dyn Read,
+    group: GroupId,
+    index: u64,
+) -> io::Result<Option<log::Entry>> {
+    read_message(read, group, &entry_key(index), "invalid entry")
+}
+
 fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     let vote = read_message::<log::Vote>(read, group, VOTE, "vote")?;
     let purged = read_message::<log::LogId>(read, group, PURGED, "purged position")?;

@@ -79,6 +79,7 @@ impl Consensus {
 
     fn turn(&self, group: &Group, leader: NodeId) -> Option<Turn> {
         Turn::new(&group.raft.voter_ids().collect(), leader, self.node_id(), group.id)
+            .filter(|_| group.may_campaign())
     }
 }
 

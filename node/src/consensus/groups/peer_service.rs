@@ -43,7 +43,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, server::NamedService};
 
-use super::snapshot::{self, Snapshot, SnapshotData, SnapshotSink};
+use super::{
+    fence::Fence,
+    snapshot::{self, Snapshot, SnapshotData, SnapshotSink},
+};
 use crate::{
     consensus::{
         groups::Raft,
@@ -89,6 +92,10 @@ pub enum PeerRefusal {
 pub trait PeerHandler: Send + Sync + 'static {
     /// Returns the Raft handle of a group, or `None` if this node does not hold it.
     fn raft(&self, group: GroupId) -> Option<Raft>;
+    /// Returns the fence of a group, or `None` if this node does not hold it.
+    fn fence(&self, _group: GroupId) -> Option<Fence> {
+        Some(Fence::default())
+    }
     /// Returns whether any current member has this certificate. Called before reading anything from the peer.
     fn is_member(&self, thumbprint: &Thumbprint) -> bool;
     /// Returns the node if this certificate belongs to a current member and Hello matches it (cluster, node,
@@ -453,6 +460,10 @@ impl<H: PeerHandler> Session<H> {
             let error = peer_error(ErrorKind::Unspecified, "this node's disk is full");
             return answer(&self.answers, call, Err(error)).await;
         }
+        if !self.handler.fence(group).is_some_and(|fence| fence.admits_leader(&request.vote)) {
+            self.groups.remove(&group);
+            return answer(&self.answers, call, Err(no_group(group))).await;
+        }
         let append = Append { call, request };
         let worker = match self.groups.get(&group) {
             Some(worker) if !worker.is_closed() => worker.clone(),
@@ -656,6 +667,9 @@ async fn vote<H: PeerHandler>(
         leadership_transfer: request.leadership_transfer,
     };
     let raft = handler.raft(group).ok_or_else(|| no_group(group))?;
+    if !handler.fence(group).is_some_and(|fence| fence.admits_candidate(request.last_log_id)) {
+        return Err(no_group(group));
+    }
     if matches!(round, Round::PreVote) && handler.refuses_pre_vote(group, node) {
         let vote = vote_to(&raft.metrics().borrow_watched().vote);
         return Ok(peer::VoteResponse { vote: Some(vote), granted: false, last_log_id: None });
@@ -768,6 +782,9 @@ impl<H: PeerHandler> Install<H> {
         let missing =
             || Status::not_found("the group is not on this node or is busy with another snapshot");
         let raft = self.handler.raft(group).ok_or_else(missing)?;
+        if !self.handler.fence(group).is_some_and(|fence| fence.admits_leader(&self.header.vote)) {
+            return Err(missing());
+        }
         self.check_against(&raft)?;
         let handler = self.handler.clone();
         let sink = blocking(move || Ok(handler.snapshot_sink(group))).await?.ok_or_else(missing)?;

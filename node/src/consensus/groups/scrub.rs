@@ -57,7 +57,7 @@ impl Consensus {
         }
         // If the group was deleted in the meantime, its state does not matter.
         if let Some(why) = fatal(&found)
-            && self.groups.find(group).is_some()
+            && !state.is_retired()
         {
             (self.on_fatal)(format!("the state of group {group} cannot be trusted: {why}"));
         }

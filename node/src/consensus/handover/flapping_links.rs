@@ -37,7 +37,7 @@ impl Consensus {
     }
 
     /// Returns the IDs of the members whose channels are flapping.
-    pub(super) fn flapping_peers(&self) -> BTreeSet<u64> {
+    pub(in crate::consensus) fn flapping_peers(&self) -> BTreeSet<u64> {
         let Ok(channels) = self.channels() else { return BTreeSet::new() };
         let all = channels.members().into_iter().filter_map(|node| channels.peer(node));
         all.filter(|channel| channel.is_flapping()).map(|channel| channel.node().0).collect()

@@ -106,7 +106,7 @@ impl Consensus {
         call: Call,
         deadline: Instant,
     ) -> Result<Given, ForwardError> {
-        let leader_now = || self.groups.find(group).and_then(|group| group.leader());
+        let leader_now = || self.serving_group(group).and_then(|group| group.leader());
         let answer = pin!(self.forward(leader, author, call, deadline));
         unless_replaced(leader, leader_now, answer)
             .await

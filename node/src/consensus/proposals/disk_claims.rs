@@ -4,12 +4,16 @@
 //! overrun the reserve. Each one claims its worst case as a share of the free space until it is applied. On a nearly
 //! full disk, they run one at a time. Puts and `RunDue` never wait.
 //!
+//! Chunks and bulk batches claim twice their size, for the log and the state, because many are in flight at once.
+//!
 //! A group holds at most half of the shares, so that a stalled database does not block the others. A single command
 //! that needs more still claims all that it needs, and runs alone in its group.
 
 use std::{sync::Arc, time::Instant};
 
-use rookery_proto::log::v1::{DocumentWrite, Proposal, document_write::Operation, proposal};
+use rookery_proto::log::v1::{
+    DocumentWrite, Proposal, database_command::Command, document_write::Operation, proposal,
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout_at,
@@ -76,7 +80,22 @@ impl Consensus {
     ) -> Result<Option<Claim>, Error> {
         let Some(proposal::Command::Database(command)) = &proposal.command else { return Ok(None) };
         let spare_bytes = self.room.free_bytes().saturating_sub(self.room.needed_bytes());
-        let shares = shares(&command.writes, spare_bytes);
+        let shares = if matches!(command.command, Some(Command::StepOperation(_))) {
+            shares_of(
+                limits::OPERATION_STEP_BYTES_MAX as u64 + limits::REWRITE_DISK_BYTES_MAX,
+                spare_bytes,
+            )
+        } else if let Some(Command::StoreChunk(chunk)) = &command.command {
+            shares_of(2 * chunk.data.len() as u64, spare_bytes)
+        } else if let Some(Command::BulkBatch(batch)) = &command.command {
+            let bytes = 2 * prost::Message::encoded_len(batch) as u64;
+            shares_of(bytes, spare_bytes).max(shares(&batch.writes, spare_bytes))
+        } else if let Some(Command::MergeDocuments(merge)) = &command.command {
+            let bytes = merge.versions.len() as u64 * limits::REWRITE_DISK_BYTES_MAX;
+            shares_of(bytes.min(limits::BATCH_REWRITE_DISK_BYTES_MAX), spare_bytes)
+        } else {
+            shares(&command.writes, spare_bytes)
+        };
         if shares == 0 {
             return Ok(None);
         }
@@ -100,11 +119,21 @@ fn shares(writes: &[DocumentWrite], spare_bytes: u64) -> u32 {
     let rewrites = writes.iter().filter(|write| {
         matches!(
             write.operation,
-            Some(Operation::Patch(_) | Operation::Revert(_) | Operation::Delete(_))
+            Some(
+                Operation::Patch(_)
+                    | Operation::Revert(_)
+                    | Operation::LinkAttachment(_)
+                    | Operation::DeleteAttachment(_)
+                    | Operation::Delete(_)
+            )
         )
     });
     let bytes = (rewrites.count() as u64 * limits::REWRITE_DISK_BYTES_MAX)
         .min(limits::BATCH_REWRITE_DISK_BYTES_MAX);
+    shares_of(bytes, spare_bytes)
+}
+
+fn shares_of(bytes: u64, spare_bytes: u64) -> u32 {
     let shares = bytes * u64::from(DISK_SHARES) / spare_bytes.max(1);
     u32::try_from(shares).unwrap_or(DISK_SHARES).min(DISK_SHARES)
 }

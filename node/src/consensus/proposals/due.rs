@@ -3,7 +3,10 @@
 //! Each replica has its own task, so a stuck group does not delay the others. The task sleeps until an entry is applied
 //! or the next item is due. This also covers failover, because every new leader starts its term with an entry.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use rookery_proto::log::v1::{DatabaseCommand, Proposal, RunDue, database_command, proposal};
 use tokio::time::{sleep, timeout};
@@ -52,9 +55,11 @@ impl Consensus {
 
     async fn watch_due(&self, id: GroupId) {
         let mut next = NextDue::default();
+        // If this node leaves the database and rejoins it, the new replica has its own task.
+        let replica = self.groups.find(id).as_ref().map(Arc::downgrade).unwrap_or_default();
         loop {
             sleep(limits::DUE_CHECK_INTERVAL).await;
-            let Some(group) = self.groups.find(id) else { return };
+            let Some(group) = replica.upgrade().filter(|it| !it.state.is_retired()) else { return };
             let mut applied = group.state.subscribe();
             let result = self.run_due(&group, &mut next).await;
             drop(group); // `applied` closes only when the last reference to a deleted group is gone.

@@ -7,6 +7,7 @@ pub(super) mod budget;
 pub(super) mod disk_claims;
 mod due;
 pub(super) mod ineffective;
+mod repeated;
 
 use std::{
     collections::BTreeSet,
@@ -200,14 +201,18 @@ impl Consensus {
             *sent = true;
             return self.propose_here(author, proposal.clone(), deadline).await;
         }
-        if let Some(group) = self.groups.find(group) {
+        let replica = self.serving_group(group);
+        if let Some(group) = &replica {
             group.note_use();
         }
         let author = forwarding::client(author)?;
         *sent = true;
         let call = forward_request::Call::Propose(proposal.clone());
-        let given = self.forward_to_leader(group, leader, author, call, deadline).await?;
-        let forward_response::Result::Applied(applied) = given else {
+        let given = self.forward_to_leader(group, leader, author, call, deadline).await;
+        if replica.is_none() {
+            self.groups.note_forwarded(group, leader, given.is_ok());
+        }
+        let forward_response::Result::Applied(applied) = given? else {
             return Err(Error::unexpected_answer());
         };
         Ok(applied)
@@ -216,8 +221,11 @@ impl Consensus {
     /// Returns the leader of a group. If the group does not run on this node, returns one of its members, rotating
     /// through them on retries.
     pub(super) fn leader_of_group(&self, id: GroupId) -> Result<NodeId, Error> {
-        if let Some(group) = self.groups.find(id) {
+        if let Some(group) = self.serving_group(id) {
             return group.leader().ok_or(Error::NoLeader);
+        }
+        if let Some(leader) = self.groups.leader_hint(id) {
+            return Ok(leader);
         }
         let registry = self.registry();
         let holders = id
@@ -241,6 +249,9 @@ impl Consensus {
         let group = self.group(GroupId(proposal.group))?;
         group.note_use();
         self.check_version(&proposal)?;
+        if let Some(applied) = self.repeated_batch(&group, author, &proposal)? {
+            return Ok(applied);
+        }
         check(&proposal)?;
         let passed = match self.check_nodes(&group, &proposal, deadline).await {
             Ok(()) => self.gate(&group, author, &proposal, deadline).await,
@@ -447,13 +458,17 @@ impl Consensus {
             .filter(|id| *id != leaving.0)
             .collect();
         let groups = nodes.iter().flat_map(|status| &status.groups);
-        for group in groups.filter(|group| group.voters.contains(&leaving.0)) {
+        // Replicas that are joining or have left report outdated voters, so use the most advanced one of each group.
+        let mut groups: Vec<_> = groups.collect();
+        groups.sort_by_key(|it| std::cmp::Reverse((it.group_id, it.term, it.last_log_index)));
+        groups.dedup_by_key(|group| group.group_id);
+        for group in groups.iter().rev().filter(|group| group.voters.contains(&leaving.0)) {
             let staying = group.voters.iter().filter(|id| up.contains(id)).count();
             if staying <= group.voters.len() / 2 {
                 let otherwise = if GroupId(group.group_id) == GroupId::CLUSTER {
                     "demote the node (`rookery cluster demote`)"
                 } else {
-                    "delete the database; demoting the node helps only for the cluster group"
+                    "move the database off the node (`rookery db group`)"
                 };
                 let why = format!(
                     "without node {leaving}, group `{}` would lose its quorum (only {staying} of {} voters online): \
@@ -577,7 +592,7 @@ fn check(proposal: &Proposal) -> Result<(), Error> {
     checked.map_err(|refusal| Error::Refused(Box::new(refusal)))
 }
 
-fn answer(applied: Applied) -> Result<Applied, Error> {
+pub(super) fn answer(applied: Applied) -> Result<Applied, Error> {
     match applied.outcome {
         Some(applied::Outcome::Refusal(refusal)) => Err(Error::Refused(Box::new(refusal))),
         Some(applied::Outcome::Cluster(_) | applied::Outcome::Database(_)) => Ok(applied),

@@ -208,6 +208,7 @@ fn start_build(
     let id = context.settings.0.last_index_id.checked_add(1);
     let id = id.ok_or_else(|| over_limit("", "the database has used up its index IDs"))?;
     context.settings.0.last_index_id = id;
+    super::accounting::start_counting(context, id);
     let index = IndexRecord {
         id,
         definition,

@@ -11,7 +11,7 @@ use rookery_proto::{
     log::v1::{DocumentRecord, Refusal},
 };
 
-use super::{Group, Index, catalog, entries::Entries, keys};
+use super::{Group, Index, accounting::SizeChange, catalog, entries::Entries, keys};
 use crate::{
     database::{
         check::over_limit,
@@ -30,6 +30,13 @@ pub(in crate::database) struct Maintenance {
     by_collection: BTreeMap<String, Rc<[Index]>>,
     claims: Vec<Claim>,
     pub work: Work,
+}
+
+impl Maintenance {
+    /// Forgets the claims of writes that have been checked or rolled back.
+    pub fn without_claims(self) -> Self {
+        Self { claims: Vec::new(), ..self }
+    }
 }
 
 /// The values that a document claims in a unique index. Claims are checked at the end of the batch, so that documents
@@ -141,7 +148,8 @@ fn update_collection(
             context.indexes.claims.push(claim);
         }
         if index.state == IndexState::Ready || id <= index.cursor.as_str() {
-            write_difference(context.state, index, id, &old, &new, &mut context.indexes.work)?;
+            write_difference(context.state, index, id, &old, &new, &mut context.indexes.work)?
+                .apply(context, index.id)?;
         }
     }
     Ok(())
@@ -167,14 +175,17 @@ pub(super) fn write_difference(
     old: &Entries,
     new: &Entries,
     work: &mut Work,
-) -> Result<(), Error> {
+) -> Result<SizeChange, Error> {
+    let mut size = SizeChange::default();
     let value = u16::try_from(id.len()).map_err(|error| Error::corrupt("ID", error))?.to_be_bytes();
     for key in old.keys.iter().filter(|key| new.keys.binary_search(key).is_err()) {
         state.replace(key, Some(value.as_slice()), None);
+        size.record(key, Some(value.as_slice()), None);
         work.count(key.len());
     }
     for key in new.keys.iter().filter(|key| old.keys.binary_search(key).is_err()) {
         state.replace(key, None, Some(value.to_vec()));
+        size.record(key, None, Some(value.as_slice()));
         work.count(key.len());
     }
     let added = new.groups.keys().filter(|components| !old.groups.contains_key(*components));
@@ -182,10 +193,10 @@ pub(super) fn write_difference(
         let (old, new) = (old.groups.get(components), new.groups.get(components));
         if old != new {
             let key = [index.group_prefix().as_slice(), components.as_slice()].concat();
-            work.count(update_group(state, &key, old, new)?);
+            work.count(update_group(state, &key, old, new, &mut size)?);
         }
     }
-    Ok(())
+    Ok(size)
 }
 
 /// Replaces a document's contribution to a group, and deletes the group if it is empty. Returns the bytes written.
@@ -194,6 +205,7 @@ fn update_group(
     key: &[u8],
     old: Option<&Group>,
     new: Option<&Group>,
+    size: &mut SizeChange,
 ) -> Result<usize, Error> {
     let stored = state.get(key)?;
     let mut group = stored.as_deref().map(Group::decode).transpose()?;
@@ -206,6 +218,7 @@ fn update_group(
     }
     let value = group.or_else(|| new.cloned()).filter(|group| group.count > 0).map(Group::encode);
     let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
+    size.record(key, stored.as_deref(), value.as_deref());
     state.replace(key, stored.as_deref(), value);
     Ok(bytes)
 }

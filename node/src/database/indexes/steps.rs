@@ -13,6 +13,7 @@ use rookery_proto::{
 
 use super::{
     Index,
+    accounting::{self, SizeChange},
     catalog::{self, Catalog},
     entries::Entries,
     maintenance::{Work, find_duplicate, write_difference},
@@ -37,9 +38,13 @@ pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(),
     let building =
         catalog.indexes.values().find(|index| index.state() == IndexState::Building).cloned();
     if let Some(removal) = catalog::removals(context.state, 1)?.pop() {
-        remove_entries(context.state, removal)?;
+        let id = removal.id;
+        remove_entries(context.state, removal)?.apply(context, id)?;
     } else if let Some(mut index) = building {
-        if !back_fill(context.state, &mut index)? {
+        if accounting::is_out_of_space(context, index.id)? {
+            index.set_state(IndexState::Stopped);
+            catalog.indexes.insert(index.id, index);
+        } else if !back_fill(context, &mut index)? {
             catalog.indexes.insert(index.id, index);
         } else if index.duplicates.is_empty() {
             catalog.finish(context.state, index)?;
@@ -51,14 +56,15 @@ pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(),
 }
 
 /// Indexes the next documents after the cursor. Returns true if the build has ended.
-fn back_fill(state: &mut Overlay<'_>, record: &mut IndexRecord) -> Result<bool, Error> {
+fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<bool, Error> {
     let index = Index::parse(record.clone())?;
-    let (ids, is_last_step) = next_ids(state, &index)?;
+    let (ids, is_last_step) = next_ids(context.state, &index)?;
     let (mut work, mut json_bytes) = (Work::default(), 0);
     for id in ids {
         if work.fills_step() || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
             return Ok(false);
         }
+        let state = &mut *context.state;
         let document: DocumentRecord = state
             .record(&records::document_key(&id))?
             .ok_or_else(|| records::missing("document"))?;
@@ -69,7 +75,8 @@ fn back_fill(state: &mut Overlay<'_>, record: &mut IndexRecord) -> Result<bool, 
         {
             record.duplicates.push(Duplicate { first_id, second_id: id.clone() });
         }
-        write_difference(state, &index, &id, &Entries::default(), &entries, &mut work)?;
+        write_difference(state, &index, &id, &Entries::default(), &entries, &mut work)?
+            .apply(context, index.id)?;
         record.cursor = id;
         record.documents += 1;
         if record.duplicates.len() >= limits::INDEX_EXAMPLES_MAX {
@@ -96,7 +103,10 @@ fn next_ids(state: &Overlay<'_>, index: &Index) -> Result<(Vec<String>, bool), E
 
 /// Removes the next batch of entries and groups. A range deletion is not possible, because each record must be removed
 /// from the state hash.
-fn remove_entries(state: &mut Overlay<'_>, removal: IndexRemovalRecord) -> Result<(), Error> {
+fn remove_entries(
+    state: &mut Overlay<'_>,
+    removal: IndexRemovalRecord,
+) -> Result<SizeChange, Error> {
     let id = removal.id.to_be_bytes();
     let mut work = Work::default();
     let mut found = Vec::new();
@@ -112,7 +122,9 @@ fn remove_entries(state: &mut Overlay<'_>, removal: IndexRemovalRecord) -> Resul
             Ok(ControlFlow::Continue(()))
         })?;
     }
+    let mut size = SizeChange::default();
     for (key, value) in found {
+        size.record(&key, Some(value.as_slice()), None);
         state.replace(&key, Some(value.as_slice()), None);
     }
     let key = Prefix::IndexRemoval.key(id);
@@ -121,5 +133,5 @@ fn remove_entries(state: &mut Overlay<'_>, removal: IndexRemovalRecord) -> Resul
     } else {
         state.delete(&key)?;
     }
-    Ok(())
+    Ok(size)
 }

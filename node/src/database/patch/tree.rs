@@ -62,6 +62,22 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Appends the members that only `other` has, recursively. Does nothing unless both values are objects.
+    pub fn add_missing(&mut self, other: Self) {
+        let (Self::Object(object), Self::Object(mut other)) = (self, other) else { return };
+        other.items.sort_by_key(|item| item.order);
+        let mut added = Vec::new();
+        for item in other.items {
+            let Item { name, value, .. } = *item;
+            match object.find(&name) {
+                Ok(index) => object.items[index].value.add_missing(value),
+                Err(_) => added.push(Box::new(object.new_member(name, value))),
+            }
+        }
+        object.items.append(&mut added);
+        object.sort_by_name();
+    }
+
     /// Measures the value by visiting all its members.
     pub fn size(&self) -> Size {
         let Container { items, padding, .. } = match self {

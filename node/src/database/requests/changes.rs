@@ -13,6 +13,7 @@ use crate::{
     database::{
         changes,
         check::{self, invalid},
+        conflicts,
         position::{Cursor, Position},
         records::{self, Prefix, Records},
     },
@@ -24,6 +25,7 @@ use crate::{
 pub struct ChangesQuery {
     request: ReadChangesRequest,
     cursor: Option<Cursor>,
+    changes_max: usize,
 }
 
 impl ReadRequest for ReadChangesRequest {
@@ -44,7 +46,15 @@ impl ReadRequest for ReadChangesRequest {
             }
             after => Some(Cursor::parse(reader.database, after).ok_or_else(foreign_cursor)?),
         };
-        Ok(ChangesQuery { request: self.clone(), cursor })
+        let changes_max = match self.changes_max {
+            0 => limits::CHANGES_PER_MESSAGE_MAX,
+            count @ 1..=limits::SUBSCRIPTION_BATCH_MAX => count as usize,
+            _ => {
+                let why = format!("must be between 1 and {}", limits::SUBSCRIPTION_BATCH_MAX);
+                return Err(invalid("changes_max", why));
+            }
+        };
+        Ok(ChangesQuery { request: self.clone(), changes_max, cursor })
     }
 
     fn answer(
@@ -58,18 +68,17 @@ impl ReadRequest for ReadChangesRequest {
         let (mut examined, mut bytes) = (0, 0);
         let from = changes::key_after(cursor.after);
         let current = state.each(&Prefix::Change.key(""), &from, |key, record| {
-            if changes.len() == limits::CHANGES_PER_MESSAGE_MAX
-                || examined == limits::PAGE_EXAMINED_MAX
-            {
+            if changes.len() == query.changes_max || examined == limits::PAGE_EXAMINED_MAX {
                 return Ok(ControlFlow::Break(()));
             }
             examined += 1;
             let (after, kind) = changes::parse_key(key)?;
             let record = records::parse(&record)?;
             if query.matches(kind, &record) {
-                let change = query.change(&state, kind, record, Cursor { after, ..cursor })?;
+                let change = query.change(view, kind, record, Cursor { after, ..cursor })?;
                 bytes += change.encoded_len();
-                if bytes > limits::PAGE_BYTES_MAX {
+                // A single change can exceed the limit if it contains both the document and its version.
+                if bytes > limits::PAGE_BYTES_MAX && !changes.is_empty() {
                     return Ok(ControlFlow::Break(()));
                 }
                 changes.push(change);
@@ -103,7 +112,9 @@ impl ChangesQuery {
         if !self.request.stale_ok && cursor.needs_deletions_after().index > index {
             return Err(foreign_cursor().into());
         }
-        if cursor.needs_deletions_after() < changes::pruned_position(&view.records())? {
+        if !self.request.puts_only
+            && cursor.needs_deletions_after() < changes::pruned_position(&view.records())?
+        {
             let why = "the cursor is older than the tombstone retention, so some deletions can no longer be reported; \
                        read the feed from the start";
             return Err(refusal("CHANGES_PRUNED", why).into());
@@ -116,16 +127,18 @@ impl ChangesQuery {
             "" => kind != ChangeKind::LeftCollection,
             collection => record.collection == collection,
         };
-        in_collection && record.id.starts_with(&self.request.prefix)
+        let is_wanted = kind == ChangeKind::Put || !self.request.puts_only;
+        is_wanted && in_collection && record.id.starts_with(&self.request.prefix)
     }
 
     fn change(
         &self,
-        state: &impl Records,
+        view: &View<'_>,
         kind: ChangeKind,
         record: ChangeRecord,
         cursor: Cursor,
     ) -> Result<Change, Error> {
+        let state = view.records();
         let database = state.database();
         let mut change = Change {
             kind: kind.into(),
@@ -141,6 +154,11 @@ impl ChangesQuery {
                 let document = document.ok_or_else(|| records::missing("document"))?;
                 change.document = Some(records::document(database, change.id.clone(), document));
             }
+        }
+        if self.request.with_versions && kind != ChangeKind::LeftCollection {
+            let source = conflicts::source_id(view.cluster_id, database);
+            let current = conflicts::current_version(&state, &source, &change.id)?;
+            change.version = Some(current.ok_or_else(|| records::missing("document"))?.0);
         }
         Ok(change)
     }

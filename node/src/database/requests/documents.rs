@@ -49,7 +49,7 @@ impl ReadRequest for GetDocumentsRequest {
         let mut bytes = 0;
         for id in ids {
             let Some(document) = database::get(view.read, view.space, id)? else { continue };
-            bytes += document.json.len();
+            bytes += document.json.len() + database::attachments_bytes(&document.attachments);
             if bytes > limits::PAGE_BYTES_MAX {
                 let why = format!(
                     "the documents exceed {} bytes in total; request fewer IDs",

@@ -14,6 +14,7 @@ use rookery_proto::{
 use super::{Paging, ReadRequest, Reader, View};
 use crate::{
     database::{
+        attachments::{self, attachments_bytes},
         check::{self, invalid},
         history,
         page_token::TokenError,
@@ -61,8 +62,10 @@ impl ReadRequest for ListRevisionsRequest {
             let end = paging.start.as_slice().try_into().map(u64::from_be_bytes);
             end.map_err(|_| invalid("page_token", TokenError::Malformed))?.min(head.next)
         };
+        let mut bytes = 0;
         for number in (head.first_kept..end).rev() {
-            if page.revisions.len() == paging.size {
+            bytes += page.revisions.last().map_or(0, |it| attachments_bytes(&it.attachments));
+            if page.revisions.len() == paging.size || bytes > limits::PAGE_BYTES_MAX {
                 page.next_page_token = paging.binding.encode(&(number + 1).to_be_bytes());
                 break;
             }
@@ -185,5 +188,6 @@ fn revision(database: DatabaseId, entry: VersionRecord, json: Vec<u8>) -> Revisi
         modified_unix_ms: entry.modified_unix_ms,
         current: false,
         bytes: entry.bytes,
+        attachments: attachments::describe(entry.attachments),
     }
 }

@@ -11,7 +11,7 @@ use rookery_proto::{
 
 use super::{ReadRequest, Reader, View};
 use crate::{
-    database::{history, settings::Settings},
+    database::{history, operations, settings::Settings},
     results::Stop,
 };
 
@@ -74,7 +74,8 @@ impl ReadRequest for GetRevisionSettingsRequest {
         Ok(GetRevisionSettingsResponse {
             etag: settings.etag(reader.database),
             rules: settings.0.revision_rules,
-            trimming: history::is_sweeping(&view.records())?,
+            trimming: history::is_sweeping(&view.records())?
+                || operations::active_trim(&view.records())?.is_some(),
         })
     }
 }

@@ -31,6 +31,23 @@ const ENTRIES: &[(i64, &str)] = &[
     (70_007, "index-reset t"),
     (70_008, "index-delete t"),
     (70_009, "run-due"),
+    (70_009, "subscription s create 7-1-0"),
+    (70_009, "subscription s take-over w"),
+    (70_009, "subscription s ack w 7-2-0"),
+    (70_009, "subscription s release w 25 7-3-0 24"),
+    (70_009, "subscription s query r"),
+    (70_009, "subscription s disable"),
+    (70_009, "subscription s delete"),
+    (70_009, "subscription s create-from-start"),
+    (90_000, "upload one"),
+    (90_001, "bulk skip put-with files one; put x {}"),
+    (90_002, "upload two"),
+    (90_003, "attach files f two"),
+    (90_004, "detach files one"),
+    (90_005, "upload three"),
+    (90_006, "discard three"),
+    (90_007, "run-due"),
+    (99_000_000, "put k {}; counter k n set=-3 keep"),
 ];
 
 #[test]

@@ -58,6 +58,18 @@ impl Model {
             Some(
                 Command::SetTombstoneRetention(_)
                 | Command::PutIndex(_)
+                | Command::StartOperation(_)
+                | Command::StepOperation(_)
+                | Command::ReportOperation(_)
+                | Command::CancelOperation(_)
+                | Command::Subscription(_)
+                | Command::StoreChunk(_)
+                | Command::DiscardUpload(_)
+                | Command::BulkBatch(_)
+                | Command::MergeDocuments(_)
+                | Command::AcceptSource(_)
+                | Command::ResolveConflict(_)
+                | Command::SetConflictRules(_)
                 | Command::DeleteIndex(_)
                 | Command::SetIndexState(_)
                 | Command::ResetIndex(_),
@@ -110,6 +122,11 @@ impl Model {
             }
             Operation::Delete(_) => self.delete(&id),
             Operation::Check(_) => {}
+            Operation::LinkAttachment(_)
+            | Operation::DeleteAttachment(_)
+            | Operation::PutWithAttachments(_) => {
+                panic!("attachments have their own random histories")
+            }
             Operation::Patch(patch) => self.patch(id, patch)?,
             Operation::Revert(revert) if old.as_ref().is_some_and(|it| it.etag == revert.etag) => {}
             Operation::Revert(revert) => {
@@ -128,6 +145,14 @@ impl Model {
                 self.values.insert(id.clone(), Value { key: id, ..value });
             }
             Operation::DeleteValue(_) => drop(self.values.remove(&id)),
+            Operation::SetCounter(_) if old.is_none() => {}
+            Operation::SetCounter(set) => {
+                let counter =
+                    self.counters.entry(id).or_default().entry(set.name).or_insert(set.value);
+                if !set.keep_existing {
+                    *counter = set.value;
+                }
+            }
             Operation::AddToCounter(change) => {
                 old.ok_or("NOT_FOUND")?;
                 let counters = self.counters.entry(id).or_default();

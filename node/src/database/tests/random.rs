@@ -218,7 +218,10 @@ impl Generator {
             10 => format!("delete-value {id}"),
             11 => return format!("check {id} {condition}"),
             _ => {
-                return format!("counter {id} {}", self.pick(&["n add=2", "m add=-1", "n delete"]));
+                return format!(
+                    "counter {id} {}",
+                    self.pick(&["n add=2", "m add=-1", "n delete", "n set=7", "m set=3 keep"])
+                );
             }
         };
         let times = [0, 1, model.now + 10_000, model.now + 40_000];

@@ -17,7 +17,7 @@ use rookery_proto::{
     },
 };
 
-use super::{Database, GROUP};
+use super::{Database, GROUP, attachments};
 use crate::{
     database::{
         self,
@@ -42,8 +42,10 @@ pub(super) fn join(items: impl IntoIterator<Item = String>) -> String {
 
 #[derive(Default)]
 pub(super) struct Session {
+    pub cluster_id: &'static str,
     database: Database,
     now: i64,
+    version: u32,
     size_bytes_max: u64,
     saved: BTreeMap<String, String>,
 }
@@ -75,6 +77,7 @@ impl Session {
         match line.word(0).as_str() {
             "at" => self.now = line.word(1).parse().unwrap(),
             "limit" => self.size_bytes_max = line.word(1).parse().unwrap(),
+            "version" => self.version = line.word(1).parse().unwrap(),
             "due" => self.drain(),
             "feed" => return self.feed(&line),
             "show" => return self.show(&line),
@@ -86,6 +89,7 @@ impl Session {
                 );
                 return Ok(match line.word(0).as_str() {
                     "reserve" => outcome.first_number.to_string(),
+                    "bulk" => format!("{} written, {} skipped", outcome.written, outcome.skipped),
                     "delete-revisions" => outcome.deleted_versions.to_string(),
                     word if word.starts_with("index") => {
                         let verb = if outcome.index_changed { "changed" } else { "unchanged" };
@@ -102,6 +106,7 @@ impl Session {
     pub fn apply(&mut self, command: DatabaseCommand) -> Result<DatabaseOutcome, Refusal> {
         let before = self.records();
         let entry = Command {
+            version: self.version.max(1),
             command: Some(log::command::Command::Database(command)),
             size_bytes_max: self.size_bytes_max,
             ..super::command(self.database.index, self.now, Vec::new())
@@ -125,6 +130,8 @@ impl Session {
             space: space(GROUP),
             position: api::Position { index: self.database.index, registry_revision: 5 },
             node: "a",
+            cluster_id: self.cluster_id,
+            pause: None,
             size_bytes_max: self.size_bytes_max,
         };
         R::answer(&request.query(reader)?, reader, &view).map_err(|stop| match stop {
@@ -149,6 +156,17 @@ impl Session {
         let line = &parts[0];
         let expected_etag = line.get("if");
         let command = match line.word(0).as_str() {
+            "upload" => attachments::upload(&line.word(1)),
+            "discard" => Kind::DiscardUpload(log::DiscardUpload {
+                content_id: attachments::content_id(&line.word(1)),
+            }),
+            "bulk" => {
+                let mode = format!("ON_EXISTING_{}", line.word(1).to_uppercase());
+                Kind::BulkBatch(log::BulkBatch {
+                    writes: self.command(text.splitn(3, ' ').last().unwrap()).writes,
+                    on_existing: api::OnExisting::from_str_name(&mode).unwrap().into(),
+                })
+            }
             "run-due" => Kind::RunDue(log::RunDue {}),
             "reserve" => Kind::ReserveIdentifiers(log::ReserveIdentifiers {
                 prefix: line.word(1),
@@ -157,7 +175,11 @@ impl Session {
             "delete-revisions" => Kind::DeleteRevisions(log::DeleteRevisions { id: line.word(1) }),
             "rule" => {
                 let rules = parts.iter().map(Line::rule).collect();
-                Kind::SetRevisionRules(log::SetRevisionRules { rules, expected_etag })
+                Kind::SetRevisionRules(log::SetRevisionRules {
+                    rules,
+                    expected_etag,
+                    starts_operation: false,
+                })
             }
             "expiration" => {
                 let life = |it: &Line| CollectionLife {
@@ -176,6 +198,7 @@ impl Session {
                 definition: Some(line.definition()),
                 expected_revision: line.option("if"),
             }),
+            "subscription" => super::subscriptions::command(&line.0),
             "index-delete" => Kind::DeleteIndex(log::DeleteIndex { name: line.word(1) }),
             "index-reset" => Kind::ResetIndex(log::ResetIndex { name: line.word(1) }),
             "index-state" => {
@@ -245,6 +268,7 @@ impl Session {
                 let value = self.read(|it: &mut api::GetValueRequest| it.key = id)?.value.unwrap();
                 format!("{} revision={}", text(&value.json), value.revision)
             }
+            "file" => attachments::read(self, &id, &line.word(3), &line.word(4))?,
             "values" => self.values(&id)?,
             "counters" => {
                 let names = line.0[3..].to_vec();
@@ -411,6 +435,9 @@ impl Line {
                 expires_unix_ms,
                 refresh_unix_ms,
             }),
+            "attach" => Operation::LinkAttachment(attachments::link(&self.word(2), &self.word(3))),
+            "detach" => Operation::DeleteAttachment(log::DeleteAttachment { name: self.word(2) }),
+            "put-with" => attachments::put_with(&self.0[2..]),
             "delete" => Operation::Delete(log::DeleteDocument {}),
             "check" => Operation::Check(api::CheckWrite {}),
             "patch" => Operation::Patch(api::Patch {
@@ -427,6 +454,13 @@ impl Line {
             "revert" => Operation::Revert(log::RevertDocument { etag: self.word(2) }),
             "put-value" => Operation::PutValue(api::PutValue { json, expires_unix_ms }),
             "delete-value" => Operation::DeleteValue(api::DeleteValue {}),
+            "counter" if self.option::<i64>("set").is_some() => {
+                Operation::SetCounter(log::SetCounter {
+                    name: self.word(2),
+                    value: self.get("set"),
+                    keep_existing: self.has("keep"),
+                })
+            }
             "counter" => Operation::AddToCounter(api::AddToCounter {
                 name: self.word(2),
                 add: self.get("add"),

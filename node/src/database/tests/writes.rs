@@ -167,6 +167,22 @@ fn counters_belong_to_their_document_but_do_not_change_it() {
 }
 
 #[test]
+fn imported_counters_are_set_if_their_document_exists_and_has_room() {
+    let others: Vec<_> = (2..100).map(|name| format!("counter a {name} set=1")).collect();
+    check(&format!(
+        "
+        counter a n set=1 => a unchanged
+        put a {{}}; counter a n set=5 => a, a 5
+        counter a n set=6 keep; counter a m set=2 keep => a unchanged, a 2
+        {}
+        counter a n set=-7; counter a x set=1 => a -7, a unchanged
+        show counters a m n x => m=2, n=-7
+        ",
+        others.join("; ")
+    ));
+}
+
+#[test]
 fn versions_values_counters_and_prefixes_count_towards_the_size_limit() {
     check(
         "

@@ -3,8 +3,8 @@
 use rookery_proto::{
     document::v1::{CheckWrite, Patch, patch::Change},
     log::v1::{
-        DeleteDocument, DocumentResult, DocumentWrite, PutDocument, Refusal, RevertDocument,
-        document_write::Condition,
+        AttachmentRecord, DeleteDocument, DocumentResult, DocumentWrite, PutDocument, Refusal,
+        RevertDocument, document_write::Condition,
     },
 };
 
@@ -53,22 +53,32 @@ impl Write for PutDocument {
         write: &DocumentWrite,
         context: &mut Context<'_, '_>,
     ) -> Result<DocumentResult, Stop> {
-        let (id, old) = if self.target(&write.id) == Target::NewDocument {
-            (&format!("{}{}", write.id, identifiers::allocate(context, &write.id, 1)?), None)
-        } else {
-            (&write.id, load(context, write)?)
-        };
-        let collection =
-            self.collection.as_ref().or(old.as_ref().map(|old| &old.record.collection));
-        let mut content =
-            Content::new(context, collection.cloned().unwrap_or_default(), self.json.clone());
-        if self.expires_unix_ms != 0 {
-            content.expires_unix_ms = self.expires_unix_ms;
-        }
-        content.refresh_unix_ms = self.refresh_unix_ms;
-        let position = documents::store(context, id, old, content)?;
-        Ok(stored(context, id, position))
+        put(context, write, self, None)
     }
+}
+
+/// Applies a put. The document keeps its attachments unless new ones are given.
+pub(in crate::database) fn put(
+    context: &mut Context<'_, '_>,
+    write: &DocumentWrite,
+    put: &PutDocument,
+    attachments: Option<Vec<AttachmentRecord>>,
+) -> Result<DocumentResult, Stop> {
+    let (id, old) = if put.target(&write.id) == Target::NewDocument {
+        (&format!("{}{}", write.id, identifiers::allocate(context, &write.id, 1)?), None)
+    } else {
+        (&write.id, load(context, write)?)
+    };
+    let collection = put.collection.as_ref().or(old.as_ref().map(|old| &old.record.collection));
+    let mut content =
+        Content::new(context, collection.cloned().unwrap_or_default(), put.json.clone());
+    if put.expires_unix_ms != 0 {
+        content.expires_unix_ms = put.expires_unix_ms;
+    }
+    content.refresh_unix_ms = put.refresh_unix_ms;
+    content.attachments = attachments;
+    let position = documents::store(context, id, old, content)?;
+    Ok(stored(context, id, position))
 }
 
 impl Write for DeleteDocument {
@@ -146,6 +156,7 @@ impl Write for Patch {
                 json: patched_json(self, &record.json, &mut context.patch_budget_bytes)?,
                 expires_unix_ms: record.expires_unix_ms,
                 refresh_unix_ms: record.refresh_unix_ms,
+                attachments: None,
             },
         };
         content.expires_unix_ms = self.expires_unix_ms.unwrap_or(content.expires_unix_ms);
@@ -199,14 +210,15 @@ impl Write for RevertDocument {
             return Err(history::not_a_version("etag").into());
         }
         history::charge_copy(context, json.len())?;
-        let content = Content::new(context, version.collection, json);
+        let mut content = Content::new(context, version.collection, json);
+        content.attachments = Some(version.attachments);
         let position = documents::store(context, &write.id, old, content)?;
         Ok(stored(context, &write.id, position))
     }
 }
 
 /// Reads the document that a write targets, and tests the precondition.
-fn load(
+pub(in crate::database) fn load(
     context: &mut Context<'_, '_>,
     write: &DocumentWrite,
 ) -> Result<Option<StoredDocument>, Stop> {
@@ -216,7 +228,11 @@ fn load(
     Ok(document)
 }
 
-fn unchanged(context: &Context<'_, '_>, id: &str, current: Option<Position>) -> DocumentResult {
+pub(in crate::database) fn unchanged(
+    context: &Context<'_, '_>,
+    id: &str,
+    current: Option<Position>,
+) -> DocumentResult {
     let etag = current.map(|position| context.etag(position)).unwrap_or_default();
     DocumentResult { id: id.to_owned(), etag, unchanged: true, ..DocumentResult::default() }
 }

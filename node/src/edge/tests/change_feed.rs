@@ -107,7 +107,7 @@ async fn feed_does_not_follow_a_recreated_database() {
     let feed = idle_feed(&root).await;
     // The runtime has one thread, so the stream cannot run between these commands.
     for command in [
-        Command::DeleteDatabase(DeleteDatabase { name: "sales".into() }),
+        Command::DeleteDatabase(DeleteDatabase { name: "sales".into(), keep_seconds: 0 }),
         Command::CreateDatabase(CreateDatabase { name: "sales".into(), ..Default::default() }),
     ] {
         let author = Author::Certificate(fixture.root.thumbprint());

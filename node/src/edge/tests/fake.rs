@@ -8,11 +8,12 @@ use parking_lot::Mutex;
 use rookery_proto::{
     cluster::v1::{GroupStatus, Node, NodeStatus},
     document::v1::Position,
+    exchange::v1::ExportFormat,
     log::v1::{
         Applied, ClusterCommand, Command, DatabaseCommand, FormCluster, JoinTokenRecord,
         NodeRecord, PutCertificate, applied, cluster_command, command,
     },
-    peer::v1::{LocalAnswer, LocalCall, leader_call::Action},
+    peer::v1::{LocalAnswer, LocalCall, ReplicaAnswer, leader_call::Action, replica_call},
 };
 use tokio::{
     sync::watch,
@@ -24,7 +25,7 @@ use crate::{
     clock::{Clock as _, SystemClock},
     cluster::{self, Cluster, Registry, lost_rights},
     consensus::{
-        Denial, Error, Fresh, QueryMessages, State,
+        Denial, Error, ExportMessages, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
         groups::applied::AppliedState,
         peers::node_calls::Silence,
@@ -280,6 +281,15 @@ impl Engine for Fake {
         self.arrives(applied.unwrap())
     }
 
+    async fn report_operation(
+        &self,
+        _: DatabaseId,
+        _: rookery_proto::log::v1::ReportOperation,
+        _: Instant,
+    ) -> Result<Applied, Error> {
+        Err(Error::NoLeader)
+    }
+
     async fn read(
         &self,
         permit: &DatabasePermit,
@@ -293,8 +303,48 @@ impl Engine for Fake {
         let group = permit.database().0;
         let records = &*state.groups.entry(group).or_default();
         let space = space(group);
-        read.answer(&View { read: records, space, position, node: "n1", size_bytes_max: 0 })?;
+        read.answer(&View {
+            read: records,
+            space,
+            position,
+            node: "n1",
+            cluster_id: "",
+            pause: None,
+            size_bytes_max: 0,
+        })?;
         Ok(())
+    }
+
+    async fn inspect_replica(
+        &self,
+        permit: &DatabasePermit,
+        _: Option<NodeId>,
+        _: replica_call::Action,
+        deadline: Instant,
+    ) -> Result<ReplicaAnswer, Error> {
+        self.answers(deadline).await?;
+        let mut state = self.state.lock();
+        let group = permit.database().0;
+        let statistics = crate::database::statistics::count(
+            &*state.groups.entry(group).or_default(),
+            space(group),
+        )?;
+        Ok(ReplicaAnswer { statistics: Some(statistics), ..ReplicaAnswer::default() })
+    }
+
+    async fn export(
+        &self,
+        permit: &DatabasePermit,
+        format: ExportFormat,
+        deadline: Instant,
+    ) -> Result<ExportMessages, Error> {
+        self.answers(deadline).await?;
+        let (mut state, group) = (self.state.lock(), permit.database().0);
+        let read = Arc::new(state.groups.entry(group).or_default().clone());
+        // The databases of these tests fit into one message.
+        let message = crate::exchange::Exporter::new(read, space(group), state.index, format)
+            .next_message()?;
+        Ok(futures::stream::iter([Ok(message)]).boxed())
     }
 
     async fn query(

@@ -9,6 +9,7 @@ mod fake;
 mod inspect;
 mod monitoring;
 mod queries;
+mod request_streams;
 mod rpcs;
 mod server;
 mod server_certificates;
@@ -255,6 +256,7 @@ macro_rules! clients {
 clients! {
     documents: document document_service_client DocumentServiceClient;
     changes: document change_service_client ChangeServiceClient;
+    subscriptions: document subscription_service_client SubscriptionServiceClient;
     databases: database database_service_client DatabaseServiceClient;
     security: security security_service_client SecurityServiceClient;
     monitoring: monitoring monitoring_service_client MonitoringServiceClient;

@@ -1,11 +1,16 @@
 //! Calls every RPC in the API with every clearance.
 
+use prost::Message as _;
+use rookery_proto::document::v1::BulkWriteRequest;
 use tonic::Code;
 
-use super::{Client, Fixture};
+use super::{
+    Client, Fixture,
+    request_streams::{framed, open},
+};
 use crate::{
     authz::{Clearance, RpcRule, ServerRule},
-    edge::rpcs::of_clients,
+    edge::rpcs::{Gate, find, of_clients},
     tls::testing::identity,
 };
 
@@ -22,7 +27,7 @@ fn denial(rule: RpcRule, clearance: Option<Clearance>) -> Option<(Code, &'static
             }
         },
         (RpcRule::Database(_), None) => Some((Code::Unauthenticated, "CERTIFICATE_")),
-        // The request names no database, and this User has no grants.
+        // This User has no grants.
         (RpcRule::Database(_), Some(have)) => {
             registered(have.covers(Clearance::Operator), "DATABASE_ACCESS_DENIED")
         }
@@ -30,9 +35,22 @@ fn denial(rule: RpcRule, clearance: Option<Clearance>) -> Option<(Code, &'static
     }
 }
 
+/// Returns the smallest message that reaches authorization. A bidirectional stream must name a database.
+fn first_message(path: &str) -> Vec<u8> {
+    if !matches!(find(path).unwrap().gate, Gate::Duplex(_)) {
+        return Vec::new();
+    }
+    if path.ends_with("/Consume") {
+        return open().encode_to_vec();
+    }
+    // The other streams all have the database in field 1.
+    BulkWriteRequest { database: "sales".into(), ..Default::default() }.encode_to_vec()
+}
+
 async fn check(who: &str, client: &Client, clearance: Option<Clearance>, certificate: bool) {
     for (rpc, rule) in of_clients() {
-        let answer = client.empty(rpc).await;
+        let path = format!("/{rpc}");
+        let answer = client.raw(&path, &[], &framed(0, &first_message(&path))).await;
         let token =
             matches!(rule, RpcRule::Server(operation) if operation.rule() == ServerRule::JoinToken);
         let expected = if token && certificate { None } else { denial(rule, clearance) };

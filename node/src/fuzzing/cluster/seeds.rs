@@ -1,5 +1,9 @@
 //! Administrator and node commands that seed the fuzz target.
 
+use rookery_proto::log::v1::{
+    DestroyDeletedDatabase, RestoreDeletedDatabase, SetClientConfiguration,
+};
+
 use super::*;
 
 pub(in crate::fuzzing) fn seeds() -> Vec<Vec<u8>> {
@@ -85,7 +89,7 @@ pub(in crate::fuzzing) fn seeds() -> Vec<Vec<u8>> {
             (4, C::CreateDatabase(database("stock"))),
             (4, C::SetDatabaseState(SetDatabaseState { name: "SALES".to_owned(), enabled: false })),
             (4, C::SetDatabaseLimit(SetDatabaseLimit { name: "stock".into(), size_bytes_max: 9 })),
-            (4, C::DeleteDatabase(DeleteDatabase { name: "sales".to_owned() })),
+            (4, C::DeleteDatabase(DeleteDatabase { name: "sales".to_owned(), keep_seconds: 0 })),
         ]),
         seed(&[
             (2, C::CreateJoinToken(token)),
@@ -107,5 +111,49 @@ pub(in crate::fuzzing) fn seeds() -> Vec<Vec<u8>> {
             (2, C::SetSecurityPolicy(SetSecurityPolicy::default())),
         ]),
         raw,
+        seed(&[
+            (4, C::DeleteDatabase(DeleteDatabase { name: "sales".into(), keep_seconds: 86_400 })),
+            (
+                4,
+                C::RestoreDeletedDatabase(RestoreDeletedDatabase { id: 1, new_name: "old".into() }),
+            ),
+            (4, C::DeleteDatabase(DeleteDatabase { name: "old".into(), keep_seconds: 86_400 })),
+            (4, C::DestroyDeletedDatabase(DestroyDeletedDatabase { id: 1, expired: false })),
+        ]),
+        seed(&[0, 1].map(|database_id| {
+            let configuration = Some(Default::default());
+            let set =
+                SetClientConfiguration { database_id, configuration, expected_revision: Some(0) };
+            (4, C::SetClientConfiguration(set))
+        })),
+        seed(&group_changes()),
+    ]
+}
+
+fn group_changes() -> Vec<(u8, C)> {
+    use rookery_proto::log::v1::{self as log, group_change::Kind, maintain_database::Decision};
+    let name = || "sales".to_owned();
+    let node = || "n2".to_owned();
+    let set =
+        log::SetDatabaseReplicas { name: name(), replicas: 1, replace_after_seconds: Some(9) };
+    let change = log::ChangeDatabaseGroup { name: name(), node: node(), kind: Kind::Remove.into() };
+    let done = log::MaintainDatabase {
+        id: 1,
+        expected_revision: FIRST_REQUEST + 3,
+        reason: String::new(),
+        decision: Some(Decision::ChangeDone(log::GroupFence::default())),
+    };
+    vec![
+        (4, C::SetDatabaseReplicas(set)),
+        (4, C::OrderDatabaseNodes(log::OrderDatabaseNodes { name: name(), nodes: vec![node()] })),
+        (4, C::ChangeDatabaseGroup(change)),
+        (
+            4,
+            C::CancelDatabaseChange(log::CancelDatabaseChange {
+                id: 1,
+                change_id: FIRST_REQUEST + 2,
+            }),
+        ),
+        (0, C::MaintainDatabase(done)),
     ]
 }

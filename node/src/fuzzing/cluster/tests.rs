@@ -18,13 +18,16 @@ fn seeds_cover_administrative_commands() {
     }
     println!("applied: {applied:?}\nrefused: {refused:?}");
     for kind in [
+        "ChangeDatabaseGroup",
         "CreateDatabase",
         "CreateJoinToken",
         "DeleteCertificate",
         "DeleteDatabase",
+        "DestroyDeletedDatabase",
         "EditCertificate",
         "EnrolSecondFactor",
         "JoinNode",
+        "MaintainDatabase",
         "OpenSession",
         "PurgeCertificates",
         "PutCertificate",
@@ -32,7 +35,9 @@ fn seeds_cover_administrative_commands() {
         "RegisterSealingKey",
         "RemoveNode",
         "RemoveSecondFactor",
+        "RestoreDeletedDatabase",
         "SetCertificateState",
+        "SetClientConfiguration",
         "SetDatabaseLimit",
         "SetDatabaseState",
     ] {

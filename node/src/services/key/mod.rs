@@ -87,14 +87,8 @@ impl Service {
 fn group_name(registry: &Registry, group: GroupId) -> String {
     match group.database() {
         None => "cluster".to_owned(),
-        Some(id) => {
-            registry.database_by_id(id).map_or_else(|| deleted(id), |record| record.name.clone())
-        }
+        Some(id) => registry.database_label(id),
     }
-}
-
-fn deleted(id: DatabaseId) -> String {
-    format!("database {id}")
 }
 
 /// Returns the key to rotate, and its name for the audit log.

@@ -88,3 +88,74 @@ if (progress) {
     location.reload();
   });
 }
+
+// Replaces only the nodes that differ, so that the others keep their focus and selection.
+function updateNode(current, next) {
+  if (current.isEqualNode(next)) return;
+  const [before, after] = [[...current.childNodes], [...next.childNodes]];
+  if (before.length === after.length && current.cloneNode().isEqualNode(next.cloneNode())) {
+    before.forEach((child, index) => updateNode(child, after[index]));
+  } else {
+    current.replaceWith(next);
+  }
+}
+
+// Reloads a part of the page every `data-refresh` seconds, until the server sets that number to 0.
+async function refreshRegularly(status) {
+  const region = (root) => root.querySelector("[data-refresh]");
+  while (region(document).dataset.refresh > 0) {
+    await new Promise((resolve) => setTimeout(resolve, region(document).dataset.refresh * 1000));
+    if (document.hidden) continue;
+    try {
+      const response = await fetch(location.href);
+      if (response.status >= 500 || response.status === 429) throw new Error(response.statusText);
+      const next = region(new DOMParser().parseFromString(await response.text(), "text/html"));
+      status.textContent = next ? "" : "Updates have stopped. Reload the page for details.";
+      if (!next) return;
+      updateNode(region(document), next);
+    } catch {
+      status.textContent = "Connection lost, reconnecting…";
+    }
+  }
+}
+const refreshStatus = document.querySelector("#refresh-status");
+if (refreshStatus) refreshRegularly(refreshStatus);
+
+// Submits a form with a progress bar, and then shows the page that the server responds with.
+function uploadWithProgress(form) {
+  const [bar, status, stop] = form.querySelector(".upload").children;
+  const input = form.elements.file;
+  if (input.files[0].size > Number(input.dataset.bytesMax)) {
+    status.textContent = "This file is too large.";
+    return;
+  }
+  const show = (text, isBusy) => {
+    status.textContent = text;
+    bar.hidden = stop.hidden = !isBusy;
+    form.querySelector(".main-action").disabled = isBusy;
+    window.onbeforeunload = isBusy ? (event) => event.preventDefault() : null;
+  };
+  const request = new XMLHttpRequest();
+  request.upload.onprogress = ({ loaded, total }) => {
+    bar.value = loaded / total;
+    status.textContent = loaded < total ? `${Math.floor(100 * bar.value)}% uploaded` : "Finishing…";
+  };
+  request.onloadend = () => {
+    const page = request.response;
+    show(page ? "" : "The upload was interrupted. Submit the same file again to retry.", false);
+    if (!page) return;
+    document.title = page.title;
+    document.body.replaceWith(page.body);
+    scrollTo(0, 0);
+  };
+  stop.onclick = () => request.abort();
+  request.open("POST", form.action);
+  request.responseType = "document";
+  request.send(new FormData(form));
+  show("Uploading…", true);
+}
+document.addEventListener("submit", (event) => {
+  if (!event.target.matches("[data-upload]")) return;
+  event.preventDefault();
+  uploadWithProgress(event.target);
+});

@@ -95,6 +95,7 @@ struct DeletePage {
     frame: Frame,
     name: String,
     lost: DeletionImpact,
+    keep_days: u32,
     wrong: bool,
 }
 
@@ -153,7 +154,7 @@ pub async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> An
     let Visit { calls, frame } = visit;
     let lost =
         DeletionImpact::with(&calls, &frame, &which.db).await.map_err(ErrorPage::on(&frame))?;
-    Ok(answer::page(&DeletePage { frame, name: which.db, lost, wrong: false }))
+    Ok(answer::page(&DeletePage { frame, name: which.db, lost, keep_days: 0, wrong: false }))
 }
 
 /// The form that deletes a database. The user must type the database name to confirm.
@@ -162,6 +163,9 @@ pub struct Delete {
     db: String,
     #[serde(default)]
     typed: String,
+    /// How long the database can be restored. 0 destroys it at once.
+    #[serde(default)]
+    keep_days: u32,
     #[serde(default)]
     request_id: String,
 }
@@ -172,12 +176,17 @@ pub async fn delete(visit: Visit, FormBody(form): FormBody<Delete>) -> Answer {
     if form.typed != form.db {
         let lost = DeletionImpact::with(&calls, &frame, &form.db).await;
         let lost = lost.map_err(ErrorPage::before_change(&frame))?;
-        let page = DeletePage { frame, name: form.db, lost, wrong: true };
+        let page =
+            DeletePage { frame, name: form.db, lost, keep_days: form.keep_days, wrong: true };
         return Ok(answer::page_with(StatusCode::BAD_REQUEST, &page));
     }
-    let asked =
-        DeleteDatabaseRequest { name: form.db.clone(), request_id: form.request_id.clone() };
+    let asked = DeleteDatabaseRequest {
+        name: form.db.clone(),
+        request_id: form.request_id.clone(),
+        keep_seconds: u64::from(form.keep_days) * 86_400,
+    };
     let deleted = calls.databases().delete_database(asked).await;
     deleted.map_err(ErrorPage::of_form(&frame, &form.request_id))?;
-    Ok(notice::done("/studio/databases", Notice::DatabaseDeleted, &form.db))
+    let list = if form.keep_days == 0 { "/studio/databases" } else { super::deleted::PATH };
+    Ok(notice::done(list, Notice::DatabaseDeleted, &form.db))
 }

@@ -7,6 +7,12 @@
 //! | [`show`] | one database: sizes, collections, replicas, Users with access |
 //! | [`access`] | granting and revoking access to one database |
 //! | [`change`] | enable, disable, delete |
+//! | [`deleted`] | restoring or destroying a deleted database |
+//! | [`group`] | its nodes, replica count and preferred leader |
+//! | [`operations`] | progress and cancellation of long-running work |
+//! | [`subscriptions`] | subscriptions and their workers |
+//! | [`exchange`] | import and export |
+//! | [`storage`] | storage statistics, compaction, sample data |
 //! | [`settings`] | revisions, expiration, tombstone retention |
 //!
 //! Each user sees what their access level permits. Calls that need Operator clearance are made only for Operators and
@@ -15,13 +21,20 @@
 pub mod access;
 pub mod change;
 pub mod create;
+mod deleted;
+mod exchange;
+mod group;
 pub mod list;
+mod operations;
 mod settings;
 pub mod show;
+mod storage;
+mod subscriptions;
 
 use super::contract::Contract;
 use axum::{
     Router,
+    extract::DefaultBodyLimit,
     routing::{get, post},
 };
 use std::time::Duration;
@@ -34,7 +47,7 @@ use rookery_proto::{
 use tonic::{Request, Status};
 
 pub use super::words::several;
-use super::{contract::Calls, visit::Frame, words};
+use super::{contract::Calls, upload, visit::Frame, words};
 
 /// Returns the routes for this section.
 pub fn routes() -> Router<Contract> {
@@ -47,6 +60,33 @@ pub fn routes() -> Router<Contract> {
         .route("/studio/database/grant", get(access::search))
         .route("/studio/database/access", post(access::submit))
         .route("/studio/database/delete", get(change::delete_form).post(change::delete))
+        .route(deleted::PATH, get(deleted::list).post(deleted::restore))
+        .route(
+            "/studio/databases/deleted/destroy",
+            get(deleted::destroy_form).post(deleted::destroy),
+        )
+        .route("/studio/database/nodes", get(group::page))
+        .route("/studio/database/nodes/change", get(group::confirm).post(group::submit))
+        .route("/studio/database/nodes/leader", post(group::prefer))
+        .route("/studio/database/operations", get(operations::list))
+        .route("/studio/database/operation", get(operations::details))
+        .route(
+            "/studio/database/operation/cancel",
+            get(operations::cancel_form).post(operations::cancel),
+        )
+        .route("/studio/database/subscriptions", get(subscriptions::list))
+        .route(
+            "/studio/database/subscription",
+            get(subscriptions::form).post(subscriptions::submit),
+        )
+        .route(
+            upload::IMPORT_PATH,
+            get(exchange::page).post(exchange::import).layer(DefaultBodyLimit::disable()),
+        )
+        .route("/studio/database/export", post(exchange::export))
+        .route("/studio/database/storage", get(storage::page))
+        .route("/studio/database/compact", post(storage::compact))
+        .route("/studio/database/sample-data", post(storage::sample_data))
         .merge(settings::routes())
 }
 
@@ -62,6 +102,25 @@ pub fn is_enabled(state: i32) -> bool {
 /// Returns the path of a database's details page.
 fn path(database: &str) -> String {
     format!("/studio/database{}", words::query(&[("db", database)]))
+}
+
+/// Returns the path of one of a database's pages, such as `nodes`.
+pub fn subpage(database: &str, page: &str) -> String {
+    subpage_with(database, page, &[])
+}
+
+fn subpage_with(database: &str, page: &str, parameters: &[(&str, &str)]) -> String {
+    let query = words::query(&[&[("db", database)][..], parameters].concat());
+    format!("/studio/database/{page}{query}")
+}
+
+/// Returns the breadcrumbs that lead to one of a database's pages.
+fn breadcrumbs(database: &str, page: &str, label: &str) -> Vec<(String, String)> {
+    vec![
+        ("/studio/databases".to_owned(), "Databases".to_owned()),
+        (path(database), database.to_owned()),
+        (subpage(database, page), label.to_owned()),
+    ]
 }
 
 fn documents_path(database: &str) -> String {

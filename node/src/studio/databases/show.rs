@@ -188,7 +188,7 @@ pub(super) async fn after_change(
     Err(ErrorPage::told(&frame, status, wrong))
 }
 
-async fn found(calls: &Calls, which: &DatabaseQuery) -> Result<Database, Status> {
+pub(super) async fn found(calls: &Calls, which: &DatabaseQuery) -> Result<Database, Status> {
     let asked = GetDatabaseRequest { name: which.db.clone() };
     let found = calls.databases().get_database(asked).await?;
     Ok(found.into_inner().database.unwrap_or_default())

@@ -11,9 +11,11 @@
 //! | [`version`] | the current etag, for the notice about changes by others |
 //! | [`history`], [`diff`] | old versions and the lines that differ between them |
 //! | [`restore`] | restoring a version, deleting a history, the list of deleted documents |
+//! | [`attachments`] | the files of a document |
 //! | [`counters`] | the counters of a document |
 //! | [`layout`] | pretty-printing and minifying JSON |
 
+mod attachments;
 pub mod change;
 pub mod columns;
 mod compare;
@@ -29,6 +31,7 @@ mod version;
 
 use axum::{
     Router,
+    extract::DefaultBodyLimit,
     routing::{get, post},
 };
 use serde::Deserialize;
@@ -36,6 +39,7 @@ use serde::Deserialize;
 use super::{
     contract::Contract,
     invisible_characters::{self, Piece},
+    upload,
     visit::Frame,
     words,
 };
@@ -59,6 +63,15 @@ pub fn routes() -> Router<Contract> {
         )
         .route("/studio/document/restore", get(restore::form).post(restore::submit))
         .route("/studio/documents/deleted", get(restore::deleted))
+        .route(
+            upload::ATTACHMENTS_PATH,
+            get(attachments::page).post(attachments::submit).layer(DefaultBodyLimit::disable()),
+        )
+        .route("/studio/document/attachments/download", get(attachments::download))
+        .route(
+            "/studio/document/attachments/delete",
+            get(attachments::delete_form).post(attachments::delete),
+        )
         .route("/studio/document/counters", get(counters::page).post(counters::add))
         .route(
             "/studio/document/counters/delete",
@@ -82,6 +95,10 @@ impl DocumentQuery {
     fn path_with(&self, suffix: &str, parameters: &[(&str, &str)]) -> String {
         let document = [("db", self.db.as_str()), ("id", self.id.as_str())];
         format!("/studio/document{suffix}{}", words::query(&[&document[..], parameters].concat()))
+    }
+
+    fn attachment_path(&self, action: &str, name: &str) -> String {
+        self.path_with(&format!("/attachments/{action}"), &[("name", name)])
     }
 
     fn list(&self) -> String {

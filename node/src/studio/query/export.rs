@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use axum::{http::header, response::IntoResponse as _};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde_json::Value;
 use tonic::Status;
 
@@ -18,46 +17,18 @@ use super::{
 use crate::{
     limits,
     studio::{
-        answer::Answer, contract::Calls, documents::columns, form_body::FormBody, visit::Visit,
+        answer::Answer,
+        contract::Calls,
+        documents::columns,
+        form_body::FormBody,
+        slots::{Slot, Slots},
+        visit::Visit,
         words,
     },
 };
 
-static EXPORTS: Exports = Exports(Mutex::new(Vec::new()));
-
-/// The owner's thumbprint for each export in progress.
-struct Exports(Mutex<Vec<String>>);
-
-/// A guard that counts one export against the limits.
-struct Slot<'a> {
-    exports: &'a Exports,
-    owner: String,
-}
-
-impl Exports {
-    fn take(&self, owner: &str) -> Result<Slot<'_>, Status> {
-        let mut owners = self.0.lock();
-        let own = owners.iter().filter(|other| other.as_str() == owner).count();
-        if own >= limits::STUDIO_EXPORTS_PER_CERTIFICATE_MAX
-            || owners.len() >= limits::STUDIO_EXPORTS_MAX
-        {
-            return Err(Status::resource_exhausted(
-                "This node is busy with other exports. Try again in a moment.",
-            ));
-        }
-        owners.push(owner.to_owned());
-        Ok(Slot { exports: self, owner: owner.to_owned() })
-    }
-}
-
-impl Drop for Slot<'_> {
-    fn drop(&mut self) {
-        let mut owners = self.exports.0.lock();
-        if let Some(position) = owners.iter().position(|owner| *owner == self.owner) {
-            owners.swap_remove(position);
-        }
-    }
-}
+static EXPORTS: Slots =
+    Slots::new(limits::STUDIO_EXPORTS_MAX, limits::STUDIO_EXPORTS_PER_CERTIFICATE_MAX);
 
 struct Row {
     /// Empty for a group, or if IDs are not exported.
@@ -94,7 +65,9 @@ pub async fn download(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
 async fn build(calls: &Calls, owner: &str, form: &Form) -> Result<File, Status> {
     // Start the query first, so that only authorized users can hold an export slot.
     let mut stream = calls.documents().query_documents(form.request()).await?.into_inner();
-    let slot = EXPORTS.take(owner)?;
+    let slot = EXPORTS.take(owner).ok_or_else(|| {
+        Status::resource_exhausted("This node is busy with other exports. Try again in a moment.")
+    })?;
     let (mut rows, mut bytes, mut is_complete) = (Vec::new(), 0, false);
     while let Some(message) = stream.message().await? {
         for document in message.rows {
@@ -222,15 +195,6 @@ mod tests {
         );
         let lines = json_lines(&[row("\"", "{\"n\":\r\n1.10}"), row("", "{}")]).unwrap();
         assert_eq!(lines, b"{\"id\":\"\\\"\",\"row\":{\"n\":1.10}}\n{}\n");
-    }
-
-    #[test]
-    fn one_certificate_gets_half_of_the_slots() {
-        let exports = Exports(Mutex::default());
-        let slots = ["a", "a", "a", "b", "b", "c"].map(|owner| exports.take(owner));
-        assert_eq!(slots.each_ref().map(Result::is_ok), [true, true, false, true, true, false]);
-        drop(slots);
-        assert!(exports.0.lock().is_empty());
     }
 
     #[test]

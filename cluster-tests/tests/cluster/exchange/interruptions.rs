@@ -1,0 +1,156 @@
+//! Imports that end early: truncated files, cancellation, revocation and crashes.
+
+use std::{io::Cursor, process::Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use cluster_tests::{
+    binary,
+    caller::request_id,
+    cluster::{Cluster, START_LIMIT},
+    indexes, request, scaled,
+    wait::eventually,
+};
+use rookery_client::{Client, Context, Duplex};
+use rookery_proto::{
+    exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse},
+    operation::v1::OperationState,
+    security::v1::{Access, Clearance, GenerateCertificateRequest},
+};
+use serde_json::json;
+use tokio::{io::AsyncWriteExt as _, time::timeout};
+
+use super::{Database, HEADER, import, jsonl, line, refuse, run};
+
+pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
+    let database = Database::create(cluster, "truncated").await?;
+    let (file, same_id) = (jsonl(1_010), format!("--request-id {}", request_id()));
+    let without_closing_line = &file[..file.rfind('{').context("no closing line")?];
+    refuse(&database, without_closing_line, &same_id, 2, "--partial").await?;
+    refuse(&database, file.replace(":7.0", ":8.0"), &same_id, 2, "REQUEST_ID_REUSED").await?;
+    ensure!(
+        run(&database, "db export DB").await? == jsonl(1_000),
+        "expected exactly the first batch"
+    );
+    import(
+        &database,
+        without_closing_line,
+        &format!("{same_id} --partial"),
+        json!({"documents": 1_010}),
+    )
+    .await?;
+    ensure!(
+        run(&database, "db export DB").await? == file,
+        "the resumed import differs from the file"
+    );
+    Ok(())
+}
+
+pub async fn split_batch_is_applied_once(cluster: &Cluster) -> Result<()> {
+    let database = Database::create(cluster, "split").await?;
+    // The batch exceeds the scan limit of 512 MiB with 256 indexed paths, but not with 248. The real scans are short.
+    let paths = ["a.a", "a.b", "a.c", "a.d", "a.e", "a.f", "a.g", "a.h"];
+    for number in 0..32 {
+        let index = indexes::definition(&format!("i{number}"), "C", &paths);
+        database.callers[0].put_index(&database.name, &index).await?;
+    }
+    let document = |number| format!(r#"{{"a":{number},"b":"{}"}}"#, "x".repeat(533_000));
+    let file = [1, 2, 3, 4].map(|number| line("x/", &document(number))).concat();
+    let same_id = format!("--request-id {}", request_id());
+    import(&database, &file, &same_id, json!({"documents": 4})).await?;
+    let (first, last) = (database.get("x/1").await?, database.get("x/4").await?);
+    ensure!(first.revision < last.revision, "the batch was not split");
+    ensure!(last.json == document(4).as_bytes(), "the parts are out of order");
+    run(&database, "index delete DB i0 --yes").await?;
+    import(&database, &file, &same_id, json!({"documents": 4})).await?;
+    ensure!(database.client.get(&database.name, "x/5").await?.is_none(), "applied twice");
+    Ok(())
+}
+
+/// Covers the doors D8 (an operation outlives a permission) and D9 (cancelling the work of others).
+pub async fn operation_shows_why_an_import_ended(cluster: &Cluster) -> Result<()> {
+    let database = Database::create(cluster, "ended").await?;
+    let user = database.as_user(Access::Admin).await?;
+    let request = GenerateCertificateRequest {
+        name: "importer".into(),
+        clearance: Clearance::Operator.into(),
+        ..Default::default()
+    };
+    let operator = Client::new(&Context::from_package(
+        &database.client.generate_certificate(request).await?.package,
+    )?)?;
+    for expected in [OperationState::Interrupted, OperationState::Cancelled, OperationState::Failed]
+    {
+        let first = request!(database.name, ImportDatabaseRequest { data: line("a", "{}") });
+        let opened = eventually("the import starts", START_LIMIT, async || {
+            Ok(operator.open_stream(first.clone()).await?)
+        });
+        let Duplex { sender, mut receiver } = opened.await?;
+        let id = receiver.next().await?.context("no first response")?.operation_id;
+        if expected == OperationState::Interrupted {
+            drop(sender);
+        } else if expected == OperationState::Cancelled {
+            user.expect_exit(4, &format!("operation cancel DB {id}")).await?;
+            run(&database, &format!("operation cancel DB {id}")).await?;
+        } else {
+            run(&database, "cert disable importer --yes").await?;
+            sender.send(ImportDatabaseRequest { end: true, ..Default::default() }).await;
+        }
+        ensure!(
+            timeout(START_LIMIT, receiver.next()).await?.is_err(),
+            "the import continued instead of {expected:?}"
+        );
+        let operation = database.client.wait_for_operation(&database.name, &id).await?;
+        ensure!(operation.state() == expected, "expected {expected:?}: {operation:?}");
+        ensure!(
+            expected != OperationState::Failed || operation.reason == "CERTIFICATE_DISABLED",
+            "{operation:?}"
+        );
+    }
+    ensure!(run(&database, "db export DB").await? == jsonl(0), "an import wrote after its end");
+    Ok(())
+}
+
+/// Kills the client, the leader and the serving node. A batch that was applied twice would fail with `CONCURRENCY`.
+pub async fn import_survives_crashes(cluster: &mut Cluster) -> Result<()> {
+    let database = Database::create(cluster, "crashes").await?;
+    let count = scaled(4_500, 200_000);
+    let (file, id) = (jsonl(count), request_id());
+    kill_client(cluster, &database, &file.as_bytes()[..HEADER.len() + 80_000], &id).await?;
+
+    let leader = cluster.leader(&database.name).await?;
+    let serving = (leader + 1) % 3;
+    let (mut operations, mut kills) = (Vec::new(), Vec::new());
+    let on_progress = |totals: &ImportDatabaseResponse| {
+        operations.push(totals.operation_id.clone());
+        if let 2 | 3 = totals.batches {
+            let node = &mut cluster.nodes[if totals.batches == 2 { leader } else { serving }];
+            kills.push(node.kill().and_then(|()| node.start()));
+        }
+    };
+    let options = request!(database.name, ImportDatabaseRequest { request_id: id.as_str() });
+    database.via(serving).import_database(options, Cursor::new(&file), on_progress).await?;
+    ensure!(matches!(kills[..], [Ok(()), Ok(())]), "{kills:?}");
+    ensure!(operations.first() != operations.last(), "the import was never resumed");
+    cluster.ready().await?;
+    import(&database, &file, &format!("--request-id {id}"), json!({"documents": count})).await?;
+    ensure!(run(&database, "db export DB").await? == file, "the database differs from the file");
+    Ok(())
+}
+
+/// Pipes the start of a file into `db import`, and kills it after the first batch.
+async fn kill_client(cluster: &Cluster, database: &Database, start: &[u8], id: &str) -> Result<()> {
+    let mut client = binary::command()?
+        .env("ROOKERY_CONTEXT_FILE", &cluster.package)
+        .env("ROOKERY_CONFIG", database.folder.join("config"))
+        .args(["db", "import", &database.name, "-", "--request-id", id])
+        .stdin(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut input = client.stdin.take().context("no standard input")?;
+    input.write_all(start).await?;
+    eventually("the first batch is committed", START_LIMIT, async || {
+        database.get("d/000999").await
+    })
+    .await?;
+    Ok(client.kill().await?)
+}

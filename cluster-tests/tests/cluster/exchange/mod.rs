@@ -1,0 +1,99 @@
+//! Export and import: formats, bad input, and imports that are interrupted. All scenarios share one cluster.
+
+mod formats;
+mod interruptions;
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use cluster_tests::cluster::Cluster;
+use serde_json::Value;
+
+use crate::document_features::fixture::Database;
+
+const HEADER: &str = "{\"@export\":\"jsonl\",\"version\":1}\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn databases_are_exported_and_imported() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let outcomes: [Result<()>; 10] = tokio::join!(
+        Box::pin(formats::rookery_format_keeps_everything(&cluster)),
+        Box::pin(formats::export_shows_one_log_index(&cluster)),
+        Box::pin(formats::existing_documents_follow_the_option(&cluster)),
+        Box::pin(formats::generated_dump_is_imported(&cluster)),
+        Box::pin(formats::real_dump_is_imported(&cluster)),
+        Box::pin(formats::missing_content_is_uploaded_again(&cluster)),
+        Box::pin(interruptions::split_batch_is_applied_once(&cluster)),
+        Box::pin(formats::bad_files_are_refused(&cluster)),
+        Box::pin(interruptions::truncated_import_can_be_resumed(&cluster)),
+        Box::pin(interruptions::operation_shows_why_an_import_ended(&cluster)),
+    )
+    .into();
+    let last = Box::pin(interruptions::import_survives_crashes(&mut cluster)).await;
+    let failures: Vec<_> = outcomes
+        .into_iter()
+        .chain([last])
+        .filter_map(Result::err)
+        .map(|it| format!("{it:#}"))
+        .collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    cluster.same_state().await?;
+    cluster.finish().await
+}
+
+fn line(id: &str, json: &str) -> String {
+    format!("{{\"id\":\"{id}\",\"collection\":\"C\",\"document\":{json}}}\n")
+}
+
+/// Returns the export of a database with `count` small documents.
+fn jsonl(count: usize) -> String {
+    let lines: String =
+        (0..count).map(|at| line(&format!("d/{at:06}"), &format!("{{\"n\":{at}.0}}"))).collect();
+    format!("{HEADER}{lines}{{\"@end\":true,\"documents\":{count}}}\n")
+}
+
+/// Runs a command that must succeed, and returns its output.
+async fn run(database: &Database, line: &str) -> Result<String> {
+    let output = database.cli(0, line.trim_end()).await?;
+    ensure!(output.code == 0, "{}: `{line}`: {}", database.name, output.stderr);
+    Ok(output.stdout)
+}
+
+/// Saves a file and returns the command that imports it.
+fn import_command(database: &Database, file: &[u8], options: &str) -> Result<String> {
+    let name = format!("{}.in", database.name);
+    fs::write(database.folder.join(&name), file)?;
+    Ok(format!("db import DB {name} {options}").trim_end().to_owned())
+}
+
+/// Imports a file and checks the given members of the result.
+async fn import(
+    database: &Database,
+    file: impl AsRef<[u8]>,
+    options: &str,
+    expected: Value,
+) -> Result<()> {
+    let line = import_command(database, file.as_ref(), &format!("-o json {options}"))?;
+    let result: Value = serde_json::from_str(&run(database, &line).await?)?;
+    let matches = expected
+        .as_object()
+        .is_some_and(|it| it.iter().all(|(name, value)| result[name] == *value));
+    ensure!(matches, "`{line}`: expected {expected}, got {result}");
+    Ok(())
+}
+
+/// Checks that an import fails with this exit code and text.
+async fn refuse(
+    database: &Database,
+    file: impl AsRef<[u8]>,
+    options: &str,
+    code: i32,
+    text: &str,
+) -> Result<()> {
+    let output = database.cli(0, &import_command(database, file.as_ref(), options)?).await?;
+    ensure!(
+        output.code == code && output.stderr.contains(text),
+        "expected {code} and {text:?}, got {output:?}"
+    );
+    Ok(())
+}

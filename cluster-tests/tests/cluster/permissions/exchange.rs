@@ -1,0 +1,20 @@
+//! Rows and requests for export and import.
+
+use rookery_proto::exchange::v1::{ExportDatabaseRequest, ImportDatabaseRequest};
+
+use super::bytes;
+
+pub const SERVICE: &str = "/rookery.exchange.v1.ExchangeService/";
+pub const METHODS: [&str; 2] = ["ExportDatabase", "ImportDatabase"];
+
+pub fn message(method: &str, database: &str) -> Option<Vec<u8>> {
+    let database = database.to_owned();
+    match method {
+        "ExportDatabase" => Some(bytes(&ExportDatabaseRequest { database, ..Default::default() })),
+        "ImportDatabase" => {
+            let data = br#"{"Docs":[]}"#.to_vec();
+            Some(bytes(&ImportDatabaseRequest { database, data, end: true, ..Default::default() }))
+        }
+        _ => None,
+    }
+}

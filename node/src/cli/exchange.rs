@@ -1,0 +1,233 @@
+//! `rookery db export` and `rookery db import`.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    os::fd::AsFd as _,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, ValueEnum};
+use rookery_client::{Client, proto::exchange::v1 as proto};
+use serde_json::Value;
+
+use super::{
+    CommandError, Format, Result, Row, Session, audit::new_file, error::Exit, message,
+    operation::ProgressBar,
+};
+
+/// Arguments for `rookery db export`.
+#[derive(Debug, Args)]
+pub(super) struct Export {
+    /// Database name
+    name: String,
+    /// File to create [default: standard output]
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// File format [default: rookery if the file name ends in .rookery, otherwise jsonl]
+    #[arg(long)]
+    format: Option<FileFormat>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum FileFormat {
+    /// One document per line
+    Jsonl,
+    /// Exact bytes, with attachments, counters and compare-exchange values
+    Rookery,
+}
+
+impl Export {
+    pub(super) async fn run(self, session: &mut Session, client: &Client) -> Result<()> {
+        let Some(path) = self.out.as_deref().filter(|path| *path != Path::new("-")) else {
+            return self.download(client, |bytes| session.out.bytes(bytes)).await.map(drop);
+        };
+        let failed = |error| CommandError::file(path, &error);
+        // Fail before the download if the name is taken.
+        new_file(path)?;
+        fs::remove_file(path).map_err(failed)?;
+        // An incomplete file under the final name could be mistaken for a backup.
+        let partial = path.with_file_name(format!("export-{}.partial", uuid::Uuid::now_v7()));
+        let (mut file, bar, mut total) = (new_file(&partial)?, ProgressBar::default(), 0_u64);
+        let write = |bytes: &[u8]| {
+            total += bytes.len() as u64;
+            bar.show(total >> 20, 0, "MiB");
+            file.write_all(bytes).map_err(failed)
+        };
+        let result = tokio::select! {
+            result = self.download(client, write) => result,
+            Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::cancelled()),
+        };
+        drop(bar);
+        let summary = result
+            .and_then(|summary| publish(&file, &partial, path).map(|()| summary))
+            .inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        let row = Row::new().with("file", path.display().to_string()).with("bytes", total);
+        session.out.one("file", &with_counts(row, summary.exported).with("index", summary.index))
+    }
+
+    async fn download(
+        &self,
+        client: &Client,
+        mut write: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<proto::ExportSummary> {
+        let extension = self.out.as_deref().and_then(Path::extension).unwrap_or_default();
+        let format = match self.format {
+            None if extension == "rookery" => proto::ExportFormat::Rookery,
+            Some(FileFormat::Rookery) => proto::ExportFormat::Rookery,
+            Some(FileFormat::Jsonl) | None => proto::ExportFormat::Jsonl,
+        };
+        let request =
+            proto::ExportDatabaseRequest { database: self.name.clone(), format: format.into() };
+        let mut export = client.export_database(request).await?;
+        while let Some(bytes) = export.next().await? {
+            write(&bytes)?;
+        }
+        let summary = export.summary().unwrap_or_default();
+        let proto::ItemCounts { attachments, counters, values, .. } =
+            summary.omitted.unwrap_or_default();
+        if [attachments, counters, values] != [0; 3] {
+            message(&format!(
+                "warning: jsonl omits attachments ({attachments}), counters ({counters}) and compare-exchange values \
+                 ({values}); use --format rookery to export them"
+            ));
+        }
+        Ok(summary)
+    }
+}
+
+/// Durably gives a complete file its final name, which must be free.
+fn publish(file: &File, partial: &Path, path: &Path) -> Result<()> {
+    let failed = |error| CommandError::file(path, &error);
+    file.sync_all().map_err(failed)?;
+    // Claim the name first, because a rename replaces an existing file.
+    new_file(path)?;
+    fs::rename(partial, path).inspect_err(|_| drop(fs::remove_file(path))).map_err(failed)?;
+    // A directory can be writable without being readable.
+    File::open(path.with_file_name(".")).map_or(Ok(()), |it| it.sync_all()).map_err(failed)
+}
+
+/// Arguments for `rookery db import`.
+#[derive(Debug, Args)]
+pub(super) struct Import {
+    /// Name of an existing database
+    name: String,
+    /// File in the format jsonl, rookery or ravendbdump, optionally compressed with gzip or zstd; `-` for stdin
+    file: PathBuf,
+    /// What to do with documents that already exist
+    #[arg(long, default_value = "fail", value_name = "ACTION")]
+    on_existing: OnExisting,
+    /// Accept a truncated file or one without its closing line
+    #[arg(long)]
+    partial: bool,
+    /// Count invalid documents and leave them out instead of stopping
+    #[arg(long)]
+    skip_invalid: bool,
+    /// Keep the @metadata member in documents from RavenDB
+    #[arg(long)]
+    keep_metadata: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum OnExisting {
+    Fail,
+    Skip,
+    Overwrite,
+}
+
+impl Import {
+    pub(super) async fn run(self, session: &mut Session, client: &Client) -> Result<()> {
+        let file = self.open().map_err(|error| CommandError::file(&self.file, &error))?;
+        let request_id = session.global.request_id.unwrap_or_else(uuid::Uuid::now_v7).to_string();
+        let resume = format!("repeat the command with --request-id {request_id}");
+        let (bar, mut documents) = (ProgressBar::default(), 0);
+        let is_for_humans = matches!(session.out.format, Format::Table | Format::Wide);
+        let on_progress = |totals: &proto::ImportDatabaseResponse| {
+            if totals.batches == 0 && is_for_humans {
+                message(&format!("If the import is interrupted, {resume}"));
+            }
+            documents = totals.imported.unwrap_or_default().documents;
+            bar.show(documents, 0, "documents");
+        };
+        let result = client
+            .import_database(
+                self.request(&request_id),
+                tokio::fs::File::from_std(file),
+                on_progress,
+            )
+            .await;
+        drop(bar);
+        let totals = result.map_err(|error| {
+            let error = CommandError::from(error);
+            if documents == 0 && !matches!(error.exit, Exit::TimedOut | Exit::Unavailable) {
+                return error;
+            }
+            let error = error.hint(&format!(
+                "Documents imported so far: {documents}. They stay in the database."
+            ));
+            // A conflict needs another --on-existing, and therefore a new request ID.
+            if error.exit == Exit::Conflict {
+                error
+            } else {
+                error.hint(&format!("To continue, {resume}"))
+            }
+        })?;
+        for problem in &totals.problems {
+            message(&format!("skipped: {problem}"));
+        }
+        let row = with_counts(Row::new().with("database", self.name), totals.imported)
+            .with("skipped", totals.skipped.into_iter().collect::<Value>())
+            .with("operation", totals.operation_id)
+            .with("request_id", request_id);
+        session.out.one("database", &row)
+    }
+
+    fn open(&self) -> io::Result<File> {
+        if self.file == Path::new("-") {
+            return io::stdin().as_fd().try_clone_to_owned().map(File::from);
+        }
+        File::open(&self.file)
+    }
+
+    fn request(&self, request_id: &str) -> proto::ImportDatabaseRequest {
+        let on_existing = match self.on_existing {
+            OnExisting::Fail => proto::ImportMode::Fail,
+            OnExisting::Skip => proto::ImportMode::Skip,
+            OnExisting::Overwrite => proto::ImportMode::Overwrite,
+        };
+        proto::ImportDatabaseRequest {
+            database: self.name.clone(),
+            request_id: request_id.to_owned(),
+            on_existing: on_existing.into(),
+            partial: self.partial,
+            skip_invalid: self.skip_invalid,
+            keep_metadata: self.keep_metadata,
+            ..Default::default()
+        }
+    }
+}
+
+fn with_counts(row: Row, counts: Option<proto::ItemCounts>) -> Row {
+    let counts = counts.unwrap_or_default();
+    row.with("documents", counts.documents)
+        .with("attachments", counts.attachments)
+        .with("counters", counts.counters)
+        .with("values", counts.values)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finished_export_never_replaces_a_file() -> io::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let (partial, path) = (folder.path().join("partial"), folder.path().join("export"));
+        for (content, is_free) in [("first", true), ("second", false)] {
+            fs::write(&partial, content)?;
+            assert_eq!(publish(&File::open(&partial)?, &partial, &path).is_ok(), is_free);
+            assert_eq!(fs::read_to_string(&path)?, "first");
+        }
+        Ok(())
+    }
+}
