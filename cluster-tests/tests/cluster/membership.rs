@@ -154,6 +154,37 @@ async fn database_starts_even_if_one_of_its_nodes_was_just_removed() -> Result<(
 }
 
 #[tokio::test]
+async fn concurrent_removals_leave_every_group_a_quorum() -> Result<()> {
+    let mut cluster = Cluster::start(4).await?;
+    let leader = cluster.leader("cluster").await?;
+    let admin = cluster.admin(leader)?;
+    admin.create_database("sales", 4).await?;
+    cluster.leader("sales").await?;
+    let followers = [1, 2].map(|step| (leader + step) % 4);
+    let mut removals = Vec::new();
+    for node in followers {
+        let node_id = cluster.status(node).await?.node.context("it knows itself")?.id;
+        let (mut client, request_id) = (admin.cluster(), request_id());
+        removals.push(async move {
+            client.remove_node(cluster::RemoveNodeRequest { node_id, request_id }).await
+        });
+    }
+    let outcomes = futures::future::join_all(removals).await;
+    anyhow::ensure!(outcomes.iter().any(Result::is_ok), "{outcomes:?}");
+    for (node, outcome) in followers.into_iter().zip(outcomes) {
+        match outcome {
+            Ok(_) => cluster.nodes[node].kill()?,
+            Err(status) => anyhow::ensure!(reason(&status) == "NODE_IN_USE", "{status:?}"),
+        }
+    }
+    eventually("the database takes writes", HEAL_LIMIT, async || {
+        Ok(admin.put("sales", "a", "{}").await.map(drop)?)
+    })
+    .await?;
+    cluster.finish().await
+}
+
+#[tokio::test]
 async fn returning_node_follows_a_leader_that_joined_in_its_absence() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let away = (cluster.leader("cluster").await? + 1) % 3;

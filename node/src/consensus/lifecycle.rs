@@ -49,6 +49,7 @@ impl Consensus {
             full_disks: super::disk_space::FullDisks::default(),
             replica_calls: Default::default(),
             disk_claims: super::proposals::disk_claims::DiskClaims::default(),
+            node_removal: Default::default(),
             late_answers: super::handover::late_leaders::LateAnswers::default(),
             last_appends: super::groups::lost_leaders::LastAppends::default(),
             presence: super::groups::idle::Presence::default(),

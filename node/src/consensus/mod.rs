@@ -126,6 +126,8 @@ pub struct Consensus {
     room: Arc<Room>,
     full_disks: disk_space::FullDisks,
     disk_claims: proposals::disk_claims::DiskClaims,
+    /// Held from the quorum check for removing a node until that removal has its response.
+    node_removal: tokio::sync::Mutex<()>,
     /// Tracks which followers report slow lease renewals, so that this node can give up leadership of the cluster group
     /// if it cannot keep up.
     late_answers: handover::late_leaders::LateAnswers,

@@ -26,6 +26,7 @@ use rookery_proto::{
     },
 };
 use subtle::ConstantTimeEq as _;
+use tokio::sync::MutexGuard;
 
 use self::{disk_claims::Claim, ineffective::Gate};
 use super::{
@@ -253,6 +254,7 @@ impl Consensus {
             return Ok(applied);
         }
         check(&proposal)?;
+        let _only_removal = self.serialize_removal(&group, &proposal, deadline).await?;
         let passed = match self.check_nodes(&group, &proposal, deadline).await {
             Ok(()) => self.gate(&group, author, &proposal, deadline).await,
             Err(error) => Err(error),
@@ -390,6 +392,30 @@ impl Consensus {
             details: refusal.message.clone(),
             ..Denial::default()
         });
+    }
+
+    /// Makes the removal of a node wait until all earlier ones are applied. Two removals that are checked at the same
+    /// time would each count the other's node as a voter that stays. Returns `None` for other commands.
+    async fn serialize_removal(
+        &self,
+        group: &Group,
+        proposal: &Proposal,
+        deadline: Instant,
+    ) -> Result<Option<MutexGuard<'_, ()>>, Error> {
+        let Some(proposal::Command::Cluster(ClusterCommand {
+            command: Some(log::cluster_command::Command::RemoveNode(_)),
+        })) = &proposal.command
+        else {
+            return Ok(None);
+        };
+        let guard = tokio::time::timeout_at(deadline.into(), self.node_removal.lock()).await;
+        let guard = guard.map_err(|_| Error::Timeout)?;
+        // The log can hold a removal from an earlier leader, or from a caller that has given up.
+        let last_index = group.metrics().last_log_index.unwrap_or(0);
+        let until = deadline.min(Instant::now() + limits::GROUP_STEP_TIMEOUT);
+        // A new leader may have truncated these entries. The caller retries there.
+        group.wait_applied(last_index, until).await.map_err(|_| Error::NotLeader)?;
+        Ok(Some(guard))
     }
 
     /// Checks a command that adds or removes a node before it reaches the log. `apply` cannot check whether other nodes
