@@ -98,9 +98,15 @@ impl Bulk {
         report.first_failure.map_or(Ok(()), |error| Err(error.hint(&hint)))
     }
 
-    /// Returns the session to resume, or a new one with this ID. Refuses to resume with an edited file.
+    /// Returns the session to resume, or a new one with this ID. Refuses to resume too late, or with an edited file.
     fn load_session(&self, id: uuid::Uuid) -> Result<LoadSession> {
         let load = self.resume.unwrap_or_else(|| LoadSession::new(id, self.batch.into()));
+        if load.is_expired(jiff::Timestamp::now()) {
+            return Err(CommandError::usage(
+                "the load started more than 24 hours ago, and resuming could store lines twice; check which lines are \
+                 missing, and load them from a separate file",
+            ));
+        }
         if let Some(expected) = load.fingerprint
             && self.fingerprint(expected.bytes)?.is_some_and(|actual| actual != expected)
         {

@@ -6,6 +6,7 @@ use std::{
     io::{self, Read as _},
     path::Path,
     str::FromStr,
+    time::Duration,
 };
 
 use flate2::CrcReader;
@@ -55,6 +56,12 @@ impl LoadSession {
         let now = Timestamp::now();
         let started = Timestamp::from_second(now.as_second()).unwrap_or(now);
         Self { id, batch, started, fingerprint: None }
+    }
+
+    /// Returns whether the cluster may have forgotten which batches it has stored.
+    pub(super) fn is_expired(&self, now: Timestamp) -> bool {
+        Duration::try_from(now.duration_since(self.started))
+            .is_ok_and(|age| age > limits::REQUEST_RESULT_KEPT)
     }
 
     /// Returns the command line of this process, changed to resume at `line`.
@@ -120,6 +127,15 @@ mod tests {
         assert_eq!(of_file.to_string().parse(), Ok(of_file));
         assert!(session.to_string().replace(".250.", ".0.").parse::<LoadSession>().is_err());
         assert!(session.id.to_string().parse::<LoadSession>().is_err());
+    }
+
+    #[test]
+    fn session_expires_with_the_results_of_its_first_batches() {
+        let session = LoadSession::new(Uuid::now_v7(), 250);
+        let expired = [-25, 23, 25].map(|hours| {
+            session.is_expired(session.started + jiff::SignedDuration::from_hours(hours))
+        });
+        assert_eq!(expired, [false, false, true]);
     }
 
     #[test]
