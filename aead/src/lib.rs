@@ -1,4 +1,4 @@
-//! XChaCha20-Poly1305, with one function to encrypt and one to decrypt.
+//! XChaCha20-Poly1305, as plain functions to encrypt and decrypt.
 //!
 //! The construction follows draft-irtf-cfrg-xchacha, section 2.3. HChaCha20 derives a subkey from the key and the first
 //! 16 bytes of the nonce. AWS-LC's ChaCha20-Poly1305 implementation, which TLS also uses, then encrypts with this
@@ -44,15 +44,25 @@ pub fn decrypt(
     buffer: &mut [u8],
     tag: [u8; TAG_BYTES],
 ) -> bool {
-    let Some((key, nonce)) = derive(key, nonce) else { return false };
-    // AWS-LC overwrites the buffer before it has checked the tag, so the ciphertext is copied first.
-    let encrypted = buffer.to_vec();
-    let data = Aad::from(associated_data);
-    let is_authentic = key.open_separate_gather(nonce, data, &encrypted, &tag, buffer).is_ok();
-    if !is_authentic {
-        buffer.copy_from_slice(&encrypted);
-    }
-    is_authentic
+    // AWS-LC overwrites its output before it has checked the tag, so it cannot work in place.
+    let content = decrypt_to_vec(key, nonce, associated_data, buffer, tag);
+    content.map(|content| buffer.copy_from_slice(&content)).is_some()
+}
+
+/// Returns the decrypted content, or `None` if the tag does not match.
+#[must_use]
+pub fn decrypt_to_vec(
+    key: &[u8; 32],
+    nonce: [u8; NONCE_BYTES],
+    associated_data: &[u8],
+    encrypted: &[u8],
+    tag: [u8; TAG_BYTES],
+) -> Option<Vec<u8>> {
+    let (key, nonce) = derive(key, nonce)?;
+    let mut content = encrypted.to_vec(); // Small zeroed allocations are slower than this copy.
+    key.open_separate_gather(nonce, Aad::from(associated_data), encrypted, &tag, &mut content)
+        .ok()?;
+    Some(content)
 }
 
 /// Derives the subkey and the nonce for ChaCha20-Poly1305.

@@ -170,11 +170,14 @@ pub struct Storage {
     /// Disk space in MiB that is reserved for revocations when the disk is full. Writes are refused when the free disk
     /// space falls below half of this amount.
     pub reserve_mib: u64,
+    /// Memory in MiB for caching blocks of the store. Default: an eighth of the memory that the node can use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_mib: Option<u64>,
 }
 
 impl Default for Storage {
     fn default() -> Self {
-        Self { reserve_mib: 128 }
+        Self { reserve_mib: 128, cache_mib: None }
     }
 }
 
@@ -183,6 +186,14 @@ impl Storage {
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve_mib.saturating_mul(1024 * 1024)
+    }
+
+    /// Returns the size of the block cache in bytes, for a node that can use `memory_bytes`.
+    #[must_use]
+    pub fn cache_bytes(&self, memory_bytes: u64) -> usize {
+        let default_mib = ((memory_bytes / 8) >> 20).max(*limits::CACHE_MIB.start());
+        let bytes = self.cache_mib.unwrap_or(default_mib).saturating_mul(1024 * 1024);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 }
 
@@ -866,6 +877,13 @@ impl Config {
                 "storage.reserve_mib",
                 "is out of range".into(),
                 "use a value from 16 to 65536 (typically 128)",
+            );
+        }
+        if self.storage.cache_mib.is_some_and(|mib| !limits::CACHE_MIB.contains(&mib)) {
+            refuse(
+                "storage.cache_mib",
+                "is out of range".into(),
+                "use a value from 64 to 4194304, or remove it to use an eighth of the memory",
             );
         }
     }

@@ -4,6 +4,7 @@ use std::io;
 
 pub mod allocator;
 pub mod command;
+pub mod memory;
 pub mod terminal;
 
 /// Returns the effective user ID of this process.

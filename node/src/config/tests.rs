@@ -142,6 +142,7 @@ fn refusals_name_file_key_and_remedy() {
         &[],
         &["authorization.last_used_interval_ms is out of range"],
     );
+    check_refused(GOOD, &[], &["storage.cache_mib=1"], &["storage.cache_mib is out of range"]);
     check_refused(&with("[log]\nlevel = \"a=b=c\"\n"), &[], &[], &["log.level is invalid"]);
     check_refused(&with("[log]\nformat = \"xml\"\n"), &[], &[], &["unknown variant `xml`"]);
     check_refused(
@@ -374,4 +375,14 @@ fn well_known_admins_accept_every_notation_and_are_deduplicated() {
     let loaded = parse(&text, path(), &Overrides::default()).unwrap();
     let thumbprints = loaded.config.authorization.well_known_thumbprints();
     assert_eq!(thumbprints.iter().map(ToString::to_string).collect::<Vec<_>>(), [plain]);
+}
+
+#[test]
+fn cache_gets_an_eighth_of_the_memory_unless_it_is_configured() {
+    for (cache_mib, memory_mib, expected_mib) in
+        [(None, 8_192, 1_024), (None, 256, 64), (None, 0, 64), (Some(100), 8_192, 100)]
+    {
+        let storage = Storage { cache_mib, ..Storage::default() };
+        assert_eq!(storage.cache_bytes(memory_mib << 20), expected_mib << 20);
+    }
 }

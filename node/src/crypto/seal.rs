@@ -17,6 +17,7 @@ const HEADER_BYTES: usize = 1 + 4;
 const NONCE_BYTES: usize = rookery_aead::NONCE_BYTES;
 const TAG_BYTES: usize = rookery_aead::TAG_BYTES;
 const DOMAIN: &[u8; 12] = b"rookery seal";
+const WRONG_TAG: Error = Error::NotAuthentic("the authentication tag does not match");
 
 /// Number of bytes that sealing adds to a record.
 pub const SEAL_OVERHEAD_BYTES: usize = HEADER_BYTES + NONCE_BYTES + TAG_BYTES;
@@ -147,9 +148,8 @@ pub(super) fn open(key: &[u8; 32], place: &Place<'_>, sealed: &[u8]) -> Result<V
     let Some((body, tag)) = body.split_last_chunk::<TAG_BYTES>() else {
         return Err(Error::NotAuthentic("the record is too short"));
     };
-    let mut content = body.to_vec();
-    decrypt(key, *nonce, &place.associated_data(&header), &mut content, *tag)?;
-    Ok(content)
+    rookery_aead::decrypt_to_vec(key, *nonce, &place.associated_data(&header), body, *tag)
+        .ok_or(WRONG_TAG)
 }
 
 /// Encrypts `buffer` in place and returns the tag.
@@ -174,7 +174,7 @@ pub(super) fn decrypt(
     if rookery_aead::decrypt(key, nonce, associated_data, buffer, tag) {
         return Ok(());
     }
-    Err(Error::NotAuthentic("the authentication tag does not match"))
+    Err(WRONG_TAG)
 }
 
 #[cfg(test)]

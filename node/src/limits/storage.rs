@@ -26,6 +26,8 @@ pub const SENTINEL_SYNC_DELAY: Duration = Duration::from_millis(100);
 pub const SENTINEL_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Allowed size of the data folder's disk space reserve, in MiB.
 pub const RESERVE_MIB: std::ops::RangeInclusive<u64> = 16..=65_536;
+/// Allowed size of the block cache, in MiB.
+pub const CACHE_MIB: std::ops::RangeInclusive<u64> = 64..=4 * 1024 * 1024;
 /// Maximum number of sessions (one per startup) that a node remembers and reports to its peers, to detect a rollback of
 /// its data folder. This allows for many restarts while a peer is unreachable.
 pub const FOLDER_SESSIONS_TOLD: usize = 64;

@@ -116,8 +116,7 @@ impl<'a> Source<'a> {
     /// Reads a document of any collection.
     pub fn document(&self, id: &str) -> Result<Option<Document>> {
         let record = self.snapshot.read.get(self.snapshot.space, &database::document_key(id))?;
-        self.meter.spend(READ_BYTES + record.as_ref().map_or(0, Vec::len))?;
-        record.map(|record| self.decode(id, &record)).transpose()
+        self.found(id, record)
     }
 
     /// Returns the size of the collection.
@@ -232,20 +231,28 @@ impl<'a> Source<'a> {
             collection.map_or_else(|| database::document_key(""), database::collection_prefix);
         let all = [under(Vec::new())];
         let ranges = with_prefix(&prefix, ids.map_or(&all[..], Vec::as_slice));
+        let mut ascending = self.snapshot.read.ascending(self.snapshot.space);
         self.scan(&self.remaining(&prefix, &ranges), |key, value| {
             let id = str::from_utf8(&key[prefix.len()..])
                 .map_err(|why| database::Error::corrupt("key", why))?;
-            if collection.is_some() {
-                self.propose(id, visit)
-            } else {
-                visit(self.decode(id, value)?)
+            match collection {
+                None => visit(self.decode(id, value)?),
+                Some(_) if self.descending => self.propose(id, visit),
+                Some(_) => {
+                    self.offer(self.found(id, ascending(&database::document_key(id))?)?, visit)
+                }
             }
         })
     }
 
     fn propose(&self, id: &str, visit: &mut Visitor<'_>) -> Flow {
+        self.offer(self.document(id)?, visit)
+    }
+
+    /// Visits a document if it exists and belongs to the collection.
+    fn offer(&self, document: Option<Document>, visit: &mut Visitor<'_>) -> Flow {
         let collection = self.query.collection.as_ref();
-        match self.document(id)? {
+        match document {
             Some(document) if collection.is_none_or(|name| *name == document.collection) => {
                 visit(document)
             }
@@ -309,6 +316,12 @@ impl<'a> Source<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Charges for the lookup of a document, and decodes its result.
+    fn found(&self, id: &str, record: Option<Vec<u8>>) -> Result<Option<Document>> {
+        self.meter.spend(READ_BYTES + record.as_ref().map_or(0, Vec::len))?;
+        record.map(|record| self.decode(id, &record)).transpose()
     }
 
     fn decode(&self, id: &str, record: &[u8]) -> Result<Document> {

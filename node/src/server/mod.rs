@@ -199,7 +199,8 @@ impl Storage {
         let sealing = Arc::new(sealing.with_context(|| named(crypto::SEALING_KEY_FILE))?);
         let kept = IdentityStore::open(folder, keyring.clone());
         let kept = kept.with_context(|| named(own_certificate::KEPT_FILE))?;
-        let store = Rocks::open_within(folder, keyring.clone(), room.clone())?;
+        let cache_bytes = config.storage.cache_bytes(os::memory::usable_bytes().unwrap_or(0));
+        let store = Rocks::open_within(folder, keyring.clone(), room.clone(), cache_bytes)?;
         Ok(Self { store, room, keyring, by_next, sealing, kept, sentinel, expected })
     }
 }

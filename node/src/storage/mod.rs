@@ -96,6 +96,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// The return value of a scan's `visit` closure, which decides whether the scan continues.
 pub use std::ops::ControlFlow;
 
+/// A function that returns the value of a key.
+pub type Lookup<'a> = Box<dyn FnMut(&[u8]) -> Result<Option<Vec<u8>>> + 'a>;
+
 /// Reads decrypted values by key, or scans them in the byte order of their keys.
 pub trait Read: Send + Sync {
     /// Returns the value of a key.
@@ -103,6 +106,12 @@ pub trait Read: Send + Sync {
     /// # Errors
     /// [`Error::Corrupt`] if the record fails authentication; [`Error::Engine`] if the read fails.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>>;
+
+    /// Returns a faster [`Read::get`] for many keys in ascending order, most of which are neighbours in the keyspace.
+    /// It may not see writes that happen after this call.
+    fn ascending(&self, space: Space) -> Lookup<'_> {
+        Box::new(move |key| self.get(space, key))
+    }
 
     /// Calls `visit` for each record from `from` (inclusive) to `to`, in ascending order, until it returns `Break`.
     ///

@@ -131,6 +131,13 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// Like [`Read::ascending`], but includes pending changes. The overlay is passed to each lookup, so that it can
+    /// change in between.
+    pub fn ascending(&self) -> impl FnMut(&Self, &[u8]) -> Result<Option<Vec<u8>>> + use<'a> {
+        let mut stored = self.base.ascending(self.space);
+        move |this, key| this.pending.get(key).cloned().map_or_else(|| stored(key), Ok)
+    }
+
     /// Same as [`Overlay::get`], but reads the store only once per overlay. Use it for small records that most entries
     /// need.
     ///

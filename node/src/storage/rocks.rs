@@ -40,7 +40,7 @@ use rocksdb::{
 };
 
 use super::{
-    Batch, Change, Durability, Error, Read, Result, Space, Store, Table, counts,
+    Batch, Change, Durability, Error, Lookup, Read, Result, Space, Store, Table, counts,
     env::{self, OwnedSnapshot},
     failure_latch::FailureLatch,
     room::{Level, Room},
@@ -57,6 +57,7 @@ use crate::{
     os,
 };
 
+mod ascending;
 mod compaction;
 mod files;
 mod readers;
@@ -70,7 +71,8 @@ pub use verify::{Failure, Verification, verify};
 
 /// Length of the key prefix: group and generation.
 const PREFIX_BYTES: usize = 8 + 4;
-const BLOCK_CACHE_BYTES: usize = 64 * 1024 * 1024;
+/// Block cache size for stores that no running node uses, such as those that are being created or verified.
+const SMALL_CACHE_BYTES: usize = 64 * 1024 * 1024;
 /// Write buffer size for each of the four column families.
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
 /// Total write buffer size across all column families.
@@ -127,14 +129,20 @@ impl Rocks {
     /// [`Error::Folder`] if the folder is not private, is in use, or has lost parts of its data. [`Error::Engine`] if a
     /// file is damaged (the message names the file and the failed check) or the file system fails.
     pub fn open(folder: &Path, keyring: Arc<Keyring>) -> Result<Arc<Self>> {
-        Self::open_within(folder, keyring, Arc::new(Room::unwatched()))
+        Self::open_within(folder, keyring, Arc::new(Room::unwatched()), SMALL_CACHE_BYTES)
     }
 
-    /// Same as [`Rocks::open`], but also checks the free space before each write and a few times per second.
+    /// Same as [`Rocks::open`], but with a block cache of the given size. Also checks the free space before each write
+    /// and a few times per second.
     ///
     /// # Errors
     /// Same as for [`Rocks::open`].
-    pub fn open_within(folder: &Path, keyring: Arc<Keyring>, room: Arc<Room>) -> Result<Arc<Self>> {
+    pub fn open_within(
+        folder: &Path,
+        keyring: Arc<Keyring>,
+        room: Arc<Room>,
+        cache_bytes: usize,
+    ) -> Result<Arc<Self>> {
         make_private_folder(folder)?;
         let store = folder.join(STORE_FOLDER);
         let env = env::encrypting(FileCipher::new(Arc::clone(&keyring)));
@@ -144,7 +152,7 @@ impl Rocks {
         make_private_folder(&store)?;
         empty_unwritten_log(&store)?;
         files::drop_remade(&store, keyring.keys().file_versions().last().unwrap_or_default())?;
-        let database = Arc::new(open_database(&store, &env, false)?);
+        let database = Arc::new(open_database(&store, &env, false, cache_bytes)?);
         let inner = Inner {
             database,
             keyring,
@@ -245,16 +253,17 @@ fn create(folder: &Path, store: &Path, keyring: &Keyring, env: &rocksdb::Env) ->
             .map_err(|error| file_error("cannot be removed", &aside, &error))?;
     }
     make_private_folder(&aside)?;
-    drop(open_database(&aside, env, true)?);
+    drop(open_database(&aside, env, true, SMALL_CACHE_BYTES)?);
     sync_folder(&aside)?;
     fs::rename(&aside, store).map_err(|error| file_error("cannot be renamed", &aside, &error))?;
     sync_folder(folder)?;
     Ok(())
 }
 
-fn open_database(store: &Path, env: &rocksdb::Env, create: bool) -> Result<DB> {
+fn open_database(store: &Path, env: &rocksdb::Env, create: bool, cache_bytes: usize) -> Result<DB> {
     let options = database_options(env, create)?;
-    let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+    // Unlike in the LRU cache, a lookup takes no lock and updates no list. An entry size of 0 lets RocksDB choose it.
+    let cache = Cache::new_hyper_clock_cache(cache_bytes, 0);
     let families = ["default"].into_iter().chain(TABLES.map(Table::name));
     let families = families
         .map(|name| Ok(ColumnFamilyDescriptor::new(name, family_options(env, &cache)?)))
@@ -801,6 +810,11 @@ macro_rules! read_through_source {
         impl Read for $name {
             fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>> {
                 get(self, space, key)
+            }
+
+            fn ascending(&self, space: Space) -> Lookup<'_> {
+                let mut cursor = ascending::Cursor::new(self, space);
+                Box::new(move |key| cursor.get(key))
             }
 
             fn scan(

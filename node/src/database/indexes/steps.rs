@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use prost::Message as _;
 use rookery_proto::{
     index::v1::{Duplicate, IndexState},
-    log::v1::{DocumentRecord, IndexRecord, IndexRemovalRecord},
+    log::v1::{IndexRecord, IndexRemovalRecord},
 };
 
 use super::{
@@ -60,14 +60,14 @@ fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<
     let index = Index::parse(record.clone())?;
     let (ids, is_last_step) = next_ids(context.state, &index)?;
     let (mut work, mut json_bytes) = (Work::default(), 0);
+    let mut lookup = context.state.ascending();
     for id in ids {
         if work.fills_step() || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
             return Ok(false);
         }
         let state = &mut *context.state;
-        let document: DocumentRecord = state
-            .record(&records::document_key(&id))?
-            .ok_or_else(|| records::missing("document"))?;
+        let stored = lookup(state, &records::document_key(&id))?;
+        let document = records::decode(&stored.ok_or_else(|| records::missing("document"))?)?;
         json_bytes += document.json.len();
         let entries = Entries::new(&index, &id, &document.json, &mut work);
         if let Some(prefix) = entries.unique_prefix(&index, &id)

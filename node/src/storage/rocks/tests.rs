@@ -57,7 +57,7 @@ impl Data {
     /// sealed.
     pub(super) fn edit(&self, edit: impl FnOnce(&DB)) {
         let env = env::encrypting(FileCipher::new(self.keyring()));
-        let database = open_database(&self.store(), &env, false).unwrap();
+        let database = open_database(&self.store(), &env, false, SMALL_CACHE_BYTES).unwrap();
         edit(&database);
         database.flush_wal(true).unwrap();
     }
@@ -617,7 +617,7 @@ fn neutral_flips(wanted: Vec<u8>, free: std::ops::Range<usize>) -> Vec<u8> {
 /// could make them without an encryption key. Returns the value that the store then reads.
 fn value_after_flips(env: &rocksdb::Env, frame_overhead_bytes: usize) -> Result<Vec<u8>> {
     let parent = tempfile::tempdir().unwrap();
-    let database = open_database(parent.path(), env, true).unwrap();
+    let database = open_database(parent.path(), env, true, SMALL_CACHE_BYTES).unwrap();
     let handle = database.cf_handle("state").unwrap();
     let key = full_key(state(A), b"certificate");
     database.put_cf(&handle, &key, b"enabled").unwrap();
@@ -641,7 +641,7 @@ fn value_after_flips(env: &rocksdb::Env, frame_overhead_bytes: usize) -> Result<
     summed.iter_mut().zip(flips).for_each(|(byte, flip)| *byte ^= flip);
     fs::write(&log, content).unwrap();
 
-    let database = open_database(parent.path(), env, false)?;
+    let database = open_database(parent.path(), env, false, SMALL_CACHE_BYTES)?;
     let handle = database.cf_handle("state").unwrap();
     Ok(database.get_cf(&handle, &key).unwrap().unwrap())
 }
@@ -824,5 +824,29 @@ fn descending_scan_stays_within_its_bounds_and_its_view() {
         };
         view.scan_descending(space, from.as_bytes(), to.as_bytes(), &mut visit).unwrap();
         assert_eq!(found, expected.as_bytes(), "{from}..{to}");
+    }
+}
+
+#[test]
+fn ascending_lookups_agree_with_point_lookups() {
+    let data = Data::new();
+    let rocks = data.open();
+    let mut batch = Batch::default();
+    for number in (0..2_000_u16).filter(|number| number % 7 != 0) {
+        batch.put(state(A), number.to_be_bytes(), number.to_string());
+    }
+    batch.put(state(B), 2_001_u16.to_be_bytes(), "another keyspace");
+    rocks.write(batch, Durability::Buffered).unwrap();
+    let view = rocks.view();
+    put(&rocks, state(A), &7_u16.to_be_bytes(), b"after the view");
+    for numbers in [
+        Vec::from_iter(0..2_005),
+        Vec::from_iter((0..2_005).step_by(3)),
+        vec![5, 5, 6, 900, 4, 901, 2_001, 902, 2_002],
+    ] {
+        let mut lookup = view.ascending(state(A));
+        for key in numbers.into_iter().map(u16::to_be_bytes) {
+            assert_eq!(lookup(&key).unwrap(), view.get(state(A), &key).unwrap(), "{key:?}");
+        }
     }
 }

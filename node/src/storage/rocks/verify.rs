@@ -85,7 +85,7 @@ pub fn verify(folder: &Path, keyring: &Arc<Keyring>) -> Result<Verification> {
 fn open(store: &Path, cipher: FileCipher) -> Result<DB> {
     let env = env::encrypting(cipher);
     let options = database_options(&env, false)?;
-    let cache = rocksdb::Cache::new_lru_cache(super::BLOCK_CACHE_BYTES);
+    let cache = rocksdb::Cache::new_lru_cache(super::SMALL_CACHE_BYTES);
     let families = ["default"]
         .into_iter()
         .chain(TABLES.map(Table::name))
