@@ -18,11 +18,13 @@ use cluster_tests::{
     wait::eventually,
     workload::Load,
 };
+use futures::future::join_all;
 use rookery_client::{Client, Context};
 use rookery_proto::{
     database::v1::CompactDatabaseRequest,
+    document::v1::{RevisionRule, SetRevisionSettingsRequest},
     index::v1::DeleteIndexRequest,
-    operation::v1::OperationState,
+    operation::v1::{Operation, OperationState},
     security::v1::{Access, Clearance, LogOutRequest},
 };
 use tonic::Code;
@@ -50,10 +52,12 @@ struct Full {
 
 impl Full {
     /// Starts the cluster. If this machine cannot mount file systems, reports the test as not run and returns `None`.
-    async fn start() -> Result<Option<Self>> {
-        let Some(disks) = Disks::in_memory("a full disk", DISK_MIB, 3)? else { return Ok(None) };
+    async fn start(nodes: usize, disk_mib: u32) -> Result<Option<Self>> {
+        let Some(disks) = Disks::in_memory("a full disk", disk_mib, nodes)? else {
+            return Ok(None);
+        };
         let reserve = RESERVE_MIB.to_string();
-        let mut cluster = Cluster::prepare(3, &[("storage.reserve_mib", &reserve)]).await?;
+        let mut cluster = Cluster::prepare(nodes, &[("storage.reserve_mib", &reserve)]).await?;
         // On a completely full disk, the storage engine cannot save its options when compaction is paused.
         let engine = ["persist options", "failed to enable or disable compaction"];
         for part in ["is full", "leadership transfer failed"].into_iter().chain(engine) {
@@ -64,7 +68,7 @@ impl Full {
             node.start()?;
         }
         cluster.ready().await?;
-        cluster.admin(0)?.create_database(DATABASE, 3).await?;
+        cluster.admin(0)?.create_database(DATABASE, u32::try_from(nodes)?).await?;
         cluster.leader(DATABASE).await?;
         let everywhere = cluster.everywhere(Some(&cluster.administrator))?;
         Ok(Some(Self { cluster, disks, everywhere }))
@@ -134,13 +138,17 @@ impl Full {
         Ok(())
     }
 
-    /// Leaves enough space for writes on every disk, but not enough for a compaction.
-    async fn compaction_fails(&self) -> Result<()> {
-        (0..3).try_for_each(|node| self.fill(node, RESERVE_MIB))?;
+    async fn compact(&self) -> Result<Operation> {
         let client = Client::new(&Context::from_package(&fs::read(&self.cluster.package)?)?)?;
         let started =
             client.compact_database(request!(DATABASE, CompactDatabaseRequest {})).await?;
-        let ended = client.wait_for_operation(DATABASE, &started.operation_id).await?;
+        Ok(client.wait_for_operation(DATABASE, &started.operation_id).await?)
+    }
+
+    /// Leaves enough space for writes on every disk, but not enough for a compaction.
+    async fn compaction_fails(&self) -> Result<()> {
+        (0..3).try_for_each(|node| self.fill(node, RESERVE_MIB))?;
+        let ended = self.compact().await?;
         let outcome = (ended.state(), ended.reason.as_str(), ended.failures.len());
         anyhow::ensure!(outcome == (OperationState::Failed, "DISK_FULL", 3), "{ended:?}");
         Ok(())
@@ -159,7 +167,7 @@ impl Full {
 
 #[tokio::test]
 async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> Result<()> {
-    let Some(mut full) = Full::start().await? else { return Ok(()) };
+    let Some(mut full) = Full::start(3, DISK_MIB).await? else { return Ok(()) };
     let grants = [(DATABASE, Access::Read)];
     let mut victims = Vec::new();
     for number in 0..4 {
@@ -268,5 +276,37 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         .await?;
     }
     full.cluster.same_state().await?;
+    full.cluster.finish().await
+}
+
+#[tokio::test]
+async fn small_puts_that_move_large_documents_into_histories_do_not_stop_the_node() -> Result<()> {
+    // Together, the old versions are larger than the free space and the reserve.
+    const DOCUMENTS: usize = 32;
+    let Some(full) = Full::start(1, 768).await? else { return Ok(()) };
+    let (caller, json) = (&full.everywhere[0], format!(r#"{{"a":"{}"}}"#, "x".repeat(4_000_000)));
+    let ids = Vec::from_iter((0..DOCUMENTS).map(|number| number.to_string()));
+    for id in &ids {
+        caller.put(DATABASE, id, &json).await?;
+    }
+    let rules = [RevisionRule { versions_max: 1, ..Default::default() }];
+    let settings = request!(DATABASE, SetRevisionSettingsRequest { rules: rules });
+    caller.revisions().set_revision_settings(settings).await?;
+    // Otherwise a compaction in the background could use or free space.
+    anyhow::ensure!(full.compact().await?.state() == OperationState::Done);
+    full.fill(0, RESERVE_MIB / 2 + 4)?;
+    eventually("the node notices", NOTICE_LIMIT, async || {
+        anyhow::ensure!(full.cluster.status(0).await?.disk_free_bytes >> 20 < RESERVE_MIB);
+        Ok(())
+    })
+    .await?;
+
+    let outcomes = join_all(ids.iter().map(|id| caller.put(DATABASE, id, "{}"))).await;
+    anyhow::ensure!(outcomes.iter().any(Result::is_ok) && outcomes.iter().any(Result::is_err));
+    for status in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
+        anyhow::ensure!(reason(status) == "DISK_FULL", "{status:?}");
+    }
+    full.empty(0)?;
+    full.says_full(0, false, NOTICE_LIMIT).await?;
     full.cluster.finish().await
 }

@@ -24,7 +24,10 @@ mod storage_tests;
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -71,6 +74,8 @@ pub struct Group {
     pub raft: Raft,
     /// The applied state and its position.
     pub state: Arc<GroupState>,
+    /// Applies the commands of this group.
+    pub(super) machine: Arc<dyn Machine>,
     /// Linearizable reads of this group.
     pub reads: ReadRounds,
     /// Flushes delayed commit notices while this node is the leader.
@@ -181,7 +186,10 @@ impl Groups {
 }
 
 /// The state machine of a database group.
-struct DatabaseMachine;
+#[derive(Default)]
+struct DatabaseMachine {
+    amplifies_puts: AtomicBool,
+}
 
 impl Machine for DatabaseMachine {
     fn apply(
@@ -190,13 +198,24 @@ impl Machine for DatabaseMachine {
         command: &rookery_proto::log::v1::Command,
         state: &mut Overlay<'_>,
     ) -> Result<rookery_proto::log::v1::Applied, MachineError> {
-        database::apply(index, command, state).map_err(|error| machine_error(index, error))
+        let failed = |error| machine_error(index, error);
+        let applied = database::apply(index, command, state).map_err(failed)?;
+        let amplifies = database::amplifies_puts(state).map_err(failed)?;
+        self.amplifies_puts.store(amplifies, Ordering::Relaxed);
+        Ok(applied)
     }
 
     fn publish(&self) {}
 
-    fn reload(&self, _: &dyn Read, _: Space) -> Result<(), MachineError> {
+    fn reload(&self, read: &dyn Read, space: Space) -> Result<(), MachineError> {
+        let amplifies = database::amplifies_puts(&mut Overlay::new(read, space, <_>::default()))
+            .map_err(|error| machine_error(0, error))?;
+        self.amplifies_puts.store(amplifies, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn amplifies_puts(&self) -> bool {
+        self.amplifies_puts.load(Ordering::Relaxed)
     }
 }
 
@@ -307,7 +326,8 @@ impl Consensus {
         let stopped = |e: &dyn std::fmt::Display| Error::Stopped(e.to_string());
         let state = GroupState::open(self.store.clone(), id).map_err(|e| stopped(&e))?;
         machine.reload(self.store.as_ref(), state.space()).map_err(|e| stopped(&e))?;
-        let state_machine = StateMachine::new(state.clone(), machine).map_err(|e| stopped(&e))?;
+        let state_machine =
+            StateMachine::new(state.clone(), machine.clone()).map_err(|e| stopped(&e))?;
         let sizes = state_machine.log_sizes();
         let log = LogStore::open(self.store.clone(), id, self.committer.clone())
             .map_err(|e| stopped(&e))?;
@@ -342,7 +362,8 @@ impl Consensus {
         });
         let rest = Rest::default();
         let disk_quota = GroupQuota::default();
-        let group = Arc::new(Group { id, raft, state, reads, notices, rest, disk_quota, fence });
+        let group =
+            Arc::new(Group { id, raft, state, machine, reads, notices, rest, disk_quota, fence });
         self.groups.insert(group.clone());
         Ok(group)
     }
@@ -438,7 +459,8 @@ impl Consensus {
         marker.put(NODE_SPACE, marker_key(id), Vec::new());
         self.store.write(marker, Durability::Synced)?;
         let fence = Fence::new(record.fence);
-        let group = self.start_group(id.into(), Arc::new(DatabaseMachine), fence).await?;
+        let group =
+            self.start_group(id.into(), Arc::new(DatabaseMachine::default()), fence).await?;
         self.start_due_task(group.id);
         self.start_operations_task(group.id);
         // Every founding node initializes the group with the same voters, even if one of them has already been removed

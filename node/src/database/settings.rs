@@ -82,6 +82,15 @@ impl Settings {
     }
 }
 
+/// Returns whether a put also writes a revision or index entries, whose size depends on the document that it replaces.
+///
+/// # Errors
+/// Fails if the settings cannot be read.
+pub fn amplifies_puts(state: &mut Overlay<'_>) -> Result<bool, Error> {
+    let Settings(settings) = Settings::load_cached(state)?;
+    Ok(settings.has_indexes || settings.revision_rules.iter().any(|rule| !rule.disabled))
+}
+
 /// Converts seconds to milliseconds, saturating at `i64::MAX`.
 pub(super) fn millis(seconds: u64) -> i64 {
     i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1000)

@@ -149,9 +149,9 @@ pub const DELETION_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader waits for all nodes to apply a cluster command before responding anyway. Does not apply to
 /// revocations.
 pub const GRANT_KNOWN_WAIT: Duration = Duration::from_millis(500);
-/// Disk space in bytes that one patch, revert or delete may need: a document and its old version, each written twice.
+/// Disk space in bytes that a write to a stored document may need: the document and its old version, each written twice.
 pub const REWRITE_DISK_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Disk space in bytes that all patches, reverts and deletes of one batch may need.
+/// Disk space in bytes that all such writes of one batch may need.
 pub const BATCH_REWRITE_DISK_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// How long after its deadline an unapplied command keeps its claim on disk space.
 pub const DISK_CLAIM_GRACE: Duration = Duration::from_secs(10);

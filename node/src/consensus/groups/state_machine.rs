@@ -101,6 +101,11 @@ pub trait Machine: Send + Sync + 'static {
     /// # Errors
     /// Fails if the state cannot be loaded. The group must then stop on this node.
     fn reload(&self, read: &dyn Read, space: Space) -> Result<(), MachineError>;
+
+    /// Returns whether a small put can currently write far more than its own size.
+    fn amplifies_puts(&self) -> bool {
+        false
+    }
 }
 
 /// A group's openraft state machine.

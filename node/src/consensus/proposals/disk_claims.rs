@@ -2,7 +2,8 @@
 //!
 //! Patches, reverts and deletes rewrite stored documents, so hundreds of them could pass the free space check and then
 //! overrun the reserve. Each one claims its worst case as a share of the free space until it is applied. On a nearly
-//! full disk, they run one at a time. Puts and `RunDue` never wait.
+//! full disk, they run one at a time. The same holds for puts if the database has revisions or indexes. Other puts and
+//! `RunDue` never wait.
 //!
 //! Chunks and bulk batches claim twice their size, for the log and the state, because many are in flight at once.
 //!
@@ -80,6 +81,7 @@ impl Consensus {
     ) -> Result<Option<Claim>, Error> {
         let Some(proposal::Command::Database(command)) = &proposal.command else { return Ok(None) };
         let spare_bytes = self.room.free_bytes().saturating_sub(self.room.needed_bytes());
+        let of_writes = |writes| shares(writes, group.machine.amplifies_puts(), spare_bytes);
         let shares = if matches!(command.command, Some(Command::StepOperation(_))) {
             shares_of(
                 limits::OPERATION_STEP_BYTES_MAX as u64 + limits::REWRITE_DISK_BYTES_MAX,
@@ -89,12 +91,12 @@ impl Consensus {
             shares_of(2 * chunk.data.len() as u64, spare_bytes)
         } else if let Some(Command::BulkBatch(batch)) = &command.command {
             let bytes = 2 * prost::Message::encoded_len(batch) as u64;
-            shares_of(bytes, spare_bytes).max(shares(&batch.writes, spare_bytes))
+            shares_of(bytes, spare_bytes).max(of_writes(&batch.writes))
         } else if let Some(Command::MergeDocuments(merge)) = &command.command {
             let bytes = merge.versions.len() as u64 * limits::REWRITE_DISK_BYTES_MAX;
             shares_of(bytes.min(limits::BATCH_REWRITE_DISK_BYTES_MAX), spare_bytes)
         } else {
-            shares(&command.writes, spare_bytes)
+            of_writes(&command.writes)
         };
         if shares == 0 {
             return Ok(None);
@@ -102,6 +104,8 @@ impl Consensus {
         if let Some(claim) = self.disk_claims.try_claim(&group.disk_quota, shares) {
             return Ok(Some(claim));
         }
+        // On full disks, the commands ahead of this one may never commit.
+        self.check_room(group, author, proposal)?;
         let waiting = self.disk_claims.claim(&group.disk_quota, shares);
         let Ok(Some(claim)) = timeout_at(deadline.into(), waiting).await else {
             return Err(Error::Timeout);
@@ -115,18 +119,24 @@ impl Consensus {
 }
 
 /// Returns how many shares of `spare_bytes` a batch may need.
-fn shares(writes: &[DocumentWrite], spare_bytes: u64) -> u32 {
-    let rewrites = writes.iter().filter(|write| {
-        matches!(
-            write.operation,
-            Some(
-                Operation::Patch(_)
-                    | Operation::Revert(_)
-                    | Operation::LinkAttachment(_)
-                    | Operation::DeleteAttachment(_)
-                    | Operation::Delete(_)
-            )
+fn shares(writes: &[DocumentWrite], amplifies_puts: bool, spare_bytes: u64) -> u32 {
+    let rewrites = writes.iter().filter(|write| match write.operation {
+        Some(Operation::Put(_) | Operation::PutWithAttachments(_)) => amplifies_puts,
+        Some(
+            Operation::Patch(_)
+            | Operation::Revert(_)
+            | Operation::LinkAttachment(_)
+            | Operation::DeleteAttachment(_)
+            | Operation::Delete(_),
+        ) => true,
+        Some(
+            Operation::Check(_)
+            | Operation::PutValue(_)
+            | Operation::DeleteValue(_)
+            | Operation::AddToCounter(_)
+            | Operation::SetCounter(_),
         )
+        | None => false,
     });
     let bytes = (rewrites.count() as u64 * limits::REWRITE_DISK_BYTES_MAX)
         .min(limits::BATCH_REWRITE_DISK_BYTES_MAX);
@@ -145,15 +155,17 @@ mod tests {
     #[test]
     fn fewer_rewrites_run_at_once_as_the_disk_fills() {
         let (put, patch) = (Operation::Put(<_>::default()), Operation::Patch(<_>::default()));
-        for (operation, count, spare_bytes, at_once) in [
-            (&put, 1, 0, None),
-            (&patch, 1, u64::MAX, None),
-            (&patch, 1, 1 << 30, Some(64)),
-            (&patch, 1_000, 1 << 30, Some(4)),
-            (&patch, 1, 0, Some(1)),
+        for (operation, count, amplifies_puts, spare_bytes, at_once) in [
+            (&put, 1, false, 0, None),
+            (&put, 1, true, 0, Some(1)),
+            (&patch, 1, false, u64::MAX, None),
+            (&patch, 1, false, 1 << 30, Some(64)),
+            (&patch, 1_000, false, 1 << 30, Some(4)),
+            (&patch, 1, false, 0, Some(1)),
         ] {
             let write = DocumentWrite { operation: Some(operation.clone()), ..<_>::default() };
-            assert_eq!(DISK_SHARES.checked_div(shares(&vec![write; count], spare_bytes)), at_once);
+            let shares = shares(&vec![write; count], amplifies_puts, spare_bytes);
+            assert_eq!(DISK_SHARES.checked_div(shares), at_once);
         }
     }
 
