@@ -36,8 +36,13 @@ async fn operations_run_once_and_only_while_they_are_allowed() -> Result<()> {
     // The imports lose their node in the first failover. The other scenarios run while the leader waits for reports.
     let leader = cluster.leader(&db.name).await?;
     let (orphan, streams) = imports_take_turns(&imports, leader).await.context("imports")?;
+    db.keep_versions(5).await?;
+    let before_patch_unix_ms = db.get(&format!("o/{}", documents - 1)).await?.modified_unix_ms;
     patch_survives_two_leaders(&mut cluster, &db, leader, documents).await.context("failover")?;
     drop(streams);
+    revert_survives_its_leader(&mut cluster, &db, before_patch_unix_ms, documents)
+        .await
+        .context("revert")?;
     patch_fails_when_its_certificate_is_disabled(&db, documents).await.context("revocation")?;
     patch_waits_while_the_database_is_disabled(&db).await.context("disabled database")?;
     macro_rules! scenarios {
@@ -106,6 +111,26 @@ async fn patch_survives_two_leaders(
         rows.len() as u64 == documents && rows.iter().all(|it| it["log"] == serde_json::json!([1]))
     );
     Ok(())
+}
+
+async fn revert_survives_its_leader(
+    cluster: &mut Cluster,
+    db: &Database,
+    to_unix_ms: i64,
+    documents: u64,
+) -> Result<()> {
+    let leader = cluster.leader(&db.name).await?;
+    let request = request!(db.name, RevertDatabaseRequest { to_unix_ms: to_unix_ms });
+    let id = db.client.revert_database(request).await?.operation_id;
+    let before = until(db, &id, |it| it.changed > 0).await?;
+    cluster.nodes[leader].kill()?;
+    ensure!(before.state() == Running, "the operation ended too early to test anything");
+    cluster.nodes[leader].start()?;
+    let operation = ended(db, &id).await?;
+    let outcome = (operation.state(), operation.changed, operation.failed);
+    ensure!(outcome == (Done, documents, 0), "{operation:?}");
+    ensure!(count(db, "not exists(log[])").await? == documents);
+    cluster.ready().await
 }
 
 async fn patch_fails_when_its_certificate_is_disabled(db: &Database, documents: u64) -> Result<()> {

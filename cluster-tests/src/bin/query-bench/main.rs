@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use cluster_tests::{
-    caller::{Caller, request_id},
+    caller::Caller,
     cluster::Cluster,
     indexes,
     queries::postgres::{Connection, Postgres},
@@ -26,6 +26,8 @@ use tonic::{Code, Request};
 
 /// The name of the main database, and of its table in PostgreSQL.
 const DATABASE: &str = "orders";
+/// The name of a copy without indexes.
+const PLAIN: &str = "plain";
 const COLLECTION: &str = "Orders";
 const FIELDS: [&str; 5] = ["Number", "Customer", "Country", "Freight", "Day"];
 const BATCH: usize = 1_000;
@@ -78,11 +80,11 @@ async fn main() -> Result<()> {
     for (rows, clients) in [(1, 1), (1, READERS), (20, 1), (100, 1)] {
         bench.lookups(rows, clients).await?;
     }
-    bench.puts().await?;
     bench.other_calls("without other load").await?;
     bench.overload("too long", SCAN, (scan_time / 2).max(Duration::from_millis(100))).await?;
     let groups = "from Orders group by Note order by count() select Note, count() limit 1";
     bench.overload("too large", groups, DEADLINE_MAX).await?;
+    bench.puts().await?;
     bench.entry_size().await?;
     bench.cluster.finish().await
 }
@@ -102,11 +104,11 @@ fn order(at: usize, count: usize) -> (String, String) {
     (format!("orders/{at:08}"), json)
 }
 
-async fn load_rookery(caller: &Caller, count: usize) -> Result<()> {
+async fn load_rookery(caller: &Caller, database: &str, count: usize) -> Result<()> {
     let batches = (0..count).step_by(BATCH).map(async |first| {
         let orders = (first..count.min(first + BATCH)).map(|at| order(at, count));
         let puts = orders.map(|(id, json)| writes::put_in(&id, COLLECTION, &json));
-        caller.batch(DATABASE, puts.collect()).await.map(drop)
+        caller.batch(database, puts.collect()).await.map(drop)
     });
     Ok(stream::iter(batches).buffer_unordered(2).try_collect::<()>().await?)
 }
@@ -184,7 +186,7 @@ impl Bench {
 
     async fn load(&mut self) -> Result<()> {
         let leader = self.create(DATABASE).await?;
-        let rookery = timed(load_rookery(&leader, self.documents)).await?;
+        let rookery = timed(load_rookery(&leader, DATABASE, self.documents)).await?;
         let postgres =
             timed(load_postgres(&mut self.connections[0], DATABASE, self.documents)).await?;
         // Otherwise autovacuum would run during Rookery's turn.
@@ -249,58 +251,55 @@ impl Bench {
         Ok(())
     }
 
-    /// Inserts documents into new databases with 0, 1 and 5 indexes, alternating between the databases.
+    /// Inserts documents with 1 and 5 indexes, alternating with a database of the same size that has none.
     async fn puts(&mut self) -> Result<()> {
-        let mut variants = Vec::new();
-        for count in [0, 1, 5] {
-            let name = format!("puts{count}");
-            index_rookery(&self.create(&name).await?, &name, &FIELDS[..count]).await?;
-            load_postgres(&mut self.connections[0], &name, 0).await?;
-            index_postgres(&mut self.connections[0], &name, &FIELDS[..count]).await?;
-            variants.push((count, name, <[Samples; 2]>::default()));
-        }
-        let (counter, documents) = (Cell::new(0), self.documents);
-        let next = || order(counter.replace(counter.get() + 1), documents);
-        for _ in 0..ROUNDS {
-            for (_, name, [rookery, postgres]) in &mut variants {
-                let mut callers = vec![self.leader(name).await?; WRITERS];
-                let put = async |caller: &mut Caller| {
-                    let ((id, json), collection) = (next(), COLLECTION.to_owned());
-                    let request = request!(
-                        name,
-                        PutDocumentRequest {
-                            id: id,
-                            json: json,
-                            collection: collection,
-                            request_id: request_id()
-                        }
-                    );
-                    caller.documents().put_document(request).await?;
-                    anyhow::Ok(())
-                };
-                rookery.record(self.round * 2, &mut callers, put).await?;
-                let insert = async |connection: &mut Connection| {
-                    let (id, json) = next();
-                    connection
-                        .query(&format!("insert into {name} values ('{id}', '{json}')"))
-                        .await
-                        .map(drop)
-                };
-                postgres.record(self.round * 2, &mut self.connections, insert).await?;
+        load_rookery(&self.create(PLAIN).await?, PLAIN, self.documents).await?;
+        load_postgres(&mut self.connections[0], PLAIN, self.documents).await?;
+        let counter = Cell::new(self.documents);
+        for (count, added) in [(1, &[][..]), (FIELDS.len(), &FIELDS[1..])] {
+            index_rookery(&self.leader(DATABASE).await?, DATABASE, added).await?;
+            index_postgres(&mut self.connections[0], DATABASE, added).await?;
+            self.connections[0].query("vacuum analyze").await?;
+            let [mut plain, mut indexed] = <[[Samples; 2]; 2]>::default();
+            for _ in 0..2 * ROUNDS {
+                self.insert(PLAIN, &counter, &mut plain).await?;
+                self.insert(DATABASE, &counter, &mut indexed).await?;
             }
-        }
-        for (count, _, samples) in &variants {
             let [rookery, postgres] = [0, 1].map(|side: usize| {
-                let (rate, plain) = (samples[side].per_second(), variants[0].2[side].per_second());
-                format!("{rate:.0}/s ({:.0} %)", 100.0 * rate / plain)
+                let (rate, plain) = (indexed[side].per_second(), plain[side].per_second());
+                format!("{rate:.0}/s, {:.0} % of {plain:.0}/s", 100.0 * rate / plain)
             });
-            row(
-                format!("put into a new database, {WRITERS} at a time, indexes: {count}"),
-                rookery,
-                postgres,
-            );
+            row(format!("put, {WRITERS} at a time, indexes: {count}"), rookery, postgres);
         }
         Ok(())
+    }
+
+    /// Inserts new documents for one round in Rookery, and for one in PostgreSQL.
+    async fn insert(
+        &mut self,
+        name: &str,
+        counter: &Cell<usize>,
+        [rookery, postgres]: &mut [Samples; 2],
+    ) -> Result<()> {
+        let mut callers = vec![self.leader(name).await?; WRITERS];
+        let documents = self.documents;
+        let next = || order(counter.replace(counter.get() + 1), documents);
+        let put = async |caller: &mut Caller| {
+            let ((id, json), collection) = (next(), COLLECTION.to_owned());
+            let request =
+                request!(name, PutDocumentRequest { id: id, json: json, collection: collection });
+            caller.documents().put_document(request).await?;
+            anyhow::Ok(())
+        };
+        rookery.record(self.round * 2, &mut callers, put).await?;
+        let insert = async |connection: &mut Connection| {
+            let (id, json) = next();
+            connection
+                .query(&format!("insert into {name} values ('{id}', '{json}')"))
+                .await
+                .map(drop)
+        };
+        postgres.record(self.round * 2, &mut self.connections, insert).await
     }
 
     /// Measures other calls while queries on the same node run into a limit.
@@ -364,7 +363,7 @@ impl Bench {
         let entries = (count * FIELDS.len()) as u64;
         let mut single = Cluster::start(1).await?;
         single.admin(0)?.create_database(DATABASE, 1).await?;
-        load_rookery(&single.admin(0)?, count).await?;
+        load_rookery(&single.admin(0)?, DATABASE, count).await?;
         let before = table_bytes(&mut single).await?;
         index_rookery(&single.admin(0)?, DATABASE, &FIELDS).await?;
         let rookery =

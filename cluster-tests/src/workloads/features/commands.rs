@@ -1,7 +1,13 @@
 //! The steps of the workload. Each sends one database command, and some read a document first.
 
+use std::time::Duration;
+
 use rand::{RngExt as _, rngs::StdRng};
-use rookery_proto::{database::v1::*, document::v1::*};
+use rookery_proto::{
+    database::v1::*,
+    document::v1::*,
+    operation::v1::{CancelOperationRequest, operation_service_client::OperationServiceClient},
+};
 use tonic::{Code, Status};
 
 use super::{PREFIX, conflicts, files, indexes};
@@ -34,6 +40,7 @@ pub enum Kind {
     DeleteCounter,
     Reserve,
     Revert,
+    RevertAndCancel,
     DeleteRevisions,
     SetRevisions,
     SetExpiration,
@@ -64,6 +71,7 @@ pub const MIX: &[(Kind, usize)] = &[
     (Kind::DeleteCounter, 1),
     (Kind::Reserve, 1),
     (Kind::Revert, 3),
+    (Kind::RevertAndCancel, 1),
     (Kind::DeleteRevisions, 1),
     (Kind::SetRevisions, 1),
     (Kind::SetExpiration, 1),
@@ -111,6 +119,7 @@ impl Step {
                 // A leader whose clock is behind sees versions from the future.
                 | (Merge, Code::NotFound | Code::InvalidArgument)
                 | (PatchByQuery | DeleteByQuery, Code::ResourceExhausted)
+                | (RevertAndCancel, Code::ResourceExhausted | Code::InvalidArgument)
                 | (Subscribe, Code::AlreadyExists | Code::FailedPrecondition | Code::InvalidArgument)
                 | (ChangeIndex | Query, Code::FailedPrecondition)
         )
@@ -155,6 +164,7 @@ impl Step {
                 return files::bulk_insert(caller, database, put).await;
             }
             Kind::Revert => return self.revert(caller, database).await,
+            Kind::RevertAndCancel => return revert_and_cancel(caller, database, *number).await,
             Kind::DeleteRevisions => {
                 let request = request!(database, DeleteRevisionsRequest { id: id });
                 return caller.revisions().delete_revisions(request).await.map(drop);
@@ -251,6 +261,17 @@ impl Step {
         let request = request!(database, SetExpirationSettingsRequest { settings: settings });
         caller.databases().set_expiration_settings(request).await.map(drop)
     }
+}
+
+/// Starts to revert the last second of changes to a collection. The cancellation races with the steps of the operation.
+async fn revert_and_cancel(caller: &Caller, database: &str, number: u32) -> Result<(), Status> {
+    let to = writes::now_unix_ms() - 1_000;
+    let request =
+        request!(database, RevertDatabaseRequest { to_unix_ms: to, collection: COLLECTIONS[0] });
+    let id = caller.revisions().revert_database(request).await?.into_inner().operation_id;
+    tokio::time::sleep(Duration::from_millis(u64::from(number % 200))).await;
+    let request = request!(database, CancelOperationRequest { id: id });
+    OperationServiceClient::new(caller.channel.clone()).cancel_operation(request).await.map(drop)
 }
 
 /// Restores the default retention. Otherwise pruning would keep appending log entries after a long run.
