@@ -151,8 +151,8 @@ impl Transaction {
         self.pending.documents.insert(id.to_owned(), Operation::Put(put));
     }
 
-    /// Deletes a document and its counters. A later put in the same transaction cancels the delete and keeps the
-    /// counters.
+    /// Deletes a document with its counters and attachments. A later put in the same transaction cancels the delete,
+    /// so the counters and attachments stay.
     pub fn delete(&mut self, id: &str) {
         self.pending.counters.remove(id);
         self.pending.documents.insert(id.to_owned(), Operation::Delete(DeleteWrite {}));
