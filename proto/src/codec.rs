@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 use prost::{Message, bytes::Buf as _};
 use tonic::{
     Code, Status,
-    codec::{Codec, DecodeBuf, Decoder},
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -193,15 +193,39 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = ReservingEncoder<T>;
     type Decoder = CountingDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::default().encoder()
+        ReservingEncoder(ProstCodec::<T, U>::default().encoder())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
         CountingDecoder(ProstCodec::<T, U>::default().decoder())
+    }
+}
+
+/// Returns the settings for the two buffers of each call. They start small, because a node wipes all memory that it
+/// frees, and most messages are far smaller than tonic's default of 8 KiB. Streams yield after 32 KiB, as by default.
+fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(512, 32 * 1024)
+}
+
+/// The encoder of [`CountingCodec`]. It grows the buffer at most once for each message.
+#[derive(Debug, Clone)]
+pub struct ReservingEncoder<T>(ProstEncoder<T>);
+
+impl<T: Message> Encoder for ReservingEncoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.reserve(message.encoded_len());
+        self.0.encode(message, buffer)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffer_settings()
     }
 }
 
@@ -222,6 +246,10 @@ impl<U: Received> Decoder for CountingDecoder<U> {
             check(shape, message)?;
         }
         self.0.decode(buffer)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffer_settings()
     }
 }
 

@@ -33,6 +33,7 @@ use std::{
 
 use openraft::{ReadPolicy, async_runtime::WatchReceiver as _};
 use parking_lot::RwLock;
+use rookery_proto::log::v1::command::Command;
 use tokio::sync::watch;
 
 use self::{
@@ -200,8 +201,11 @@ impl Machine for DatabaseMachine {
     ) -> Result<rookery_proto::log::v1::Applied, MachineError> {
         let failed = |error| machine_error(index, error);
         let applied = database::apply(index, command, state).map_err(failed)?;
-        let amplifies = database::amplifies_puts(state).map_err(failed)?;
-        self.amplifies_puts.store(amplifies, Ordering::Relaxed);
+        // Writes cannot change the settings.
+        if !matches!(&command.command, Some(Command::Database(it)) if it.command.is_none()) {
+            let amplifies = database::amplifies_puts(state).map_err(failed)?;
+            self.amplifies_puts.store(amplifies, Ordering::Relaxed);
+        }
         Ok(applied)
     }
 

@@ -594,22 +594,26 @@ impl Inner {
     fn engine_batch(&self, batch: &Batch) -> Result<WriteBatch> {
         let keys = self.keyring.keys();
         let mut nonces = Nonces::draw(batch.changes.len())?;
-        let mut out = WriteBatch::default();
+        let mut out = WriteBatch::with_capacity_bytes(batch.changes.iter().map(engine_bytes).sum());
+        let [node, raft, state] = TABLES.map(|table| column_family(&self.database, table.name()));
+        let (node, raft, state) = (node?, raft?, state?);
+        let family = |space: &Space| match space.table {
+            Table::Node => &node,
+            Table::Raft => &raft,
+            Table::State => &state,
+        };
         for change in &batch.changes {
             match change {
                 Change::Put(space, key, value) => {
-                    let handle = column_family(&self.database, space.table.name())?;
                     let full_key = full_key(*space, key);
                     let place = place(*space, &full_key);
                     let sealed = keys.seal_in_batch(&mut nonces, &place, value)?;
-                    out.put_cf(&handle, &full_key, sealed);
+                    out.put_cf(family(space), &full_key, sealed);
                 }
                 Change::Delete(space, key) => {
-                    let handle = column_family(&self.database, space.table.name())?;
-                    out.delete_cf(&handle, full_key(*space, key));
+                    out.delete_cf(family(space), full_key(*space, key));
                 }
                 Change::DeleteRange(space, from, to) => {
-                    let handle = column_family(&self.database, space.table.name())?;
                     let from = full_key(*space, from);
                     let to = match to {
                         Some(to) => full_key(*space, to),
@@ -623,13 +627,23 @@ impl Inner {
                     // RocksDB returns an error for a range that ends before it begins. Here such a range is valid and
                     // empty.
                     if from < to {
-                        out.delete_range_cf(&handle, from, to);
+                        out.delete_range_cf(family(space), from, to);
                     }
                 }
             }
         }
         Ok(out)
     }
+}
+
+/// Estimates the size of a change in a write batch, so that the batch is allocated only once.
+fn engine_bytes(change: &Change) -> usize {
+    const FRAMING_BYTES: usize = 8;
+    let payload = match change {
+        Change::Put(_, key, value) => key.len() + value.len() + crypto::SEAL_OVERHEAD_BYTES,
+        Change::Delete(_, key) | Change::DeleteRange(_, key, _) => key.len(),
+    };
+    FRAMING_BYTES + PREFIX_BYTES + payload
 }
 
 /// The source of a read: the newest data, or a snapshot.
