@@ -24,9 +24,9 @@ pub type Moment = Duration;
 /// A request counts as close to a revocation if it starts within this time after the acknowledgement.
 pub const NEAR: Duration = Duration::from_millis(100);
 
-/// Grace period after a grant is acknowledged, during which a denial is not a violation. The leader waits only briefly
-/// for the other nodes before acknowledging a grant. A node that missed the grant may deny requests until its registry
-/// becomes stale (after one second by default) and it catches up with the leader.
+/// Grace period after a grant is acknowledged, during which a denial is not a violation. The leader acknowledges a grant
+/// at the caller's deadline at the latest, even if a node that missed it still has a lease. That node may deny requests
+/// until its registry becomes stale (after one second by default).
 pub const GRANT_LAG: Duration = Duration::from_millis(1_500);
 
 /// One version of the permission.

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
-    authorization_history::{self, Coverage, GRANT_LAG, Version},
+    authorization_history::{self, Coverage, Version},
     caller::{Caller, granted, request_id},
     cluster::{Cluster, HEAL_LIMIT},
     identity::Identity,
@@ -205,6 +205,11 @@ async fn random_permission_histories_are_consistent_on_three_nodes() -> Result<(
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 2).await?;
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
+    let mut replicas = Vec::new();
+    for node in 0..3 {
+        replicas.extend(cluster.group(node, "sales").await.is_ok().then_some(node));
+    }
+    anyhow::ensure!(replicas.len() == 2, "the replicas are on {replicas:?}");
     let admins = cluster.everywhere(Some(&cluster.administrator))?;
     let (stop, mut running) = (Arc::new(AtomicBool::new(false)), Vec::new());
     for number in 0..CERTIFICATES {
@@ -226,11 +231,18 @@ async fn random_permission_histories_are_consistent_on_three_nodes() -> Result<(
         for (line, requests) in lines::by_line(watch.finish().await?) {
             let version = |(rights, invoked, acknowledged): &(Rights, Duration, Duration)| {
                 let allows = rights.allow(line);
-                let lag = if allows { GRANT_LAG } else { Duration::ZERO };
-                Version { invoked: *invoked, acknowledged: Some(*acknowledged + lag), allows }
+                Version { invoked: *invoked, acknowledged: Some(*acknowledged), allows }
             };
             let versions: Vec<_> = changes.iter().map(version).collect();
-            let checked = authorization_history::check(&versions, &requests);
+            // The leader authorizes a write again, and a replica authorizes a forwarded read again. Until a change is
+            // acknowledged, these nodes may differ, so only the reads of a replica must see the versions in order.
+            let is_read = line != Line::Kept(Call::Write);
+            let (local, forwarded): (Vec<_>, Vec<_>) = requests
+                .into_iter()
+                .partition(|request| is_read && replicas.contains(&request.node));
+            let checked = authorization_history::check(&versions, &local).and_then(|local| {
+                Ok(local.and(authorization_history::check_apart(&versions, &forwarded)?))
+            });
             let checked = checked.with_context(|| format!("AUTHZ_SEED={seed}, {line:?}"))?;
             coverage = coverage.and(checked);
         }

@@ -146,9 +146,10 @@ pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// How long a call waits after another node has stopped the database's group. If the database was deleted, this node
 /// usually finds out within this time and can return the right error.
 pub const DELETION_NEWS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the leader waits for all nodes to apply a cluster command before responding anyway. Does not apply to
-/// revocations.
+/// How long the leader waits for a node without a lease to apply a cluster command. Does not apply to revocations.
 pub const GRANT_KNOWN_WAIT: Duration = Duration::from_millis(500);
+/// The same for a node that has a lease. With the default lease, no node misses an acknowledged grant.
+pub const GRANT_LEASE_WAIT: Duration = Duration::from_secs(2);
 /// Disk space in bytes that a write to a stored document may need: the document and its old version, each written twice.
 pub const REWRITE_DISK_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Disk space in bytes that all such writes of one batch may need.

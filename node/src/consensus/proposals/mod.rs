@@ -307,7 +307,7 @@ impl Consensus {
         if revoking {
             self.wait_revoked(&before, applied.index, term, deadline).await?;
         } else if group.id == GroupId::CLUSTER {
-            self.wait_known(applied.index, deadline).await;
+            self.wait_known(applied.index, term, deadline).await;
         }
         Ok(applied)
     }
@@ -552,18 +552,22 @@ impl Consensus {
         Ok(())
     }
 
-    /// Waits for reachable nodes to apply a change that revokes nothing, so that the client sees it on any node. The
-    /// timeout is short, because security does not depend on this wait. Revocations use `wait_revoked`.
-    async fn wait_known(&self, index: u64, deadline: Instant) {
+    /// Waits for the other nodes to apply a change that revokes nothing, so that the client sees it on any node. A node
+    /// that does not respond may still decide with its older registry until its lease expires. The wait is limited,
+    /// because security does not depend on it. Revocations use `wait_revoked`.
+    async fn wait_known(&self, index: u64, term: u64, deadline: Instant) {
+        self.promises.lead(term, self.clock.boot());
         let me = self.node_id();
-        let until = deadline.min(Instant::now() + limits::GRANT_KNOWN_WAIT);
         let registry = self.registry();
         let others = registry.nodes().map(|record| NodeId(record.id)).filter(|id| *id != me);
-        let asked = others.map(|node| {
+        let waits = others.map(|node| async move {
             let body = channel_request::Body::Confirm(ConfirmRequest { index });
-            self.ask_peer_until(node, body, until)
+            if self.ask_peer(node, body, limits::GRANT_KNOWN_WAIT).await.is_err() {
+                self.wait_confirmed(node, index).await;
+            }
         });
-        drop(join_all(asked).await); // Other nodes get the change through replication.
+        let until = deadline.min(Instant::now() + limits::GRANT_LEASE_WAIT);
+        drop(tokio::time::timeout_at(until.into(), join_all(waits)).await);
     }
 
     /// Waits until `node` has applied `index`, or until every freshness lease granted to it has expired.
