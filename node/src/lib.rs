@@ -10,6 +10,7 @@ pub mod cluster;
 mod cluster_secret;
 pub mod config;
 pub mod consensus;
+pub mod cpu;
 pub mod crypto;
 pub mod database;
 pub mod edge;

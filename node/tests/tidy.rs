@@ -18,6 +18,7 @@ const IMPORTS: &[(&str, &str)] = &[
     ("limits", ""),
     ("os", ""),
     ("names", "limits"),
+    ("cpu", "limits names os"),
     ("authz", "names"),
     ("clock", "names"),
     ("config", "limits names"),
@@ -33,29 +34,29 @@ const IMPORTS: &[(&str, &str)] = &[
     ("cluster", "audit authz certificates limits names results storage"),
     ("database", "authz limits names results storage"),
     ("exchange", "database limits storage"),
-    ("query", "database limits names results storage"),
+    ("query", "cpu database limits names results storage"),
     (
         "consensus",
-        "audit authz certificates clock cluster config database exchange fault jobs limits names query results storage tls",
+        "audit authz certificates clock cluster config cpu database exchange fault jobs limits names os query results storage tls",
     ),
     ("own_certificate", "certificates clock cluster config consensus crypto limits names tls"),
     (
         "edge",
-        "authz certificates clock cluster config consensus crypto database limits names own_certificate query second_factor storage studio telemetry tls",
+        "authz certificates clock cluster config consensus cpu crypto database limits names own_certificate query second_factor storage studio telemetry tls",
     ),
     ("cluster_secret", "cluster consensus crypto edge limits names"),
     ("background", "authz cluster cluster_secret consensus edge jobs limits names"),
     (
         "services",
-        "audit authz certificates clock cluster cluster_secret config consensus crypto database edge exchange limits names own_certificate query results second_factor storage tls",
+        "audit authz certificates clock cluster cluster_secret config consensus cpu crypto database edge exchange limits names own_certificate query results second_factor storage tls",
     ),
     (
         "server",
-        "authz background clock cluster config consensus crypto database edge fault jobs limits names os own_certificate query services storage studio telemetry tls",
+        "authz background clock cluster config consensus cpu crypto database edge fault jobs limits names os own_certificate query services storage studio telemetry tls",
     ),
     (
         "cli",
-        "audit certificates config crypto limits names os own_certificate server storage telemetry",
+        "audit certificates config cpu crypto limits names os own_certificate server storage telemetry",
     ),
 ];
 

@@ -236,6 +236,7 @@ pub fn main() -> ExitCode {
     // Silence panics from tasks that set a timer while the runtime shuts down. They are harmless, because the command
     // has finished.
     std::panic::set_hook(Box::new(|_| {}));
+    crate::cpu::stop_control(Duration::from_secs(1));
     runtime.shutdown_timeout(Duration::from_secs(1));
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -333,8 +333,12 @@ impl Consensus {
         let state_machine =
             StateMachine::new(state.clone(), machine.clone()).map_err(|e| stopped(&e))?;
         let sizes = state_machine.log_sizes();
-        let log = LogStore::open(self.store.clone(), id, self.committer.clone())
-            .map_err(|e| stopped(&e))?;
+        let (committer, runtime) = match id {
+            GroupId::CLUSTER => (&self.cluster_committer, crate::cpu::control()),
+            _ => (&self.committer, tokio::runtime::Handle::current()),
+        };
+        let log =
+            LogStore::open(self.store.clone(), id, committer.clone()).map_err(|e| stopped(&e))?;
         let position = log.position();
         self.sentinel.check(id, position.last_log_id.as_ref(), position.vote.as_ref())?;
         let sent = log_compaction::SnapshotTransfers::default();
@@ -342,9 +346,9 @@ impl Consensus {
         let notices = network.notices();
         let may_campaign = fence.is_reached(position.last_log_id.as_ref().map(|last| last.index));
         let config = self.raft_config(id, may_campaign).map_err(|e| stopped(&e))?;
-        let raft = Raft::new(self.node_id().0, config, network, log, state_machine)
-            .await
-            .map_err(|e| stopped(&e))?;
+        // openraft runs all tasks of a group on the runtime that created it.
+        let raft = runtime.spawn(Raft::new(self.node_id().0, config, network, log, state_machine));
+        let raft = raft.await.map_err(|e| stopped(&e))?.map_err(|e| stopped(&e))?;
         let times = &self.config.raft;
         let policy = log_compaction::Policy {
             kept: (times.snapshot_after_entries / 2).max(16),
@@ -385,6 +389,8 @@ impl Consensus {
             election_timeout_max: times.election_timeout_max_ms,
             install_snapshot_timeout: 60_000,
             max_payload_entries: 512,
+            // While this queue is full, openraft neither sends heartbeats nor votes.
+            state_machine_channel_size: Some(crate::limits::APPLY_QUEUE_MAX),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(times.snapshot_after_entries),
             // Disable openraft's automatic purging. `log_compaction` decides what to purge.
             max_in_snapshot_log_to_keep: u64::MAX,

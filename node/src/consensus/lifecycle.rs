@@ -7,7 +7,7 @@ use crate::{
     consensus::{
         Consensus, Error, Identity, Parts, State,
         groups::Groups,
-        jobs::JOBS,
+        jobs::{CONTROL_JOBS, JOBS},
         membership::stopped,
         peers::folder_age::{self, Ages},
     },
@@ -29,10 +29,13 @@ impl Consensus {
         let ages = Arc::new(begin_session(&parts)?);
         // Empty until the cluster group is opened and its state is loaded.
         let cluster = Arc::new(Cluster::unformed());
-        let on_fatal = parts.on_fatal.clone();
-        let fatal = move |why: String| on_fatal(why);
-        let committer = super::Committer::start(parts.store.clone(), parts.sentinel.clone(), fatal)
-            .map_err(stopped)?;
+        let start_committer = || {
+            let on_fatal = parts.on_fatal.clone();
+            let fatal = move |why: String| on_fatal(why);
+            super::Committer::start(parts.store.clone(), parts.sentinel.clone(), fatal)
+                .map_err(stopped)
+        };
+        let (committer, cluster_committer) = (start_committer()?, start_committer()?);
         let member = identity.is_member();
         let noted = parts.expected.and_then(|expected| expected.audit_checkpoint);
         let noted =
@@ -49,6 +52,7 @@ impl Consensus {
             full_disks: super::disk_space::FullDisks::default(),
             replica_calls: Default::default(),
             disk_claims: super::proposals::disk_claims::DiskClaims::default(),
+            backlogs: Default::default(),
             node_removal: Default::default(),
             late_answers: super::handover::late_leaders::LateAnswers::default(),
             last_appends: super::groups::lost_leaders::LastAppends::default(),
@@ -62,6 +66,7 @@ impl Consensus {
             groups: Groups::default(),
             queries: super::queries::Queries::default(),
             committer,
+            cluster_committer,
             channels: std::sync::OnceLock::new(),
             local: std::sync::OnceLock::new(),
             freshness: super::Freshness::default(),
@@ -100,6 +105,9 @@ impl Consensus {
         self.initialize_if_first().await?;
         if let Some(this) = self.arc() {
             self.jobs.start(JOBS, &this);
+            let control = crate::cpu::control();
+            let _entered = control.enter();
+            self.jobs.start(CONTROL_JOBS, &this);
         }
         Ok(())
     }

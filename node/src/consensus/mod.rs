@@ -1,8 +1,8 @@
 //! Raft groups. Only this module uses openraft.
 //!
 //! The `cluster` group spans all nodes and holds the registry. Each database has a group of its own on the nodes listed
-//! in its record. All groups of a node share one store, one committer (one fsync serves many groups) and one channel to
-//! each peer.
+//! in its record. All groups of a node share one store and one channel to each peer. The databases share a committer,
+//! so one fsync serves many of them. The cluster group has its own, and runs on the control thread.
 //!
 //! | file | content |
 //! | --- | --- |
@@ -126,6 +126,7 @@ pub struct Consensus {
     room: Arc<Room>,
     full_disks: disk_space::FullDisks,
     disk_claims: proposals::disk_claims::DiskClaims,
+    backlogs: proposals::backlog::Backlogs,
     /// Held from the quorum check for removing a node until that removal has its response.
     node_removal: tokio::sync::Mutex<()>,
     /// Tracks which followers report slow lease renewals, so that this node can give up leadership of the cluster group
@@ -142,7 +143,10 @@ pub struct Consensus {
     groups: Groups,
     queries: queries::Queries,
     replica_calls: replica_calls::ReplicaCalls,
+    /// Writes the logs of all databases.
     committer: Arc<Committer>,
+    /// Writes the log of the cluster group, which must not queue behind large entries.
+    cluster_committer: Arc<Committer>,
     channels: OnceLock<Arc<Channels>>,
     local: OnceLock<Arc<dyn peers::node_calls::Local>>,
     freshness: Freshness,

@@ -68,6 +68,9 @@ impl Consensus {
         if !read.stale_ok() {
             self.linearize(group, deadline).await?;
         }
+        if !read.is_light() {
+            crate::cpu::heavy_step().await;
+        }
         let (index, _) = group.state.applied();
         let registry = self.registry();
         let record = registry.database_by_id(permit.database());

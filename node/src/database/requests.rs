@@ -86,6 +86,8 @@ pub trait ReadRequest: Message + Clone + Default + ReadRpc + 'static {
     type Response: Message + Default;
     /// Whether the read needs a consistent view of several records.
     const CONSISTENT: bool = true;
+    /// Whether the read only looks up a few records. All other reads run as heavy work.
+    const LIGHT: bool = false;
 
     /// Returns whether the caller accepts a stale response.
     fn stale_ok(&self) -> bool;
@@ -128,6 +130,8 @@ pub trait AnyRead: Send {
     fn stale_ok(&self) -> bool;
     /// Same as [`ReadRequest::CONSISTENT`].
     fn is_consistent(&self) -> bool;
+    /// Same as [`ReadRequest::LIGHT`].
+    fn is_light(&self) -> bool;
     /// Returns the RPC name and the encoded request, for forwarding to another node.
     fn encode_request(&self) -> (&'static str, Vec<u8>);
     /// Serves the request from this node's state.
@@ -176,6 +180,10 @@ impl<R: ReadRequest> AnyRead for PendingRead<R> {
 
     fn is_consistent(&self) -> bool {
         R::CONSISTENT
+    }
+
+    fn is_light(&self) -> bool {
+        R::LIGHT
     }
 
     fn encode_request(&self) -> (&'static str, Vec<u8>) {
@@ -282,6 +290,7 @@ impl ReadRequest for GetDocumentRequest {
     type Query = DocumentId;
     type Response = GetDocumentResponse;
     const CONSISTENT: bool = false;
+    const LIGHT: bool = true;
 
     fn stale_ok(&self) -> bool {
         self.stale_ok

@@ -82,6 +82,9 @@ impl Edge {
         let mut memory = self.budget.request(&connection.allowance);
         let message = request_body::read(body, bounds, &mut memory).await;
         let message = message.map_err(|why| self.over(why))?;
+        if memory.bytes() > limits::LIGHT_MESSAGE_BYTES_MAX {
+            crate::cpu::heavy_call().await;
+        }
         if gzip {
             parts.headers.remove(ENCODING);
         }
@@ -179,8 +182,9 @@ fn bytes_max(caller: Option<&Registration>, rule: RpcRule, rpc: &Rpc) -> usize {
     }
 }
 
-/// Middleware for Studio pages. Limits the number of large forms that are read concurrently.
+/// Middleware for Studio pages. Makes them heavy work, and limits the number of large forms that are read concurrently.
 pub async fn admit_form(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
+    crate::cpu::heavy_call().await;
     let reads_nothing = matches!(*request.method(), Method::GET | Method::HEAD);
     let is_streamed = crate::studio::is_upload(&request);
     if reads_nothing || is_streamed || form_bytes(request.body()) <= limits::REQUEST_BYTES_MAX {

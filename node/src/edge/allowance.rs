@@ -3,8 +3,8 @@
 //! | limit | for a certificate | for the node | if exceeded |
 //! | --- | --- | --- | --- |
 //! | calls and bytes per second | token buckets, `[clients]` in the configuration | - | refused with a retry delay |
-//! | memory, requests up to [`limits::LARGE_REQUEST_BYTES`] | half the node limit | [`limits::REQUESTS_BYTES_MAX`] | refused |
-//! | memory, larger requests | half the node limit | a separate limit of the same size | refused |
+//! | memory, requests up to [`limits::LARGE_REQUEST_BYTES`] | as much as remains free | [`limits::REQUESTS_BYTES_MAX`] | refused |
+//! | memory, larger requests | as much as remains free | a separate limit of the same size | refused |
 //!
 //! A request's memory is counted from the time its size is known until the handler responds. If no memory is available,
 //! the request is refused rather than queued: its unread data would fill the connection's flow control window and block
@@ -114,6 +114,7 @@ pub struct Allowance {
     calls: Bucket,
     bytes: Bucket,
     held: RequestMemory,
+    pub(super) unread: super::unread::CertificateBudget,
 }
 
 /// Memory held by in-flight requests, in bytes. Small and large requests are counted separately, so that uploads do not
@@ -214,14 +215,22 @@ impl Memory<'_> {
         self.of.bytes.take(self.budget.now(), cost).map_err(exceeded)?;
         let class = usize::from(self.bytes > limits::LARGE_REQUEST_BYTES);
         self.charged[class] += bytes;
-        let taken = |held: &RequestMemory, most| {
-            held.0[class].fetch_add(bytes, Relaxed).saturating_add(bytes) <= most
-        };
-        let of_certificate = taken(&self.of.held, limits::REQUESTS_BYTES_MAX / 2);
-        let of_node = taken(&self.budget.held, limits::REQUESTS_BYTES_MAX);
+        let add =
+            |held: &RequestMemory| held.0[class].fetch_add(bytes, Relaxed).saturating_add(bytes);
+        let fits = limits::is_fair_share(
+            add(&self.of.held),
+            add(&self.budget.held),
+            limits::REQUESTS_BYTES_MAX,
+        );
         let retry_after = limits::REQUEST_MEMORY_RETRY;
         let full = ExceededLimit { limit: Limit::Memory, retry_after };
-        if of_certificate && of_node { Ok(()) } else { Err(full) }
+        if fits { Ok(()) } else { Err(full) }
+    }
+
+    /// Returns the size of the request so far, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Keeps the memory reserved without borrowing the budget.
@@ -295,6 +304,12 @@ mod tests {
             };
             assert_eq!(refused.limit, Limit::Memory);
             assert_eq!(held.len(), limits::REQUESTS_BYTES_MAX / 2 / size);
+            let second = Allowance::default();
+            let take = |_| {
+                Some(budget.request(&second)).and_then(|mut it| it.take(size).ok().map(|()| it))
+            };
+            let held_by_second: Vec<_> = (0..1_000).map_while(take).collect();
+            assert_eq!(held_by_second.len(), held.len() / 2);
             assert!(budget.request(&other).take(size).is_ok());
             assert_eq!(budget.request(&greedy).take(2048).is_ok(), size > MIB);
         }

@@ -516,6 +516,7 @@ impl Slot {
         let expires = certificate.as_ref().and_then(not_after);
         let mut table = self.connections.table.lock();
         let allowance = certificate.as_ref().and_then(|it| table.allowance(&it.thumbprint));
+        let allowance = allowance.unwrap_or_default();
         let connection = Arc::new(Connection {
             id: self.id,
             remote: self.remote,
@@ -527,10 +528,13 @@ impl Slot {
             noted: AtomicI64::new(i64::MIN),
             open_calls: AtomicUsize::new(0),
             last_end_ms: AtomicU64::new(0),
-            unread: Arc::new(unread::Budget::new(&self.connections.unread)),
+            unread: Arc::new(unread::Budget::new(
+                &self.connections.unread,
+                allowance.unread.clone(),
+            )),
             health_streams: Arc::new(Semaphore::new(limits::HEALTH_STREAMS_PER_CONNECTION_MAX)),
             ending: ending.clone(),
-            allowance: allowance.unwrap_or_default(),
+            allowance,
         });
         table.handshakes.remove(self.address, self.id);
         table.connected.insert(self.id, connection.clone());

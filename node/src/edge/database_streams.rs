@@ -243,21 +243,15 @@ impl StreamSlots {
     fn take(self: &Arc<Self>, owner: Option<Thumbprint>) -> Result<Slot, Status> {
         let mut open = self.0.lock();
         let own = open.get(&owner).copied().unwrap_or(0);
-        for (scope, count, limit) in [
-            ("for this certificate", own, limits::DATABASE_STREAMS_PER_CERTIFICATE_MAX),
-            ("in total", open.values().sum(), limits::DATABASE_STREAMS_MAX),
-        ] {
-            if count >= limit {
-                let message = format!(
-                    "This node has reached its limit of {limit} open streams {scope}. Close a stream, or use another node."
-                );
-                return Err(convert::Answer::new(
-                    Code::ResourceExhausted,
-                    "LIMIT_EXCEEDED",
-                    message,
-                )
-                .status());
-            }
+        let used: usize = open.values().sum();
+        if !limits::is_fair_share(own + 1, used + 1, limits::DATABASE_STREAMS_MAX) {
+            let message = format!(
+                "This certificate has reached its share of the node's {} open streams: it has {own}, and {used} are \
+                 open in total. Close a stream, or use another node.",
+                limits::DATABASE_STREAMS_MAX
+            );
+            let full = convert::Answer::new(Code::ResourceExhausted, "LIMIT_EXCEEDED", message);
+            return Err(full.status());
         }
         open.insert(owner, own + 1);
         Ok(Slot { slots: self.clone(), owner })
@@ -284,9 +278,9 @@ mod tests {
             (0..2_000).filter_map(|_| slots.take(Some(Thumbprint::of(name))).ok()).collect()
         };
         let (mut first, second) = (take_all(b"a"), take_all(b"b"));
-        assert_eq!((first.len(), second.len(), take_all(b"c").len()), (500, 500, 0));
-        first.pop();
-        assert_eq!(take_all(b"c").len(), 1);
+        assert_eq!((first.len(), second.len(), take_all(b"c").len()), (500, 250, 125));
+        first.truncate(400);
+        assert_eq!(take_all(b"c").len(), 175);
         drop((first, second));
         assert!(slots.0.lock().is_empty());
     }

@@ -18,7 +18,7 @@
 //!
 //! Not supported: plaintext, session resumption, upgrades, CONNECT.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, os::fd::AsFd as _, sync::Arc, time::Duration};
 
 use axum::Router;
 use hyper::body::Incoming;
@@ -33,17 +33,21 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
 use tower::Service as _;
 
 use crate::{
+    cpu::{self, Account},
     edge::{
         connections::{Connection, Connections, Full, Slot},
         metrics::Metrics,
         unread::{CallExecutor, NodeBudget, until_overdue},
     },
     limits,
-    tls::PeerCertificate,
+    tls::{self, PeerCertificate},
 };
 
 /// The first byte of a TLS record that holds a handshake (RFC 8446, section 5.1).
@@ -246,7 +250,7 @@ fn http(surface: Surface, streams_max: u32, unread: &NodeBudget) -> auto::Builde
 }
 
 /// Serves a connection from accept to close. When `slot` is dropped, the connection is removed from the table.
-async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remote: SocketAddr) {
+async fn connection(shared: Arc<Shared>, slot: Slot, stream: TcpStream, remote: SocketAddr) {
     let shaken = tokio::select! {
         shaken = timeout(shared.handshake_timeout, handshake(&shared.acceptor, stream)) => shaken,
         () = slot.evicted() => return shared.refuse("handshake-evicted"),
@@ -264,6 +268,32 @@ async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remo
     if shared.admission.as_ref().is_some_and(|admits| !admits(certificate.as_ref())) {
         return shared.refuse_whom("not-admitted", certificate.as_ref(), remote);
     }
+    if stream.get_ref().1.alpn_protocol() != Some(tls::CONTROL_PROTOCOL) {
+        return admitted(shared, slot, stream, certificate).await;
+    }
+    let control = cpu::control().spawn(async move {
+        match move_to_this_runtime(stream) {
+            Ok(stream) => admitted(shared, slot, stream, certificate).await,
+            Err(error) => tracing::warn!(%error, "cannot serve the control connection of a peer"),
+        }
+    });
+    drop(AbortOnDropHandle::new(control).await);
+}
+
+/// Registers a connection with the current runtime, so that its I/O no longer depends on the one that accepted it.
+fn move_to_this_runtime(mut stream: TlsStream<TcpStream>) -> io::Result<TlsStream<TcpStream>> {
+    let tcp = stream.get_mut().0;
+    *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
+    Ok(stream)
+}
+
+/// Serves a connection that has passed its handshake and admission.
+async fn admitted(
+    shared: Arc<Shared>,
+    mut slot: Slot,
+    stream: TlsStream<TcpStream>,
+    certificate: Option<PeerCertificate>,
+) {
     let is_stranger = shared.is_stranger(certificate.as_ref());
     let connection = slot.connected(certificate);
     if is_stranger {
@@ -275,7 +305,7 @@ async fn connection(shared: Arc<Shared>, mut slot: Slot, stream: TcpStream, remo
     tokio::select! {
         // With HTTP/1.1, responses are sent by the connection task, so close the whole connection if the client stops
         // reading them.
-        () = until_overdue(serving, unread) => {}
+        () = until_overdue(cpu::metered(serving), unread) => {}
         () = slot.evicted() => shared.refuse("evicted"),
     }
 }
@@ -338,6 +368,10 @@ async fn http_connection(
         let (router, connection, asked) =
             (shared.router.clone(), connection.clone(), asked.clone());
         let shutdown = super::database_streams::Shutdown(Arc::new(shared.shutdown.clone()));
+        let owner = connection.certificate.as_ref().filter(|_| !is_stranger);
+        // A peer acts for many certificates, and charges each forwarded call to its author.
+        let account = (shared.surface == Surface::Client)
+            .then(|| Account::of(owner.map(|it| it.thumbprint).into()));
         hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
             asked.notify_one();
             connection.called();
@@ -346,7 +380,7 @@ async fn http_connection(
             if let Some(certificate) = &connection.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }
-            answer(router.clone(), request)
+            answer(router.clone(), request, account.clone())
         })
     };
     let idle_timeout = slot.connections().bounds().stranger_idle_timeout;
@@ -402,7 +436,12 @@ async fn lingered(connection: &Connection) {
 async fn answer(
     mut router: Router,
     request: http::Request<Incoming>,
+    account: Option<Arc<Account>>,
 ) -> Result<axum::response::Response, Infallible> {
     // A router is always ready, so `poll_ready` is not needed.
-    router.call(request).await
+    let response = router.call(request);
+    match account {
+        Some(account) => cpu::begin_call(account, response).await,
+        None => response.await,
+    }
 }

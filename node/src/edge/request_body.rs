@@ -169,6 +169,9 @@ impl StreamBody {
             unpacked.skip(HEADER_BYTES);
             bytes = unpacked.pieces.make_contiguous().concat();
         }
+        if bytes.len() > limits::LIGHT_MESSAGE_BYTES_MAX {
+            crate::cpu::heavy_step().await;
+        }
         match self.bounds.shape.map_or(Ok(()), |shape| codec::check(shape, &bytes)) {
             Ok(()) => Ok(bytes),
             Err(Refusal::Malformed) => Err(convert::malformed().into()),
@@ -259,8 +262,8 @@ async fn unpack(
         }
         memory.take(read)?;
         message.pieces.push_back(piece.into());
-        if message.pieces.len().is_multiple_of(16) {
-            tokio::task::yield_now().await; // Lets other calls run.
+        if message.pieces.len() % 16 == 2 {
+            crate::cpu::heavy_step().await; // Each further megabyte is one step.
         }
     }
     let mut header = BytesMut::with_capacity(HEADER_BYTES);

@@ -3,8 +3,8 @@
 //! A client can request many large documents and read none of the responses. HTTP/2 flow control then keeps the
 //! responses in the node's memory. There are three limits:
 //!
-//! 1. **Bytes.** The size of a large response is reserved in both the connection's and the node's budget. If a budget
-//!    is exhausted, document reads wait ([`Room`]), and other calls fail with `UNREAD_RESPONSES`.
+//! 1. **Bytes.** The size of a large response is reserved in the budgets of the connection, the certificate and the
+//!    node. If one is exhausted, document reads wait ([`Room`]), and other calls fail with `UNREAD_RESPONSES`.
 //! 2. **Time.** The client must read a response before the deadline of its call, and each further message of a stream
 //!    within [`limits::DEADLINE_DEFAULT`]. While more than half of the node's budget is used, the limit is
 //!    [`limits::UNREAD_TIME_SHORT`]. If the limit is exceeded, the stream is reset ([`until_overdue`]).
@@ -32,6 +32,7 @@ use tokio::{
 use tonic::{Code, Response, Status};
 
 use crate::{
+    cpu,
     edge::{convert, streams},
     limits,
 };
@@ -76,25 +77,42 @@ impl NodeBudget {
     }
 }
 
+/// One certificate's share of a [`NodeBudget`].
+#[derive(Debug, Clone)]
+pub struct CertificateBudget {
+    units: Arc<Semaphore>,
+    waiting_units: Arc<Semaphore>,
+}
+
+impl Default for CertificateBudget {
+    fn default() -> Self {
+        let share = |bytes| Arc::new(Semaphore::new(bytes / limits::UNREAD_SHARES / UNIT_BYTES));
+        Self {
+            units: share(limits::UNREAD_BYTES_MAX),
+            waiting_units: share(limits::UNREAD_WAITING_BYTES_MAX),
+        }
+    }
+}
+
 /// Per-connection budget for unread responses.
 pub struct Budget {
     connection: Arc<Semaphore>,
+    certificate: CertificateBudget,
     node: NodeBudget,
 }
 
 /// Budget that is reserved for one response and released when dropped.
 pub struct Reservation {
     units: u32,
-    _connection: OwnedSemaphorePermit,
-    _node: OwnedSemaphorePermit,
+    _permits: [OwnedSemaphorePermit; 3],
 }
 
 impl Budget {
     /// Creates the budget for a new connection.
     #[must_use]
-    pub fn new(node: &NodeBudget) -> Self {
+    pub fn new(node: &NodeBudget, certificate: CertificateBudget) -> Self {
         let units = limits::UNREAD_CONNECTION_BYTES_MAX / UNIT_BYTES;
-        Self { connection: Arc::new(Semaphore::new(units)), node: node.clone() }
+        Self { connection: Arc::new(Semaphore::new(units)), certificate, node: node.clone() }
     }
 
     /// Reserves budget for a stream message that cannot be produced again. Unlike [`Room::fit`], it keeps the message
@@ -112,11 +130,13 @@ impl Budget {
         if bytes > limits::RESPONSE_PIECE_BYTES {
             let mut reservation = self.try_reserve(bytes);
             if reservation.is_none()
+                && let Ok(_own) = self.certificate.waiting_units.try_acquire_many(units(bytes))
                 && let Ok(_waiting) = self.node.waiting_units.try_acquire_many(units(bytes))
             {
                 reservation = timeout_at(deadline, self.reserve(bytes)).await.ok().flatten();
             }
             response.extensions_mut().insert(Arc::new(reservation.ok_or_else(no_room)?));
+            before_encoding(bytes).await;
         }
         Ok(response)
     }
@@ -124,15 +144,17 @@ impl Budget {
     fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
         let units = units(bytes);
         let connection = self.connection.clone().try_acquire_many_owned(units).ok()?;
+        let certificate = self.certificate.units.clone().try_acquire_many_owned(units).ok()?;
         let node = self.node.units.clone().try_acquire_many_owned(units).ok()?;
-        Some(Reservation { units, _connection: connection, _node: node })
+        Some(Reservation { units, _permits: [connection, certificate, node] })
     }
 
     async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let units = units(bytes);
         let connection = self.connection.clone().acquire_many_owned(units).await.ok()?;
+        let certificate = self.certificate.units.clone().acquire_many_owned(units).await.ok()?;
         let node = self.node.units.clone().acquire_many_owned(units).await.ok()?;
-        Some(Reservation { units, _connection: connection, _node: node })
+        Some(Reservation { units, _permits: [connection, certificate, node] })
     }
 }
 
@@ -168,11 +190,19 @@ impl Room {
         if let Some(reservation) = self.0.take() {
             let mut response = Response::new(message);
             response.extensions_mut().insert(Arc::new(reservation));
+            before_encoding(bytes).await;
             return Ok(Some(response));
         }
         drop(message);
         self.0 = timeout_at(deadline, budget.reserve(bytes)).await.map_err(|_| no_room())?;
         Ok(None)
+    }
+}
+
+/// Makes the encoding and compression of a large response heavy work.
+async fn before_encoding(bytes: usize) {
+    if bytes > limits::LIGHT_MESSAGE_BYTES_MAX {
+        cpu::heavy_step().await;
     }
 }
 
@@ -364,6 +394,23 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     fn execute(&self, call: F) {
-        tokio::spawn(until_overdue(call, self.0.clone()));
+        tokio::spawn(until_overdue(cpu::metered(call), self.0.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_with_many_connections_gets_only_its_share() {
+        let node = NodeBudget::new(limits::UNREAD_TIME_MIN);
+        let reserve = |certificate: &CertificateBudget| {
+            Budget::new(&node, certificate.clone()).try_reserve(limits::DOCUMENT_BYTES_MAX)
+        };
+        let greedy = CertificateBudget::default();
+        let _held: Vec<_> = (0..1_000).filter_map(|_| reserve(&greedy)).collect();
+        assert_eq!(node.used_bytes(), limits::UNREAD_BYTES_MAX / limits::UNREAD_SHARES);
+        assert!(reserve(&CertificateBudget::default()).is_some());
     }
 }

@@ -41,6 +41,8 @@ pub const APPLY_ENTRIES_MAX: usize = 1_024;
 pub const APPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A batch of applied entries ends once it has written this many bytes, because small commands can write a lot.
 pub const APPLY_WRITTEN_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum number of commits that wait to be applied in one group.
+pub const APPLY_QUEUE_MAX: u64 = 262_144;
 /// Minimum time between checks of a database's due list, unless it has a backlog.
 pub const DUE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that a leader waits for a due item before it checks whether the clock has jumped.
@@ -94,7 +96,7 @@ pub const FRESHNESS_WAIT: Duration = Duration::from_secs(2);
 pub const LEADER_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for a peer's response.
 pub const PEER_ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Timeout for connecting to a peer: name resolution, TCP, TLS and Hello together.
+/// Timeout for opening one connection to a peer: name resolution, TCP, TLS and Hello together.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum and maximum backoff between attempts to connect to a peer.
 pub const PEER_RECONNECT_PAUSE: (Duration, Duration) =
@@ -108,6 +110,11 @@ pub const PROBE_BYTES_MAX: usize = 4 * 1024;
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a peer's ping response. A dead peer is detected within the ping interval plus this timeout.
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for the bulk connection, where a ping waits behind large messages. The other connections detect a dead peer.
+pub const PEER_BULK_PING_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum unanswered bytes of one database's appends, or of one certificate's forwarded calls, on a peer's data
+/// connection. More than this travels on the bulk connection.
+pub const PEER_DATA_BYTES_MAX: usize = 32 * 1024;
 /// HTTP/2 flow control window of a peer connection and of each of its streams, in bytes.
 pub const PEER_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// How long a replaced stream stays open for its outstanding responses.

@@ -6,6 +6,7 @@ mod certificates;
 mod conflicts;
 mod connections;
 mod consensus;
+mod cpu;
 mod databases;
 mod documents;
 mod exchange;
@@ -21,7 +22,7 @@ mod subscriptions;
 mod telemetry;
 
 pub use self::{
-    attachments::*, audit::*, certificates::*, conflicts::*, connections::*, consensus::*,
+    attachments::*, audit::*, certificates::*, conflicts::*, connections::*, consensus::*, cpu::*,
     databases::*, documents::*, exchange::*, groups::*, indexes::*, operations::*, patch::*,
     queries::*, requests::*, storage::*, studio::*, subscriptions::*, telemetry::*,
 };

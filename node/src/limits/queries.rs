@@ -56,14 +56,12 @@ pub const QUERY_INLINE_TIME_MAX: Duration = Duration::from_millis(2);
 pub const QUERY_INLINE_STEP_BYTES_MAX: usize = 192 * 1024;
 /// How long a query runs on a worker thread before it yields to the next query.
 pub const QUERY_TIME_SLICE: Duration = Duration::from_millis(5);
-/// Percentage of the processor cores that worker threads can use. They get at least one core.
-pub const QUERY_CORES_PERCENT: usize = 75;
 /// Maximum number of queries on worker threads per node.
 pub const QUERIES_RUNNING_MAX: usize = 16;
 /// Maximum number of queries on worker threads per certificate and node.
-pub const QUERIES_RUNNING_PER_CERTIFICATE_MAX: usize = QUERIES_RUNNING_MAX / 2;
+pub const QUERIES_RUNNING_PER_CERTIFICATE_MAX: usize = QUERIES_RUNNING_MAX / 4;
 /// Maximum number of running and waiting queries per node.
-pub const QUERIES_ADMITTED_MAX: usize = QUERIES_RUNNING_MAX + 64;
+pub const QUERIES_ADMITTED_MAX: usize = 4 * QUERIES_ADMITTED_PER_CERTIFICATE_MAX;
 /// Maximum number of running and waiting queries per certificate and node.
 pub const QUERIES_ADMITTED_PER_CERTIFICATE_MAX: usize = 64;
 /// Retry delay for a query that was refused because the node is busy.

@@ -12,7 +12,7 @@ pub const STRANGER_REQUEST_BYTES_MAX: usize = TINY_REQUEST_BYTES;
 /// Maximum size of all requests that a client sends in one reflection stream, in bytes.
 pub const CLIENT_STREAM_BYTES_MAX: usize = 1024 * 1024;
 /// Memory budget in bytes for all requests in progress. Large requests have a separate budget of the same size. One
-/// certificate may use half of each budget.
+/// certificate may use as much of each budget as remains free.
 pub const REQUESTS_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Requests up to this size in bytes do not count towards the memory budget.
 pub const TINY_REQUEST_BYTES: usize = 1024;
@@ -30,6 +30,8 @@ pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 pub const UNREAD_CONNECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum total size of unread large responses per node, in bytes.
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// One certificate may use this fraction of a node's budgets for unread responses: one quarter.
+pub const UNREAD_SHARES: usize = 4;
 /// Maximum total size of the stream messages waiting for the unread-response budget on one node, in bytes.
 pub const UNREAD_WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Timeout for reading and discarding the rest of a refused request.
@@ -51,10 +53,9 @@ pub const PAGE_SIZE_MAX: usize = 1_000;
 pub const PAGE_TOKEN_CHARS_MAX: usize = 4_096;
 /// Grace period after a call's deadline, so that the call can return its own error before it is cancelled.
 pub const DEADLINE_SLACK: Duration = Duration::from_millis(500);
-/// Maximum number of open database streams, such as change feeds, on a node.
+/// Maximum number of open database streams, such as change feeds, on a node. One certificate may hold as many as
+/// remain free.
 pub const DATABASE_STREAMS_MAX: usize = 1_000;
-/// Maximum number of open database streams per certificate on a node.
-pub const DATABASE_STREAMS_PER_CERTIFICATE_MAX: usize = DATABASE_STREAMS_MAX / 2;
 /// Timeout for authorizing and reading one message of a database stream.
 pub const STREAM_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving the next complete message of a bidirectional stream.

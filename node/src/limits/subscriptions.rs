@@ -20,8 +20,6 @@ pub const SUBSCRIPTION_HOLD_MS: i64 = 10_000;
 pub const SUBSCRIPTION_RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// Minimum time between the reads of a stream that has nothing to send.
 pub const SUBSCRIPTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum number of threads that test documents against subscription queries.
-pub const SUBSCRIPTION_FILTERS_MAX: usize = 2;
 /// Time after which a subscription stops testing further documents and lets the others take their turn.
 pub const SUBSCRIPTION_FILTER_SLICE: Duration = Duration::from_millis(100);
 /// Timeout for testing one document.

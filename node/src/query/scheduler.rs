@@ -4,7 +4,7 @@
 //!    switch.
 //! 2. If it takes too long, it waits for a slot and restarts on a worker thread, with the same snapshot. One certificate
 //!    can use only a share of the slots and of the queue.
-//! 3. Workers take turns on a subset of the CPU cores.
+//! 3. A worker runs in short turns of its certificate (`cpu`).
 //! 4. A worker keeps each message until the client asks for it. If the client is slow and another query is waiting for a
 //!    slot, the worker aborts its query.
 
@@ -37,6 +37,7 @@ use super::{
     meter::{Budget, Host},
 };
 use crate::{
+    cpu::{Account, Turn},
     limits,
     names::Thumbprint,
     results::{Stop, refusal, with},
@@ -51,7 +52,6 @@ pub struct Scheduler {
     certificates: Mutex<BTreeMap<Option<Thumbprint>, Weak<Quota>>>,
     /// The number of queries that have a per-certificate slot and are waiting for a node-wide slot.
     waiting: AtomicUsize,
-    cores: Arc<Semaphore>,
     stall_max: Duration,
 }
 
@@ -74,16 +74,15 @@ impl Quota {
 struct Ticket {
     permits: Vec<OwnedSemaphorePermit>,
     certificate: Arc<Quota>,
+    account: Arc<Account>,
 }
 
 impl Default for Scheduler {
     fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             node: Quota::new(limits::QUERIES_ADMITTED_MAX, limits::QUERIES_RUNNING_MAX),
             certificates: Mutex::default(),
             waiting: AtomicUsize::new(0),
-            cores: Arc::new(Semaphore::new((cores * limits::QUERY_CORES_PERCENT / 100).max(1))),
             stall_max: limits::QUERY_STALL_MAX,
         }
     }
@@ -139,7 +138,8 @@ impl Scheduler {
         });
         certificates.insert(owner, Arc::downgrade(&certificate));
         let enter = |quota: &Quota| quota.admitted.clone().try_acquire_owned().map_err(|_| busy());
-        Ok(Ticket { permits: vec![enter(&certificate)?, enter(&self.node)?], certificate })
+        let permits = vec![enter(&certificate)?, enter(&self.node)?];
+        Ok(Ticket { permits, certificate, account: Account::of(owner.into()) })
     }
 
     async fn wait_for_slot(&self, ticket: &mut Ticket) {
@@ -171,7 +171,7 @@ impl Scheduler {
             demands: RefCell::new(demands),
             turn: RefCell::new(None),
             stalled: Cell::new(Duration::ZERO),
-            _ticket: ticket,
+            ticket,
         };
         let thread = spawn_blocking(move || worker.send(execution.run(&worker)?));
         thread.await.unwrap_or(Err(Error::Interrupted))
@@ -221,10 +221,10 @@ struct Worker {
     budget: Budget,
     demands: RefCell<mpsc::Receiver<Demand>>,
     /// The permit to use a core, and the end of the time slice.
-    turn: RefCell<Option<(OwnedSemaphorePermit, Instant)>>,
+    turn: RefCell<Option<(Turn, Instant)>>,
     /// The total time spent waiting for the client.
     stalled: Cell<Duration>,
-    _ticket: Ticket,
+    ticket: Ticket,
 }
 
 impl Host for Worker {
@@ -234,9 +234,9 @@ impl Host for Worker {
         }
         let mut turn = self.turn.borrow_mut();
         if turn.as_ref().is_none_or(|(_, until)| Instant::now() >= *until) {
-            *turn = None; // The semaphore is fair, so all waiting workers go first.
-            let core = self.runtime.block_on(self.scheduler.cores.clone().acquire_owned());
-            *turn = core.ok().map(|core| (core, Instant::now() + limits::QUERY_TIME_SLICE));
+            *turn = None;
+            let next = self.runtime.block_on(self.ticket.account.clone().turn());
+            *turn = Some((next.on_this_thread(), Instant::now() + limits::QUERY_TIME_SLICE));
         }
         Ok(())
     }
@@ -313,9 +313,9 @@ mod tests {
             ((tickets.len(), running), tickets)
         };
         let (a, b, c) = (fill(b"a", 100), fill(b"b", 10), fill(b"c", 100));
-        assert_eq!([a.0, b.0, c.0], [(64, 8), (10, 8), (6, 0)]);
+        assert_eq!([a.0, b.0, c.0], [(64, 4), (10, 4), (64, 4)]);
         drop((a, b, c));
-        assert_eq!(fill(b"c", 100).0, (64, 8));
+        assert_eq!(fill(b"c", 100).0, (64, 4));
         assert_eq!(scheduler.certificates.lock().len(), 1);
     }
 

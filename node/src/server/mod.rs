@@ -76,6 +76,7 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
         tracing::warn!(%error, "cannot disable core dumps");
     }
     let open_files = raise_open_files()?;
+    crate::cpu::start_control().context("cannot start the control thread")?;
     let config = Arc::new(config);
     let sockets = Sockets::bind(&config)?;
     let (fatal, mut failed) = mpsc::channel(1);
@@ -519,6 +520,7 @@ mod tests {
             "# The background jobs of a node. Rewrite with UPDATE_GOLDEN=1.\n".to_owned();
         print(&mut printed, "every node", background::JOBS);
         print(&mut printed, "members", consensus::jobs::JOBS);
+        print(&mut printed, "members, control thread", consensus::jobs::CONTROL_JOBS);
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/jobs.golden.txt");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             std::fs::write(path, &printed).unwrap();

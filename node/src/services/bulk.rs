@@ -74,10 +74,10 @@ impl Pipeline {
         let batch = BulkBatch { writes, on_existing: self.on_existing.into() };
         let bytes = batch.encoded_len();
         let (services, id) = (self.services.clone(), request_id(self.session, sequence));
-        let task = tokio::spawn(async move {
+        let task = tokio::spawn(crate::cpu::inherit(async move {
             let _memory = memory;
             propose(&services, permit, id, Command::BulkBatch(batch)).await
-        });
+        }));
         self.batches.push_back(Batch { sequence, bytes, task: AbortOnDropHandle::new(task) });
     }
 

@@ -102,8 +102,6 @@ pub struct Services {
     feed_pacer: change::Pacer,
     /// Free slots for heavy operations.
     heavy_operations: Arc<tokio::sync::Semaphore>,
-    /// Limits the threads that evaluate subscription queries.
-    subscription_filters: Arc<tokio::sync::Semaphore>,
     /// Running uploads of attachments.
     upload_slots: uploads::UploadSlots,
 }
@@ -120,9 +118,6 @@ impl Services {
             feed_pacer: change::Pacer::default(),
             heavy_operations: Arc::new(tokio::sync::Semaphore::new(
                 crate::limits::HEAVY_OPERATIONS_MAX,
-            )),
-            subscription_filters: Arc::new(tokio::sync::Semaphore::new(
-                crate::limits::SUBSCRIPTION_FILTERS_MAX,
             )),
             upload_slots: uploads::UploadSlots::default(),
         })

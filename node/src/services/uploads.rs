@@ -122,11 +122,11 @@ impl Upload {
     async fn start(&mut self, command: Command) -> Result<(), Status> {
         let call = self.authorizer.authorize(NameOnly(self.database.clone())).await;
         let (permit, services) = (call.map_err(resumable)?.permit, self.services.clone());
-        self.in_flight.spawn(async move {
+        self.in_flight.spawn(crate::cpu::inherit(async move {
             // A derived request ID would be wrong here: its result could outlive the chunk.
             let result = propose(&services, permit, RequestId::random(), command).await?;
             result.map(drop).map_err(convert::refusal)
-        });
+        }));
         Ok(())
     }
 
@@ -151,7 +151,7 @@ impl UploadSlots {
         let mut slots = self.0.lock();
         slots.retain(|(_, guard)| guard.strong_count() > 0);
         let own = slots.iter().filter(|(other, _)| *other == owner).count();
-        if slots.len() >= limits::UPLOADS_MAX || own >= limits::UPLOADS_MAX / 2 {
+        if !limits::is_fair_share(own + 1, slots.len() + 1, limits::UPLOADS_MAX) {
             let why =
                 "Too many uploads are running on this node. Retry later, or use another node.";
             let busy = convert::Answer::new(Code::ResourceExhausted, "NODE_BUSY", why);
@@ -174,8 +174,8 @@ mod tests {
             (0..100).filter_map(|_| slots.take(Some(Thumbprint::of(name))).ok()).collect()
         };
         let (mut first, second) = (take_all(b"a"), take_all(b"b"));
-        assert_eq!((first.len(), second.len(), take_all(b"c").len()), (32, 32, 0));
-        first.pop();
-        assert_eq!(take_all(b"c").len(), 1);
+        assert_eq!((first.len(), second.len(), take_all(b"c").len()), (32, 16, 8));
+        first.clear();
+        assert_eq!(take_all(b"c").len(), 24);
     }
 }

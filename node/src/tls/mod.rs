@@ -65,11 +65,16 @@ impl Versions {
     }
 }
 
+/// The ALPN name of a peer's control connection. It carries HTTP/2 too, but the listener serves it on the control thread.
+pub const CONTROL_PROTOCOL: &[u8] = b"rookery-control";
+
 /// The application protocols that a listener supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alpn {
     /// gRPC only.
     H2,
+    /// gRPC, and the control connections of peers.
+    H2AndControl,
     /// gRPC, and web pages for browsers.
     H2AndHttp1,
 }
@@ -78,6 +83,7 @@ impl Alpn {
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::H2 => vec![b"h2".to_vec()],
+            Self::H2AndControl => vec![b"h2".to_vec(), CONTROL_PROTOCOL.to_vec()],
             Self::H2AndHttp1 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
         }
     }
@@ -110,7 +116,7 @@ pub fn client_port_config(
 pub fn peer_port_config(
     identity: &Arc<CurrentIdentity>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    server_config(identity, ClientCertificate::Required, Versions::Tls13, Alpn::H2)
+    server_config(identity, ClientCertificate::Required, Versions::Tls13, Alpn::H2AndControl)
 }
 
 /// Returns the server configuration for handshakes. A new certificate in `identity` is used for all subsequent

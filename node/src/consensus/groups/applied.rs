@@ -17,10 +17,7 @@ use std::sync::{
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use rookery_proto::log::v1 as log;
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::watch,
-};
+use tokio::sync::watch;
 
 use super::{
     open_views::OpenViews,
@@ -240,7 +237,8 @@ impl GroupState {
     ) -> Result<(), storage::Error> {
         let generation = *self.generation.read();
         batch.put(record_space(self.group), APPLIED, applied.encode(generation));
-        where_it_may_block(|| self.store.write(batch, Durability::Buffered))
+        // The write may wait for a log fsync. A stalled disk must not block the other tasks of this thread.
+        crate::cpu::blocking(|| self.store.write(batch, Durability::Buffered))
     }
 
     pub(in crate::consensus) fn publish(&self, applied: &AppliedRecord) {
@@ -327,16 +325,6 @@ impl GroupState {
         *current = generation;
         slot.active = None;
         Ok(())
-    }
-}
-
-/// Runs work that may wait for a log fsync, without blocking the other tasks on the runtime's thread. A stalled disk
-/// must not block authorization, readiness checks and other requests across the node.
-fn where_it_may_block<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        // A single-threaded runtime, as in tests, or no runtime.
-        Ok(_) | Err(_) => work(),
     }
 }
 

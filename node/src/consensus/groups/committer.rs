@@ -1,7 +1,7 @@
-//! Writes the logs of all groups: one thread, one write and one fsync for all currently queued jobs (group commit).
+//! Writes the logs of several groups: one thread, one write and one fsync for all currently queued jobs (group commit).
 //!
 //! ```text
-//! group 0  append, vote ─┐
+//! group 2  append, vote ─┐
 //! group 7  append ───────┼─> bounded queue ─> committer ─> one batch, synced ─> sentinel ─> responses, in order
 //! group 9  purge ────────┘
 //! ```
@@ -110,7 +110,7 @@ struct QueuedJob {
     room: OwnedSemaphorePermit,
 }
 
-/// The only log writer on this node. Its thread exits when the last handle is dropped.
+/// The only writer of its logs. Its thread exits when the last handle is dropped.
 pub struct Committer {
     queue: Option<mpsc::Sender<QueuedJob>>,
     /// Free space in the queue, in KiB.

@@ -1,6 +1,7 @@
 //! Applies committed entries of one group to its state.
 //!
-//! Entries are applied in runs of limited size. The machine applies a run to an overlay in memory, then:
+//! Entries are applied in runs of limited size and time. Each run of a database is heavy work (`cpu`). The machine
+//! applies a run to an overlay in memory, then:
 //! 1. in a database group, the proposers get their responses;
 //! 2. one batch writes the changes, the new position, the membership and the state hash;
 //! 3. the machine publishes its changes, and tasks that wait for an index are notified;
@@ -37,9 +38,11 @@ use crate::{
     consensus::types::{
         CommandBytes, Entry, LogId, Outcome, SnapshotMeta, StoredMembership, Types,
     },
+    cpu::{Account, Owner, Turn},
     fault::fault_point,
     limits,
-    names::GroupId,
+    names::{GroupId, Thumbprint},
+    os,
     results::{self, COMMAND_VERSION},
     storage::{self, Batch, Overlay, Read, Space},
 };
@@ -114,6 +117,8 @@ pub struct StateMachine {
     state: Arc<GroupState>,
     applied: AppliedRecord,
     log_sizes: Arc<Mutex<LogSizes>>,
+    /// `None` for the cluster group, which never waits for a turn.
+    account: Option<Arc<Account>>,
 }
 
 impl StateMachine {
@@ -125,7 +130,8 @@ impl StateMachine {
     pub fn new(state: Arc<GroupState>, machine: Arc<dyn Machine>) -> Result<Self, MachineError> {
         let applied = state.record()?;
         let log_sizes = Arc::new(Mutex::new(LogSizes::new(applied.state().index)));
-        Ok(Self { machine, state, applied, log_sizes })
+        let account = state.group().database().map(|id| Account::of(Owner::Database(id)));
+        Ok(Self { machine, state, applied, log_sizes, account })
     }
 
     /// Returns the sizes of the applied entries, for log compaction.
@@ -133,11 +139,12 @@ impl StateMachine {
         self.log_sizes.clone()
     }
 
-    /// Applies a batch of entries: steps 1 to 4 of the module documentation. Stops early at the limit on written bytes,
-    /// and leaves the remaining entries in `run`.
+    /// Applies a batch of entries: steps 1 to 4 of the module documentation. Stops early at the limits on written bytes
+    /// and time, and leaves the remaining entries in `run`.
     fn apply_run(
         &mut self,
         run: &mut std::vec::IntoIter<EntryResponder<Types>>,
+        turn: Option<Turn>,
     ) -> Result<(), MachineError> {
         fault_point!("apply-before").map_err(storage::Error::file)?;
         let store = Arc::clone(self.state.store());
@@ -145,12 +152,15 @@ impl StateMachine {
         let mut membership = None;
         let mut log_id = self.applied.log_id;
         let mut replies = Vec::with_capacity(run.len());
+        let began = os::thread_time();
+        let mut now = began;
         for (entry, responder) in run {
+            let mut author = None;
             self.log_sizes.lock().add(entry.log_id.index, command_bytes(&entry));
             let outcome = match entry.payload {
                 EntryPayload::Blank => Outcome::default(),
                 EntryPayload::Normal(command) => {
-                    self.apply_command(entry.log_id.index, &command, &mut overlay)?
+                    self.apply_command(entry.log_id.index, &command, &mut overlay, &mut author)?
                 }
                 EntryPayload::Membership(new) => {
                     membership = Some(StoredMembership::new(Some(entry.log_id), new));
@@ -159,10 +169,21 @@ impl StateMachine {
             };
             log_id = Some(entry.log_id);
             replies.push((responder, outcome));
-            if overlay.written_bytes() >= limits::APPLY_WRITTEN_BYTES_MAX {
+            let before = std::mem::replace(&mut now, os::thread_time());
+            let cost = now.saturating_sub(before);
+            if let Some(author) =
+                author.filter(|_| turn.is_some() && cost >= limits::CHARGED_TIME_MIN)
+            {
+                Account::of(Owner::Certificate(author)).charge_entry(cost);
+            }
+            if overlay.written_bytes() >= limits::APPLY_WRITTEN_BYTES_MAX
+                || now.saturating_sub(began) >= limits::APPLY_TIME_MAX
+            {
                 break;
             }
         }
+        // A small write mostly waits for the disk, and must not occupy a core meanwhile.
+        let _turn = turn.filter(|_| overlay.written_bytes() > limits::LIGHT_MESSAGE_BYTES_MAX);
         self.applied.hash = overlay.hash();
         self.applied.log_id = log_id;
         if let Some(membership) = membership {
@@ -196,10 +217,12 @@ impl StateMachine {
         index: u64,
         command: &CommandBytes,
         overlay: &mut Overlay<'_>,
+        author: &mut Option<Thumbprint>,
     ) -> Result<Outcome, MachineError> {
         let Ok(command) = log::Command::decode(command.0.clone()) else {
             return Ok(self.poison(index, "it is not a valid command"));
         };
+        *author = Thumbprint::from_bytes(&command.author).ok();
         if !results::is_supported(command.version) {
             let why = format!(
                 "it has version {}, but this node supports up to version {COMMAND_VERSION}; install the Rookery \
@@ -307,10 +330,15 @@ impl RaftStateMachine<Types> for StateMachine {
                 return Ok(());
             }
             let mut run = run.into_iter();
-            self.apply_run(&mut run)?;
             while !run.as_slice().is_empty() {
-                tokio::task::yield_now().await;
-                self.apply_run(&mut run)?;
+                if let Some(account) = self.account.clone() {
+                    account.turn().await.run(|turn| self.apply_run(&mut run, Some(turn)))?;
+                } else {
+                    self.apply_run(&mut run, None)?;
+                }
+                if !run.as_slice().is_empty() {
+                    tokio::task::yield_now().await;
+                }
             }
         }
     }

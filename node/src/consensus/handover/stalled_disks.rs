@@ -18,7 +18,10 @@ impl Consensus {
         let mut handed_over: Option<Instant> = None;
         loop {
             look.tick().await;
-            let waited = self.committer.writing_since().map(|since| since.elapsed());
+            let waited = [&self.committer, &self.cluster_committer]
+                .iter()
+                .filter_map(|committer| Some(committer.writing_since()?.elapsed()))
+                .max();
             if !is_due(waited, handed_over.map(|at| at.elapsed())) {
                 continue;
             }

@@ -3,6 +3,7 @@
 //! A proposal is retried with the same request ID until its deadline. The state machine stores the result of each
 //! request ID, so a command whose first response was lost is applied only once.
 
+pub(super) mod backlog;
 pub(super) mod budget;
 pub(super) mod disk_claims;
 mod due;
@@ -253,6 +254,9 @@ impl Consensus {
         if let Some(applied) = self.repeated_batch(&group, author, &proposal)? {
             return Ok(applied);
         }
+        if proposal.encoded_len() > limits::LIGHT_MESSAGE_BYTES_MAX {
+            crate::cpu::heavy_step().await;
+        }
         check(&proposal)?;
         let _only_removal = self.serialize_removal(&group, &proposal, deadline).await?;
         let passed = match self.check_nodes(&group, &proposal, deadline).await {
@@ -291,6 +295,7 @@ impl Consensus {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<Applied, Error> {
+        let mut place = self.enter_backlog(group, author, &proposal, deadline).await?;
         let claim = self.claim_disk_space(group, author, &proposal, deadline).await?;
         self.check_room(group, author, &proposal)?;
         let before = self.registry();
@@ -300,7 +305,12 @@ impl Consensus {
             }
             Some(proposal::Command::Database(_)) | None => false,
         };
-        let (applied, term) = self.write_entry(group, author, proposal, claim, deadline).await?;
+        let mut set_pending =
+            |is_pending| place.iter_mut().for_each(|it| it.is_pending = is_pending);
+        set_pending(true);
+        let written = self.write_entry(group, author, proposal, claim, deadline).await;
+        set_pending(matches!(written, Err(Error::Timeout)));
+        let (applied, term) = written?;
         if matches!(applied.outcome, Some(applied::Outcome::Refusal(_))) {
             return Ok(applied);
         }

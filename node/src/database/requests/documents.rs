@@ -66,6 +66,7 @@ impl ReadRequest for GetDocumentsRequest {
 impl ReadRequest for GetCountersRequest {
     type Query = (DocumentId, Vec<String>);
     type Response = GetCountersResponse;
+    const LIGHT: bool = true;
 
     fn stale_ok(&self) -> bool {
         self.stale_ok

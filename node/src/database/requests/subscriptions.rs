@@ -24,6 +24,7 @@ use crate::{
 impl ReadRequest for GetSubscriptionRequest {
     type Query = String;
     type Response = GetSubscriptionResponse;
+    const LIGHT: bool = true;
     const CONSISTENT: bool = false;
 
     fn stale_ok(&self) -> bool {

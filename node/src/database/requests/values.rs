@@ -24,6 +24,7 @@ use crate::{
 impl ReadRequest for GetValueRequest {
     type Query = String;
     type Response = GetValueResponse;
+    const LIGHT: bool = true;
 
     fn stale_ok(&self) -> bool {
         self.stale_ok

@@ -72,7 +72,7 @@ pub(super) async fn start(
         operation,
         responses,
     };
-    tokio::spawn(import.run(call.message, call.permit, requests));
+    tokio::spawn(crate::cpu::inherit(import.run(call.message, call.permit, requests)));
     Ok(ReceiverStream::new(receiver).map(|response| response.map(Response::new)).boxed())
 }
 

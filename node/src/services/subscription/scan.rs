@@ -2,7 +2,6 @@
 
 use std::{
     mem::take,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -12,8 +11,6 @@ use tonic::{Code, Response, Status};
 use super::{hold::Worker, parse_query};
 use crate::{edge::convert, limits, query::Filter};
 
-const FAILED: &str = "Could not evaluate the subscription's query";
-
 /// The search for documents that match one revision of a query.
 pub(super) struct Scan {
     pub query_revision: u64,
@@ -21,7 +18,7 @@ pub(super) struct Scan {
     pub cursor: String,
     /// Whether the last read reached the end of the change list.
     pub is_current: bool,
-    filter: Arc<Filter>,
+    filter: Filter,
     documents_max: u32,
     /// The number of changes to read at a time. It grows while too few of them match.
     changes_max: u32,
@@ -37,7 +34,7 @@ impl Scan {
             query_revision,
             cursor: String::new(),
             is_current: false,
-            filter: Arc::new(parse_query(query)?),
+            filter: parse_query(query)?,
             documents_max,
             changes_max: documents_max,
         })
@@ -63,7 +60,7 @@ impl Scan {
         // The response carries the memory reservation, which the batch inherits.
         let mut response = worker.services.read(call).await?;
         let page = take(response.get_mut());
-        let (mut batch, is_complete) = self.select(worker, page.changes).await?;
+        let (mut batch, is_complete) = self.select(page.changes).await?;
         if is_complete {
             batch.cursor = page.cursor;
         }
@@ -77,23 +74,14 @@ impl Scan {
         Ok(response.map(|_| batch))
     }
 
-    /// Runs [`matching`] on another thread, because a condition can be expensive.
-    async fn select(
-        &self,
-        worker: &Worker,
-        changes: Vec<Change>,
-    ) -> Result<(SubscriptionBatch, bool), Status> {
+    /// Runs [`matching`] as heavy work, because a condition can be expensive.
+    async fn select(&self, changes: Vec<Change>) -> Result<(SubscriptionBatch, bool), Status> {
         if changes.is_empty() {
             return Ok((SubscriptionBatch::default(), true));
         }
-        let slot = worker.services.subscription_filters.clone().acquire_owned().await;
-        let slot = slot.map_err(|error| convert::internal(FAILED, error))?;
-        let (filter, documents_max) = (self.filter.clone(), self.documents_max as usize);
-        let selected = tokio::task::spawn_blocking(move || {
-            let _slot = slot;
-            matching(&filter, changes, documents_max, limits::SUBSCRIPTION_FILTER_TIMEOUT)
-        });
-        selected.await.map_err(|error| convert::internal(FAILED, error))?
+        crate::cpu::heavy_step().await;
+        let documents_max = self.documents_max as usize;
+        matching(&self.filter, changes, documents_max, limits::SUBSCRIPTION_FILTER_TIMEOUT)
     }
 }
 

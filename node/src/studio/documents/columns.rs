@@ -97,28 +97,37 @@ impl<'de: 'a, 'a> serde::Deserialize<'de> for OrderedFields<'a> {
 /// Maximum number of path segments.
 const PARTS_MAX: usize = 8;
 
-/// Returns the value at a path in a document, formatted for a table cell; empty if the path does not exist.
+/// Returns the value at each path in a document, formatted for a table cell; empty if the path does not exist.
 ///
 /// A field whose name matches the whole path takes precedence, even if the name contains dots. Otherwise the part
-/// before the first dot is a field, and the rest is looked up in its value.
+/// before the first dot is a field, and the rest is looked up in its value. Each object is parsed at most once.
 #[must_use]
-pub fn cell(document: &[u8], path: &str) -> String {
-    // Limit both document size and path depth: each column reparses the document, and each path segment reparses a
-    // nested value.
-    if document.len() > limits::STUDIO_EDITED_BYTES_MAX || path.split('.').count() > PARTS_MAX {
-        return String::new();
-    }
-    let Ok(text) = std::str::from_utf8(document) else { return String::new() };
-    find(text, path).map(|value| shown(value.get())).unwrap_or_default()
+pub fn cells(document: &[u8], paths: &[String]) -> Vec<String> {
+    // Limit both document size and path depth: each path segment scans a nested value again.
+    let text = std::str::from_utf8(document).ok();
+    let text = text.filter(|text| text.len() <= limits::STUDIO_EDITED_BYTES_MAX);
+    let mut objects = BTreeMap::new();
+    let cell = |path: &String| {
+        let text = text.filter(|_| path.split('.').count() <= PARTS_MAX)?;
+        find(&mut objects, text, path).map(|value| shown(value.get()))
+    };
+    paths.iter().map(cell).map(Option::unwrap_or_default).collect()
 }
 
-fn find<'a>(object: &'a str, path: &str) -> Option<&'a RawValue> {
-    let fields: Fields<'a> = serde_json::from_str(object).ok()?;
+/// `objects` holds the objects that were already parsed, by their address in the document.
+fn find<'a>(
+    objects: &mut BTreeMap<usize, Fields<'a>>,
+    object: &'a str,
+    path: &str,
+) -> Option<&'a RawValue> {
+    let parse = || serde_json::from_str(object).unwrap_or_default();
+    let fields = objects.entry(object.as_ptr().addr()).or_insert_with(parse);
     if let Some(value) = fields.get(path) {
-        return Some(value);
+        return Some(*value);
     }
     let (name, rest) = path.split_once('.')?;
-    find(fields.get(name)?.get(), rest)
+    let nested: &'a RawValue = fields.get(name)?;
+    find(objects, nested.get(), rest)
 }
 
 /// Formats a JSON value for display: strings are unquoted, and other values are shown as JSON.
@@ -132,6 +141,10 @@ pub fn shown(json: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn cell(document: &[u8], path: &str) -> String {
+        cells(document, &["address.city".to_owned(), path.to_owned()]).remove(1)
+    }
 
     #[test]
     fn cell_shows_the_value_at_its_path() {

@@ -208,16 +208,14 @@ impl Column {
 }
 
 fn row(database: &str, document: &Document, columns: &[String]) -> Row {
-    let cell = |path: &String| {
-        invisible_characters::pieces(&columns::cell(&document.json, path), CELL_CHARS_MAX)
-    };
+    let cell = |text: &String| invisible_characters::pieces(text, CELL_CHARS_MAX);
     Row {
         id: invisible_characters::pieces(&document.id, ID_CHARS_MAX),
         path: super::path(database, &document.id),
         collection: invisible_characters::pieces(&document.collection, CELL_CHARS_MAX),
         modified: words::date(document.modified_unix_ms),
         bytes: words::bytes(document.json.len() as u64),
-        cells: columns.iter().map(cell).collect(),
+        cells: columns::cells(&document.json, columns).iter().map(cell).collect(),
     }
 }
 
