@@ -37,6 +37,7 @@ fn forgeries(
         incarnation: vec![7; 16],
         version: rookery_proto::PROTOCOL_VERSION,
         renews: false,
+        lane: peer::Lane::Control.into(),
     };
     let vote = Some(log::Vote { term: FORGED_TERM, node_id: victim, committed: false });
     let committed = Some(log::Vote { term: FORGED_TERM, node_id: victim, committed: true });

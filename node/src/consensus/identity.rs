@@ -94,7 +94,7 @@ impl Identity {
             node_id: self.node_id.0,
             incarnation: self.incarnation.as_bytes().to_vec(),
             version: PROTOCOL_VERSION,
-            renews: false,
+            ..peer::Hello::default()
         }
     }
 }

@@ -733,15 +733,18 @@ async fn pings_detect_a_dead_connection() {
     let (stall, stalled) = watch::channel(false);
     let behind = pair.address();
     tokio::spawn(async move {
-        let (mut near, _) = proxy.accept().await.unwrap();
-        let mut far = tokio::net::TcpStream::connect(behind).await.unwrap();
-        let mut stalled = stalled;
-        tokio::select! {
-            _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
-            _ = stalled.wait_for(|stalled| *stalled) => {}
+        while let Ok((mut near, _)) = proxy.accept().await {
+            let mut far = tokio::net::TcpStream::connect(&behind).await.unwrap();
+            let mut stalled = stalled.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+                    _ = stalled.wait_for(|stalled| *stalled) => {}
+                }
+                // Both ends stay open, but stop receiving data.
+                std::future::pending::<()>().await;
+            });
         }
-        // Both ends stay open, but stop receiving data.
-        std::future::pending::<()>().await;
     });
     pair.channels.set_member(NodeId(2), &member).unwrap();
     let channel = pair.channels.peer(NodeId(2)).unwrap();

@@ -9,7 +9,10 @@
 //! 2. A pipeline starts with a single append, and sends more only after the first response. So if the previous pipeline
 //!    ended with an error, the follower gets at most one duplicate of an append per timeout, and acknowledges it as
 //!    soon as the original is stored.
-//! 3. The bytes in flight are limited, so that heartbeats do not wait behind a long queue.
+//! 3. The bytes in flight are limited.
+//!
+//! Heartbeats have a lane of their own. A database's appends use the data lane while they are small, and otherwise the
+//! bulk lane. A pipeline changes its lane only when nothing is in flight, so appends never overtake each other.
 //!
 //! openraft notifies followers of each commit with an append, which is empty if there are no new entries. In database
 //! groups, such a commit notice is delayed by up to [`limits::COMMIT_NOTICE_DELAY`]. If new entries follow in this
@@ -49,7 +52,10 @@ use super::{
 };
 use crate::{
     consensus::{
-        peers::channel::{self, CallError, Channel, Channels, Pending},
+        peers::{
+            channel::{self, CallError, Channel, Channels, Pending},
+            lane::Lane,
+        },
         types::{
             LogId, Member, Types, Vote, append_to, log_id_from, log_id_to, snapshot_meta_to,
             vote_from, vote_to,
@@ -120,7 +126,13 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
             snapshots: self.snapshots.clone(),
             append_timeout: self.append_timeout,
             notices: self.notices.clone(),
+            lane: Lane::Data.in_group(self.group.0),
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> Network {
+        let lane = Lane::Heartbeat.in_group(self.group.0);
+        Network { lane, ..self.new_client(target, member).await }
     }
 }
 
@@ -132,6 +144,8 @@ pub struct Network {
     snapshots: SnapshotTransfers,
     append_timeout: Duration,
     notices: CommitNotices,
+    /// The lane for small appends.
+    lane: Lane,
 }
 
 type RpcError = RPCError<Types>;
@@ -224,7 +238,9 @@ impl RaftNetworkV2<Types> for Network {
     {
         let pipeline = Pipeline {
             input: Requests::new(input, self),
+            lane: self.lane,
             network: self,
+            unsent: None,
             sent: VecDeque::new(),
             sent_bytes: 0,
             last_answer: None,
@@ -293,6 +309,23 @@ impl RaftNetworkV2<Types> for Network {
         // meantime.
         let pauses = [50, 100, 200].map(Duration::from_millis).into_iter();
         Some(Backoff::new(pauses.chain(std::iter::repeat(Duration::from_millis(300)))))
+    }
+}
+
+/// An encoded append.
+struct UnsentAppend {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+    bytes: usize,
+    body: peer::AppendRequest,
+}
+
+impl UnsentAppend {
+    fn new(group: GroupId, request: &AppendEntriesRequest<Types>) -> Self {
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let body = append_to(group.0, request);
+        Self { previous, last, bytes: body.encoded_len(), body }
     }
 }
 
@@ -374,6 +407,10 @@ where
 struct Pipeline<'s, S> {
     network: &'s Network,
     input: Requests<S>,
+    /// The lane of the appends in flight.
+    lane: Lane,
+    /// The next append, while it waits for room on the data lane.
+    unsent: Option<UnsentAppend>,
     sent: VecDeque<InFlightAppend>,
     sent_bytes: usize,
     last_answer: Option<Instant>,
@@ -397,6 +434,9 @@ where
     /// Returns the next response, or `None` once the input has ended and no appends are in flight.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
         loop {
+            if let Err(error) = self.send().await {
+                return Some(Err(self.error(error)));
+            }
             let has_room = self.has_room();
             let (last_answer, limit) = (self.last_answer, self.network.append_timeout);
             let answer = self.sent.front_mut().map(|front| {
@@ -419,10 +459,7 @@ where
                     request = self.input.next() => request,
                 },
             };
-            let Some(request) = request else { continue };
-            if let Err(error) = self.send(&request).await {
-                return Some(Err(self.error(error)));
-            }
+            self.unsent = request.map(|request| UnsentAppend::new(self.network.group, &request));
         }
     }
 
@@ -432,17 +469,24 @@ where
             Some(_) => limits::PEER_APPENDS_PER_GROUP_MAX,
             None => 1,
         };
-        self.sent.len() < appends_max && self.sent_bytes < limits::PEER_APPENDS_BYTES_PER_GROUP_MAX
+        self.unsent.is_none()
+            && self.sent.len() < appends_max
+            && self.sent_bytes < limits::PEER_APPENDS_BYTES_PER_GROUP_MAX
     }
 
-    async fn send(&mut self, request: &AppendEntriesRequest<Types>) -> Result<(), CallError> {
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let body = append_to(self.network.group.0, request);
-        let bytes = body.encoded_len();
+    /// Sends the next append, unless it must wait for responses on the data lane.
+    async fn send(&mut self) -> Result<(), CallError> {
+        let Some(unsent) = &self.unsent else { return Ok(()) };
+        let is_large = self.sent_bytes + unsent.bytes > limits::PEER_DATA_BYTES_MAX;
+        if self.sent.is_empty() {
+            let usual = self.network.lane;
+            self.lane = if is_large && usual == Lane::Data { Lane::Bulk } else { usual };
+        }
+        let unsent = self.unsent.take_if(|_| !(is_large && self.lane == Lane::Data));
+        let Some(UnsentAppend { previous, last, bytes, body }) = unsent else { return Ok(()) };
         let channel = self.network.channel()?;
         // Waits while the channel's queue is full.
-        let begun = channel.begin(channel_request::Body::Append(body));
+        let begun = channel.begin(self.lane, channel_request::Body::Append(body));
         let begun = timeout(self.network.append_timeout, begun).await;
         let answer = begun.unwrap_or(Err(CallError::Timeout))?;
         self.sent.push_back(InFlightAppend { previous, last, at: Instant::now(), bytes, answer });

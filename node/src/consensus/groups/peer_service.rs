@@ -225,8 +225,8 @@ where
 /// The peer service.
 pub struct PeerService<H> {
     handler: Arc<H>,
-    /// Each member's stream. Opening a new stream closes the previous one.
-    streams: Mutex<BTreeMap<NodeId, CancellationToken>>,
+    /// Each member's streams. Opening a new stream closes the previous one of its lane.
+    streams: Mutex<BTreeMap<(NodeId, peer::Lane), CancellationToken>>,
     installs: Arc<Semaphore>,
 }
 
@@ -260,9 +260,9 @@ impl<H: PeerHandler> PeerService<H> {
 
     /// Closes a node's previous stream. If the certificate changed, pending calls get a grace period to finish.
     /// Otherwise the stream closes immediately.
-    fn supersede(&self, node: NodeId, renews: bool) -> CancellationToken {
+    fn supersede(&self, node: NodeId, lane: peer::Lane, renews: bool) -> CancellationToken {
         let ends = CancellationToken::new();
-        let older = self.streams.lock().insert(node, ends.clone());
+        let older = self.streams.lock().insert((node, lane), ends.clone());
         match older {
             Some(older) if renews => {
                 tokio::spawn(async move {
@@ -305,7 +305,7 @@ impl<H: PeerHandler> Service for PeerService<H> {
             return Err(Status::invalid_argument("the first message on a channel must be Hello"));
         };
         let node = self.admit(&certificate, &hello)?;
-        let renews = hello.renews;
+        let (lane, renews) = (hello.lane(), hello.renews);
         let (answers, receiver) = mpsc::channel(limits::PEER_QUEUE_FRAMES_MAX);
         let hello = channel_response::Body::Hello(self.handler.hello());
         let _ = answers.try_send(Ok(ChannelResponse { call: 0, body: Some(hello) })); // The queue is empty.
@@ -319,7 +319,7 @@ impl<H: PeerHandler> Service for PeerService<H> {
             control: Arc::new(Semaphore::new(limits::PEER_CONTROL_SERVED_MAX)),
             forwards: Arc::new(Semaphore::new(limits::PEER_FORWARDS_SERVED_MAX)),
         };
-        let ends = self.supersede(node, renews);
+        let ends = self.supersede(node, lane, renews);
         tokio::spawn(session.run(frames, ends));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }

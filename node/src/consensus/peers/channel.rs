@@ -1,4 +1,5 @@
-//! The client side of the peer protocol: one long-lived stream to each member, which carries the calls of all groups.
+//! The client side of the peer protocol: one long-lived link to each member, which carries the calls of all groups.
+//! A link has one stream for each [`Lane`]. The following steps apply to all of them together.
 //!
 //! 1. Connect to the member's address (or its override), resolving the name each time and accepting only this member's
 //!    certificates.
@@ -12,41 +13,41 @@
 //! [`CallError::Timeout`] it is unknown whether the peer executed it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    future::Future,
-    io,
-    pin::Pin,
+    collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll, ready},
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
-use futures::StreamExt as _;
-use parking_lot::{Mutex, RwLock};
-use prost::Message as _;
-use rookery_proto::peer::v1::{
-    self as peer, ChannelRequest, ChannelResponse, Hello, channel_request, channel_response,
-};
+use parking_lot::RwLock;
+use rookery_proto::peer::v1::{self as peer, Hello, channel_request, channel_response};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    runtime::Handle,
+    sync::watch,
     time::{Instant, timeout, timeout_at},
 };
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport;
 
-pub use super::connection::{client, connect};
-use super::{connection::connect_seen, flapping::Disconnects, folder_age::Ages};
+pub use super::{
+    connection::{client, connect},
+    link::{Pending, calls_sent},
+};
+use super::{
+    flapping::Disconnects,
+    folder_age::Ages,
+    lane::Lane,
+    link::{Attempt, DrainState, Link, Readers},
+};
 use crate::{
     consensus::types::PROTOCOL_VERSION,
     consensus::types::{Malformed, Member},
-    limits,
+    cpu, limits,
     names::{Incarnation, NodeId, Thumbprint},
-    tls::{CurrentIdentity, TlsIdentity},
+    tls::CurrentIdentity,
 };
 
 /// Metadata key used when refusing a node whose data folder was rolled back. The value is the newest session that the
@@ -77,8 +78,8 @@ impl PeerIdentity {
             node_id: self.node_id.0,
             incarnation: self.incarnation.as_bytes().to_vec(),
             version: PROTOCOL_VERSION,
-            renews: false,
             age: Some(self.ages.own()),
+            ..Hello::default()
         }
     }
 }
@@ -100,16 +101,8 @@ pub enum CallError {
     Closed,
 }
 
-fn unreachable(why: impl Into<Arc<str>>) -> CallError {
+pub(super) fn unreachable(why: impl Into<Arc<str>>) -> CallError {
     CallError::Unreachable(why.into())
-}
-
-static CALLS_SENT: AtomicU64 = AtomicU64::new(0);
-
-/// Returns how many calls this process has sent to other members.
-#[must_use]
-pub fn calls_sent() -> u64 {
-    CALLS_SENT.load(Ordering::Relaxed)
 }
 
 /// This node's channels to all other members.
@@ -132,7 +125,7 @@ impl Channels {
         &self.identity
     }
 
-    /// Opens a channel to a member and keeps it open. Must be called inside the async runtime. If the address, the
+    /// Opens a channel to a member and keeps it open. Must be called on the shared runtime. If the address, the
     /// incarnation or all certificates of a member have changed, a new channel replaces the old one. Otherwise the
     /// channel is kept, and replaces its stream automatically if the stream uses an outdated certificate.
     ///
@@ -213,11 +206,11 @@ fn certificates(member: &Member) -> Result<Vec<Thumbprint>, Malformed> {
 
 /// The destination of a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
-    node: NodeId,
-    address: String,
+pub(super) struct Target {
+    pub(super) node: NodeId,
+    pub(super) address: String,
     /// `None` if the cluster does not know the incarnation yet, for example before formation.
-    incarnation: Option<Incarnation>,
+    pub(super) incarnation: Option<Incarnation>,
 }
 
 #[derive(Clone)]
@@ -258,8 +251,9 @@ impl Channel {
             identity: identity.clone(),
             target: target.clone(),
             certificates: certificates.clone(),
+            shared_runtime: Handle::current(),
         };
-        tokio::spawn(keep_open(dialler, sender, closed.clone()));
+        cpu::control().spawn(keep_open(dialler, sender, closed.clone()));
         let _close_on_drop = closed.clone().drop_guard();
         Arc::new(Self {
             target,
@@ -305,23 +299,27 @@ impl Channel {
         body: channel_request::Body,
         deadline: Instant,
     ) -> Result<channel_response::Body, CallError> {
-        let answered = async { self.begin(body).await?.await };
+        let answered = async { self.begin(Lane::of(&body), body).await?.await };
         timeout_at(deadline, answered).await.unwrap_or(Err(CallError::Timeout))
     }
 
-    /// Sends a call without waiting for its response. Calls from one task arrive in the order in which they were sent,
-    /// unless the channel reconnects between them.
+    /// Sends a call without waiting for its response. Appends from one task on one lane arrive in the order in which
+    /// they were sent, unless the channel reconnects between them.
     ///
     /// # Errors
     /// The call could not be sent.
-    pub async fn begin(&self, body: channel_request::Body) -> Result<Pending, CallError> {
+    pub async fn begin(
+        &self,
+        lane: Lane,
+        body: channel_request::Body,
+    ) -> Result<Pending, CallError> {
         let link = self.link().await?;
         if self.suspended.load(Ordering::Relaxed) {
             return Err(unreachable(
                 "calls to this peer are paused because the connection keeps dropping",
             ));
         }
-        link.begin(body).await
+        link.begin(lane, body).await
     }
 
     /// Opens a separate connection to the same member, for bulk transfers that must not delay calls.
@@ -378,18 +376,22 @@ struct Dialler {
     identity: Arc<PeerIdentity>,
     target: Target,
     certificates: Arc<ArcSwap<Vec<Thumbprint>>>,
+    shared_runtime: Handle,
 }
 
 impl Dialler {
     /// Opens a stream. A peer that was offline may only know an older certificate of this node, so each attempt tries a
     /// different certificate.
-    async fn open(&self, attempt: usize, renews: bool) -> Result<OpenStream, Arc<str>> {
-        let shown = self.identity.tls.for_attempt(attempt);
-        match timeout(limits::PEER_CONNECT_TIMEOUT, Link::open(self, shown, renews)).await {
-            Ok(Ok(opened)) => Ok(opened),
-            Ok(Err(error)) => Err(error.to_string().into()),
-            Err(_) => Err("no response".into()),
-        }
+    async fn open(&self, attempt: usize, renews: bool) -> Result<OpenLink, Arc<str>> {
+        let attempt = Attempt {
+            identity: self.identity.clone(),
+            target: self.target.clone(),
+            expected: self.certificates.load_full(),
+            shown: self.identity.tls.for_attempt(attempt),
+            renews,
+            shared_runtime: self.shared_runtime.clone(),
+        };
+        Link::open(attempt).await.map_err(|error| error.to_string().into())
     }
 
     /// Returns whether both sides of a stream presented their current certificates.
@@ -398,17 +400,16 @@ impl Dialler {
             && link.seen.is_none_or(|seen| self.certificates.load().contains(&seen))
     }
 
-    /// Reads responses until the stream closes. Replaces the stream after a certificate change. Returns why the last
-    /// stream closed.
+    /// Waits until the link closes, and replaces it after a certificate change. Returns why the last link closed.
     async fn serve(
         &self,
-        (mut link, mut answers): OpenStream,
+        (mut link, mut readers): OpenLink,
         state: &watch::Sender<State>,
     ) -> &'static str {
         loop {
-            let (new, new_answers) = tokio::select! {
+            let (new, new_readers) = tokio::select! {
                 biased;
-                why = link.read(&mut answers) => {
+                why = readers.ended() => {
                     // Change the state before the waiting callers are notified, so that no new caller gets this link.
                     state.send_replace(State::Connecting);
                     link.close();
@@ -420,7 +421,7 @@ impl Dialler {
             // one. If a follower acknowledged appends out of order, the leader would assume that the follower has lost
             // its log.
             state.send_replace(State::Connecting);
-            match link.settle(&mut answers).await {
+            match link.settle(&mut readers).await {
                 DrainState::Yes => {}
                 DrainState::NotYet => {
                     state.send_replace(State::Up(link.clone()));
@@ -434,12 +435,12 @@ impl Dialler {
             tracing::info!(peer = %self.target.node, "channel reopened after a certificate change");
             state.send_replace(State::Up(new.clone()));
             let old = std::mem::replace(&mut link, new);
-            tokio::spawn(old.drain(std::mem::replace(&mut answers, new_answers)));
+            tokio::spawn(old.drain(std::mem::replace(&mut readers, new_readers)));
         }
     }
 
     /// Waits for a certificate change, then opens a replacement for `link` with the current certificates.
-    async fn successor(&self, link: &Link) -> OpenStream {
+    async fn successor(&self, link: &Link) -> OpenLink {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
             if !self.is_current(link)
@@ -451,17 +452,10 @@ impl Dialler {
     }
 }
 
-/// Whether all appends have completed on a stream that is being replaced.
-enum DrainState {
-    Yes,
-    NotYet,
-    Ended(&'static str),
-}
-
 /// How often to check whether a stream uses the current certificates.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 
-type OpenStream = (Arc<Link>, tonic::Streaming<ChannelResponse>);
+type OpenLink = (Arc<Link>, Readers);
 
 /// Keeps a stream open until `closed` is cancelled. Only this task changes the state of a channel.
 async fn keep_open(dialler: Dialler, state: watch::Sender<State>, closed: CancellationToken) {
@@ -512,251 +506,4 @@ async fn keep_open(dialler: Dialler, state: watch::Sender<State>, closed: Cancel
 /// moment do not all reconnect at the same time.
 fn jittered(pause: Duration) -> Duration {
     pause.mul_f64(rand::random_range(0.5..=1.0))
-}
-
-/// A frame and its share of the queue's byte limit. The share is released when the frame is passed to HTTP/2.
-struct Frame {
-    request: ChannelRequest,
-    _bytes: OwnedSemaphorePermit,
-}
-
-type Answer = Result<channel_response::Body, peer::PeerError>;
-
-#[derive(Default)]
-struct Waiters {
-    last_call: u64,
-    calls: BTreeMap<u64, oneshot::Sender<Answer>>,
-    /// In-flight appends, including those whose callers have stopped waiting.
-    appends: BTreeSet<u64>,
-    closed: bool,
-}
-
-/// One open stream.
-struct Link {
-    frames: mpsc::Sender<Frame>,
-    bytes: Arc<Semaphore>,
-    waiting: Mutex<Waiters>,
-    closed: CancellationToken,
-    /// The identity that this node presented, and the certificate that the peer presented.
-    shown: Arc<TlsIdentity>,
-    seen: Option<Thumbprint>,
-}
-
-impl Link {
-    async fn open(
-        dialler: &Dialler,
-        shown: Arc<TlsIdentity>,
-        renews: bool,
-    ) -> io::Result<OpenStream> {
-        let Dialler { identity, target, certificates, .. } = dialler;
-        let expected = certificates.load_full();
-        let (connection, seen) = connect_seen(&target.address, shown.clone(), &expected).await?;
-        let (frames, queue) = mpsc::channel(limits::PEER_QUEUE_FRAMES_MAX);
-        let hello = Hello { renews, ..identity.hello() };
-        let hello = ChannelRequest { call: 0, body: Some(channel_request::Body::Hello(hello)) };
-        let requests = futures::stream::once(async { hello })
-            .chain(ReceiverStream::new(queue).map(|frame: Frame| frame.request));
-        let answers = client(connection).channel(requests).await;
-        let mut answers = answers
-            .map_err(|status| {
-                if let Some(seen) = status.metadata().get_bin(SEEN_FOLDER)
-                    && let Ok(seen) = seen.to_bytes()
-                {
-                    identity.ages.accused(target.node, &seen, identity.incarnation);
-                }
-                refusal(status)
-            })?
-            .into_inner();
-        let first = answers.message().await.map_err(refusal)?;
-        check_hello(first, identity, target).map_err(io::Error::other)?;
-        let link = Self {
-            frames,
-            bytes: Arc::new(Semaphore::new(limits::PEER_QUEUE_BYTES_MAX)),
-            waiting: Mutex::default(),
-            closed: CancellationToken::new(),
-            shown,
-            seen,
-        };
-        Ok((Arc::new(link), answers))
-    }
-
-    async fn begin(self: Arc<Self>, body: channel_request::Body) -> Result<Pending, CallError> {
-        let mut request = ChannelRequest { call: 0, body: Some(body) };
-        let length = request.encoded_len();
-        if length > limits::PEER_MESSAGE_BYTES_MAX {
-            return Err(unreachable(format!(
-                "the message exceeds the limit of {} bytes",
-                limits::PEER_MESSAGE_BYTES_MAX
-            )));
-        }
-        let room = async {
-            let length = u32::try_from(length).unwrap_or(u32::MAX);
-            let bytes = self.bytes.clone().acquire_many_owned(length).await.ok()?;
-            Some((bytes, self.frames.reserve().await.ok()?))
-        };
-        let room = tokio::select! {
-            biased;
-            room = room => room,
-            () = self.closed.cancelled() => None,
-        };
-        let (bytes, slot) = room.ok_or_else(|| unreachable("the channel closed"))?;
-        let append = matches!(request.body, Some(channel_request::Body::Append(_)));
-        let (call, answer) = self.register(append)?;
-        request.call = call;
-        CALLS_SENT.fetch_add(1, Ordering::Relaxed);
-        slot.send(Frame { request, _bytes: bytes });
-        Ok(Pending { call, answer, link: self.clone() })
-    }
-
-    fn register(&self, append: bool) -> Result<(u64, oneshot::Receiver<Answer>), CallError> {
-        let (sender, answer) = oneshot::channel();
-        let mut waiting = self.waiting.lock();
-        if waiting.closed {
-            return Err(unreachable("the channel closed"));
-        }
-        if waiting.calls.len() >= limits::PEER_CALLS_MAX {
-            return Err(unreachable("too many pending calls to this peer"));
-        }
-        waiting.last_call += 1;
-        let call = waiting.last_call;
-        waiting.calls.insert(call, sender);
-        if append {
-            waiting.appends.insert(call);
-        }
-        Ok((call, answer))
-    }
-
-    /// Passes responses to their callers until the stream closes. Returns the reason for the closure.
-    async fn read(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> &'static str {
-        loop {
-            let ChannelResponse { call, body } = match answers.message().await {
-                Ok(Some(response)) => response,
-                Ok(None) => return "the peer closed the channel",
-                Err(status) => return status_text(&status),
-            };
-            let answer = match body {
-                None | Some(channel_response::Body::Hello(_)) => return "malformed response",
-                Some(channel_response::Body::Error(error)) => Err(error),
-                Some(body) => Ok(body),
-            };
-            let mut waiting = self.waiting.lock();
-            if call == 0 || call > waiting.last_call {
-                return "response to an unknown call";
-            }
-            waiting.appends.remove(&call);
-            // If the caller gave up, it has removed its call number and the response is dropped.
-            if let Some(caller) = waiting.calls.remove(&call) {
-                let _ = caller.send(answer);
-            }
-        }
-    }
-
-    /// Stops accepting calls, and waits for all appends to complete.
-    async fn settle(&self, answers: &mut tonic::Streaming<ChannelResponse>) -> DrainState {
-        self.waiting.lock().closed = true;
-        let until = Instant::now() + limits::PEER_SETTLE_TIMEOUT;
-        while !self.waiting.lock().appends.is_empty() {
-            if Instant::now() >= until {
-                self.waiting.lock().closed = false;
-                return DrainState::NotYet;
-            }
-            if let Ok(why) = timeout(Duration::from_millis(5), self.read(answers)).await {
-                return DrainState::Ended(why);
-            }
-        }
-        DrainState::Yes
-    }
-
-    /// Stops accepting calls, and closes the stream once the pending ones complete.
-    async fn drain(self: Arc<Self>, mut answers: tonic::Streaming<ChannelResponse>) {
-        self.waiting.lock().closed = true;
-        let answered = async {
-            while !self.waiting.lock().calls.is_empty() {
-                let pause = Duration::from_millis(50);
-                if timeout(pause, self.read(&mut answers)).await.is_ok() {
-                    return;
-                }
-            }
-        };
-        let _in_time = timeout(limits::PEER_DRAIN_TIMEOUT, answered).await;
-        self.close();
-    }
-
-    fn close(&self) {
-        self.closed.cancel();
-        let mut waiting = self.waiting.lock();
-        waiting.closed = true;
-        waiting.calls.clear();
-    }
-}
-
-fn status_text(status: &tonic::Status) -> &'static str {
-    use tonic::Code;
-    let code = status.code();
-    if matches!(code, Code::PermissionDenied | Code::Unauthenticated) {
-        "the peer refused this node"
-    } else if code == Code::InvalidArgument {
-        "the peer reported a malformed frame"
-    } else {
-        "the connection failed"
-    }
-}
-
-fn refusal(status: tonic::Status) -> io::Error {
-    io::Error::other(format!("{}: {}", status_text(&status), status.message()))
-}
-
-fn check_hello(
-    first: Option<ChannelResponse>,
-    identity: &PeerIdentity,
-    target: &Target,
-) -> Result<(), &'static str> {
-    let Some(ChannelResponse { call: 0, body: Some(channel_response::Body::Hello(hello)) }) = first
-    else {
-        return Err("the peer's first message was not Hello");
-    };
-    if hello.version != PROTOCOL_VERSION {
-        return Err("the peer uses a different protocol version");
-    }
-    if hello.cluster_id != identity.cluster_id {
-        return Err("the peer belongs to another cluster");
-    }
-    if hello.node_id != target.node.0 {
-        return Err("another member is listening at this address");
-    }
-    let known = target.incarnation.as_ref();
-    if known.is_some_and(|known| known.as_bytes().as_slice() != hello.incarnation) {
-        return Err(
-            "the peer is using a different data folder from the one it joined the cluster with",
-        );
-    }
-    identity
-        .ages
-        .hear(target.node, &hello.incarnation, hello.age.as_ref())
-        .map_err(|_| "the peer's data folder was rolled back to an older copy")
-}
-
-/// A call that was sent. Dropping it discards the response, but does not cancel the call.
-pub struct Pending {
-    call: u64,
-    answer: oneshot::Receiver<Answer>,
-    link: Arc<Link>,
-}
-
-impl Future for Pending {
-    type Output = Result<channel_response::Body, CallError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.answer).poll(context));
-        Poll::Ready(match answer {
-            Ok(answer) => answer.map_err(CallError::Refused),
-            Err(_) => Err(CallError::Closed),
-        })
-    }
-}
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        self.link.waiting.lock().calls.remove(&self.call);
-    }
 }

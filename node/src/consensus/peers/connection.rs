@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{self, Endpoint};
 
+use super::lane::Lane;
 use crate::{
     limits,
     names::Thumbprint,
@@ -26,16 +27,17 @@ pub async fn connect(
     identity: Arc<TlsIdentity>,
     expected: &[Thumbprint],
 ) -> io::Result<transport::Channel> {
-    Ok(connect_seen(address, identity, expected).await?.0)
+    Ok(connect_seen(address, identity, expected, Lane::Data).await?.0)
 }
 
-/// Like [`connect`], but also returns the certificate that was presented.
+/// Like [`connect`], for one lane of a channel. Also returns the certificate that was presented.
 pub(super) async fn connect_seen(
     address: &str,
     identity: Arc<TlsIdentity>,
     expected: &[Thumbprint],
+    lane: Lane,
 ) -> io::Result<(transport::Channel, Option<Thumbprint>)> {
-    let stream = dial(address, identity, expected).await?;
+    let stream = dial(address, identity, expected, lane).await?;
     let seen = tls::leaf_thumbprint(stream.get_ref().1);
     let once = Mutex::new(Some(TokioIo::new(stream)));
     // The connector works only once, so that tonic cannot reconnect without the caller's knowledge.
@@ -43,9 +45,14 @@ pub(super) async fn connect_seen(
         let stream = once.lock().take().ok_or_else(|| io::Error::other("the connection is closed"));
         async move { stream }
     });
+    let is_bulk = lane == Lane::Bulk;
     let connection = Endpoint::from_static("http://peer")
         .http2_keep_alive_interval(limits::PEER_PING_INTERVAL)
-        .keep_alive_timeout(limits::PEER_PING_TIMEOUT)
+        .keep_alive_timeout(if is_bulk {
+            limits::PEER_BULK_PING_TIMEOUT
+        } else {
+            limits::PEER_PING_TIMEOUT
+        })
         .keep_alive_while_idle(true)
         .initial_stream_window_size(limits::PEER_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_WINDOW_BYTES)
@@ -59,8 +66,12 @@ async fn dial(
     address: &str,
     identity: Arc<TlsIdentity>,
     expected: &[Thumbprint],
+    lane: Lane,
 ) -> io::Result<TlsStream<TcpStream>> {
-    let config = tls::pinned_client_config(identity, expected).map_err(io::Error::other)?;
+    let mut config = tls::pinned_client_config(identity, expected).map_err(io::Error::other)?;
+    if lane == Lane::Control {
+        Arc::make_mut(&mut config).alpn_protocols = vec![tls::CONTROL_PROTOCOL.to_vec()];
+    }
     let name = expected.first().map(tls::expected_name).unwrap_or_default();
     let name = ServerName::try_from(name).map_err(io::Error::other)?; // The name is not checked.
     let tcp = TcpStream::connect(address).await?;

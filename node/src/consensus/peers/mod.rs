@@ -8,5 +8,7 @@ pub mod folder_age;
 mod folder_ages;
 pub(super) mod forwarding;
 pub(super) mod introductions;
+pub(super) mod lane;
+mod link;
 pub(super) mod members;
 pub mod node_calls;
