@@ -14,9 +14,13 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use cluster_tests::chaos::{
     fault::Kind,
-    report::{End, Report},
+    isolation::Scenario,
+    report::End,
     run::{Length, Plan, run},
 };
+
+/// Duration of each isolation scenario.
+const SCENARIO_LENGTH: Duration = Duration::from_secs(30);
 
 /// Inject faults into a cluster on this machine and check what its clients observe
 #[derive(Debug, Parser)]
@@ -31,6 +35,9 @@ struct Arguments {
     /// Inject only this kind of fault, such as kill-leader; repeatable
     #[arg(long = "fault", value_parser = kind)]
     faults: Vec<Kind>,
+    /// Run only the scenarios with a hostile tenant and a slow network, which otherwise follow a run with all faults
+    #[arg(long, conflicts_with_all = ["minutes", "faults"])]
+    isolation: bool,
     /// List the available fault kinds and exit
     #[arg(long)]
     list: bool,
@@ -53,13 +60,14 @@ fn main() -> ExitCode {
         Some(minutes) => Length::For(Duration::from_secs_f64(minutes * 60.0)),
         None => Length::Once,
     };
+    let has_scenarios = arguments.faults.is_empty();
     let kinds = if arguments.faults.is_empty() { Kind::ALL.to_vec() } else { arguments.faults };
     let plan = Plan { seed, length, kinds, patience: 1, tell: |line| println!("{line}") };
     let began = Instant::now();
-    match execute(&plan) {
-        Ok(report) => {
-            println!("{}total time: {:.0} s", report.text(), began.elapsed().as_secs_f64());
-            ExitCode::from(report.end().code())
+    match execute(check(Some(&plan).filter(|_| !arguments.isolation), has_scenarios)) {
+        Ok(end) => {
+            println!("total time: {:.0} s", began.elapsed().as_secs_f64());
+            ExitCode::from(end.code())
         }
         Err(why) => {
             eprintln!(
@@ -70,13 +78,33 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the plan, or stops early on Ctrl-C or SIGTERM. In both cases, all processes are stopped and all resources
+/// Runs the faults and the isolation scenarios, and prints their results.
+async fn check(plan: Option<&Plan>, has_scenarios: bool) -> Result<End> {
+    let mut end = End::Passed;
+    if let Some(plan) = plan {
+        let report = run(plan).await?;
+        print!("{}", report.text());
+        end = report.end();
+    }
+    for scenario in Scenario::ALL.into_iter().filter(|_| has_scenarios) {
+        let outcome = scenario.run(SCENARIO_LENGTH, 1).await;
+        let outcome = outcome.with_context(|| format!("scenario {scenario:?}"))?;
+        println!("{outcome}");
+        for violation in [outcome.violations(), outcome.exceeded_times()].concat() {
+            println!("VIOLATION L4 ({scenario:?}): {violation}");
+            end = End::Violated;
+        }
+    }
+    Ok(end)
+}
+
+/// Runs the checks, or stops early on Ctrl-C or SIGTERM. In both cases, all processes are stopped and all resources
 /// removed.
 #[tokio::main]
-async fn execute(plan: &Plan) -> Result<Report> {
+async fn execute(checks: impl Future<Output = Result<End>>) -> Result<End> {
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     tokio::select! {
-        report = run(plan) => report,
+        end = checks => end,
         pressed = tokio::signal::ctrl_c() => {
             pressed.context("waiting for Ctrl-C")?;
             anyhow::bail!("interrupted")

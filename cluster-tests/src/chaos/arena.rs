@@ -98,12 +98,20 @@ impl Arena {
     /// # Errors
     /// This machine lacks a program or permission, or the cluster does not become ready.
     pub async fn start() -> Result<Self> {
+        // The idle timeout is short, so that databases become idle whenever a fault blocks writes.
+        let settings = [("raft.snapshot_after_entries", SNAPSHOT_AFTER), ("raft.idle_ms", "500")];
+        Self::start_with(&settings).await
+    }
+
+    /// Same as [`Arena::start`], with these configuration keys instead of the ones that provoke rare events.
+    ///
+    /// # Errors
+    /// Same as for [`Arena::start`].
+    pub async fn start_with(settings: &[(&str, &str)]) -> Result<Self> {
         let network = Network::new(PLACES)?;
         let members: Vec<_> =
             (0..MEMBERS).map(|at| (format!("n{}", at + 1), addresses(&network, at))).collect();
-        // The idle timeout is short, so that databases become idle whenever a fault blocks writes.
-        let settings = [("raft.snapshot_after_entries", SNAPSHOT_AFTER), ("raft.idle_ms", "500")];
-        let mut cluster = Cluster::prepare_at(&members, &settings).await?;
+        let mut cluster = Cluster::prepare_at(&members, settings).await?;
         let (clocks, no_clocks) = match Clocks::new(&cluster.folder().join("clocks")) {
             Ok(clocks) => (Some(clocks), None),
             Err(why) => (None, Some(format!("{why:#}"))),

@@ -21,6 +21,7 @@
 //! | [`work`] | the workloads and their checkers, for the promises S1 to S4 |
 //! | [`report`] | results by kind of fault, and whether coverage is sufficient |
 //! | [`run`] | one run, from the first process to the report |
+//! | [`isolation`], [`hostile`] | a bystander beside a hostile tenant, on slow links and with long round trips |
 //! | [`failover`] | measures the time from killing a leader to the next acknowledged write |
 //!
 //! Each step of the schedule injects one fault or two overlapping ones, heals everything, and waits until all nodes are
@@ -34,6 +35,8 @@ pub mod effects;
 pub mod failover;
 pub mod fault;
 pub mod health;
+pub mod hostile;
+pub mod isolation;
 pub mod report;
 pub mod run;
 pub mod schedule;

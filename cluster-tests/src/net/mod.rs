@@ -159,6 +159,17 @@ impl Network {
         Ok(())
     }
 
+    /// Limits what a namespace sends to `mbit` Mbit/s, with a queue of 50 ms. The limit ends with the network.
+    ///
+    /// # Errors
+    /// The kernel has no token bucket filter.
+    pub fn limit_rate(&self, place: usize, mbit: u32) -> Result<()> {
+        let command =
+            format!("tc qdisc add dev eth0 root tbf rate {mbit}mbit burst 256kb latency 50ms");
+        let namespace = self.namespace_file(place).display().to_string();
+        nsenter(&namespace, &command.split(' ').collect::<Vec<_>>())
+    }
+
     fn iptables(&self, place: usize, arguments: &[&str]) -> Result<()> {
         let namespace = self.namespace_file(place).display().to_string();
         nsenter(&namespace, &[&["iptables", "-w", "5"], arguments].concat())

@@ -1,5 +1,5 @@
 //! The short variant of the chaos test, and separate tests for faults that it covers only by chance: a broken link
-//! between two leaders, and a leader with flapping links.
+//! between two leaders, a leader with flapping links, a hostile tenant and slow networks.
 //!
 //! The short variant injects every kind of fault once, in an order that depends on a fixed seed. It runs the same
 //! checks as the long variant, but allows three times the time for write outages and recovery (L1 and L2 in
@@ -8,13 +8,14 @@
 //! This is a separate test binary, because no other test may run at the same time (`.config/nextest.toml`).
 //! `CHAOS_SEED` overrides the seed.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
     chaos::{
         arena::{Arena, DATABASE},
         fault::{Action, Group, Kind},
+        isolation::Scenario,
         report::End,
         run::{Length, Plan, run},
     },
@@ -126,4 +127,32 @@ async fn leader_with_flapping_links_is_replaced() -> Result<()> {
     arena.cluster.ready().await?;
     arena.cluster.same_state().await?;
     arena.finish().await
+}
+
+/// Runs a scenario briefly, with smaller hostile requests because the node is not optimised. Times are only printed.
+#[allow(clippy::print_stderr)] // Prints the measurements.
+async fn check_isolation(scenario: Scenario) -> Result<()> {
+    if let Err(why) = net::available() {
+        not_run(&format!("{scenario:?}"), &format!("{why:#}"));
+        return Ok(());
+    }
+    let outcome = scenario.run(Duration::from_secs(8), 32).await?;
+    eprintln!("{outcome}");
+    anyhow::ensure!(outcome.violations().is_empty(), "{outcome}\n{:#?}", outcome.violations());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hostile_tenant_does_not_disturb_others_or_its_own_revocation() -> Result<()> {
+    check_isolation(Scenario::HostileTenant).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_writes_on_slow_links_commit_without_an_election() -> Result<()> {
+    check_isolation(Scenario::SlowLinks).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_serves_with_round_trips_of_300_ms() -> Result<()> {
+    check_isolation(Scenario::LongRoundTrips).await
 }
