@@ -372,6 +372,28 @@ impl Cluster {
         self.nodes[position].run(&["join", &address, token]).await
     }
 
+    /// Runs a `rookery` command as the administrator, connected only to one node. Spaces separate the arguments.
+    ///
+    /// # Errors
+    /// The command cannot be started, or does not exit in time.
+    pub async fn run(&self, node: usize, line: &str) -> Result<binary::Output> {
+        self.run_arguments(node, &line.split(' ').collect::<Vec<_>>()).await
+    }
+
+    /// Same as [`Cluster::run`], for arguments that contain spaces.
+    ///
+    /// # Errors
+    /// Same as for [`Cluster::run`].
+    pub async fn run_arguments(&self, node: usize, arguments: &[&str]) -> Result<binary::Output> {
+        let environment = [
+            ("ROOKERY_CONTEXT_FILE", self.package.display().to_string()),
+            ("ROOKERY_CONFIG", self.folder().join("config").display().to_string()),
+            ("ROOKERY_ADDRESS", self.nodes[node].addresses.client.to_string()),
+        ];
+        let environment = environment.map(|(name, value)| (name.to_owned(), value));
+        binary::run(self.folder(), &environment, arguments).await
+    }
+
     /// Stops every node with SIGTERM, and checks that all exit codes are 0, that the logs contain no unexpected lines,
     /// and that no process has exited unexpectedly at any time. If a test expects a node to exit, it must wait for the
     /// exit with [`Node::wait_exit`], start the node with a fault point, or keep its data on a disk of its own.

@@ -33,6 +33,8 @@ pub const NAMES: &[&str] = &[
     // returned to the callers.
     "apply-before",
     "apply-after",
+    // Before each command of a database is applied.
+    "database-apply-before",
     "snapshot-build-before",
     "snapshot-build-after",
     // Before the first chunk is sent, and after the trailer is sent.

@@ -235,11 +235,12 @@ async fn random_permission_histories_are_consistent_on_three_nodes() -> Result<(
             };
             let versions: Vec<_> = changes.iter().map(version).collect();
             // The leader authorizes a write again, and a replica authorizes a forwarded read again. Until a change is
-            // acknowledged, these nodes may differ, so only the reads of a replica must see the versions in order.
-            let is_read = line != Line::Kept(Call::Write);
+            // acknowledged, these nodes may differ, so only calls that are never forwarded must see the versions in
+            // order. These are the stale reads on a replica.
+            let is_stale = line == Line::Kept(Call::StaleRead);
             let (local, forwarded): (Vec<_>, Vec<_>) = requests
                 .into_iter()
-                .partition(|request| is_read && replicas.contains(&request.node));
+                .partition(|request| is_stale && replicas.contains(&request.node));
             let checked = authorization_history::check(&versions, &local).and_then(|local| {
                 Ok(local.and(authorization_history::check_apart(&versions, &forwarded)?))
             });

@@ -4,6 +4,7 @@ pub mod applied;
 pub mod committer;
 pub mod fence;
 pub(super) mod idle;
+mod lag;
 pub(super) mod log_compaction;
 pub(super) mod log_sizes;
 pub mod log_store;
@@ -26,7 +27,7 @@ use std::{
     ops::Bound,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -53,6 +54,7 @@ use crate::{
         types::{Member, Metrics, Types},
     },
     database,
+    fault::fault_point,
     jobs::ShutdownPolicy,
     names::{DatabaseId, GroupId, NodeId},
     results,
@@ -87,6 +89,8 @@ pub struct Group {
     pub(super) disk_quota: GroupQuota,
     /// The fence of the database when this replica was started.
     pub(super) fence: Fence,
+    /// The highest index that this replica did not apply in time for a read (see [`lag`]).
+    missed_index: AtomicU64,
 }
 
 impl Group {
@@ -199,6 +203,7 @@ impl Machine for DatabaseMachine {
         command: &rookery_proto::log::v1::Command,
         state: &mut Overlay<'_>,
     ) -> Result<rookery_proto::log::v1::Applied, MachineError> {
+        fault_point!("database-apply-before").map_err(crate::storage::Error::file)?;
         let failed = |error| machine_error(index, error);
         let applied = database::apply(index, command, state).map_err(failed)?;
         // Writes cannot change the settings.
@@ -302,10 +307,10 @@ impl Consensus {
     }
 
     /// Returns the applied position of this node's replica of a database. Returns `None` if the node has no replica, or
-    /// if the replica may lag behind because the disk is full.
+    /// if the replica is behind or its disk is full.
     pub fn watch_replica(&self, database: DatabaseId) -> Option<watch::Receiver<AppliedState>> {
         let group = self.serving_group(database.into())?;
-        (!self.is_full()).then(|| group.state.subscribe())
+        (!self.is_full() && !group.is_behind()).then(|| group.state.subscribe())
     }
 
     /// Starts the cluster group of a member.
@@ -370,8 +375,18 @@ impl Consensus {
         });
         let rest = Rest::default();
         let disk_quota = GroupQuota::default();
-        let group =
-            Arc::new(Group { id, raft, state, machine, reads, notices, rest, disk_quota, fence });
+        let group = Arc::new(Group {
+            id,
+            raft,
+            state,
+            machine,
+            reads,
+            notices,
+            rest,
+            disk_quota,
+            fence,
+            missed_index: AtomicU64::new(0),
+        });
         self.groups.insert(group.clone());
         Ok(group)
     }

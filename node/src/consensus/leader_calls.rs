@@ -15,6 +15,7 @@ use rookery_proto::{
 use super::{Consensus, Error, Fresh, peers::forwarding, proposals::RETRY_PAUSE};
 use crate::{
     authz::{self, Permit, ServerOperation},
+    limits,
     names::{GroupId, NodeId, RequestId, Thumbprint},
 };
 
@@ -117,10 +118,27 @@ impl Consensus {
             Some(Action::Promote(node)) => self.promote(NodeId(node)).await,
             Some(Action::Demote(node)) => self.demote(NodeId(node)).await,
             Some(Action::Transfer(to)) => {
+                self.wait_for_successor(GroupId(call.group), NodeId(to)).await?;
                 self.transfer_leader(GroupId(call.group), NodeId(to), deadline).await
             }
             None => Err(malformed()),
         }
+    }
+
+    /// Refuses a new leader that stays behind, because the group would pause until it has caught up.
+    async fn wait_for_successor(&self, group: GroupId, node: NodeId) -> Result<(), Error> {
+        let (group, until) = (self.group(group)?, Instant::now() + limits::CATCH_UP_WAIT);
+        while matches!(self.keeps_up(&group, node).await, Ok(false)) {
+            if Instant::now() >= until {
+                let message = format!(
+                    "node {node} is still applying the log of this group, so calls would pause if it became the \
+                     leader; try again when it has caught up"
+                );
+                return Err(Error::refused("REPLICA_BEHIND", message));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
     }
 
     async fn record_leader_call(

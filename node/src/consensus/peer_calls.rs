@@ -90,9 +90,12 @@ impl PeerHandler for Peers {
         &self,
         request: peer::ConfirmRequest,
     ) -> Result<peer::ConfirmResponse, peer::PeerError> {
-        let group = self.0.group(GroupId::CLUSTER).map_err(|e| e.to_peer())?;
-        let deadline = Instant::now() + limits::PEER_ANSWER_TIMEOUT;
-        group.wait_applied(request.index, deadline).await.map_err(|e| e.to_peer())?;
+        let group = self.0.group(GroupId(request.group)).map_err(|e| e.to_peer())?;
+        let wait = if request.brief { limits::APPLY_LAG_MAX } else { limits::PEER_ANSWER_TIMEOUT };
+        match group.wait_applied(request.index, Instant::now() + wait).await {
+            Err(Error::Timeout) if request.brief => {}
+            other => other.map_err(|e| e.to_peer())?,
+        }
         Ok(peer::ConfirmResponse { applied_index: group.state.applied().0 })
     }
 

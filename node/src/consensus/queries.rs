@@ -114,28 +114,28 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<QueryMessages, Error> {
         let work = async {
-            match self.readable_replica(permit.database(), request.message().stale_ok) {
-                Some(group) => self.query_here(&group, permit, request, deadline, deadline).await,
-                None => {
-                    Box::pin(self.query_there(permit, request.message().encode_to_vec(), deadline))
-                        .await
-                }
+            let stale_ok = request.message().stale_ok;
+            let forward = || self.query_there(permit, request.message().encode_to_vec(), deadline);
+            let Some(group) = self.readable_replica(permit.database(), stale_ok) else {
+                return Box::pin(forward()).await;
+            };
+            if !stale_ok
+                && let Some(messages) = self.linearize_or(&group, deadline, forward).await?
+            {
+                return Ok(messages);
             }
+            self.query_here(&group, permit, request, deadline)
         };
         self.while_it_stands(permit.database(), std::pin::pin!(work)).await
     }
 
-    async fn query_here(
+    fn query_here(
         &self,
         group: &Group,
         permit: &DatabasePermit,
         request: Request,
-        start_deadline: Instant,
         deadline: Instant,
     ) -> Result<QueryMessages, Error> {
-        if !request.message().stale_ok {
-            self.linearize(group, start_deadline).await?;
-        }
         self.query_replica(
             group,
             request,
@@ -211,8 +211,10 @@ impl Consensus {
             let request = Request::new(message, Reader::from(permit)).map_err(refused)?;
             // A forwarded query is never forwarded again, so this node must hold the database.
             let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
-            let messages =
-                self.query_here(&group, permit, request, step_deadline, deadline).await?;
+            if !request.message().stale_ok {
+                self.linearize_unless_behind(&group, step_deadline).await?;
+            }
+            let messages = self.query_here(&group, permit, request, deadline)?;
             self.queries.forwarded.open(key, messages, deadline)?;
         }
         let time_left = step_deadline.saturating_duration_since(Instant::now());

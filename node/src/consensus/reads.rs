@@ -28,10 +28,19 @@ impl Consensus {
     ) -> Result<(), Error> {
         let group = self.readable_replica(permit.database(), read.stale_ok());
         let work = pin!(async {
-            match group {
-                Some(group) => self.read_here(&group, permit, read, deadline).await,
-                None => Box::pin(self.read_there(permit, read, deadline)).await,
+            let Some(group) = group else {
+                return Box::pin(self.read_there(permit, read, deadline)).await;
+            };
+            if !read.stale_ok() {
+                let read = &mut *read;
+                let forwarded = self.linearize_or(&group, deadline, move || {
+                    self.read_there(permit, read, deadline)
+                });
+                if forwarded.await?.is_some() {
+                    return Ok(());
+                }
             }
+            self.read_here(&group, permit, read).await
         });
         self.while_it_stands(permit.database(), work).await
     }
@@ -63,11 +72,7 @@ impl Consensus {
         group: &Group,
         permit: &DatabasePermit,
         read: &mut dyn AnyRead,
-        deadline: Instant,
     ) -> Result<(), Error> {
-        if !read.stale_ok() {
-            self.linearize(group, deadline).await?;
-        }
         if !read.is_light() {
             crate::cpu::heavy_step().await;
         }
@@ -104,10 +109,20 @@ impl Consensus {
     /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
     /// deadline expires.
     pub(super) async fn linearize(&self, group: &Group, deadline: Instant) -> Result<(), Error> {
+        let index = self.wait_for_read_index(group, deadline).await?;
+        group.wait_applied(index, deadline).await
+    }
+
+    /// Returns a read index. Retries while the group has no leader.
+    pub(super) async fn wait_for_read_index(
+        &self,
+        group: &Group,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
         loop {
             group.check_not_retired()?;
             match group.reads.index(deadline).await {
-                Ok(index) => return group.wait_applied(index, deadline).await,
+                Ok(index) => return Ok(index),
                 Err(error) if error.is_transient() => {
                     let pause = std::time::Duration::from_millis(20);
                     if Instant::now() + pause >= deadline {
@@ -174,7 +189,10 @@ impl Consensus {
         let mut read = decoded.map_err(|refusal| Error::Refused(Box::new(refusal)))?;
         // A forwarded read is never forwarded again, so this node must hold the database.
         let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
-        self.read_here(&group, permit, read.as_mut(), deadline).await?;
+        if !read.stale_ok() {
+            self.linearize_unless_behind(&group, deadline).await?;
+        }
+        self.read_here(&group, permit, read.as_mut()).await?;
         Ok(read.encode_answer())
     }
 }

@@ -45,7 +45,7 @@ pub trait Engine: Send + Sync + 'static {
     fn registry_changes(&self) -> watch::Receiver<u64>;
 
     /// Returns the applied position of this node's replica of a database. Returns `None` if the node has no replica, or
-    /// if the replica may lag behind because the disk is full.
+    /// if the replica is behind or its disk is full.
     fn watch_replica(&self, database: DatabaseId) -> Option<watch::Receiver<AppliedState>>;
 
     /// Returns the state of this node: whether it belongs to a cluster.

@@ -10,8 +10,10 @@ pub const DATABASES_JOINING_MAX: usize = 2;
 pub const GROUP_CHANGES_KEPT: usize = 16;
 /// Maximum length of the reason for an automatic decision.
 pub const GROUP_REASON_BYTES_MAX: usize = 256;
-/// A learner becomes a voter when it is fewer than this many entries behind.
-pub const CATCH_UP_ENTRIES: u64 = 100;
+/// A replica is behind if it needs longer than this to apply what its leader has applied.
+pub const APPLY_LAG_MAX: Duration = Duration::from_millis(300);
+/// How long a requested transfer of leadership waits for a replica that is behind.
+pub const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 /// Default time for which a node may be unreachable before its replicas are replaced.
 pub const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(15 * 60);
 /// How long a substitute may be unreachable before the cluster selects another one.

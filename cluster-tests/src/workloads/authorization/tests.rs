@@ -104,12 +104,13 @@ fn a_write_that_became_visible_counts_from_its_call() {
 fn registry_never_goes_backwards_on_a_single_node() {
     let back = |way, node| [asked(way, node, 10_010, false), asked(way, node, 10_030, true)];
     for (way, node, expected) in [
-        (Way::Read, 0, false),
+        (Way::StaleRead, 0, false),
         (Way::StaleRead, 1, false),
         (Way::Stream, 2, false),
-        // More than one node authorizes these requests: they are forwarded to a node that holds the database, or
-        // checked again by the leader.
-        (Way::Read, 2, true),
+        // More than one node authorizes these requests: they may be forwarded to another replica, or are checked
+        // again by the leader.
+        (Way::StaleRead, 2, true),
+        (Way::Read, 0, true),
         (Way::Write, 0, true),
     ] {
         let rights = if way == Way::Stream { UNREGISTERED } else { USER };

@@ -166,10 +166,9 @@ impl Decisions {
             .filter(|asked| asked.way == way && (denials || asked.allowed))
             .partition(|asked| {
                 // Some requests are authorized a second time: writes by the leader, and forwarded requests by the node
-                // they are forwarded to.
-                let is_decided_there = self.holders.contains(&asked.node) || way == Way::Stream;
-                is_decided_there
-                    && way != Way::Write
+                // they are forwarded to. A replica that is behind forwards linearizable reads.
+                let is_local_read = way == Way::StaleRead && self.holders.contains(&asked.node);
+                (is_local_read || way == Way::Stream)
                     && told.changes.iter().all(|c| c.rights.database)
             });
         let ordered: Vec<_> = ordered.into_iter().map(request).collect();

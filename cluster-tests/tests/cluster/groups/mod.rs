@@ -1,5 +1,6 @@
 //! Databases move between nodes while a cluster grows from one node to five and shrinks to three, under load.
 
+mod lag;
 mod load;
 
 use std::{collections::BTreeSet, time::Duration};

@@ -77,9 +77,12 @@ impl Consensus {
         }
     }
 
+    /// A replica that is still applying old entries could not serve as the leader of a database, so it lets the others
+    /// go first. openraft's own timer still starts its election later.
     fn turn(&self, group: &Group, leader: NodeId) -> Option<Turn> {
         Turn::new(&group.raft.voter_ids().collect(), leader, self.node_id(), group.id)
             .filter(|_| group.may_campaign())
+            .filter(|_| group.id == GroupId::CLUSTER || !group.has_backlog())
     }
 }
 

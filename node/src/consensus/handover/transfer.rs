@@ -13,7 +13,7 @@ use crate::{
         types::{self},
     },
     limits,
-    names::NodeId,
+    names::{GroupId, NodeId},
 };
 
 /// How long to wait for another node to take over a group.
@@ -21,7 +21,7 @@ const HAND_OVER: Duration = Duration::from_secs(3);
 
 impl Consensus {
     /// Transfers leadership of a group from this node to another voter. Prefers responsive voters, then voters with a
-    /// stable link, then voters with free disk space, then the voter with the longest log.
+    /// stable link, then voters with free disk space, then voters that are not behind, then the longest log.
     pub(in crate::consensus) async fn hand_over(&self, group: &Group) {
         self.hand_over_but(group, &BTreeSet::new()).await;
     }
@@ -33,41 +33,52 @@ impl Consensus {
         group: &Group,
         not: &BTreeSet<u64>,
     ) -> Option<u64> {
+        let successors = self.successors(group, not);
+        let mut to = *successors.first()?;
+        // Entries of the cluster group are small, and its handovers are the most urgent.
+        if successors.len() > 1 && group.id != GroupId::CLUSTER {
+            to = self.first_that_keeps_up(group, &successors).await.unwrap_or(to);
+        }
+        self.hand_over_to(group, to).await;
+        Some(to.0)
+    }
+
+    /// Like [`Consensus::hand_over`], but does nothing while all successors are behind.
+    pub(in crate::consensus) async fn hand_over_without_pause(&self, group: &Group) {
+        let successors = self.successors(group, &BTreeSet::new());
+        if let Some(to) = self.first_that_keeps_up(group, &successors).await {
+            self.hand_over_to(group, to).await;
+        }
+    }
+
+    /// Returns the healthiest other voters of a group that this node leads, the longest log first.
+    fn successors(&self, group: &Group, not: &BTreeSet<u64>) -> Vec<NodeId> {
         if !group.is_leader() {
-            return None;
+            return Vec::new();
         }
         let (me, full, flapping) = (self.node_id().0, self.full_nodes(), self.flapping_peers());
-        let best = {
-            let metrics = group.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let voters: BTreeSet<u64> =
-                metrics.membership_config.membership().voter_ids().collect();
-            let answers =
-                |node| types::answered_within(&metrics, node, limits::STALE_LEADER_TIMEOUT);
-            metrics.replication.as_ref().and_then(|replication| {
-                replication
-                    .iter()
-                    .filter(|(id, _)| **id != me && voters.contains(id) && !not.contains(id))
-                    .max_by_key(|(id, matched)| {
-                        let has_room = !full.contains(&NodeId(**id));
-                        let is_stable = !flapping.contains(id);
-                        (
-                            answers(**id),
-                            is_stable,
-                            has_room,
-                            matched.as_ref().map(|log_id| log_id.index),
-                        )
-                    })
-                    .map(|(id, _)| *id)
+        let metrics = group.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
+        let followers = metrics.replication.iter().flatten();
+        let mut ranked: Vec<_> = followers
+            .filter(|(id, _)| **id != me && voters.contains(id) && !not.contains(id))
+            .map(|(id, matched)| {
+                let answers = types::answered_within(&metrics, *id, limits::STALE_LEADER_TIMEOUT);
+                let health = (answers, !flapping.contains(id), !full.contains(&NodeId(*id)));
+                (health, matched.as_ref().map(|log_id| log_id.index), *id)
             })
-        };
-        let to = best?;
-        match self.transfer_leader(group.id, NodeId(to), Instant::now() + HAND_OVER).await {
-            Ok(()) => tracing::info!(group = %group.id, to, "transferred leadership"),
-            Err(error) => {
-                tracing::info!(group = %group.id, %error, "leadership transfer failed")
-            }
+            .collect();
+        ranked.sort_unstable();
+        let best = ranked.last().map(|(health, ..)| *health);
+        let healthiest = ranked.into_iter().rev().take_while(|(health, ..)| Some(*health) == best);
+        healthiest.map(|(.., id)| NodeId(id)).collect()
+    }
+
+    async fn hand_over_to(&self, group: &Group, to: NodeId) {
+        match self.transfer_leader(group.id, to, Instant::now() + HAND_OVER).await {
+            Ok(()) => tracing::info!(group = %group.id, to = to.0, "transferred leadership"),
+            Err(error) => tracing::info!(group = %group.id, %error, "leadership transfer failed"),
         }
-        Some(to)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
+use openraft::ChangeMembers;
 
 use crate::{
     cluster::Registry,
@@ -14,9 +14,6 @@ use crate::{
     },
     names::{GroupId, NodeId},
 };
-
-/// Maximum lag, in entries, at which a learner can be promoted to voter.
-const LEARNER_LAG_MAX: u64 = 100;
 
 impl Consensus {
     /// Adds a registered node to the cluster group as a learner. It becomes a voter once it has caught up.
@@ -38,14 +35,7 @@ impl Consensus {
     pub(in crate::consensus) async fn promote_caught_up(&self, group: &Group) -> Result<(), Error> {
         let waiting: Vec<NodeId> = self.taking_in.lock().iter().copied().collect();
         for id in waiting {
-            let caught_up = {
-                let metrics = group.raft.metrics();
-                let metrics = metrics.borrow_watched();
-                let matched = metrics.replication.as_ref().and_then(|all| all.get(&id.0).cloned());
-                let matched = matched.flatten().map_or(0, |log_id| log_id.index);
-                matched > 0 && matched + LEARNER_LAG_MAX >= metrics.last_log_index.unwrap_or(0)
-            };
-            if caught_up {
+            if matches!(self.keeps_up(group, id).await, Ok(true)) {
                 self.promote(id).await?;
                 self.taking_in.lock().remove(&id);
             }

@@ -25,7 +25,8 @@ impl Consensus {
         let (me, registry) = (self.node_id(), self.registry());
         let others = registry.nodes().map(|record| NodeId(record.id)).filter(|id| *id != me);
         let asked = others.map(|node| {
-            let body = channel_request::Body::Confirm(ConfirmRequest { index });
+            let body =
+                channel_request::Body::Confirm(ConfirmRequest { index, ..Default::default() });
             self.ask_peer(node, body, limits::PEER_ANSWER_TIMEOUT)
         });
         join_all(asked).await.into_iter().all(|answer| {

@@ -29,11 +29,10 @@ impl Lane {
             Body::Vote(request) | Body::PreVote(request) => Self::Heartbeat.in_group(request.group),
             Body::TransferLeader(request) => Self::Heartbeat.in_group(request.group),
             Body::ReadIndex(request) => Self::Heartbeat.in_group(request.group),
+            Body::Confirm(request) => Self::Heartbeat.in_group(request.group),
             Body::Forward(request) => Self::of_forward(request),
             Body::Status(_) | Body::AuditHash(_) | Body::FolderAge(_) => Self::Data,
-            Body::Hello(_) | Body::Freshness(_) | Body::Confirm(_) | Body::Presence(_) => {
-                Self::Control
-            }
+            Body::Hello(_) | Body::Freshness(_) | Body::Presence(_) => Self::Control,
         }
     }
 

@@ -15,7 +15,6 @@ use rookery_proto::{
     peer::v1::{ConfirmRequest, channel_request},
 };
 
-use super::has_caught_up;
 use crate::{
     cluster::{Layout, Placement as _, change_operation},
     consensus::{
@@ -159,11 +158,13 @@ impl Consensus {
         let keeps_quorum = record.target().has_quorum(is_up);
         match next_step(change, &committed, record.learner_ids.contains(&node)) {
             Step::AddLearner => self.add_replica(group, &metrics, change).await,
-            Step::Promote if keeps_quorum && is_up(node) && has_caught_up(&metrics, node) => {
+            Step::Promote
+                if keeps_quorum && is_up(node) && self.has_caught_up(group, NodeId(node)).await =>
+            {
                 commit(group, &metrics, ChangeMembers::AddVoterIds(ids)).await
             }
             Step::Demote if keeps_quorum && node == self.node_id().0 => {
-                self.hand_over(group).await;
+                self.hand_over_without_pause(group).await;
                 Ok(())
             }
             Step::Demote if keeps_quorum => {
@@ -212,7 +213,10 @@ impl Consensus {
         let Some(member) = member_of(&registry, node) else { return Ok(()) };
         // The node may still have a copy from an earlier membership. Until it has applied this change, it could
         // acknowledge entries with that copy and then destroy it.
-        let confirm = channel_request::Body::Confirm(ConfirmRequest { index: change.id });
+        let confirm = channel_request::Body::Confirm(ConfirmRequest {
+            index: change.id,
+            ..Default::default()
+        });
         self.ask_peer(node, confirm, limits::PEER_ANSWER_TIMEOUT).await?;
         commit(group, metrics, ChangeMembers::AddNodes([(node.0, member)].into())).await
     }

@@ -14,10 +14,10 @@ use rookery_proto::log::v1::{
 };
 
 use super::{
-    Consensus, Error,
+    Consensus, Error, Group,
     types::{self, Metrics},
 };
-use crate::limits;
+use crate::{limits, names::NodeId};
 
 impl Consensus {
     /// Writes a decision to the cluster log. It is refused if the record has changed in the meantime.
@@ -44,13 +44,9 @@ impl Consensus {
         node == self.node_id().0
             || types::answered_within(metrics, node, self.config.raft.leader_lease())
     }
-}
 
-/// Returns whether a follower has the current membership and nearly all entries.
-fn has_caught_up(metrics: &Metrics, node: u64) -> bool {
-    let matched = metrics.replication.as_ref().and_then(|all| *all.get(&node)?);
-    matched.is_some_and(|matched| {
-        Some(matched) >= *metrics.membership_config.log_id()
-            && matched.index + limits::CATCH_UP_ENTRIES > metrics.last_log_index.unwrap_or(0)
-    })
+    /// Returns whether a follower responds and keeps up with this leader.
+    async fn has_caught_up(&self, group: &Group, node: NodeId) -> bool {
+        matches!(self.keeps_up(group, node).await, Ok(true))
+    }
 }

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use super::has_caught_up;
 use crate::{
     cluster::Placement as _,
     consensus::{Consensus, Error, Group},
@@ -22,7 +21,7 @@ impl Consensus {
                 let since: Instant =
                     previous.get(&(group.id, node)).copied().unwrap_or_else(Instant::now);
                 if since.elapsed() < limits::PREFERRED_LEADER_DELAY
-                    || !has_caught_up(&group.metrics(), node.0)
+                    || !self.has_caught_up(&group, node).await
                 {
                     healthy_since.insert((group.id, node), since);
                 } else if let Err(error) = self.yield_to(&group, node).await {

@@ -571,7 +571,8 @@ impl Consensus {
         let registry = self.registry();
         let others = registry.nodes().map(|record| NodeId(record.id)).filter(|id| *id != me);
         let waits = others.map(|node| async move {
-            let body = channel_request::Body::Confirm(ConfirmRequest { index });
+            let body =
+                channel_request::Body::Confirm(ConfirmRequest { index, ..Default::default() });
             if self.ask_peer(node, body, limits::GRANT_KNOWN_WAIT).await.is_err() {
                 self.wait_confirmed(node, index).await;
             }
@@ -588,7 +589,8 @@ impl Consensus {
             if left.is_zero() {
                 return;
             }
-            let body = channel_request::Body::Confirm(ConfirmRequest { index });
+            let body =
+                channel_request::Body::Confirm(ConfirmRequest { index, ..Default::default() });
             match self.ask_peer(node, body, left).await {
                 Ok(channel_response::Body::Confirm(answer)) if answer.applied_index >= index => {
                     return;

@@ -51,27 +51,18 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<ExportMessages, Error> {
         let work = async {
-            if let Some(group) = self.readable_replica(permit.database(), false) {
-                return self.export_here(&group, permit, format, deadline).await;
-            }
             let request = ExportDatabaseRequest { database: String::new(), format: format.into() };
-            self.query_there(permit, request.encode_to_vec(), deadline + limits::STREAM_LIFE_MAX)
-                .await
+            let until = deadline + limits::STREAM_LIFE_MAX;
+            let forward = || self.query_there(permit, request.encode_to_vec(), until);
+            let Some(group) = self.readable_replica(permit.database(), false) else {
+                return forward().await;
+            };
+            match self.linearize_or(&group, deadline, forward).await? {
+                Some(messages) => Ok(messages),
+                None => export_here(&group, permit, format),
+            }
         };
         self.while_it_stands(permit.database(), std::pin::pin!(work)).await
-    }
-
-    async fn export_here(
-        &self,
-        group: &Group,
-        permit: &DatabasePermit,
-        format: ExportFormat,
-        deadline: Instant,
-    ) -> Result<ExportMessages, Error> {
-        self.linearize(group, deadline).await?;
-        let view = snapshot(group, permit.revision())?;
-        let exporter = Exporter::new(view.read, view.space, view.position.index, format);
-        Ok(stream::try_unfold(Some(exporter), next_message).boxed())
     }
 
     /// Starts, continues or cancels an export for another node. Cancelling needs no permit.
@@ -93,12 +84,23 @@ impl Consensus {
                 Error::refused("INVALID_ARGUMENT", "the forwarded export is malformed")
             })?;
             let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
-            let messages = self.export_here(&group, &permit, request.format(), deadline).await?;
+            self.linearize_unless_behind(&group, deadline).await?;
+            let messages = export_here(&group, &permit, request.format())?;
             exports.open(key, messages, deadline + limits::STREAM_LIFE_MAX)?;
         }
         let time_left = deadline.saturating_duration_since(Instant::now());
         exports.poll(key, limits::FORWARDED_QUERY_POLL.min(time_left / 2)).await
     }
+}
+
+fn export_here(
+    group: &Group,
+    permit: &DatabasePermit,
+    format: ExportFormat,
+) -> Result<ExportMessages, Error> {
+    let view = snapshot(group, permit.revision())?;
+    let exporter = Exporter::new(view.read, view.space, view.position.index, format);
+    Ok(stream::try_unfold(Some(exporter), next_message).boxed())
 }
 
 async fn next_message(
