@@ -18,6 +18,8 @@ pub const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 pub const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(15 * 60);
 /// How long a substitute may be unreachable before the cluster selects another one.
 pub const SUBSTITUTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the removal of a replica waits for its node, before the node counts as lost and gets a substitute.
+pub const RESTART_WAIT: Duration = Duration::from_secs(15);
 /// How long a preferred leader must be healthy before it takes over.
 pub const PREFERRED_LEADER_DELAY: Duration = Duration::from_secs(30);
 /// How often leaders compare their databases with the registry.

@@ -57,6 +57,32 @@ async fn cluster_grows_to_five_nodes_and_shrinks_to_three_under_load() -> Result
     world.cluster.finish().await
 }
 
+#[tokio::test]
+async fn node_that_restarts_during_its_removal_gets_no_substitute() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    cluster.admin(0)?.create_database("sales", 3).await?;
+    cluster.nodes[2].stop().await?;
+    let removal = cluster.run(0, "db group remove sales n3 --yes --no-wait").await?;
+    ensure!(removal.code == 0, "{removal:?}");
+    eventually("n3 has left the group", LIMIT, async || {
+        let group = cluster.group(0, "sales").await?;
+        ensure!(group.voters == [1, 2] && group.learners.is_empty(), "{group:?}");
+        Ok(())
+    })
+    .await?;
+    cluster.nodes[2].start()?;
+    let record = eventually("the removal is done", LIMIT, async || {
+        let request = GetDatabaseRecordRequest { name: "sales".into() };
+        let response = cluster.admin(0)?.databases().get_database_record(request).await?;
+        let record = response.into_inner().record.context("no record")?;
+        ensure!(record.group_operation_id.is_empty(), "{record:?}");
+        Ok(record)
+    })
+    .await?;
+    ensure!(record.replicas == 2 && record.node_ids == [1, 2], "{record:?}");
+    cluster.finish().await
+}
+
 struct World {
     cluster: Cluster,
     /// Starts with only the address of the first node.

@@ -190,12 +190,24 @@ impl Consensus {
         let lowers_replicas =
             change.kind() == Kind::Remove && !change.automatic && !change.keeps_replicas;
         let (decision, reason) =
-            if lowers_replicas && !self.status_of(NodeId(change.node_id)).await.reachable {
+            if lowers_replicas && self.stays_unreachable(NodeId(change.node_id)).await {
                 (Decision::KeepReplicas(change.id), "the removed node is unreachable")
             } else {
                 (Decision::ChangeDone(fence(metrics)?), "the new membership is committed")
             };
         self.record_decision(record, decision, reason).await
+    }
+
+    /// Returns whether a node is unreachable for longer than a restart takes.
+    async fn stays_unreachable(&self, node: NodeId) -> bool {
+        let until = Instant::now() + limits::RESTART_WAIT;
+        while !self.status_of(node).await.reachable {
+            if Instant::now() >= until {
+                return true;
+            }
+            tokio::time::sleep(limits::PLACEMENT_INTERVAL).await;
+        }
+        false
     }
 
     /// Starts replicating to a node when it is this database's turn.
