@@ -349,6 +349,20 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
+    /// Makes a node listen on other ports from its next start. Does not change its advertised addresses.
+    ///
+    /// # Errors
+    /// No port is free.
+    pub fn change_ports(&mut self, node: usize) -> Result<Addresses> {
+        let ports = self.ports.as_mut().context("a cluster whose addresses were given to it")?;
+        let (addresses, node) = (Addresses::take(ports)?, &mut self.nodes[node]);
+        node.addresses = addresses;
+        node.set("listen.client", &addresses.client.to_string());
+        node.set("listen.peer", &addresses.peer.to_string());
+        node.set("listen.ops", &addresses.ops.to_string());
+        Ok(addresses)
+    }
+
     /// Creates a join token that is valid for `seconds`, through the first running node.
     ///
     /// # Errors

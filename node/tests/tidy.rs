@@ -45,7 +45,7 @@ const IMPORTS: &[(&str, &str)] = &[
         "authz certificates clock cluster config consensus cpu crypto database limits names own_certificate query second_factor storage studio telemetry tls",
     ),
     ("cluster_secret", "cluster consensus crypto edge limits names"),
-    ("background", "authz cluster cluster_secret consensus edge jobs limits names"),
+    ("background", "authz cluster cluster_secret config consensus edge jobs limits names"),
     (
         "services",
         "audit authz certificates clock cluster cluster_secret config consensus cpu crypto database edge exchange limits names own_certificate query results second_factor storage tls",

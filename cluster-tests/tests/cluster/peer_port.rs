@@ -36,8 +36,8 @@ fn forgeries(
         node_id: victim,
         incarnation: vec![7; 16],
         version: rookery_proto::PROTOCOL_VERSION,
-        renews: false,
         lane: peer::Lane::Control.into(),
+        ..peer::Hello::default()
     };
     let vote = Some(log::Vote { term: FORGED_TERM, node_id: victim, committed: false });
     let committed = Some(log::Vote { term: FORGED_TERM, node_id: victim, committed: true });

@@ -13,6 +13,7 @@ mod well_known_admins;
 use std::{sync::Arc, time::Duration};
 
 use crate::{
+    config::Advertise,
     consensus::Consensus,
     edge::Edge,
     jobs::{Job, ShutdownPolicy},
@@ -25,6 +26,8 @@ pub struct Background {
     pub consensus: Arc<Consensus>,
     /// The node's open connections and metrics, and access to the node itself.
     pub edge: Arc<Edge>,
+    /// The addresses in the configuration.
+    pub advertise: Advertise,
     /// Interval for recording when certificates were last used.
     pub last_used_interval: Duration,
     /// The well-known admins in the configuration.
@@ -49,7 +52,7 @@ jobs! {
     "ended sessions" "every 500 ms" Drop connections::end_sessions;
     "connection slots for members" "every 30 seconds" Drop connections::prefer_members;
     "cluster secret" "every second" Drop cluster_secret::keep;
-    "sealing key and command version" "after a change of the registry" Drop node_record::keep_current;
+    "record of this node" "after a change of the registry" Drop node_record::keep_current;
     "well-known admins" "once" Drop well_known_admins::declare;
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
     "deleted databases" "every second, on the cluster leader" Drop deleted_databases::destroy_regularly;

@@ -1,5 +1,5 @@
-//! Keeps this node's registry record up to date: the public key that other nodes use to encrypt secrets for it, and the
-//! highest command version that it supports.
+//! Keeps this node's registry record up to date: its addresses, the public key that other nodes use to encrypt secrets
+//! for it, and the highest command version that it supports.
 
 use std::{
     sync::Arc,
@@ -7,24 +7,30 @@ use std::{
 };
 
 use rookery_proto::log::v1::{
-    ClusterCommand, DeclareCommandVersion, NodeRecord, RegisterSealingKey, cluster_command::Command,
+    ClusterCommand, DeclareCommandVersion, NodeRecord, RegisterSealingKey, SetNodeAddresses,
+    cluster_command::Command,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::Background;
-use crate::cluster::{self, COMMAND_VERSION};
+use crate::{
+    cluster::{self, COMMAND_VERSION},
+    config::Advertise,
+};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Updates this node's registry record if its public key or supported command version is out of date.
+/// Updates this node's registry record if a field is out of date.
 pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     let key = node.edge.node.sealing.public();
     let mut changes = consensus.registry_changes();
     loop {
         let record = consensus.registry().node(consensus.node_id()).cloned();
-        if let Some((what, command)) = record.and_then(|it| next_update(&it, key.as_bytes())) {
+        if let Some((what, command)) =
+            record.and_then(|it| next_update(&it, key.as_bytes(), &node.advertise))
+        {
             let command = ClusterCommand { command: Some(command) };
             match consensus.propose_as_member(command, Instant::now() + PROPOSAL_TIMEOUT).await {
                 Ok(_) => tracing::info!("registered this node's {what}"),
@@ -46,8 +52,17 @@ pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
 }
 
 /// Returns the name of an outdated field, and the command that updates it.
-fn next_update(record: &NodeRecord, key: &[u8; 32]) -> Option<(&'static str, Command)> {
+fn next_update(
+    record: &NodeRecord,
+    key: &[u8; 32],
+    advertise: &Advertise,
+) -> Option<(&'static str, Command)> {
     let node_id = record.id;
+    if record.client_address != advertise.client || record.peer_address != advertise.peer {
+        let Advertise { client: client_address, peer: peer_address } = advertise.clone();
+        let command = SetNodeAddresses { node_id, client_address, peer_address };
+        return Some(("address", Command::SetNodeAddresses(command)));
+    }
     if record.sealing_key != key {
         let command = RegisterSealingKey { node_id, key: key.to_vec() };
         return Some(("sealing key", Command::RegisterSealingKey(command)));
@@ -68,7 +83,7 @@ mod tests {
         let outdated = |key, command_version| {
             let record =
                 NodeRecord { sealing_key: vec![key; 32], command_version, ..NodeRecord::default() };
-            next_update(&record, &[7; 32]).map(|(what, _)| what)
+            next_update(&record, &[7; 32], &Advertise::default()).map(|(what, _)| what)
         };
         assert_eq!(outdated(7, COMMAND_VERSION), None);
         assert_eq!(outdated(8, COMMAND_VERSION), Some("sealing key"));

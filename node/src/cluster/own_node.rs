@@ -1,6 +1,8 @@
 //! Commands that a member proposes to update its own node record, authorized by its own certificate.
 
-use rookery_proto::log::v1::{NodeRecord, Refusal, RegisterSealingKey, cluster_outcome};
+use rookery_proto::log::v1::{
+    NodeRecord, Refusal, RegisterSealingKey, SetNodeAddresses, cluster_outcome,
+};
 
 use crate::{
     authz::ServerOperation,
@@ -27,6 +29,34 @@ impl Command for RegisterSealingKey {
         let node = state.the_node_itself(self.node_id)?;
         let node =
             NodeRecord { sealing_key: self.key.clone(), revision: state.entry.index, ..node };
+        state.store_node(node.clone())?;
+        Ok(cluster_outcome::Outcome::Node(node))
+    }
+}
+
+impl Command for SetNodeAddresses {
+    fn operation(&self) -> ServerOperation {
+        ServerOperation::PeerCall
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check::address("client_address", &self.client_address)?;
+        check::address("peer_address", &self.peer_address)
+    }
+
+    fn revokes(&self, _: &Registry) -> bool {
+        false
+    }
+
+    /// Accepts an address that is still registered for another node, because two nodes may swap their addresses.
+    /// Certificates identify the nodes, so a wrong address cannot redirect their traffic.
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
+        let node = NodeRecord {
+            client_address: self.client_address.clone(),
+            peer_address: self.peer_address.clone(),
+            revision: state.entry.index,
+            ..state.the_node_itself(self.node_id)?
+        };
         state.store_node(node.clone())?;
         Ok(cluster_outcome::Outcome::Node(node))
     }

@@ -79,6 +79,7 @@ impl Consensus {
             ineffective: super::proposals::ineffective::IneffectiveCommands::default(),
             noted_checkpoint: parking_lot::Mutex::new(noted),
             introductions: super::peers::introductions::Introductions::default(),
+            moves: parking_lot::Mutex::default(),
             taking_in: parking_lot::Mutex::default(),
             becoming: tokio::sync::Mutex::new(()),
             last_stamp: std::sync::atomic::AtomicI64::new(0),

@@ -160,6 +160,8 @@ pub struct Consensus {
     /// The last audit log checkpoint that is stored in the sentinel.
     noted_checkpoint: parking_lot::Mutex<Option<audit::SavedCheckpoint>>,
     introductions: Introductions,
+    /// The members whose new peer addresses are not in the registry yet.
+    moves: parking_lot::Mutex<std::collections::BTreeMap<NodeId, peers::dialling::Move>>,
     /// Nodes that this leader added as learners and will promote to voters.
     taking_in: parking_lot::Mutex<std::collections::BTreeSet<NodeId>>,
     /// Serializes attempts to bootstrap or join a cluster.

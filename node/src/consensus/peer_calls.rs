@@ -226,6 +226,7 @@ impl Consensus {
         let heard = self.ages.hear(id, &hello.incarnation, hello.age.as_ref());
         heard.map_err(PeerRefusal::RolledBack)?;
         self.presence.note_process(id, hello.age.as_ref());
+        self.note_address(id, &member, &hello.peer_address);
         Ok(id)
     }
 

@@ -78,6 +78,7 @@ pub(super) fn peer_identity(node: u64, tls: TlsIdentity) -> Arc<PeerIdentity> {
         cluster_id: CLUSTER.into(),
         node_id: NodeId(node),
         incarnation: incarnation(node),
+        peer_address: String::new(),
         tls: CurrentIdentity::new(tls),
         ages: Ages::fresh(),
     })

@@ -51,6 +51,9 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the state of this node: whether it belongs to a cluster.
     fn state(&self) -> State;
 
+    /// Returns whether this node leads the cluster, or receives the messages of a leader.
+    fn is_reached(&self) -> bool;
+
     /// Waits until the local registry contains all acknowledged permission changes, and returns it.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
-//! The `grpc.health.v1` service. Reports SERVING while this node is a member and its registry is fresh. It requires no
-//! certificate, because it reveals nothing else. A single task checks the health for all streams.
+//! The `grpc.health.v1` service. Reports SERVING while this node is a member, its leader reaches it, and its
+//! registry is fresh. It requires no certificate, because it reveals nothing else. A single task checks the health for
+//! all streams.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -26,7 +27,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether a node can currently serve calls.
 pub async fn serves(engine: &dyn Engine) -> bool {
-    engine.state() == State::Member && engine.fresh(Instant::now() + FRESH_WITHIN).await.is_ok()
+    engine.state() == State::Member
+        && engine.is_reached()
+        && engine.fresh(Instant::now() + FRESH_WITHIN).await.is_ok()
 }
 
 /// The health service.

@@ -45,6 +45,7 @@ fn state_name(engine: &dyn Engine) -> &'static str {
     match engine.state() {
         State::Passive(_) => "passive",
         State::Joining => "joining",
+        State::Member if !engine.is_reached() => "no leader reaches this node",
         State::Member => "the registry is stale",
         State::Removed => "removed",
     }

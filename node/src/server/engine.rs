@@ -66,6 +66,10 @@ impl Engine for RaftEngine {
         self.consensus.state().borrow().clone()
     }
 
+    fn is_reached(&self) -> bool {
+        self.consensus.is_reached()
+    }
+
     async fn fresh(&self, deadline: Instant) -> Result<Fresh, Error> {
         self.consensus.fresh(deadline.into_std()).await
     }

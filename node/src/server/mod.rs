@@ -367,6 +367,7 @@ impl RunningNode {
         let background = Background {
             consensus: self.consensus.clone(),
             edge: edge.clone(),
+            advertise: config.advertise.clone(),
             last_used_interval: Duration::from_millis(config.authorization.last_used_interval_ms),
             well_known_admins: config.authorization.well_known_thumbprints(),
         };

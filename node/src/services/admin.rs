@@ -227,6 +227,9 @@ impl Service {
                 let status = self.0.engine.status_local().await;
                 if status.disk_full && !status.disk_reserve_held {
                     "the node's disk is full, so its certificate registry may be stale"
+                } else if !self.0.engine.is_reached() {
+                    "no leader reaches this node; check that a majority of the nodes is running, and that they can \
+                     connect to the address in advertise.peer"
                 } else {
                     "the node cannot reach a leader, so its certificate registry may be stale"
                 }

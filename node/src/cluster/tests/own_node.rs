@@ -1,6 +1,6 @@
 //! Tests for the commands that members use to update their own node records.
 
-use rookery_proto::log::v1::RegisterSealingKey;
+use rookery_proto::log::v1::{RegisterSealingKey, SetNodeAddresses};
 
 use super::*;
 
@@ -25,4 +25,25 @@ fn only_the_node_itself_can_register_its_sealing_key() {
     replica.no(Node, sealing_key(1, &[1; 32]), "CLEARANCE_TOO_LOW", "");
     replica.ok(Cert("root"), remove(3));
     replica.no(Cert("n3"), sealing_key(3, &[1; 32]), "CERTIFICATE_UNKNOWN", "");
+}
+
+#[test]
+fn only_the_node_itself_can_change_its_addresses() {
+    let moved = |peer: &str| {
+        cluster_command::Command::SetNodeAddresses(SetNodeAddresses {
+            node_id: 2,
+            client_address: "new.example:7443".into(),
+            peer_address: peer.into(),
+        })
+    };
+    let mut replica = Replica::populated();
+    replica.no(Cert("n1"), moved("new.example:7444"), "NOT_A_MEMBER", "node_id");
+    replica.no(Cert("root"), moved("new.example:7444"), "NOT_A_MEMBER", "");
+    replica.no(Cert("n2"), moved("0.0.0.0:7444"), "INVALID_ARGUMENT", "peer_address");
+    replica.ok(Cert("n2"), moved("new.example:7444"));
+    let node = replica.registry().node(NodeId(2)).unwrap().clone();
+    assert_eq!(
+        [&node.client_address, &node.peer_address],
+        ["new.example:7443", "new.example:7444"]
+    );
 }

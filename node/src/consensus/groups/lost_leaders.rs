@@ -47,6 +47,14 @@ impl LastAppends {
 }
 
 impl Consensus {
+    /// Returns whether this node leads the cluster, or has recently received a message from a leader. Otherwise it
+    /// cannot serve, even if its own calls to the leader succeed and keep its registry fresh.
+    #[must_use]
+    pub fn is_reached(&self) -> bool {
+        let within = 2 * self.config.raft.leader_lease();
+        self.leads_cluster() || self.last_appends.0.lock().values().any(|at| at.elapsed() < within)
+    }
+
     /// Starts elections to replace lost leaders. Runs until the node stops.
     pub(in crate::consensus) async fn replace_lost_leaders(&self) {
         let times = &self.config.raft;

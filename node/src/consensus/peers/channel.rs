@@ -63,6 +63,8 @@ pub struct PeerIdentity {
     pub node_id: NodeId,
     /// The incarnation of this node's data folder.
     pub incarnation: Incarnation,
+    /// The advertised address of this node's peer listener.
+    pub peer_address: String,
     /// This node's certificate and key.
     pub tls: Arc<CurrentIdentity>,
     /// The folder ages of this node and its peers, for rollback detection.
@@ -78,6 +80,7 @@ impl PeerIdentity {
             node_id: self.node_id.0,
             incarnation: self.incarnation.as_bytes().to_vec(),
             version: PROTOCOL_VERSION,
+            peer_address: self.peer_address.clone(),
             age: Some(self.ages.own()),
             ..Hello::default()
         }

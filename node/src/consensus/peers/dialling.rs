@@ -1,8 +1,12 @@
 //! Maintains this node's channels to the other members.
+//!
+//! A member that has moved can register its new address only after the leader has reached it. It therefore announces
+//! the address in each Hello, and this node dials it until the registry has changed (ADR 43).
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
+    config,
     consensus::{
         Consensus, Error,
         peers::{
@@ -14,7 +18,28 @@ use crate::{
     names::NodeId,
 };
 
+/// A peer address that a member has announced, and the registered address that it replaces.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::consensus) struct Move {
+    from: String,
+    to: String,
+}
+
 impl Consensus {
+    /// Dials the address that an authenticated member has announced in its Hello.
+    pub(in crate::consensus) fn note_address(&self, id: NodeId, member: &Member, address: &str) {
+        if address == member.peer_address {
+            self.moves.lock().remove(&id);
+        } else if config::host_and_port(address).is_ok() {
+            let moved = Move { from: member.peer_address.clone(), to: address.to_owned() };
+            let mut moves = self.moves.lock();
+            if moves.get(&id) != Some(&moved) {
+                tracing::info!(peer = %id, from = moved.from, to = moved.to, "a member has moved");
+                moves.insert(id, moved);
+            }
+        }
+    }
+
     /// Opens channels to the other current members, and closes channels to former members.
     pub(in crate::consensus) fn refresh_channels(&self) {
         let (registry, identity) = (self.registry(), self.identity());
@@ -23,6 +48,10 @@ impl Consensus {
         self.introductions.settle(&registry, &known);
         let mut members = self.introductions.all();
         members.extend(known.all());
+        self.moves.lock().retain(|id, moved| {
+            let member = members.get_mut(id).filter(|member| member.peer_address == moved.from);
+            member.map(|member| member.peer_address.clone_from(&moved.to)).is_some()
+        });
         let Ok(channels) = self.channels() else { return };
         for id in channels.members() {
             if !members.contains_key(&id) {
@@ -49,6 +78,7 @@ impl Consensus {
             cluster_id: identity.cluster_id.clone(),
             node_id: identity.node_id,
             incarnation: identity.incarnation,
+            peer_address: self.config.advertise.peer.clone(),
             tls: self.tls.clone(),
             ages: self.ages.clone(),
         };

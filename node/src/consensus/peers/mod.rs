@@ -2,7 +2,7 @@
 
 pub mod channel;
 mod connection;
-mod dialling;
+pub(super) mod dialling;
 mod flapping;
 pub mod folder_age;
 mod folder_ages;

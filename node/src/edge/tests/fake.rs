@@ -211,6 +211,10 @@ impl Engine for Fake {
         }
     }
 
+    fn is_reached(&self) -> bool {
+        true
+    }
+
     async fn fresh(&self, _: Instant) -> Result<Fresh, Error> {
         match self.mood() {
             Mood::Stale => return Err(Error::Stale),
