@@ -7,6 +7,7 @@ mod audit;
 mod bad_input;
 mod certificates;
 mod cli;
+mod clocks;
 mod costs;
 mod document_features;
 mod documents;

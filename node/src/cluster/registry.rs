@@ -57,6 +57,14 @@ impl Registry {
         !self.cluster_id.is_empty()
     }
 
+    /// Returns whether a registered certificate was unexpired at `from` and has expired at `to`.
+    #[must_use]
+    pub fn has_expiry_between(&self, from: Timestamp, to: Timestamp) -> bool {
+        self.entries().expired(to).any(|primary| {
+            self.entry(primary).any(|it| (from..to).contains(&it.registration.not_after))
+        })
+    }
+
     /// Returns whether a database was created and later deleted permanently, as of this revision.
     #[must_use]
     pub fn was_deleted(&self, id: DatabaseId) -> bool {

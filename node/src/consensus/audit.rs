@@ -32,7 +32,7 @@ use crate::{
     },
     cluster::{self, AuditChunk, Registry},
     limits,
-    names::{GroupId, NodeId, Thumbprint},
+    names::{GroupId, NodeId, Thumbprint, Timestamp},
     results,
     storage::{self, Read, Space},
 };
@@ -289,24 +289,28 @@ impl Consensus {
     pub(super) async fn checkpoint_audit(&self, group: &Group) -> Result<(), Error> {
         let head = group.state.read(cluster::audit_head)?.unwrap_or_default();
         let new = head.sequence.saturating_sub(head.checkpoint_sequence);
-        let age_ms = self.time_as_leader().time.0.saturating_sub(head.checkpoint_unix_ms);
+        let now = self.time_as_leader();
+        // Checkpoints set a permanent lower bound on the cluster time, so a wrong value could not be corrected.
+        if !now.is_confirmed {
+            return Ok(());
+        }
+        let age_ms = now.time.0.saturating_sub(head.checkpoint_unix_ms);
         let waited =
             u128::from(age_ms.unsigned_abs()) >= limits::AUDIT_CHECKPOINT_INTERVAL.as_millis();
-        if new == 0 || (new < limits::AUDIT_CHECKPOINT_RECORDS && !waited) {
+        let has_expiry =
+            self.registry().has_expiry_between(Timestamp(head.checkpoint_unix_ms), now.time);
+        if !(has_expiry || new >= limits::AUDIT_CHECKPOINT_RECORDS || (new > 0 && waited)) {
             return Ok(());
         }
-        if !self.cluster_time.is_to_last() {
-            // Do not checkpoint an unconfirmed time. Checkpoints set a permanent lower bound on the cluster time, so a
-            // wrong value could not be corrected.
-            tracing::debug!("postponing the audit log checkpoint until the node clocks agree");
-            return Ok(());
-        }
-        let checkpoint = self.signed_checkpoint(&head)?;
-        let asked = CheckpointAudit { checkpoint: Some(checkpoint) };
+        let checkpoint = (new > 0).then(|| self.signed_checkpoint(&head)).transpose()?;
+        let asked = CheckpointAudit { checkpoint, time_only: new == 0 };
         let command =
             ClusterCommand { command: Some(cluster_command::Command::CheckpointAudit(asked)) };
-        let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
-        self.propose_as_member(command, deadline).await.map(drop)
+        self.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await?;
+        if has_expiry {
+            tracing::info!("recorded the cluster time, because a certificate has expired");
+        }
+        Ok(())
     }
 
     fn signed_checkpoint(&self, head: &AuditHead) -> Result<AuditCheckpoint, Error> {

@@ -260,14 +260,15 @@ impl Consensus {
     /// Returns the cluster time, which determines when certificates and tokens expire. Only valid while this node leads
     /// the cluster group.
     fn time_as_leader(&self) -> freshness::cluster_time::Moment {
+        let group = self.groups.find(GroupId::CLUSTER);
         if self.config.authorization.log_time_floor
-            && let Ok(group) = self.group(GroupId::CLUSTER)
+            && let Some(group) = &group
             && let Ok(Some(head)) = group.state.read(cluster::audit_head)
         {
             self.cluster_time.not_before(Timestamp(head.checkpoint_unix_ms));
         }
-        let members = self.registry().nodes().count();
-        self.cluster_time.now(self.clock.wall(), self.clock.boot(), members)
+        let voters = group.map_or(usize::MAX, |group| group.raft.voter_ids().count());
+        self.cluster_time.now(self.clock.wall(), self.clock.boot(), voters)
     }
 
     /// Returns the result of [`Self::time_as_leader`] if the leader is ready to announce it to other nodes.
@@ -286,12 +287,6 @@ impl Consensus {
     #[must_use]
     pub fn leader_time(&self) -> Timestamp {
         self.freshness.leader_wall(self.clock.boot())
-    }
-
-    /// Returns whether enough clocks agree on the cluster time to base something permanent on it.
-    #[must_use]
-    pub fn is_time_confirmed(&self) -> bool {
-        self.cluster_time.is_to_last()
     }
 
     async fn wait_fresh(&self, deadline: Instant) -> Result<(), Error> {

@@ -283,7 +283,9 @@ impl Consensus {
         match self.propose_here(LEADER, proposal, deadline).await.and_then(super::proposals::answer)
         {
             Ok(applied) => group.wait_applied(applied.index, deadline).await,
-            Err(Error::Refused(it)) if matches!(&*it.reason, "CONCURRENCY" | "DISK_FULL") => {
+            Err(Error::Refused(it))
+                if matches!(&*it.reason, "CONCURRENCY" | "DISK_FULL" | "TIME_UNCONFIRMED") =>
+            {
                 sleep(limits::OPERATION_POLL_INTERVAL).await;
                 Ok(())
             }

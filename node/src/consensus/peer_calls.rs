@@ -82,6 +82,9 @@ impl PeerHandler for Peers {
         self.0.full_disks.report(from, level, boot);
         let unanswered = Duration::from_millis(u64::from(request.unanswered_ms));
         self.0.late_answers.report(from, unanswered, boot);
+        if let Some(confirmed) = request.confirmed_unix_ms {
+            self.0.cluster_time.adopt(Timestamp(confirmed), boot);
+        }
         self.0.cluster_time.hear(from, Timestamp(request.wall_unix_ms), boot);
         self.0.answer_freshness(from).await.map_err(|e| e.to_peer())
     }
@@ -275,9 +278,11 @@ impl Consensus {
         // that lease.
         let commit_index = self.lead_read_index(&group).await?;
         let lease_ms = u32::try_from(self.lease().as_millis()).unwrap_or(u32::MAX);
+        let now = self.time_as_leader();
         Ok(peer::FreshnessResponse {
             commit_index,
-            leader_unix_ms: self.time_as_leader().time.0,
+            leader_unix_ms: now.time.0,
+            time_confirmed: now.is_confirmed,
             lease_ms,
             full_node_ids: self.full_nodes().iter().map(|node| node.0).collect(),
         })

@@ -51,6 +51,8 @@ impl Consensus {
             disk_free_bytes: self.room.free_bytes(),
             disk_full: self.is_full(),
             disk_reserve_held: self.room.reserve_held(),
+            clock_offset_ms: self.clock_offset_ms(),
+            time_confirmed: self.is_time_confirmed(),
         }
     }
 

@@ -176,9 +176,10 @@ fn code_of(reason: &str) -> Code {
         | "SOURCE_IN_USE"
         | "SETUP_OVER" => Code::PermissionDenied,
         "DEADLINE_EXCEEDED" => Code::DeadlineExceeded,
-        "EXPORT_INTERRUPTED" | "QUERY_INTERRUPTED" | "SUBSCRIPTION_INTERRUPTED" => {
-            Code::Unavailable
-        }
+        "EXPORT_INTERRUPTED"
+        | "QUERY_INTERRUPTED"
+        | "SUBSCRIPTION_INTERRUPTED"
+        | "TIME_UNCONFIRMED" => Code::Unavailable,
         "ENTRY_REFUSED" => Code::Internal,
         other if other.starts_with("CERTIFICATE_") => Code::Unauthenticated,
         // WELL_KNOWN, DATABASE_DISABLED, NOT_FORMED, ALREADY_FORMED, NODE_ID_REUSED, SECONDARY_CERTIFICATE,

@@ -85,6 +85,8 @@ pub struct Metrics {
     leader: Family<Group, Gauge>,
     fresh: Gauge,
     revision: Gauge,
+    clock_offset: Gauge,
+    time_confirmed: Gauge,
     resident: Gauge,
     disk_free: Gauge,
     disk_full: Gauge,
@@ -113,6 +115,8 @@ impl Default for Metrics {
             leader: Family::default(),
             fresh: Gauge::default(),
             revision: Gauge::default(),
+            clock_offset: Gauge::default(),
+            time_confirmed: Gauge::default(),
             resident: Gauge::default(),
             disk_free: Gauge::default(),
             disk_full: Gauge::default(),
@@ -169,6 +173,16 @@ impl Metrics {
             "authorization_fresh",
             "1 if the registry is fresh enough to authorize calls",
             self.fresh.clone(),
+        );
+        registry.register(
+            "clock_offset_seconds",
+            "How far this node's clock is ahead of the cluster time",
+            self.clock_offset.clone(),
+        );
+        registry.register(
+            "time_confirmed",
+            "0 if writes are refused because the clocks of the nodes disagree",
+            self.time_confirmed.clone(),
         );
         registry.register("registry_revision", "Revision of the registry", self.revision.clone());
         registry.register("resident_bytes", "Resident memory", self.resident.clone());
@@ -268,6 +282,8 @@ impl Metrics {
     pub fn encode(&self, status: &NodeStatus, survey: &Survey) -> String {
         self.set_certificates(status, survey);
         self.fresh.set(i64::from(status.authorization_fresh));
+        self.clock_offset.set(status.clock_offset_ms / 1_000);
+        self.time_confirmed.set(i64::from(status.time_confirmed));
         self.revision.set(gauge_value(status.registry_revision));
         self.resident.set(gauge_value(status.resident_bytes));
         self.disk_free.set(gauge_value(status.disk_free_bytes));

@@ -168,6 +168,8 @@ pub const DISK_CLAIM_GRACE: Duration = Duration::from_secs(10);
 pub const FULL_DISK_REMEMBERED: Duration = Duration::from_secs(5);
 /// Maximum difference at which two clocks are considered to agree.
 pub const CLOCKS_AGREE: Duration = Duration::from_secs(5 * 60);
+/// A node warns if its clock differs from the cluster time by more than this.
+pub const CLOCK_OFFSET_WARNING: Duration = Duration::from_secs(60);
 /// How long a new leader waits for other nodes' clock readings after a full cluster restart.
 pub const CLOCKS_WAITED_FOR: Duration = Duration::from_secs(3);
 /// How long a member's clock reading stays valid.

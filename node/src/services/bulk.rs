@@ -124,8 +124,9 @@ pub(super) async fn propose(
         Err(error) => return Err(resumable(convert::status(error))),
     };
     let status = convert::refusal(refusal.clone());
-    let ends_stream = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-        || ["DATABASE_DISABLED", "DISK_FULL", "FEATURE_NOT_READY"].contains(&&*refusal.reason);
+    let ends_stream =
+        matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::Unavailable)
+            || ["DATABASE_DISABLED", "DISK_FULL", "FEATURE_NOT_READY"].contains(&&*refusal.reason);
     if ends_stream { Err(status) } else { Ok(Err(refusal)) }
 }
 

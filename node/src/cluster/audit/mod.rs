@@ -400,8 +400,13 @@ impl Command for CheckpointAudit {
                 "the audit checkpoint is outdated or refers to a record that does not exist",
             )
         };
-        let signed = self.checkpoint.as_ref().ok_or_else(stale)?;
         let mut head = records::get::<AuditHead>(state.overlay, &[])?.ok_or_else(stale)?;
+        if self.time_only {
+            head.checkpoint_unix_ms = head.checkpoint_unix_ms.max(state.entry.at.0);
+            records::put(state.overlay, &head)?;
+            return Ok(done());
+        }
+        let signed = self.checkpoint.as_ref().ok_or_else(stale)?;
         let id = signed.sequence.to_be_bytes();
         if signed.sequence <= head.checkpoint_sequence {
             return Err(stale().into());

@@ -151,7 +151,10 @@ impl Fixture {
     }
 
     fn propose_checkpoint(&mut self, checkpoint: AuditCheckpoint) -> Applied {
-        self.by_node(C::CheckpointAudit(CheckpointAudit { checkpoint: Some(checkpoint) }))
+        self.by_node(C::CheckpointAudit(CheckpointAudit {
+            checkpoint: Some(checkpoint),
+            time_only: false,
+        }))
     }
 }
 
@@ -482,7 +485,7 @@ fn a_checkpoint_must_be_correct_new_and_signed_by_its_proposer() {
     assert_eq!(fixture.records().len(), records, "a checkpoint does not count as a record");
     let walked = fixture.walk().outcome.unwrap();
     assert_eq!((walked.checkpoints, walked.sealed, walked.unchecked), (1, 2, 0));
-    let by_root = C::CheckpointAudit(CheckpointAudit { checkpoint: Some(good) });
+    let by_root = C::CheckpointAudit(CheckpointAudit { checkpoint: Some(good), time_only: false });
     assert_eq!(refused(&fixture.by_root(by_root)), "NOT_A_MEMBER");
 }
 

@@ -8,37 +8,44 @@
 //! result always lies within the range of the correct ones (compare fault-tolerant midpoints: Lundelius Welch and Lynch
 //! 1988).
 //!
-//! After a full cluster restart, the leader knows only its own clock, which may be wrong. It announces a time once it
-//! has enough readings to outvote a single wrong one, or once two clocks agree. It waits at most
-//! [`limits::CLOCKS_WAITED_FOR`], and then announces a time regardless. A time that is not confirmed by other clocks is
-//! never used for anything permanent: not for a checkpoint, and not as a lower bound for later timestamps.
+//! The time is *confirmed* when at least two clocks, and most of those heard, agree with it. A single voter that hears
+//! no other clock confirms its own. Every node carries the last confirmed time forward on its boot clock. While the
+//! clocks disagree, that time is the cluster time, and it stays confirmed (ADR 40).
+//!
+//! After a full cluster restart, no node has a confirmed time. The leader waits for one for at most
+//! [`limits::CLOCKS_WAITED_FOR`], and then announces an unconfirmed time, so that calls can be authorized.
+//!
+//! **Invariant:** a command that bases something permanent on its timestamp enters a log only with a confirmed time
+//! ([`Consensus::check_time`]).
 //!
 //! If all clocks were set back, for example because their batteries died, expired certificates would be accepted again.
-//! Therefore the time is never earlier than the last audit log checkpoint, whose time every node has applied
-//! (`authorization.log_time_floor`).
+//! Therefore the time is never earlier than the last audit log checkpoint (`authorization.log_time_floor`), and the
+//! leader writes a checkpoint whenever a certificate expires.
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicI64, Ordering},
+    sync::atomic::{AtomicI64, Ordering},
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use rookery_proto::log::v1::{Proposal, cluster_command::Command, proposal};
 
 use crate::{
+    consensus::{Consensus, Error},
     limits,
     names::{NodeId, Timestamp},
 };
 
-/// The leader's view of the other members' clocks.
+/// The confirmed time, and the leader's view of the other members' clocks.
 #[derive(Debug)]
 pub(in crate::consensus) struct ClusterTime {
     heard: Mutex<BTreeMap<NodeId, ClockSample>>,
-    /// The time announced by the last leader that this node followed.
-    followed: Mutex<Option<ClockSample>>,
+    /// The last confirmed time. Once set, it is only ever replaced.
+    confirmed: Mutex<Option<ClockSample>>,
     floor: AtomicI64,
-    /// Whether this node is the leader and enough members' clocks agree with its time ([`Moment::agreed`]).
-    in_force: AtomicBool,
+    /// The last state that was logged.
+    health: Mutex<Health>,
     telling: Mutex<Announcement>,
 }
 
@@ -48,7 +55,17 @@ pub(in crate::consensus) struct Moment {
     /// The time.
     pub(in crate::consensus) time: Timestamp,
     /// Whether enough clocks confirm the time, so that a single wrong clock cannot have determined it.
-    pub(in crate::consensus) agreed: bool,
+    pub(in crate::consensus) is_confirmed: bool,
+}
+
+/// The state of this node's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Good,
+    /// The clock differs from the confirmed time.
+    Wrong,
+    /// The clocks disagree, and there is no confirmed time to compare them with.
+    Unconfirmed,
 }
 
 /// Whether this node, as leader, announces the time.
@@ -66,9 +83,9 @@ impl Default for ClusterTime {
     fn default() -> Self {
         Self {
             heard: Mutex::default(),
-            followed: Mutex::default(),
+            confirmed: Mutex::default(),
             floor: AtomicI64::new(i64::MIN),
-            in_force: AtomicBool::new(false),
+            health: Mutex::new(Health::Good),
             telling: Mutex::new(Announcement::No),
         }
     }
@@ -108,11 +125,16 @@ impl ClusterTime {
         self.heard.lock().insert(node, ClockSample::now(wall, boot));
     }
 
-    /// Records the time announced by the leader while this node is a follower. If this node becomes the next leader, it
-    /// has no other clock readings at first. To compensate, the previous leader's time is given the weight of two
-    /// readings for [`limits::CLOCK_HEARD_FOR`].
-    pub(in crate::consensus) fn follow(&self, time: Timestamp, boot: Duration) {
-        *self.followed.lock() = Some(ClockSample::now(time, boot));
+    /// Continues from the confirmed time of a member, unless this node has one.
+    pub(in crate::consensus) fn adopt(&self, confirmed: Timestamp, boot: Duration) {
+        self.confirmed.lock().get_or_insert(ClockSample::now(confirmed, boot));
+    }
+
+    /// Records the time announced by the leader while this node is a follower.
+    pub(in crate::consensus) fn follow(&self, moment: Moment, boot: Duration) {
+        if moment.is_confirmed {
+            *self.confirmed.lock() = Some(ClockSample::now(moment.time, boot));
+        }
         *self.telling.lock() = Announcement::No;
     }
 
@@ -121,14 +143,9 @@ impl ClusterTime {
         self.floor.fetch_max(seen.0, Ordering::Relaxed);
     }
 
-    /// Records whether this node is the leader and enough members' clocks agree with its current time.
-    pub(in crate::consensus) fn goes_by(&self, agreed_as_leader: bool) {
-        self.in_force.store(agreed_as_leader, Ordering::Relaxed);
-    }
-
-    /// Returns whether the time that this node uses is reliable enough for permanent data, such as checkpoints.
-    pub(in crate::consensus) fn is_to_last(&self) -> bool {
-        self.in_force.load(Ordering::Relaxed)
+    /// Returns the confirmed time, if this node has learned it since it started.
+    pub(in crate::consensus) fn confirmed(&self, boot: Duration) -> Option<Timestamp> {
+        self.confirmed.lock().map(|sample| Timestamp(sample.at(boot)))
     }
 
     /// Returns whether the leader may announce this time to other nodes.
@@ -136,7 +153,7 @@ impl ClusterTime {
         let mut telling = self.telling.lock();
         *telling = match *telling {
             Announcement::Yes => Announcement::Yes,
-            Announcement::No | Announcement::Waits(_) if moment.agreed => Announcement::Yes,
+            Announcement::No | Announcement::Waits(_) if moment.is_confirmed => Announcement::Yes,
             Announcement::Waits(since)
                 if boot.saturating_sub(since) >= limits::CLOCKS_WAITED_FOR =>
             {
@@ -148,29 +165,115 @@ impl ClusterTime {
         matches!(*telling, Announcement::Yes)
     }
 
-    /// Computes the time for a cluster of `members` nodes. `own` is this node's wall clock.
+    /// Computes the time as the leader of `voters` voters. `own` is this node's wall clock.
     pub(in crate::consensus) fn now(
         &self,
         own: Timestamp,
         boot: Duration,
-        members: usize,
+        voters: usize,
     ) -> Moment {
         let mut heard = self.heard.lock();
         heard.retain(|_, it| it.is_recent(boot));
         let others = heard.values().map(|it| it.at(boot));
         let mut clocks: Vec<i64> = others.chain([own.0]).collect();
         drop(heard);
-        let followed = self.followed.lock().filter(|it| it.is_recent(boot));
-        clocks.extend(followed.into_iter().flat_map(|it| [it.at(boot); 2]));
         clocks.sort_unstable();
-        let spread =
-            clocks.last().zip(clocks.first()).map_or(0, |(last, first)| last.abs_diff(*first));
-        let agree = clocks.len() > 1 && u128::from(spread) <= limits::CLOCKS_AGREE.as_millis();
         let middle = |at: usize| clocks.get(at).copied().unwrap_or(own.0);
         let (low, high) = (middle((clocks.len() - 1) / 2), middle(clocks.len() / 2));
-        let time = own.0.clamp(low, high).max(self.floor.load(Ordering::Relaxed));
-        Moment { time: Timestamp(time), agreed: members < 2 || clocks.len() > 2 || agree }
+
+        let mut confirmed = self.confirmed.lock();
+        let carried = confirmed.map(|sample| sample.at(boot));
+        let median = carried.unwrap_or(own.0).clamp(low, high);
+        let agreeing = clocks.iter().filter(|clock| agree(**clock, median)).count();
+        let is_agreed = agreeing >= voters.min(2) && agreeing * 2 > clocks.len();
+        let time = if is_agreed { median } else { carried.unwrap_or(median) };
+        let time = Timestamp(time.max(self.floor.load(Ordering::Relaxed)));
+        if is_agreed {
+            *confirmed = Some(ClockSample::now(time, boot));
+        }
+        drop(confirmed);
+        if let Some(before) = carried.filter(|before| is_agreed && !agree(*before, time.0)) {
+            let seconds = time.0.saturating_sub(before) / 1000;
+            tracing::warn!(
+                seconds,
+                "the cluster time has jumped, because most clocks were changed"
+            );
+        }
+        Moment { time, is_confirmed: is_agreed || carried.is_some() }
     }
+
+    /// Logs when this node's clock becomes wrong or right. `own` is its reading at the time of `moment`.
+    pub(in crate::consensus) fn report(&self, moment: Moment, own: Timestamp, is_leader: bool) {
+        let offset_ms = own.0.saturating_sub(moment.time.0);
+        let health = if moment.is_confirmed {
+            let offset = Duration::from_millis(offset_ms.unsigned_abs());
+            if offset > limits::CLOCK_OFFSET_WARNING { Health::Wrong } else { Health::Good }
+        } else if is_leader && self.heard.lock().is_empty() {
+            return; // No other member has reported its clock yet.
+        } else {
+            Health::Unconfirmed
+        };
+        if std::mem::replace(&mut *self.health.lock(), health) == health {
+            return;
+        }
+        match health {
+            Health::Good => tracing::info!("this node's clock agrees with the cluster time"),
+            Health::Wrong => tracing::warn!(
+                offset_seconds = offset_ms / 1000,
+                "this node's clock differs from the cluster time; check its time synchronization"
+            ),
+            Health::Unconfirmed => tracing::warn!("{UNCONFIRMED}"),
+        }
+    }
+}
+
+const UNCONFIRMED: &str = "the clocks of the nodes disagree, so writes are refused to protect data that expires; \
+                           correct the wrong clock, or start the nodes that are down";
+
+fn agree(first_ms: i64, second_ms: i64) -> bool {
+    Duration::from_millis(first_ms.abs_diff(second_ms)) <= limits::CLOCKS_AGREE
+}
+
+impl Consensus {
+    /// Returns whether this node knows a time that no single wrong clock can have determined.
+    #[must_use]
+    pub fn is_time_confirmed(&self) -> bool {
+        self.confirmed_time().is_some()
+    }
+
+    pub(in crate::consensus) fn confirmed_time(&self) -> Option<Timestamp> {
+        self.cluster_time.confirmed(self.clock.boot())
+    }
+
+    /// Returns how far this node's clock is ahead of the cluster time, or 0 if that time is not known.
+    pub(in crate::consensus) fn clock_offset_ms(&self) -> i64 {
+        let time = self.confirmed_time().or_else(|| self.is_fresh().then(|| self.leader_time()));
+        time.map_or(0, |time| self.clock.wall().0.saturating_sub(time.0))
+    }
+
+    /// Refuses a command that needs a confirmed time, unless this node has one.
+    pub(in crate::consensus) fn check_time(&self, proposal: &Proposal) -> Result<(), Error> {
+        if needs_confirmed_time(proposal) && !self.is_time_confirmed() {
+            return Err(Error::refused("TIME_UNCONFIRMED", UNCONFIRMED));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a wrong timestamp could do lasting harm. Every database command can expire something or start a
+/// retention period. Revocations and repairs of the cluster must work with any clock.
+fn needs_confirmed_time(proposal: &Proposal) -> bool {
+    let Some(proposal::Command::Cluster(cluster)) = &proposal.command else { return true };
+    let Some(command) = &cluster.command else { return false };
+    matches!(command, Command::DeleteDatabase(delete) if delete.keep_seconds != 0)
+        || matches!(command, Command::DestroyDeletedDatabase(destroy) if destroy.expired)
+        || matches!(
+            command,
+            Command::PurgeCertificates(_)
+                | Command::CheckpointAudit(_)
+                | Command::NoteExpiry(_)
+                | Command::RecordUse(_)
+        )
 }
 
 #[cfg(test)]
@@ -180,97 +283,89 @@ mod tests {
     const RIGHT: i64 = 1_800_000_000_000;
     const YEAR: i64 = 365 * 24 * 3_600_000;
 
+    /// Returns the error of the cluster time at `boot`, and whether it is confirmed. `errors` are those of the clocks
+    /// that answer, starting with the leader's.
+    fn look(time: &ClusterTime, boot: Duration, voters: usize, errors: &[i64]) -> (i64, bool) {
+        let right = RIGHT + millis(boot);
+        for (node, error) in (2..).zip(&errors[1..]) {
+            time.hear(NodeId(node), Timestamp(right + error), boot);
+        }
+        let moment = time.now(Timestamp(right + errors[0]), boot, voters);
+        assert_eq!(time.confirmed(boot), moment.is_confirmed.then_some(moment.time));
+        (moment.time.0 - right, moment.is_confirmed)
+    }
+
     #[test]
-    fn one_wrong_clock_of_three_does_not_affect_cluster_time() {
-        let check = |own: i64, others: &[i64], expected: i64| {
+    fn after_a_cold_start_two_clocks_and_most_of_those_heard_confirm_the_time() {
+        let cases: &[(usize, &[i64], (i64, bool))] = &[
+            (1, &[YEAR], (YEAR, true)),
+            (1, &[YEAR, 0], (YEAR, false)),
+            (2, &[0], (0, false)),
+            (2, &[0, 5], (0, true)),
+            (3, &[YEAR], (YEAR, false)),
+            (3, &[3, 5], (3, true)),
+            (3, &[0, YEAR], (0, false)),
+            (3, &[-YEAR, 0], (-YEAR, false)),
+            (3, &[0, 3, 5], (3, true)),
+            (3, &[YEAR, 3, 5], (5, true)),
+            (3, &[-YEAR, 3, 5], (3, true)),
+            (3, &[4, YEAR, 5], (5, true)),
+            (3, &[0, YEAR, 2 * YEAR], (YEAR, false)),
+            (5, &[YEAR, YEAR, 0, 0], (YEAR, false)),
+            (5, &[-YEAR, YEAR, 1, 2, 3], (2, true)),
+        ];
+        for (voters, errors, expected) in cases {
+            let actual = look(&ClusterTime::default(), Duration::ZERO, *voters, errors);
+            assert_eq!(actual, *expected, "{voters} voters with {errors:?}");
+        }
+    }
+
+    #[test]
+    fn confirmed_time_continues_while_the_clocks_disagree() {
+        let time = ClusterTime::default();
+        let rounds: &[(&[i64], i64)] = &[
+            (&[YEAR, 0, 0], 0),
+            (&[YEAR, 0], 0),
+            (&[YEAR], 0),
+            (&[0, -YEAR], 0),
+            (&[200_000, 0], 0),
+            (&[YEAR, YEAR], YEAR),
+        ];
+        for (round, (errors, expected)) in (0_u32..).zip(rounds) {
+            let boot = limits::CLOCK_HEARD_FOR * 2 * round;
+            assert_eq!(look(&time, boot, 3, errors), (*expected, true), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn new_leader_continues_only_a_confirmed_time() {
+        let (start, later) = (Duration::ZERO, Duration::from_secs(3600));
+        for (is_confirmed, expected) in [(true, (0, true)), (false, (YEAR, false))] {
             let time = ClusterTime::default();
-            let boot = Duration::from_secs(100);
-            for (node, clock) in (2..).zip(others) {
-                time.hear(NodeId(node), Timestamp(RIGHT + clock), boot);
-            }
-            let later = boot + Duration::from_secs(1);
-            let now = time.now(Timestamp(RIGHT + own + 1000), later, 3).time;
-            assert_eq!(now, Timestamp(RIGHT + expected + 1000), "{own} with {others:?}");
-        };
-        check(0, &[], 0);
-        check(YEAR, &[], YEAR); // The only known clock.
-        check(0, &[3, 5], 3);
-        check(YEAR, &[3, 5], 5);
-        check(-YEAR, &[3, 5], 3);
-        check(4, &[-YEAR, 5], 4);
-        check(4, &[YEAR, 5], 5);
-        check(0, &[YEAR], 0); // With two clocks, either one could be right.
-        check(-YEAR, &[0], -YEAR);
-        check(-YEAR, &[YEAR, 1, 2, 3], 2); // The median of five.
-        check(7, &[-YEAR, 1, YEAR], 7); // Between the middle two of four: 1 and 7.
+            time.follow(Moment { time: Timestamp(RIGHT), is_confirmed }, start);
+            assert_eq!(look(&time, later, 3, &[YEAR, 0]), expected);
+        }
+        let restarted = ClusterTime::default();
+        restarted.adopt(Timestamp(RIGHT), start);
+        restarted.adopt(Timestamp(RIGHT + YEAR), start);
+        assert_eq!(look(&restarted, later, 3, &[YEAR, 0]), (0, true));
     }
 
     #[test]
-    fn new_leader_keeps_the_previous_time_until_peers_report() {
+    fn unconfirmed_time_is_announced_only_after_a_wait() {
         let time = ClusterTime::default();
-        let wrong = Timestamp(RIGHT + YEAR);
-        time.follow(Timestamp(RIGHT), Duration::ZERO);
-        let soon = Duration::from_secs(1);
-        assert_eq!(time.now(wrong, soon, 3).time, Timestamp(RIGHT + 1000));
-        time.hear(NodeId(2), Timestamp(RIGHT + 1002), soon);
-        time.hear(NodeId(3), Timestamp(RIGHT + 1003), soon);
-        assert_eq!(time.now(wrong, soon, 3).time, Timestamp(RIGHT + 1002));
-        let late = soon + limits::CLOCK_HEARD_FOR + soon;
-        assert_eq!(time.now(wrong, late, 3).time, wrong, "no recent clock reports");
+        let moment = |is_confirmed| Moment { time: Timestamp(RIGHT), is_confirmed };
+        assert!(!time.may_be_told(moment(false), Duration::ZERO));
+        assert!(!time.may_be_told(moment(false), limits::CLOCKS_WAITED_FOR / 2));
+        assert!(time.may_be_told(moment(false), limits::CLOCKS_WAITED_FOR));
+        assert!(ClusterTime::default().may_be_told(moment(true), Duration::ZERO));
     }
 
     #[test]
-    fn one_wrong_clock_has_no_lasting_effect_after_a_cold_start() {
-        let boot = Duration::from_secs(100);
-        let wrong = Timestamp(RIGHT + YEAR);
-        let ms = Duration::from_millis;
+    fn time_has_a_lower_bound() {
         let time = ClusterTime::default();
-        let look = |after: Duration, members: usize| {
-            let now = time.now(wrong, boot + after, members);
-            let told = time.may_be_told(now, boot + after);
-            (now.time.0 - RIGHT - millis(after) < YEAR / 2, now.agreed, told)
-        };
-        assert_eq!(look(ms(0), 3), (false, false, false), "no clock reports");
-        time.hear(NodeId(2), Timestamp(RIGHT), boot);
-        assert_eq!(
-            look(ms(300), 3),
-            (false, false, false),
-            "two clocks cannot show which one is right"
-        );
-        time.hear(NodeId(3), Timestamp(RIGHT), boot);
-        assert_eq!(look(ms(400), 3), (true, true, true));
-        // Once a leader has announced a time, it keeps doing so even if clock readings stop arriving.
-        let alone = limits::CLOCK_HEARD_FOR + ms(1);
-        assert_eq!(look(alone, 3), (false, false, true));
-        // If the third reading never arrives, the wait times out, but the time is still not used for anything
-        // permanent.
-        time.follow(Timestamp(RIGHT), Duration::ZERO);
-        time.hear(NodeId(2), Timestamp(RIGHT), boot + alone);
-        assert_eq!(look(alone, 3), (false, false, false));
-        let tired = alone + limits::CLOCKS_WAITED_FOR;
-        assert_eq!(look(tired, 3), (false, false, true));
-        // Two clocks are enough if they agree. A single-node cluster needs only its own.
-        time.hear(NodeId(2), Timestamp(wrong.0 + 1), boot + tired);
-        assert_eq!(look(tired, 3), (false, true, true));
-        let alone = ClusterTime::default();
-        let now = alone.now(wrong, boot, 1);
-        assert!(now.agreed && alone.may_be_told(now, boot));
-    }
-
-    #[test]
-    fn stale_clock_reports_are_ignored_and_time_has_a_lower_bound() {
-        let time = ClusterTime::default();
-        time.hear(NodeId(2), Timestamp(RIGHT), Duration::ZERO);
-        time.hear(NodeId(3), Timestamp(RIGHT), Duration::ZERO);
-        let soon = limits::CLOCK_HEARD_FOR;
-        assert_eq!(
-            time.now(Timestamp(RIGHT + YEAR), soon, 3).time,
-            Timestamp(RIGHT + millis(soon))
-        );
-        let late = soon + Duration::from_millis(1);
-        assert_eq!(time.now(Timestamp(RIGHT + YEAR), late, 3).time, Timestamp(RIGHT + YEAR));
         time.not_before(Timestamp(RIGHT));
         time.not_before(Timestamp(RIGHT - YEAR));
-        assert_eq!(time.now(Timestamp(RIGHT - YEAR), late, 3).time, Timestamp(RIGHT));
+        assert_eq!(look(&time, Duration::ZERO, 1, &[-YEAR]), (0, true));
     }
 }

@@ -44,6 +44,7 @@ impl Consensus {
                 applied_index: group.state.applied().0,
                 full: self.is_full(),
                 wall_unix_ms: self.clock.wall().0,
+                confirmed_unix_ms: self.confirmed_time().map(|time| time.0),
                 exhausted: self.room.level() == Level::None,
                 unanswered_ms: u32::try_from(self.freshness.unanswered_for(t0).as_millis())
                     .unwrap_or(u32::MAX),
@@ -62,16 +63,15 @@ impl Consensus {
             let promised = Duration::from_millis(u64::from(answer.lease_ms));
             let lease = self.freshness.agreed_lease(self.lease(), promised);
             let time = crate::names::Timestamp(answer.leader_unix_ms);
-            self.cluster_time.follow(time, self.clock.boot());
-            // Only the leader knows whether enough clocks confirm its time. All other nodes treat the time as
-            // unconfirmed.
-            (answer.commit_index, Moment { time, agreed: false }, lease)
+            let now = Moment { time, is_confirmed: answer.time_confirmed };
+            self.cluster_time.follow(now, self.clock.boot());
+            (answer.commit_index, now, lease)
         };
         let heard = self.clock.boot();
+        self.cluster_time.report(now, self.clock.wall(), leader == self.node_id());
         group.wait_applied(index, deadline).await?;
         if self.registry().is_formed() {
             self.freshness.renew(t0, lease, now.time, heard);
-            self.cluster_time.goes_by(now.agreed);
             self.introductions.expire(t0);
         }
         Ok(())

@@ -129,7 +129,10 @@ impl Consensus {
 /// Returns whether an error is expected during normal operation.
 fn is_temporary(error: &Error) -> bool {
     if let Error::Refused(refusal) = error {
-        return matches!(refusal.reason.as_str(), "DATABASE_DISABLED" | "DISK_FULL");
+        return matches!(
+            refusal.reason.as_str(),
+            "DATABASE_DISABLED" | "DISK_FULL" | "TIME_UNCONFIRMED"
+        );
     }
     !matches!(error, Error::Storage(_) | Error::Stopped(_))
 }

@@ -251,6 +251,7 @@ impl Consensus {
         let group = self.group(GroupId(proposal.group))?;
         group.note_use();
         self.check_version(&proposal)?;
+        self.check_time(&proposal)?;
         if let Some(applied) = self.repeated_batch(&group, author, &proposal)? {
             return Ok(applied);
         }
@@ -371,7 +372,7 @@ impl Consensus {
             request_id: proposal.request_id,
             author,
             internal_reason,
-            at_unix_ms: self.stamped(),
+            at_unix_ms: self.entry_time(),
             registry_revision: proposal.registry_revision,
             origin_node_id: proposal.origin_node_id,
             size_bytes_max: database.map_or(0, |record| record.size_bytes_max),
@@ -518,20 +519,14 @@ impl Consensus {
         Ok(())
     }
 
-    /// Returns the timestamp of a new entry: the cluster time, but never earlier than the last timestamp that was
-    /// confirmed by several clocks (`cluster_time`). If this node's registry is stale, it uses its own clock.
+    /// Returns the timestamp of a new entry: the confirmed time, but never earlier than the previous confirmed timestamp.
+    /// Without a confirmed time, only the commands that [`Self::check_time`] allows use the result.
     fn entry_time(&self) -> i64 {
-        let now = if self.is_fresh() { self.leader_time().0 } else { self.clock.wall().0 };
-        now.max(self.last_stamp.load(Ordering::Relaxed))
-    }
-
-    /// Returns [`Self::entry_time`]. If several clocks confirm this time, it becomes the lower bound for later entries.
-    fn stamped(&self) -> i64 {
-        let now = self.entry_time();
-        if self.cluster_time.is_to_last() {
-            return self.last_stamp.fetch_max(now, Ordering::Relaxed).max(now);
+        match self.confirmed_time() {
+            Some(Timestamp(now)) => self.last_stamp.fetch_max(now, Ordering::Relaxed).max(now),
+            None if self.is_fresh() => self.leader_time().0,
+            None => self.clock.wall().0,
         }
-        now
     }
 
     /// Waits until no node can authorize calls with a registry older than `index` (step 5 of `freshness`).
