@@ -23,6 +23,8 @@ use super::{
 use crate::results::Error;
 
 const PRUNED: &[u8] = &[Prefix::Change as u8];
+/// The time of the newest tombstone that was pruned. Like `PRUNED`, it sorts before all entries.
+const PRUNED_TIME: &[u8] = &[Prefix::Change as u8, 0];
 
 /// Records that a document is stored in `collection`. Returns the position of the change.
 pub(super) fn record_put(
@@ -100,12 +102,32 @@ pub(super) fn prune(context: &mut Context<'_, '_>, key: &[u8]) -> Result<(), Err
     if kind == ChangeKind::Deleted {
         let change: ChangeRecord =
             context.state.record(key)?.ok_or_else(|| records::missing("change"))?;
-        context.state.delete(&Prefix::Tombstone.key(change.id))?;
+        let tombstone_key = Prefix::Tombstone.key(change.id);
+        let tombstone: DeletionRecord =
+            context.state.record(&tombstone_key)?.ok_or_else(|| records::missing("tombstone"))?;
+        context.state.replace(&tombstone_key, Some(&tombstone.encode_to_vec()), None);
+        let newest = pruned_time(context)?.max(tombstone.deleted_unix_ms);
+        context.state.put(PRUNED_TIME, newest.encode_to_vec())?;
     }
     context.state.delete(key)?;
     context.sizes.deletions -= 1;
     let newest = pruned_position(context.state)?.max(position);
     Ok(context.state.put(PRUNED, newest.encode())?)
+}
+
+/// Returns when a missing document was deleted. Without a tombstone, returns the newest deletion that was forgotten.
+pub(super) fn latest_possible_deletion(
+    context: &mut Context<'_, '_>,
+    id: &str,
+) -> Result<i64, Error> {
+    match context.state.record::<DeletionRecord>(&Prefix::Tombstone.key(id))? {
+        Some(tombstone) => Ok(tombstone.deleted_unix_ms),
+        None => pruned_time(context),
+    }
+}
+
+fn pruned_time(context: &mut Context<'_, '_>) -> Result<i64, Error> {
+    records::parse(&context.state.get_cached(PRUNED_TIME)?.unwrap_or_default())
 }
 
 /// Returns the position of the newest entry that was pruned.

@@ -59,7 +59,12 @@ fn load(context: &mut Context<'_, '_>, id: &str) -> Result<Option<StoredDocument
 }
 
 fn is_expired(context: &Context<'_, '_>, document: &StoredDocument) -> bool {
-    context.settings.documents_expire() && context.has_passed(document.record.expires_unix_ms)
+    has_expired(context, document.record.expires_unix_ms)
+}
+
+/// Returns whether a document with this expiry time counts as deleted.
+pub(super) fn has_expired(context: &Context<'_, '_>, expires_unix_ms: i64) -> bool {
+    context.settings.documents_expire() && context.has_passed(expires_unix_ms)
 }
 
 /// Reads a document for a write. An expired document is deleted first, so that preconditions treat it as missing.
@@ -117,6 +122,10 @@ pub(super) fn store_stamped(
 ) -> Result<Position, Stop> {
     let Content { collection, json, expires_unix_ms, refresh_unix_ms, attachments } = content;
     let old_record = old.as_ref().map(|old| &old.record);
+    let absent_since_unix_ms = match old_record {
+        Some(old) => old.absent_since_unix_ms,
+        None => history::absent_since(context, id)?,
+    };
     let position = changes::record_put(context, id, old_record, &collection)?;
     let record = DocumentRecord {
         collection,
@@ -124,6 +133,8 @@ pub(super) fn store_stamped(
         revision: position.index,
         ordinal: position.ordinal,
         modified_unix_ms: stamp.modified_unix_ms,
+        stored_unix_ms: (stamp.modified_unix_ms != context.now).then_some(context.now),
+        absent_since_unix_ms,
         vector: stamp.vector,
         conflicted: stamp.conflicted,
         created_unix_ms: old_record.map_or(context.now, |old| old.created_unix_ms),
@@ -191,6 +202,8 @@ pub(super) fn restamp(
         revision,
         ordinal,
         modified_unix_ms,
+        stored_unix_ms: Some(history::stored_unix_ms(&old.record))
+            .filter(|it| *it != modified_unix_ms),
         vector,
         conflicted,
         ..old.record.clone()

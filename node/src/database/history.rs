@@ -15,7 +15,7 @@ use rookery_proto::log::v1::{
 };
 
 use super::{
-    Size, attachments, check,
+    Size, attachments, changes, check,
     commands::Command,
     context::Context,
     due::{self, Budget},
@@ -87,13 +87,11 @@ pub(super) fn record_deletion(
                 collection: old.collection.clone(),
                 revision: position.index,
                 ordinal: position.ordinal,
-                modified_unix_ms: context.now,
+                stored_unix_ms: context.now,
                 replaced_unix_ms: context.now,
                 author,
                 deleted: true,
-                bytes: 0,
-                attachments: Vec::new(),
-                created_unix_ms: None,
+                ..VersionRecord::default()
             };
             history.push_version(context, old)?;
             history.push(context, marker);
@@ -203,10 +201,7 @@ impl<'a> History<'a> {
         document: DocumentRecord,
     ) -> Result<(), Stop> {
         charge_copy(context, document.json.len())?;
-        let created_unix_ms =
-            context.settings.0.keeps_creation_times.then_some(document.created_unix_ms);
-        let version =
-            VersionRecord { replaced_unix_ms: context.now, created_unix_ms, ..metadata(&document) };
+        let version = VersionRecord { replaced_unix_ms: context.now, ..metadata(&document) };
         context.sizes.others.add(Size::of_one(version.bytes))?;
         attachments::retain(context, &version.attachments)?;
         context.state.replace(&key(self.id, self.head.next, JSON), None, Some(document.json));
@@ -358,13 +353,31 @@ pub(super) fn metadata(document: &DocumentRecord) -> VersionRecord {
         collection: document.collection.clone(),
         revision: document.revision,
         ordinal: document.ordinal,
-        modified_unix_ms: document.modified_unix_ms,
+        stored_unix_ms: stored_unix_ms(document),
         replaced_unix_ms: 0,
         author: document.author.clone(),
         deleted: false,
         bytes: document.json.len() as u64,
         attachments: document.attachments.clone(),
-        created_unix_ms: None,
+        created_unix_ms: document.created_unix_ms,
+        absent_since_unix_ms: document.absent_since_unix_ms,
+        expires_unix_ms: document.expires_unix_ms,
+    }
+}
+
+/// Returns the time of the log entry that stored this version. No client can choose it.
+pub(super) fn stored_unix_ms(document: &DocumentRecord) -> i64 {
+    document.stored_unix_ms.unwrap_or(document.modified_unix_ms)
+}
+
+/// Returns the time since which a missing document has certainly not existed, or `None` if no revert will need it.
+pub(super) fn absent_since(context: &mut Context<'_, '_>, id: &str) -> Result<Option<i64>, Error> {
+    if !context.settings.may_have_histories() {
+        return Ok(None);
+    }
+    match head(context.state, id)?.deleted_unix_ms {
+        Some(deleted) => Ok(Some(deleted)),
+        None => changes::latest_possible_deletion(context, id).map(Some),
     }
 }
 

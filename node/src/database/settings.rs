@@ -133,7 +133,6 @@ impl Command for SetRevisionRules {
         update(context, &self.expected_etag, |settings| {
             settings.revision_rules.clone_from(&self.rules);
             settings.may_have_histories |= !self.rules.is_empty();
-            settings.keeps_creation_times |= self.starts_operation;
         })
         .map(|outcome| DatabaseOutcome { operation_id, ..outcome })
     }

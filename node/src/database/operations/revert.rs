@@ -11,7 +11,8 @@ use super::steps::Step;
 use crate::{
     database::{
         check::{self, invalid},
-        history,
+        context::Context,
+        documents, history,
         position::Position,
         records::{self, Prefix, Records},
         sizes,
@@ -23,6 +24,7 @@ use crate::{
 /// The state of a document at the target time.
 enum Past {
     Version(Position),
+    /// The document did not exist, or its version has expired since.
     Absent,
     /// The history does not reach back that far, or has a gap.
     Unknown,
@@ -85,7 +87,7 @@ fn revert(
     step.spent_bytes += current.as_ref().map_or(0, |it| it.json.len());
     let head = history::head(state, id)?;
     let (collection, changed_unix_ms) = match &current {
-        Some(document) => (&document.collection, document.modified_unix_ms),
+        Some(document) => (&document.collection, history::stored_unix_ms(document)),
         None => (&head.collection, head.deleted_unix_ms.unwrap_or_default()),
     };
     let is_selected = (task.collection.is_empty() || task.collection == *collection)
@@ -93,7 +95,7 @@ fn revert(
     if !is_selected || changed_unix_ms <= task.to_unix_ms {
         return Ok(Ok(()));
     }
-    let operation = match past(state, id, current.as_ref(), &head, task.to_unix_ms)? {
+    let operation = match past(step.context, id, current.as_ref(), &head, task.to_unix_ms)? {
         Past::Version(position) => {
             Operation::Revert(RevertDocument { etag: step.context.etag(position) })
         }
@@ -109,33 +111,29 @@ fn revert(
 
 /// Finds the state at `time` of a document that has changed since.
 fn past(
-    state: &impl Records,
+    context: &Context<'_, '_>,
     id: &str,
     current: Option<&DocumentRecord>,
     head: &HistoryRecord,
     time: i64,
 ) -> Result<Past, Error> {
-    let created = current.map(|document| document.created_unix_ms);
-    let (newest, following) = entries_around(state, id, head, time)?;
-    let creations = [created, following.and_then(|entry| entry.created_unix_ms)];
-    let has_existed = creations.into_iter().flatten().any(|created| created <= time);
-    Ok(match newest {
-        Some(entry) if !entry.deleted && entry.replaced_unix_ms > time => {
-            Past::Version(Position::from(&entry))
-        }
-        Some(entry) if entry.deleted && !has_existed => Past::Absent,
-        Some(_) => Past::Unknown,
-        None if has_existed => Past::Unknown,
-        None if head.first_kept == 0 => Past::Absent,
-        // Versions were trimmed. If the ID was in use before the current document, they may include the one needed.
-        None => {
-            let is_first_use = match created {
-                Some(created) => entries_around(state, id, head, created - 1)?.0.is_none(),
-                None => false,
-            };
-            if is_first_use { Past::Absent } else { Past::Unknown }
-        }
-    })
+    let (newest, following) = entries_around(&*context.state, id, head, time)?;
+    if let Some(version) = newest.filter(|it| !it.deleted && it.replaced_unix_ms > time) {
+        let has_expired = documents::has_expired(context, version.expires_unix_ms);
+        return Ok(if has_expired {
+            Past::Absent
+        } else {
+            Past::Version(Position::from(&version))
+        });
+    }
+    // A missing record proves nothing. The document was absent only if a later version says so.
+    let gaps = [
+        current.map(|it| (it.absent_since_unix_ms, it.created_unix_ms)),
+        following.map(|it| (it.absent_since_unix_ms, it.created_unix_ms)),
+    ];
+    let mut gaps = gaps.into_iter().flatten();
+    let was_absent = gaps.any(|(from, to)| from.is_some_and(|from| (from..to).contains(&time)));
+    Ok(if was_absent { Past::Absent } else { Past::Unknown })
 }
 
 /// Finds the newest history entry that was written at or before `time` and the one after it, by binary search.
@@ -150,7 +148,7 @@ fn entries_around(
     while low < high {
         let middle = low.midpoint(high);
         let entry = history::entry(state, id, middle)?;
-        if entry.modified_unix_ms <= time {
+        if entry.stored_unix_ms <= time {
             (low, newest) = (middle + 1, Some(entry));
         } else {
             (high, following) = (middle, Some(entry));

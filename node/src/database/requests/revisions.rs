@@ -185,7 +185,7 @@ fn revision(database: DatabaseId, entry: VersionRecord, json: Vec<u8>) -> Revisi
         collection: entry.collection,
         json,
         deleted: entry.deleted,
-        modified_unix_ms: entry.modified_unix_ms,
+        modified_unix_ms: entry.stored_unix_ms,
         current: false,
         bytes: entry.bytes,
         attachments: attachments::describe(entry.attachments),

@@ -89,7 +89,7 @@ fn check_no_orphans(mut database: Session) {
     assert!(crate::database::deletions_are_counted(&records));
     for key in records.keys() {
         assert!(
-            matches!(key[..], [0x12, 1] | [0x15 | 0x1a] | [0x32, ..]),
+            matches!(key[..], [0x12, 1] | [0x15 | 0x1a] | [0x15, 0] | [0x32, ..]),
             "orphan record {key:x?}"
         );
     }

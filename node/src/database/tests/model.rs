@@ -132,9 +132,13 @@ impl Model {
             Operation::Revert(revert) => {
                 let mut versions = self.histories.get(&id).into_iter().flatten();
                 let version = versions.find(|it| it.document.etag == revert.etag);
-                let Document { collection, json, .. } =
+                let Document { collection, json, expires_unix_ms, .. } =
                     version.ok_or("NOT_FOUND")?.document.clone();
-                self.store(self.document(id, collection, json));
+                let mut document = self.document(id, collection, json);
+                if self.expiration.disabled || !is_due(expires_unix_ms, self.now) {
+                    document.expires_unix_ms = expires_unix_ms;
+                }
+                self.store(document);
             }
             Operation::PutValue(put) => {
                 let value = Value {

@@ -2,7 +2,9 @@
 
 use prost::Message as _;
 use rookery_proto::{
-    document::v1::{GetDocumentRequest, Patch, RevisionRule, patch::Change},
+    document::v1::{
+        ForeignVersion, GetDocumentRequest, Patch, RevisionRule, VectorPart, patch::Change,
+    },
     log::v1::{
         CancelOperation, ChangeByQuery, DatabaseCommand, DatabaseOutcome, OperationProgress,
         OperationRecord, QueryMatch, Refusal, ReportOperation, RevertDatabase, SetRevisionRules,
@@ -11,7 +13,10 @@ use rookery_proto::{
     operation::v1::{GetOperationRequest, ListOperationsRequest, OperationState},
 };
 
-use super::script::{Session, check, join};
+use super::{
+    conflicts,
+    script::{Session, check, join},
+};
 use crate::limits;
 
 const APPEND: &str = r#"[{"op":"add","path":"/log/-","value":1}]"#;
@@ -258,7 +263,74 @@ fn a_revert_lists_deleted_documents_whose_version_was_never_kept() {
     apply(&mut session, trim(9)).unwrap();
     session.check("delete a; delete b; delete later\nput b {}");
     let id = start(&mut session, revert(5, ""));
-    assert_eq!(step(&mut session, id, ""), "Done 0 a NOT_FOUND, b NOT_FOUND");
+    assert_eq!(step(&mut session, id, ""), "Done 0 a NOT_FOUND, b NOT_FOUND, later NOT_FOUND");
+}
+
+#[test]
+fn a_revert_deletes_a_document_only_if_it_certainly_did_not_exist() {
+    let overwrites = "put a {}\n".repeat(5);
+    for (rule, afterwards) in [
+        ("versions=3", overwrites.as_str()),
+        ("versions=3 purge", "due\nput a {}"),
+        ("versions=3 age=1", "at 9000\ndue\nput a {}"),
+        ("versions=3", "delete-revisions a\ndue\nput a {}"),
+        ("versions=3 purge", "at 90000\ndue\nput a {}"),
+        ("versions=3 purge", "put a {}\ndelete a\nput a {}"),
+    ] {
+        let mut session = check(&format!("rule {rule}\nretention 60\nat 10\nput a {{}}"));
+        session.check(&format!("at 30\ndelete a\nput new {{}}\n{afterwards}"));
+        session.check(&"put new {}\n".repeat(5));
+        let id = start(&mut session, revert(20, ""));
+        assert_eq!(step(&mut session, id, ""), "Done 1 a NOT_FOUND", "{rule}: {afterwards}");
+        session.check("check a if=exists; check new if=absent");
+    }
+}
+
+#[test]
+fn a_revert_undoes_merges_whatever_time_their_sender_gave() {
+    let mut session = check("rule versions=9\nat 10\nput a {\"n\":1}\nat 30");
+    let mut forged = conflicts::versions(&session).remove(0);
+    forged.vector.push(VectorPart { source: "f".repeat(32), index: 1 });
+    (forged.json, forged.modified_unix_ms) = (b"{}".into(), 1);
+    conflicts::merge(&mut session, forged.clone());
+    conflicts::merge(&mut session, ForeignVersion { id: "new".into(), ..forged.clone() });
+    assert_eq!(session.history("a").unwrap()[0].modified_unix_ms, 30);
+    let id = start(&mut session, revert(20, ""));
+    assert_eq!(step(&mut session, id, ""), "Done 2 -");
+    session.check("show documents a new => {\"n\":1}");
+
+    let ahead = ForeignVersion { id: "ahead".into(), modified_unix_ms: 9000, ..forged };
+    conflicts::merge(&mut session, ahead);
+    session.check("at 50");
+    let id = start(&mut session, revert(40, ""));
+    assert_eq!(step(&mut session, id, ""), "Done 0 -");
+}
+
+#[test]
+fn a_revert_restores_expiry_times_and_revives_nothing_that_has_expired() {
+    let mut session = check(
+        "
+        rule versions=9
+        at 10
+        put token {} expires=30 as=token
+        put lease {} expires=900; put renewed {} expires=30; put permanent {} in=c
+        at 25
+        expiration on; in=c life=10
+        patch lease expires=0; patch renewed expires=900; put permanent {}
+        at 40
+        due
+        ",
+    );
+    let id = start(&mut session, revert(20, ""));
+    assert_eq!(step(&mut session, id, ""), "Done 3 -");
+    session.check(
+        "
+        show documents lease permanent => {} expires=900, {} in=c
+        show deleted => renewed, token
+        revert token $token
+        show documents token => {}
+        ",
+    );
 }
 
 #[test]

@@ -131,8 +131,8 @@ impl Run {
         self.step(&IDS.map(|key| format!("delete-value {key}")).join("; "));
         self.advance(14 * 24 * 3_600_000);
         self.step("run-due");
-        // The ID sequence and its size, the pruned position, and the settings.
-        let permanent: [&[u8]; 4] = [b"\x17o/", b"\x12\x01", b"\x15", b"\x1a"];
+        // The ID sequence and its size, the pruned position and time, and the settings.
+        let permanent: [&[u8]; 5] = [b"\x17o/", b"\x12\x01", b"\x15", b"\x15\x00", b"\x1a"];
         for key in self.session.records().keys() {
             assert!(permanent.contains(&key.as_slice()), "orphan record {}", hex::encode(key));
         }

@@ -17,7 +17,7 @@ fn a_revert_restores_the_version_from_before_revisions_were_enabled() {
         revert a $second => a unchanged
         revert a $first if=$first => CONCURRENCY writes[0].precondition
         revert a $first => a
-        show documents a => {"n":1.10} in=c
+        show documents a => {"n":1.10} in=c expires=9
         show history a => current {"n":1.10}, {"n":2}, {"n":1.10}
         "#,
     );

@@ -211,6 +211,10 @@ impl Write for RevertDocument {
         }
         history::charge_copy(context, json.len())?;
         let mut content = Content::new(context, version.collection, json);
+        // Restoring an expiry time that has passed would delete the document again.
+        if !documents::has_expired(context, version.expires_unix_ms) {
+            content.expires_unix_ms = version.expires_unix_ms;
+        }
         content.attachments = Some(version.attachments);
         let position = documents::store(context, &write.id, old, content)?;
         Ok(stored(context, &write.id, position))

@@ -62,7 +62,7 @@ pub async fn form(
         consequences: vec![
             format!("The content and collection from {time} UTC will be saved as a new version."),
             effect.to_owned(),
-            "Expiry and refresh times will be cleared. The collection's default lifetime, if any, applies.".to_owned(),
+            "The expiry time of this version is restored, unless it has passed. The refresh time is cleared.".to_owned(),
         ],
         wrong: None,
         action: "/studio/document/restore",
