@@ -26,6 +26,7 @@ const FORGED_TERM: u64 = 1_000_000;
 
 /// Returns forged calls, each as the frames that a peer would send.
 fn forgeries(
+    database: u64,
     cluster_id: &str,
     victim: u64,
     author: &Identity,
@@ -54,7 +55,7 @@ fn forgeries(
         ..Default::default()
     };
     let proposal = log::Proposal {
-        group: 1,
+        group: database,
         request_id: uuid::Uuid::new_v4().as_bytes().to_vec(),
         registry_revision: u64::MAX,
         origin_node_id: 0,
@@ -72,7 +73,7 @@ fn forgeries(
         author: hex::decode(author.thumbprint()).unwrap_or_default(),
         deadline_ms: 5000,
         call: Some(peer::forward_request::Call::Read(peer::DatabaseRead {
-            group: 1,
+            group: database,
             rpc: "rookery.document.v1.DocumentService/GetDocument".into(),
             request: rookery_proto::document::v1::GetDocumentRequest {
                 database: "sales".into(),
@@ -130,6 +131,7 @@ async fn forged_peer_calls_are_refused_and_change_nothing() -> Result<()> {
         admin.cluster().get_topology(cluster::GetTopologyRequest {}).await?.into_inner().cluster_id;
     let before = terms(&mut cluster).await?;
     let states = cluster.same_state().await?;
+    let database = cluster.group(0, "sales").await?.group_id;
     let registries = revisions(&mut cluster).await?;
     let mut problems = Vec::new();
     for (name, identity) in &impostors {
@@ -138,7 +140,9 @@ async fn forged_peer_calls_are_refused_and_change_nothing() -> Result<()> {
             let channel =
                 connection::channel(node.addresses.peer, node.certificate(), identity.as_ref())?;
             let victim = at as u64 + 1;
-            for (what, path, frames) in forgeries(&cluster_id, victim, &cluster.administrator) {
+            for (what, path, frames) in
+                forgeries(database, &cluster_id, victim, &cluster.administrator)
+            {
                 if let Ok(answers) = contract::call(&channel, &path, frames).await {
                     problems
                         .push(format!("{what} by {name} was answered by n{victim}: {answers:?}"));
@@ -234,6 +238,7 @@ async fn members_with_a_false_hello(
     cluster: &mut Cluster,
     cluster_id: &str,
 ) -> Result<Vec<String>> {
+    let database = cluster.group(0, "sales").await?.group_id;
     let mut problems = Vec::new();
     let node = &cluster.nodes[0];
     let member = &cluster.nodes[1].identity;
@@ -245,7 +250,7 @@ async fn members_with_a_false_hello(
         ("another member's id", cluster_id, 3),
         ("another cluster", other_cluster.as_str(), 2),
     ] {
-        for (what, path, frames) in forgeries(id, victim, &cluster.administrator) {
+        for (what, path, frames) in forgeries(database, id, victim, &cluster.administrator) {
             if what == "probe" {
                 continue;
             }

@@ -82,7 +82,7 @@ impl Command for FormCluster {
             client_configuration: None,
             cluster_id: self.cluster_id.clone(),
             next_node_id: self.nodes.len() as u64 + 1,
-            next_database_id: 1,
+            next_database_id: u64::from(self.database_id_offset) + 1,
             registry_revision: 0,
         };
         records::put(state.overlay, &settings)?;

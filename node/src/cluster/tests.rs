@@ -218,6 +218,7 @@ fn remove(node_id: u64) -> cluster_command::Command {
 fn form(nodes: &[&str], administrators: &[&str]) -> FormCluster {
     FormCluster {
         cluster_id: CLUSTER_ID.into(),
+        database_id_offset: 0,
         nodes: nodes.iter().map(|name| node(name, 7443)).collect(),
         node_certificates: nodes.iter().map(|name| der(name)).collect(),
         administrators: administrators.iter().map(|name| put_inner(name, ADMIN, &[])).collect(),
@@ -974,6 +975,7 @@ fn command_and_record_encodings_are_stable() {
     };
     let form = FormCluster {
         cluster_id: "i".into(),
+        database_id_offset: 0,
         nodes: vec![node.clone()],
         node_certificates: vec![vec![9]],
         administrators: vec![put.clone()],

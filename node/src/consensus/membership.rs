@@ -90,6 +90,7 @@ impl Consensus {
                 nodes,
                 node_certificates,
                 administrators,
+                database_id_offset: rand::random_range(limits::DATABASE_ID_OFFSETS),
             })),
         };
         let permit = Permit::internal(ServerOperation::FormCluster, "(setup)");

@@ -19,8 +19,8 @@ impl Position {
         Self { index, ordinal: u32::MAX }
     }
 
-    /// Returns the etag. Database IDs are never reused, so the etag cannot match in a later database with the same
-    /// name.
+    /// Returns the etag. Database IDs are never reused, and each cluster starts them at a random number. The etag
+    /// therefore cannot match in any other database.
     pub(super) fn etag(self, database: DatabaseId) -> String {
         format!("{database}-{}-{}", self.index, self.ordinal)
     }

@@ -142,6 +142,7 @@ static FORMED: LazyLock<Replica> = LazyLock::new(|| {
     };
     let form = FormCluster {
         cluster_id: "0f0e0d0c-0b0a-4908-8706-050403020100".to_owned(),
+        database_id_offset: 0,
         nodes: ["n1", "n2"].map(node).to_vec(),
         node_certificates: ["n1", "n2"].map(|name| DERS[name].clone()).to_vec(),
         administrators: ["root", "root2"].map(|name| put(name, 3, "")).to_vec(),

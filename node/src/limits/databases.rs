@@ -22,3 +22,5 @@ pub const COMPACTION_RESULTS_MAX: usize = 1_000;
 pub const SAMPLE_SCALE_MAX: u32 = 1_000;
 /// Number of sample documents in one log entry.
 pub const SAMPLE_STEP_DOCUMENTS: u64 = 500;
+/// The numbers after which the database IDs of a new cluster may start. All IDs then have nine digits.
+pub const DATABASE_ID_OFFSETS: std::ops::Range<u32> = 100_000_000..990_000_000;

@@ -215,6 +215,26 @@ async fn compaction_frees_space_and_skips_a_stopped_node(cluster: &mut Cluster) 
     expect_audited(&db, "compact-database").await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn etags_and_cursors_of_another_cluster_are_refused() -> Result<()> {
+    let (first, second) = tokio::try_join!(Cluster::start(1), Cluster::start(1))?;
+    let mut etags = Vec::new();
+    for cluster in [&first, &second] {
+        let admin = cluster.admin(0)?;
+        admin.create_database("shop", 1).await?;
+        etags.push(admin.put("shop", "a", "{}").await?);
+        admin.put("shop", "b", "{}").await?;
+    }
+    let admin = second.admin(0)?;
+    let write = admin.batch("shop", vec![writes::if_etag(&etags[0], writes::delete("a"))]).await;
+    ensure!(write.is_err_and(|status| reason(&status) == "CONCURRENCY"));
+    let request = request!("shop", WatchChangesRequest { after: &etags[0] });
+    let feed = admin.changes().watch_changes(request).await;
+    ensure!(feed.is_err_and(|status| reason(&status) == "INVALID_ARGUMENT"));
+    first.finish().await?;
+    second.finish().await
+}
+
 #[tokio::test]
 async fn kept_database_is_destroyed_when_its_time_is_over() -> Result<()> {
     let mut cluster = Cluster::prepare(1, &[]).await?;

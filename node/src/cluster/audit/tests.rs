@@ -51,6 +51,7 @@ impl Fixture {
         };
         let form = FormCluster {
             cluster_id: CLUSTER.into(),
+            database_id_offset: 0,
             nodes: vec![NodeRecord {
                 name: "n1".into(),
                 client_address: "n1.example:7443".into(),

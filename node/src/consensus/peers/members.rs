@@ -186,6 +186,7 @@ mod tests {
         // The start of the log still contains the original certificates and node 2.
         let form = FormCluster {
             cluster_id: me.cluster_id.clone(),
+            database_id_offset: 0,
             nodes: vec![record("n1", 1), record("n2", 2)],
             node_certificates: [&old, &gone].map(|it| it.certificate_der().to_vec()).to_vec(),
             administrators: vec![PutCertificate {

@@ -101,6 +101,7 @@ impl Fake {
         });
         let form = FormCluster {
             cluster_id: "0f0e0d0c-0b0a-4908-8706-050403020100".into(),
+            database_id_offset: 0,
             nodes: vec![NodeRecord {
                 name: "n1".into(),
                 client_address: "n1.example:7443".into(),

@@ -182,9 +182,11 @@ async fn bootstrapped_node_keeps_its_data_across_a_restart() {
         json: b"{\"total\": 42}".to_vec(),
         ..Default::default()
     };
-    client.documents().put_document(put).await.unwrap();
+    let etag = client.documents().put_document(put).await.unwrap().into_inner().etag;
     assert_eq!(get(&client).await.unwrap(), b"{\"total\": 42}");
-    assert!(site.page("/metrics").await.contains("rookery_leader{group=\"database 1\"} 1"));
+    let leader =
+        format!("rookery_leader{{group=\"database {}\"}} 1", etag.split('-').next().unwrap());
+    assert!(site.page("/metrics").await.contains(&leader));
 
     let revoke = async |thumbprint: &str| {
         let request =
