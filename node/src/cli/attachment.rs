@@ -9,7 +9,11 @@ use rookery_client::{
 };
 use tokio::fs::{self, File};
 
-use super::{CommandError, Result, Row, Session, doc::DocumentArgs, write_args::precondition};
+use super::{
+    CommandError, Result, Row, Session,
+    doc::{DocumentArgs, interrupted},
+    write_args::precondition,
+};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
@@ -91,7 +95,9 @@ impl Put {
         let file = File::open(path).await.map_err(|e| CommandError::file(path, &e))?;
         let metadata = file.metadata().await.map_err(|e| CommandError::file(path, &e))?;
         let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+        let request_id = session.global.request_id.unwrap_or_else(uuid::Uuid::now_v7);
         let header = proto::PutAttachmentRequest {
+            request_id: request_id.to_string(),
             database: self.document.database,
             id: self.document.id,
             name: self.name.unwrap_or_else(|| file_name.into_owned()),
@@ -100,8 +106,13 @@ impl Put {
             precondition: precondition(self.etag.map(Condition::Etag)),
             ..Default::default()
         };
-        let response = session.client()?.put_attachment(header, file).await;
-        let response = response.map_err(|error| transfer_error(path, error))?;
+        let client = session.client()?;
+        let response = tokio::select! {
+            result = client.put_attachment(header, file) => result.map_err(|error| transfer_error(path, error)),
+            Ok(()) = interrupted() => Err(CommandError::cancelled().hint(&format!(
+                "The uploaded part occupies its space for an hour. To reuse it, repeat the command with --request-id {request_id}"
+            ))),
+        }?;
         let row = row(&response.attachment.unwrap_or_default()).with("etag", response.etag);
         session.out.one("name", &row)
     }

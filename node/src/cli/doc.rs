@@ -17,6 +17,7 @@ use std::{
 use clap::{Args, Subcommand};
 use rookery_client::proto::document::v1::{self as proto, precondition::Condition};
 
+pub(super) use self::bulk::interrupted;
 use super::{
     Column, CommandError, Result, Row, Session,
     listing::{Limit, Listing},

@@ -6,6 +6,9 @@
 //! **Invariant:** the reference count equals the number of `AttachmentRecord`s in documents, old versions and conflicts.
 //! Content without references is in the due list, and only the due list deletes chunks. A count may therefore drop to
 //! zero and rise again within one entry.
+//!
+//! An upload keeps its content for an hour, like a reference. `LinkAttachment` ends the upload. `PutWithAttachments` does
+//! not, because later documents of an import may share the content.
 
 mod writes;
 
@@ -84,8 +87,8 @@ fn count(
         .references
         .checked_add_signed(change)
         .ok_or_else(|| Error::corrupt("attachment", "the reference count is out of range"))?;
-    let discarded = references == 0;
-    let due_unix_ms = discarded.then_some(context.now);
+    let discarded = references == 0 && old.upload_until_unix_ms <= context.now;
+    let due_unix_ms = (references == 0).then_some(context.now.max(old.upload_until_unix_ms));
     let new = ContentRecord { references, due_unix_ms, discarded, ..old.clone() };
     save(context, id, Some(&old), Some(&new))
 }
@@ -174,9 +177,10 @@ impl Command for StoreChunk {
             }
             new.sha256.clone_from(&self.sha256);
         }
+        new.upload_until_unix_ms = context.now.saturating_add(limits::UPLOAD_KEPT_MS);
         if new.references == 0 {
             new.discarded = false;
-            new.due_unix_ms = Some(context.now.saturating_add(limits::UPLOAD_KEPT_MS));
+            new.due_unix_ms = Some(new.upload_until_unix_ms);
         }
         save(context, &self.content_id, old.as_ref(), Some(&new))?;
         Ok(DatabaseOutcome::default())
@@ -197,13 +201,18 @@ impl Command for DiscardUpload {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
-        if let Some(old) = head(context.state, &self.content_id)?.filter(|it| it.references == 0) {
-            let due_unix_ms = Some(context.now);
-            let new = ContentRecord { due_unix_ms, discarded: true, ..old.clone() };
-            save(context, &self.content_id, Some(&old), Some(&new))?;
-        }
+        end_upload(context, &self.content_id)?;
         Ok(DatabaseOutcome::default())
     }
+}
+
+/// Ends an upload. Its content is discarded unless something refers to it.
+fn end_upload(context: &mut Context<'_, '_>, id: &[u8]) -> Result<(), Error> {
+    let Some(old) = head(context.state, id)? else { return Ok(()) };
+    let discarded = old.references == 0;
+    let due_unix_ms = discarded.then_some(context.now);
+    let new = ContentRecord { upload_until_unix_ms: 0, due_unix_ms, discarded, ..old.clone() };
+    save(context, id, Some(&old), Some(&new))
 }
 
 /// Replaces a `ContentRecord`, and updates the size of the database and the due list.

@@ -32,6 +32,10 @@ pub fn count(read: &dyn Read, space: Space) -> Result<GetStorageStatisticsRespon
             let ContentRecord { references, bytes, .. } = parse(record)?;
             Ok(if references > 0 { Size::of_one(bytes) } else { Size::default() })
         })?),
+        uploads: Some(sum(&state, &attachments::HEADS, |record| {
+            let ContentRecord { references, bytes, discarded, .. } = parse(record)?;
+            Ok(if references == 0 && !discarded { Size::of_one(bytes) } else { Size::default() })
+        })?),
         tombstones: Some(sum(&state, &[Prefix::Tombstone as u8], |_| Ok(Size::of_one(0)))?),
         values: Some(sum(&state, &[Prefix::Value as u8], |record| {
             Ok(Size::of_one(parse::<ValueRecord>(record)?.json.len() as u64))

@@ -125,7 +125,13 @@ impl Upload {
         self.in_flight.spawn(crate::cpu::inherit(async move {
             // A derived request ID would be wrong here: its result could outlive the chunk.
             let result = propose(&services, permit, RequestId::random(), command).await?;
-            result.map(drop).map_err(convert::refusal)
+            result.map(drop).map_err(|mut refusal| {
+                if refusal.reason == "DATABASE_FULL" {
+                    refusal.message +=
+                        ". Interrupted uploads count for an hour; see `rookery db stats --storage`";
+                }
+                convert::refusal(refusal)
+            })
         }));
         Ok(())
     }

@@ -107,6 +107,7 @@ pub(super) async fn storage(session: &mut Session, database: String) -> Result<(
     let kinds = [
         ("old versions", statistics.old_versions),
         ("attachments", statistics.attachments),
+        ("unfinished uploads", statistics.uploads),
         ("tombstones", statistics.tombstones),
         ("values", statistics.values),
     ];

@@ -178,7 +178,8 @@ impl Bulk {
     }
 }
 
-async fn interrupted() -> std::io::Result<()> {
+/// Waits for SIGINT or SIGTERM.
+pub(in crate::cli) async fn interrupted() -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = tokio::signal::ctrl_c() => result,

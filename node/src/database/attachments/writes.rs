@@ -7,7 +7,7 @@ use rookery_proto::log::v1::{
     PutWithAttachments, Refusal,
 };
 
-use super::{check_content, resolve};
+use super::{check_content, end_upload, resolve};
 use crate::{
     authz::DatabaseOperation,
     database::{
@@ -56,7 +56,9 @@ impl Write for LinkAttachment {
         let index = attachments.partition_point(|it| it.name < self.name);
         attachments.insert(index, resolve(context, self)?);
         check_count("name", attachments.len())?;
-        store(context, &write.id, old, attachments)
+        let result = store(context, &write.id, old, attachments)?;
+        end_upload(context, &self.content_id)?;
+        Ok(result)
     }
 }
 

@@ -12,7 +12,10 @@ use rookery_proto::{
 use sha2::{Digest as _, Sha256};
 
 use super::script::{Session, check};
-use crate::limits::ATTACHMENT_CHUNK_BYTES as CHUNK;
+use crate::{
+    limits::ATTACHMENT_CHUNK_BYTES as CHUNK,
+    results::testing::{Memory, space},
+};
 
 /// In scripts, the text of a file also determines its content ID.
 pub(super) fn content_id(text: &str) -> Vec<u8> {
@@ -117,6 +120,37 @@ fn uploads_count_towards_the_size_limit_until_they_are_abandoned() {
         ",
     );
     assert!(session.records().is_empty());
+}
+
+#[test]
+fn an_import_keeps_shared_content_when_its_first_document_goes() {
+    for removal in ["patch a expires=1", "delete a", "put-with a"] {
+        let session = check(&format!(
+            "
+            at 10
+            upload x
+            put-with a x
+            {removal}
+            due
+            put-with b x
+            show file b x => x
+            delete b
+            at 3600010
+            due
+            "
+        ));
+        assert!(stored_chunks(&session).is_empty(), "{removal}");
+    }
+}
+
+#[test]
+fn statistics_show_unfinished_uploads() {
+    let session =
+        check("put a {}\nupload one\nupload three\nupload gone\ndiscard gone\nattach a f one");
+    let memory = Memory { records: session.records(), ..Memory::default() };
+    let statistics = crate::database::statistics::count(&memory, space(super::GROUP)).unwrap();
+    let sizes = [statistics.attachments, statistics.uploads].map(|it| it.unwrap().bytes);
+    assert_eq!(sizes, [3, 5]);
 }
 
 #[test]

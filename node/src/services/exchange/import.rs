@@ -282,8 +282,8 @@ fn explain(refusal: Refusal, writes: &[DocumentWrite]) -> Status {
             "this request ID was used with another file, certificate or options; use a new request ID"
         }
         "ATTACHMENT_MISMATCH" => {
-            "the content of an attachment is missing or damaged. It may have been removed because an earlier document \
-             with the same content was skipped, was deleted or has expired. Repeat the import with the same request ID \
+            "the content of an attachment is missing or damaged. Content that no document refers to is removed \
+             an hour after its upload. Repeat the import with the same request ID \
              to upload it again. If the same document fails again, create a new export that includes all attachments"
         }
         _ => refusal.message.as_str(),

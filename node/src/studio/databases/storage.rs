@@ -47,6 +47,7 @@ pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let items = vec![
         row("Old versions", statistics.old_versions),
         row("Attachments", statistics.attachments),
+        row("Unfinished uploads", statistics.uploads),
         row("Tombstones", statistics.tombstones),
         row("Compare-exchange values", statistics.values),
     ];
