@@ -26,6 +26,8 @@ pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
     let (file, same_id) = (jsonl(1_010), format!("--request-id {}", request_id()));
     let without_closing_line = &file[..file.rfind('{').context("no closing line")?];
     refuse(&database, without_closing_line, &same_id, 2, "--partial").await?;
+    let operations = run(&database, "operation list DB -o json").await?;
+    ensure!(!operations.contains(&same_id[13..]), "readers see the request ID: {operations}");
     refuse(&database, file.replace(":7.0", ":8.0"), &same_id, 2, "REQUEST_ID_REUSED").await?;
     ensure!(
         run(&database, "db export DB").await? == jsonl(1_000),

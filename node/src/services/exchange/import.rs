@@ -54,7 +54,8 @@ pub(super) async fn start(
         ImportMode::Skip => (OnExisting::Skip, "skip"),
         ImportMode::Overwrite => (OnExisting::Overwrite, "overwrite"),
     };
-    let description = format!("request ID: {}, on existing: {name}", request.request_id);
+    // Every reader sees the description. A writer who knew the request ID could use up those of later batches.
+    let description = format!("on existing: {name}");
     let start = StartOperation { unit: "documents".into(), description, ..Default::default() };
     let (kind, database) = (ServerOperation::ImportDatabase, request.database.clone());
     let id = services.start_server_operation(context, kind, &database, "", start).await?;
