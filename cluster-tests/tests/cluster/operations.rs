@@ -286,6 +286,15 @@ async fn limits_and_bad_input(db: &Database) -> Result<()> {
         refused(db.client.wait_for_operation(&db.name, id).await, "NotFound")?;
     }
 
+    let padded = format!("from Orders where n=1 {} /* note */ or true", " ".repeat(5000));
+    let operation =
+        ended(db, &db.client.delete_by_query(delete(&padded)).await?.operation_id).await?;
+    ensure!(operation.description == "from Orders where n=1 or true", "{operation:?}");
+    let long = |bytes| delete(&format!("from Orders where n = '{}' or true", "x".repeat(bytes)));
+    refused(db.client.delete_by_query(long(5000)).await, "InvalidArgument query")?;
+    let operation = ended(db, &db.client.delete_by_query(long(1000)).await?.operation_id).await?;
+    ensure!(operation.description.ends_with("x…"), "{operation:?}");
+
     // This condition compares ten billion pairs, so the operations run until they are cancelled.
     db.write(writes::put_in("slow", "Orders", &format!(r#"{{"a":{:?}}}"#, vec![0; 99_000])))
         .await?;

@@ -331,9 +331,13 @@ fn enforce_limits(progress: &mut OperationProgress) {
     progress.counts = counts.map(|(name, count)| (shorten(name), *count)).collect();
 }
 
+/// Truncates a text that is too long, and marks it with `…`.
 fn shorten(text: &str) -> String {
-    let mut ends = (0..=text.len().min(limits::OPERATION_TEXT_BYTES_MAX)).rev();
-    ends.find_map(|end| text.get(..end)).unwrap_or_default().to_owned()
+    if text.len() <= limits::OPERATION_TEXT_BYTES_MAX {
+        return text.to_owned();
+    }
+    let mut ends = (0..=limits::OPERATION_TEXT_BYTES_MAX - '…'.len_utf8()).rev();
+    format!("{}…", ends.find_map(|end| text.get(..end)).unwrap_or_default())
 }
 
 fn key(id: u64) -> Vec<u8> {

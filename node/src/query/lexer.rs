@@ -47,6 +47,20 @@ pub(super) fn tokenize(text: &str) -> Vec<Token<'_>> {
     }
 }
 
+/// Returns a valid query without its comments, and with one space for each run of blanks.
+#[must_use]
+pub fn without_padding(text: &str) -> String {
+    let (mut result, mut end) = (String::new(), 0);
+    for token in tokenize(text).iter().filter(|token| !token.text.is_empty()) {
+        if token.offset > end && !result.is_empty() {
+            result.push(' ');
+        }
+        result.push_str(token.text);
+        end = token.offset + token.text.len();
+    }
+    result
+}
+
 struct Lexer<'a> {
     text: &'a str,
     rest: &'a str,

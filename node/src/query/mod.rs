@@ -41,6 +41,7 @@ use rookery_proto::{document::v1::Position, log::v1::Refusal};
 
 pub use self::{
     filter::{Filter, FilterPage},
+    lexer::without_padding,
     request::Request,
     scheduler::{Scheduler, busy},
 };

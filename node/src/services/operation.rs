@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 pub(super) use self::local::LocalOperation;
 use super::{Services, request_id, unexpected_outcome};
 use crate::{
+    audit,
     authz::{self, DatabaseOperation, ServerOperation, TaskRight},
     database::{self, requests::PendingRead},
     edge::{
@@ -29,7 +30,7 @@ use crate::{
         decision::{CallContext, DatabaseCall},
     },
     limits,
-    query::Filter,
+    query::{self, Filter},
 };
 
 service! {
@@ -164,16 +165,26 @@ impl Services {
         Ok(outcome.operation_id.to_string())
     }
 
-    /// Starts a patch or delete by query. The audit record has the query, but neither parameters nor patch.
+    /// Starts a patch or delete by query. The audit record has the whole query, but neither parameters nor patch.
     pub(super) async fn change_by_query<R: rookery_proto::Request + Sync>(
         &self,
         call: DatabaseCall<R>,
         task: ChangeByQuery,
     ) -> Result<String, Status> {
         Filter::parse(&task.query, &task.parameters).map_err(convert::refusal)?;
+        let mode = if task.dry_run { "dry run: " } else { "" };
+        let description = format!("{mode}{}", query::without_padding(&task.query));
+        // A truncated record could hide the part of the condition that matters. Truncated text exceeds the limit too.
+        let max = limits::AUDIT_DETAILS_CHARS_MAX;
+        if audit::text::escaped_within(&description, max).len() > max {
+            let why = format!(
+                "must fit into the {max} bytes of its audit record; pass long values and lists as parameters"
+            );
+            return Err(convert::invalid("query", why));
+        }
         let start = StartOperation {
             unit: "documents".to_owned(),
-            description: format!("{}{}", if task.dry_run { "dry run: " } else { "" }, task.query),
+            description,
             task: Some(Task::ChangeByQuery(task)),
             ..StartOperation::default()
         };
