@@ -16,6 +16,9 @@ use super::{
     operation::ProgressBar,
 };
 
+/// Files up to this size are imported so quickly that the hint on resuming would only distract.
+const SMALL_FILE_BYTES: u64 = 1024 * 1024;
+
 /// Arguments for `rookery db export`.
 #[derive(Debug, Args)]
 pub(super) struct Export {
@@ -142,8 +145,9 @@ impl Import {
         let resume = format!("repeat the command with --request-id {request_id}");
         let (bar, mut documents) = (ProgressBar::default(), 0);
         let is_for_humans = matches!(session.out.format, Format::Table | Format::Wide);
+        let is_small = file.metadata().is_ok_and(|it| it.is_file() && it.len() <= SMALL_FILE_BYTES);
         let on_progress = |totals: &proto::ImportDatabaseResponse| {
-            if totals.batches == 0 && is_for_humans {
+            if totals.batches == 0 && is_for_humans && !is_small {
                 message(&format!("If the import is interrupted, {resume}"));
             }
             documents = totals.imported.unwrap_or_default().documents;
@@ -168,6 +172,8 @@ impl Import {
             // A conflict needs another --on-existing, and therefore a new request ID.
             if error.exit == Exit::Conflict {
                 error
+            } else if error.to_string().contains("--partial") {
+                error.hint(&format!("To import the rest of this file, {resume} --partial"))
             } else {
                 error.hint(&format!("To continue, {resume}"))
             }

@@ -118,12 +118,13 @@ impl Serialize for YamlRow<'_> {
     }
 }
 
-/// Converts milliseconds since the Unix epoch to RFC 3339; 0 becomes null.
+/// Converts milliseconds since the Unix epoch to RFC 3339; 0 becomes null. A time at the end of the year 9999 or later
+/// stays a number, as in exports.
 pub(super) fn time(unix_ms: i64) -> Value {
     if unix_ms == 0 {
         return Value::Null;
     }
-    jiff::Timestamp::from_millisecond(unix_ms).map_or(Value::Null, |t| t.to_string().into())
+    jiff::Timestamp::from_millisecond(unix_ms).map_or(unix_ms.into(), |t| t.to_string().into())
 }
 
 /// Formats seconds in the notation that options accept, such as `90d`; 0 becomes null.

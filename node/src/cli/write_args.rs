@@ -43,6 +43,17 @@ impl std::str::FromStr for DueTime {
 }
 
 impl DueTime {
+    /// Parses a time in JSON. Accepts only the numbers that [`time`] writes, because others could be seconds.
+    pub(super) fn from_json(
+        json: &serde_json::Value,
+        now: jiff::Timestamp,
+    ) -> Result<Self, &'static str> {
+        match json.as_i64().filter(|unix_ms| *unix_ms > 0 && time(*unix_ms).is_number()) {
+            Some(unix_ms) => Ok(Self { unix_ms, is_relative: false }),
+            None => Self::parse_at(json.as_str().unwrap_or_default(), now),
+        }
+    }
+
     /// Parses a time. A duration is counted from `now`.
     pub(super) fn parse_at(text: &str, now: jiff::Timestamp) -> Result<Self, &'static str> {
         const EXPECTED: &str =

@@ -25,7 +25,7 @@ pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "truncated").await?;
     let (file, same_id) = (jsonl(1_010), format!("--request-id {}", request_id()));
     let without_closing_line = &file[..file.rfind('{').context("no closing line")?];
-    refuse(&database, without_closing_line, &same_id, 2, "--partial").await?;
+    refuse(&database, without_closing_line, &same_id, 2, &format!("{same_id} --partial")).await?;
     let operations = run(&database, "operation list DB -o json").await?;
     ensure!(!operations.contains(&same_id[13..]), "readers see the request ID: {operations}");
     refuse(&database, file.replace(":7.0", ":8.0"), &same_id, 2, "REQUEST_ID_REUSED").await?;
@@ -44,6 +44,9 @@ pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
         run(&database, "db export DB").await? == file,
         "the resumed import differs from the file"
     );
+    let small =
+        database.cli(0, &super::import_command(&database, jsonl(0).as_bytes(), "")?).await?;
+    ensure!(small.code == 0 && !small.stderr.contains("--request-id"), "{small:?}");
     Ok(())
 }
 

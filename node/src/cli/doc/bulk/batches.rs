@@ -7,7 +7,7 @@ use std::io::{BufRead, Read as _};
 
 use rookery_client::proto::document::v1 as proto;
 use serde::{Deserialize, de::IgnoredAny};
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 use super::resume::LoadSession;
 use crate::{
@@ -30,9 +30,9 @@ struct Line<'a> {
     id: String,
     collection: Option<String>,
     #[serde(rename = "@expires")]
-    expires: Option<String>,
+    expires: Option<Value>,
     #[serde(rename = "@refresh")]
-    refresh: Option<String>,
+    refresh: Option<Value>,
     #[serde(borrow)]
     document: &'a RawValue,
     /// The etag and the following fields are ignored: they describe the exported version, and the import assigns new
@@ -141,13 +141,18 @@ impl<R: BufRead> Batches<R> {
                 self.offset += read as u64;
                 continue;
             }
+            if bytes.starts_with(b"{\"@export\"") {
+                return Err(at(
+                    "this file is an export; load it with `rookery db import`".to_owned()
+                ));
+            }
             let line: Line<'_> = serde_json::from_slice(bytes.trim_ascii_end())
                 .map_err(|e| json_error(self.line, &e))?;
             let json = line.document.get().as_bytes().to_vec();
             let size =
                 json.len() + line.id.len() + line.collection.as_ref().map_or(0, String::len) + 32;
-            let time = |text: Option<String>| {
-                let time = text.map(|text| DueTime::parse_at(&text, self.session.started));
+            let time = |json: Option<Value>| {
+                let time = json.map(|json| DueTime::from_json(&json, self.session.started));
                 time.transpose().map_err(|e| at(e.to_owned()))
             };
             let put = proto::PutWrite {
@@ -212,7 +217,7 @@ mod tests {
             modified_unix_ms: 1_800_000_000_000,
             created_unix_ms: 1_700_000_000_000,
             expires_unix_ms: 1_900_000_000_123,
-            refresh_unix_ms: 1_850_000_000_000,
+            refresh_unix_ms: i64::MAX,
             json: b"{ \"a\" :\r\n 1.10, \"b\": \"\\n\" }".to_vec(),
         };
         let listed = crate::cli::output::written(crate::cli::output::Format::Jsonl, |out| {
@@ -258,6 +263,8 @@ mod tests {
         check(&format!("{good}nonsense\n{good}"), "line 2, column 2: ");
         check("{\"id\":\"a\",\"document\":{},\"extra\":1}\n", "unknown field `extra`");
         check("{\"id\":\"a\"}\n", "missing field `document`");
+        check("{\"@export\":\"jsonl\",\"version\":1}\n", "rookery db import");
+        check("{\"id\":\"a\",\"document\":{},\"@expires\":1900000000}\n", "expected a duration");
         check(&"x".repeat(LINE_BYTES_MAX + 10), "is longer than");
     }
 }
