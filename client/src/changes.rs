@@ -72,6 +72,17 @@ impl ChangeFeed {
     /// Fails if a node refuses the feed, for example with `CHANGES_PRUNED`, or if the feed cannot be resumed within the
     /// client's timeout and retry policy. The feed keeps its cursor, so calling this method again loses nothing.
     pub async fn next(&mut self) -> Result<Option<WatchChangesResponse>, Error> {
+        self.next_with(|_| {}).await
+    }
+
+    /// Like [`Self::next`], but calls `on_interruption` with the cause whenever the feed starts to reconnect.
+    ///
+    /// # Errors
+    /// Same as for [`Self::next`].
+    pub async fn next_with(
+        &mut self,
+        mut on_interruption: impl FnMut(&Error),
+    ) -> Result<Option<WatchChangesResponse>, Error> {
         let mut retries = Retries::default();
         while !self.is_finished {
             let stream = match &mut self.stream {
@@ -94,7 +105,9 @@ impl ChangeFeed {
                 return Err(failure.into_error());
             }
             self.client.avoid(&address);
-            retries.pause(&self.client, failure.into_error()).await?;
+            let error = failure.into_error();
+            on_interruption(&error);
+            retries.pause(&self.client, error).await?;
         }
         Ok(None)
     }

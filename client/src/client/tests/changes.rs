@@ -68,6 +68,17 @@ async fn feed_resumes_from_its_cursor_on_another_node() {
 }
 
 #[tokio::test]
+async fn feed_reports_each_interruption() {
+    let certificate = made("localhost");
+    let node = node(&certificate, &["c1 busy", "current"]).await;
+    let client = client(&[&node.address], &certificate.cert.pem(), 5000);
+    let (mut feed, mut reasons) = (feed(&client.with_policy(Policy::default())), Vec::new());
+    while feed.next_with(|error| reasons.push(error.reason().to_owned())).await.unwrap().is_some() {
+    }
+    assert_eq!(reasons, ["NO_QUORUM"]);
+}
+
+#[tokio::test]
 async fn feed_reports_refusals_and_repeated_failures_and_keeps_its_cursor() {
     let certificate = made("localhost");
     let node = node(&certificate, &["c1 pruned", "busy", "busy", "current"]).await;

@@ -1,7 +1,7 @@
 //! `rookery doc watch`: prints the change feed.
 
 use clap::Args;
-use rookery_client::proto::document::v1 as proto;
+use rookery_client::{ChangeFeed, proto::document::v1 as proto};
 
 use crate::cli::{
     CommandError, Result, Row, Session, conflict,
@@ -50,7 +50,7 @@ impl Watch {
             until_current: self.until_current,
         });
         let mut last_current = String::new();
-        while let Some(message) = feed.next().await.map_err(|e| resume_error(e, feed.cursor()))? {
+        while let Some(message) = next(&mut feed).await? {
             for change in message.changes {
                 session.out.event("id", &row(change))?;
             }
@@ -65,6 +65,23 @@ impl Watch {
         }
         Ok(())
     }
+}
+
+/// Returns the next message, and reports an interruption of the feed on standard error.
+async fn next(feed: &mut ChangeFeed) -> Result<Option<proto::WatchChangesResponse>> {
+    let mut was_interrupted = false;
+    let on_interruption = |error: &rookery_client::Error| {
+        if !std::mem::replace(&mut was_interrupted, true) {
+            crate::cli::message(&format!(
+                "Reconnecting, because the feed was interrupted: {error}"
+            ));
+        }
+    };
+    let next = feed.next_with(on_interruption).await.map_err(|e| resume_error(e, feed.cursor()))?;
+    if was_interrupted {
+        crate::cli::message("Reconnected");
+    }
+    Ok(next)
 }
 
 fn resume_error(error: rookery_client::Error, cursor: Option<&str>) -> CommandError {

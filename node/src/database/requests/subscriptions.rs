@@ -87,7 +87,7 @@ fn subscription(
     Ok(Subscription {
         name,
         query: record.query,
-        cursor: Position::decode(&record.acknowledged)?.etag(database),
+        cursor: Position::decode(&record.scanned)?.etag(database),
         disabled: record.disabled,
         worker: subscriptions::worker_uuid(&worker).to_owned(),
         worker_node,

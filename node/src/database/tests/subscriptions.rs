@@ -145,6 +145,7 @@ fn new_query_examines_skipped_documents_again() {
         subscription s renew a 2 7-3-0 1",
     );
     assert_eq!(state(&session).scan_cursor, "7-3-0");
+    assert_eq!(state(&session).subscription.unwrap().cursor, "7-3-0");
     session.check("subscription s query other\nsubscription s renew a 2 7-4-0 1");
     assert_eq!(state(&session).scan_cursor, "7-1-0");
 }
