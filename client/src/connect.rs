@@ -139,7 +139,7 @@ fn tls_problem(address: &str, ca: &str, problem: &rustls::Error) -> String {
     if matches!(problem, Certificate::UnknownIssuer | Certificate::BadSignature) {
         return format!(
             "the certificate of {address} is not signed by {ca}: the node belongs to another \
-             cluster, or was set up with a different CA"
+             cluster, or uses a different CA. If the CA has changed, run `rookery context update --ca FILE`"
         );
     }
     format!("cannot verify the certificate of {address}: {problem}")

@@ -190,6 +190,14 @@ impl Context {
         Self { server_name: Some(name.to_owned()), ..self.clone() }
     }
 
+    /// Returns a copy of this context that verifies servers with the CAs in `pem` instead of its own.
+    ///
+    /// # Errors
+    /// [`Error::Credential`] if `pem` contains no valid certificate.
+    pub fn with_ca(&self, pem: &[u8]) -> Result<Self, Error> {
+        Ok(Self { ca: certificates("ca", pem)?, ..self.clone() })
+    }
+
     /// Returns the client's certificate chain, leaf first; empty without a certificate.
     #[must_use]
     pub fn certificate(&self) -> &[CertificateDer<'static>] {

@@ -136,7 +136,7 @@ pub struct Tls {
     /// A command (with arguments) that prints the certificate and key in PEM within 30 s. Used instead of the files
     /// above.
     pub certificate_exec: Option<Vec<String>>,
-    /// The CA that clients use to verify this node. It is included in generated certificate packages.
+    /// The CAs with which clients verify the nodes. A cluster that this node creates starts with this list.
     pub ca: Option<PathBuf>,
     /// Also accept TLS 1.2 on the client listener.
     pub tls12: bool,

@@ -45,14 +45,17 @@ const IMPORTS: &[(&str, &str)] = &[
         "authz certificates clock cluster config consensus cpu crypto database limits names own_certificate query second_factor storage studio telemetry tls",
     ),
     ("cluster_secret", "cluster consensus crypto edge limits names"),
-    ("background", "authz cluster cluster_secret config consensus edge jobs limits names"),
+    (
+        "background",
+        "authz certificates cluster cluster_secret config consensus edge jobs limits names",
+    ),
     (
         "services",
         "audit authz certificates clock cluster cluster_secret config consensus cpu crypto database edge exchange limits names own_certificate query results second_factor storage tls",
     ),
     (
         "server",
-        "authz background clock cluster config consensus cpu crypto database edge fault jobs limits names os own_certificate query services storage studio telemetry tls",
+        "authz background certificates clock cluster config consensus cpu crypto database edge fault jobs limits names os own_certificate query services storage studio telemetry tls",
     ),
     (
         "cli",
@@ -346,6 +349,7 @@ fn services_and_pages_do_not_import_their_neighbours() {
         "node_keys",
         "operation",
         "parse",
+        "server_cas",
     ];
     let services = imports(&["services"]);
     for (service, imports) in &services {

@@ -205,9 +205,11 @@ fn rows() -> Vec<Row> {
         "GetServerCertificateReplacement",
         "AbortServerCertificateReplacement",
         "ReloadServerCertificate",
+        "ChangeServerCas",
     ] {
         add(SERVERS, method, "", ClusterAdmin);
     }
+    add(SERVERS, "ListServerCas", "", Registered);
     add(KEYS, "GetKeyStatus", "", Operator);
     add(KEYS, "RotateMasterKey", "", ClusterAdmin);
     add(KEYS, "RotateDataKey", "", ClusterAdmin);
@@ -469,6 +471,8 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         | "ReplaceServerCertificates"
         | "GetServerCertificateReplacement"
         | "AbortServerCertificateReplacement"
+        | "ListServerCas"
+        | "ChangeServerCas"
         | "ReloadServerCertificate" => Vec::new(),
         method => anyhow::bail!("the table has no message for {method}"),
     })

@@ -264,7 +264,7 @@ async fn hostile_names_cannot_escape_their_context() -> Result<()> {
         anyhow::ensure!(plain(&made.file_name), "{name:?}: {:?}", made.file_name);
         let archive = zip::ZipArchive::new(std::io::Cursor::new(&made.package))?;
         let names: Vec<_> = archive.file_names().collect();
-        anyhow::ensure!(names.len() == 6, "{name:?}: one name hides another: {names:?}");
+        anyhow::ensure!(names.len() == 7, "{name:?}: one name hides another: {names:?}");
         anyhow::ensure!(names.iter().all(|name| plain(name)), "{name:?}: {names:?}");
         let certificate = made.certificate.context("a certificate")?;
         anyhow::ensure!(certificate.name == name);

@@ -1,6 +1,8 @@
 //! Server certificates: nodes load new files automatically, and an administrator can replace all certificates while the
 //! cluster serves requests.
 
+mod cas;
+
 use std::{
     sync::{
         Arc,
@@ -35,6 +37,24 @@ fn new_identity(name: &str) -> Result<Identity> {
     Identity::signed(name, &node_params(name)?, &rcgen::KeyPair::generate()?)
 }
 
+/// Returns a node certificate from the CA in `folder`.
+fn issued(name: &str, folder: &std::path::Path) -> Result<Identity> {
+    Identity::issued(name, &node_params(name)?, &folder.join("ca.crt"), &folder.join("ca.key"))
+}
+
+/// Replaces the configured certificate and key of a node.
+fn write_files(folder: &std::path::Path, identity: &Identity) -> Result<()> {
+    use std::os::unix::fs::PermissionsExt as _;
+    for (name, text) in [("node.crt", identity.certificate_pem()), ("node.key", identity.key_pem())]
+    {
+        let new = folder.join(format!("{name}.tmp"));
+        std::fs::write(&new, text)?;
+        std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600))?;
+        std::fs::rename(&new, folder.join(name))?;
+    }
+    Ok(())
+}
+
 fn pem(identity: &Identity) -> Vec<u8> {
     format!("{}{}", identity.certificate_pem(), identity.key_pem()).into_bytes()
 }
@@ -46,6 +66,7 @@ fn service(caller: &Caller) -> ServerCertificateServiceClient<Channel> {
 fn for_all(identity: &Identity) -> ReplaceServerCertificatesRequest {
     ReplaceServerCertificatesRequest {
         certificates: vec![for_node("", identity)],
+        confirm_untrusted: true,
         request_id: request_id(),
         ..Default::default()
     }
@@ -205,6 +226,7 @@ async fn rotation_under_load_fails_no_request_and_every_node_presents_the_new_ce
     let shared = new_identity("all nodes")?;
     let request = ReplaceServerCertificatesRequest {
         certificates: own.iter().map(|identity| for_node(&identity.name, identity)).collect(),
+        confirm_untrusted: true,
         request_id: request_id(),
         ..Default::default()
     };
@@ -492,21 +514,10 @@ async fn valid_files_are_reloaded_with_open_connections_and_invalid_ones_ignored
     admin.put("sales", "first", "{}").await?;
     let calls = Calls::start(cluster.everywhere(Some(&cluster.administrator))?, "sales", 100);
     let folder = cluster.nodes[0].folder.clone();
-    let write = |identity: &Identity| -> Result<()> {
-        use std::os::unix::fs::PermissionsExt as _;
-        for (name, text) in
-            [("node.crt", identity.certificate_pem()), ("node.key", identity.key_pem())]
-        {
-            let new = folder.join(format!("{name}.tmp"));
-            std::fs::write(&new, text)?;
-            std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600))?;
-            std::fs::rename(&new, folder.join(name))?;
-        }
-        Ok(())
-    };
-    let new = new_identity("n1 renewed")?;
+    let ca = cluster.folder().join("pki/ca");
+    let new = issued("n1 renewed", &ca)?;
     let began = Instant::now();
-    write(&new)?;
+    write_files(&folder, &new)?;
     presents(&cluster, 0, &new).await?;
     anyhow::ensure!(began.elapsed() < Duration::from_secs(3), "it took {:?}", began.elapsed());
     let old = std::mem::replace(&mut cluster.nodes[0].identity, new.clone());
@@ -541,8 +552,8 @@ async fn valid_files_are_reloaded_with_open_connections_and_invalid_ones_ignored
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     presents(&cluster, 0, &new).await?;
-    let newer = new_identity("n1 once more")?;
-    write(&newer)?;
+    let newer = issued("n1 once more", &ca)?;
+    write_files(&folder, &newer)?;
     presents(&cluster, 0, &newer).await?;
     cluster.nodes[0].identity = newer;
     cluster.ready().await?;

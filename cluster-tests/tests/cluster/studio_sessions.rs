@@ -111,12 +111,14 @@ async fn revocation_applies_to_the_next_request_and_ends_live_updates() -> Resul
     cluster.finish().await
 }
 
-/// Submits a form with a file (RFC 7578).
-async fn upload(browser: &mut Browser, path: &str, file: &str) -> Result<Page> {
-    let body = format!(
-        "--b\r\ncontent-disposition: form-data; name=\"file\"; filename=\"new.pem\"\r\n\r\n{file}\r\n\
-         --b\r\ncontent-disposition: form-data; name=\"force\"\r\n\r\nyes\r\n--b--\r\n"
-    );
+/// Submits a form with a file and the given checkboxes (RFC 7578).
+async fn upload(browser: &mut Browser, path: &str, file: &str, checked: &[&str]) -> Result<Page> {
+    let part = |name: &str, rest: &str| {
+        format!("--b\r\ncontent-disposition: form-data; name=\"{name}\"{rest}\r\n")
+    };
+    let mut body = part("file", &format!("; filename=\"new.pem\"\r\n\r\n{file}"));
+    body.extend(checked.iter().map(|name| part(name, "\r\n\r\nyes")));
+    body.push_str("--b--\r\n");
     let headers =
         [("sec-fetch-site", "same-origin"), ("content-type", "multipart/form-data; boundary=b")];
     browser.ask("POST", path, &headers, &body).await
@@ -133,8 +135,12 @@ async fn replacement_is_monitored_and_aborted_while_a_node_is_down() -> Result<(
         *params = cluster_tests::identity::node_params("rookery-new").expect("parameters");
     })?;
     let pem = format!("{}{}", new.certificate_pem(), new.key_pem());
+    eventually("an unknown issuer needs a confirmation", HEAL_LIMIT, async || {
+        upload(&mut admin, server, &pem, &["force"]).await?.has(409, "would be locked out")
+    })
+    .await?;
     let started = eventually("the replacement starts", HEAL_LIMIT, async || {
-        upload(&mut admin, server, &pem).await?.leads_to(server)
+        upload(&mut admin, server, &pem, &["force", "confirm_untrusted"]).await?.leads_to(server)
     })
     .await;
     started?;

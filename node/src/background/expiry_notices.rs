@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::Background;
 use crate::{
     authz::{Clearance, Registration},
+    certificates,
     cluster::{Certificate, Registry, expiry_threshold},
     consensus::{Consensus, Error, Fresh, State},
     jobs::every,
@@ -21,6 +22,24 @@ const DAY_MS: i64 = 24 * 3600 * 1000;
 pub async fn tell_regularly(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     every(limits::EXPIRY_NOTICE_INTERVAL, || look(consensus)).await;
+}
+
+/// Logs a warning for each of the cluster's CAs that expires within 30 days.
+pub async fn warn_of_cas(node: Arc<Background>, _: CancellationToken) {
+    loop {
+        let (registry, at) = (node.consensus.registry(), node.edge.clock.wall());
+        for ca in registry.server_cas.iter().filter_map(|der| certificates::parse(der).ok()) {
+            if expiry_threshold(ca.not_after, at).is_some() {
+                tracing::warn!(
+                    thumbprint = %ca.thumbprint,
+                    days_left = ca.not_after.0.saturating_sub(at.0).div_euclid(DAY_MS),
+                    "a CA of the server certificates is expiring or has expired; clients will refuse the nodes that \
+                     use it. Replace it with `rookery cert server ca`"
+                );
+            }
+        }
+        tokio::time::sleep(limits::CA_EXPIRY_NOTICE_INTERVAL).await;
+    }
 }
 
 async fn look(consensus: &Consensus) -> Result<(), Error> {

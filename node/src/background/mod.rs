@@ -55,6 +55,7 @@ jobs! {
     "record of this node" "after a change of the registry" Drop node_record::keep_current;
     "well-known admins" "once" Drop well_known_admins::declare;
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
+    "CA expiry notices" "every hour" Drop expiry_notices::warn_of_cas;
     "deleted databases" "every second, on the cluster leader" Drop deleted_databases::destroy_regularly;
     "last use of certificates" "every minute, and at shutdown" Finish last_used::record_regularly;
     "metrics sampling" "every 10 seconds" Drop metrics::sample_regularly;

@@ -19,6 +19,7 @@
 //!
 //! **Invariant:** this module stores no private key. [`Secret`] is zeroized when dropped and hidden in `Debug` output.
 
+mod authority;
 mod der;
 mod display;
 mod issue;
@@ -35,6 +36,7 @@ mod secret;
 mod server;
 mod upload;
 
+pub use authority::{authorities, is_trusted};
 pub use display::{escape, is_misleading};
 pub use issue::{
     IssueRequest, IssuedCertificate, issue_ca, issue_client, issue_for_request, issue_node,

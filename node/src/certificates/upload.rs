@@ -46,8 +46,7 @@ impl Upload {
 /// limit is exceeded; or if [`parse`] rejects a certificate.
 pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, InputError> {
     bounded(bytes, limits::UPLOAD_BYTES_MAX)?;
-    let (found, private_key_dropped) =
-        if bytes.first() == Some(&0x30) { from_der(bytes, password)? } else { from_pem(bytes)? };
+    let (found, private_key_dropped) = read(bytes, password)?;
     let total = found.len();
     let certificates = holders(found)?;
     let authorities_skipped = total - certificates.len();
@@ -56,6 +55,11 @@ pub fn from_upload(bytes: &[u8], password: Option<&str>) -> Result<Upload, Input
 
 /// The certificates in an upload, and whether it also contained a private key.
 type UploadContents = (Vec<Vec<u8>>, bool);
+
+/// Returns all certificates in DER, PEM or PKCS#12, including issuers.
+pub(super) fn read(bytes: &[u8], password: Option<&str>) -> Result<UploadContents, InputError> {
+    if bytes.first() == Some(&0x30) { from_der(bytes, password) } else { from_pem(bytes) }
+}
 
 fn from_der(bytes: &[u8], password: Option<&str>) -> Result<UploadContents, InputError> {
     if is_pkcs12(bytes) {

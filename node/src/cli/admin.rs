@@ -15,9 +15,9 @@ use super::{
     grant,
     init::pki,
     output::time,
-    server::{SocketOf, read, trusted_by_clients},
+    server::{SocketOf, read},
 };
-use crate::names::{CertificateName, Thumbprint, ThumbprintPrefix};
+use crate::names::{CertificateName, ThumbprintPrefix};
 
 /// Clearance level. Cluster Node is omitted on purpose: nodes join with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -136,18 +136,9 @@ async fn generate(
 ) -> Result<()> {
     CertificateName::parse(name).map_err(|e| CommandError::usage(e.to_string()))?;
     let admin: Admin = socket.connect(session)?;
-    let config = socket.file.load()?.config;
-    let state = admin.node_state().await?;
     let place = Place::take(out)?;
     let made = pki::administrator(name)?;
-    let ca_pem = trusted_by_clients(&config, &state)?;
-    let about = pki::PackageInfo {
-        ca_pem: &ca_pem,
-        addresses: std::slice::from_ref(&config.advertise.client),
-        nodes: &[Thumbprint::of(&state.certificate)],
-        cluster_id: &state.cluster_id,
-    };
-    let package = pki::package(name, &made, &about)?;
+    let package = pki::package_for(name, &made, &admin.node_state().await?)?;
     let request = proto::TrustCertificateRequest {
         certificate: made.der.clone(),
         name: name.to_owned(),

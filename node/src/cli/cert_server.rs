@@ -1,9 +1,12 @@
-//! `rookery cert server`: shows node certificates and replaces them cluster-wide.
+//! `rookery cert server`: shows and replaces the node certificates and their CAs.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Args, Subcommand};
-use rookery_client::proto::security::v1 as proto;
+use rookery_client::{Context, proto::security::v1 as proto};
 use zeroize::Zeroizing;
 
 use super::{
@@ -11,6 +14,10 @@ use super::{
     cert::read_bounded,
     duration,
     output::{Format, column, time, wide},
+};
+use crate::{
+    certificates,
+    names::{Thumbprint, Timestamp},
 };
 
 #[derive(Debug, Subcommand)]
@@ -32,6 +39,25 @@ pub(super) enum Verb {
     Abort,
     /// Reload the connected node's certificate from the configured files or command
     Reload,
+    /// Manage the CAs with which clients verify the nodes
+    #[command(subcommand)]
+    Ca(CaVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CaVerb {
+    /// List the CAs that packages and updated contexts trust (exits with code 9 if one expires within 30 days)
+    List,
+    /// Add a CA, before the nodes get certificates from it
+    Add {
+        /// CA certificate (PEM or DER)
+        file: PathBuf,
+    },
+    /// Remove a CA that no node uses
+    Remove {
+        /// SHA-256 thumbprint of the CA
+        thumbprint: Thumbprint,
+    },
 }
 
 /// The new certificates: one shared by all nodes, one per node, or a shared one with per-node overrides.
@@ -61,6 +87,9 @@ pub(super) struct Replace {
     /// Cancel any replacement in progress and start this one instead
     #[arg(long)]
     supersede: bool,
+    /// Accept certificates from an issuer that clients do not trust. This locks out all existing clients
+    #[arg(long)]
+    confirm_untrusted: bool,
 }
 
 const CERTIFICATES: &[Column] = &[
@@ -72,6 +101,14 @@ const CERTIFICATES: &[Column] = &[
     column("thumbprint"),
     wide("subject"),
     wide("valid_from"),
+];
+const CAS: &[Column] = &[
+    column("subject"),
+    column("state"),
+    column("expires"),
+    column("nodes"),
+    column("pinned"),
+    column("thumbprint"),
 ];
 const NODES: &[Column] = &[
     column("node"),
@@ -90,6 +127,7 @@ const NODES: &[Column] = &[
 impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
+            Self::Ca(verb) => verb.run(session).await,
             Self::Show => show(session).await,
             Self::Replace(replace) => replace.run(session).await,
             Self::Status { watch, interval } => status(session, watch, interval).await,
@@ -111,6 +149,74 @@ impl Verb {
     }
 }
 
+impl CaVerb {
+    async fn run(self, session: &mut Session) -> Result<()> {
+        let mut request = proto::ChangeServerCasRequest::default();
+        let (field, thumbprints, next_step) = match self {
+            Self::List => return list_cas(session).await,
+            Self::Add { file } => {
+                let cas = read_cas(&file)?;
+                let pem: String =
+                    cas.iter().map(|der| certificates::certificate_pem(der)).collect();
+                request.add = pem.into_bytes();
+                let added = cas.iter().map(|der| Thumbprint::of(der).to_string()).collect();
+                ("added", added, "before you replace the server certificates")
+            }
+            Self::Remove { thumbprint } => {
+                request.remove = thumbprint.to_string();
+                ("removed", vec![thumbprint.to_string()], "so that they stop trusting this CA")
+            }
+        };
+        session.client()?.change_server_cas(request).await?;
+        super::message(&format!("Run `rookery context update` on all clients {next_step}."));
+        session.out.one(field, &Row::new().with(field, thumbprints))
+    }
+}
+
+/// Returns the certificates in a CA file.
+pub(super) fn read_cas(file: &Path) -> Result<Vec<Vec<u8>>> {
+    certificates::authorities(&read_bounded(file)?)
+        .map_err(|why| CommandError::usage(format!("{}: {why}", file.display())))
+}
+
+async fn list_cas(session: &mut Session) -> Result<()> {
+    let cas = session.client()?.list_server_cas(proto::ListServerCasRequest {}).await?.cas;
+    let row = |ca: &proto::ServerCa| {
+        Row::new()
+            .with("subject", ca.subject.clone())
+            .with("state", ca.state.clone())
+            .with("expires", time(ca.not_after_unix_ms))
+            .with("nodes", ca.nodes.clone())
+            .with("pinned", ca.pinned)
+            .with("thumbprint", ca.thumbprint.clone())
+    };
+    session.out.list(CAS, "thumbprint", &cas.iter().map(row).collect::<Vec<_>>())?;
+    match cas.iter().find(|ca| matches!(ca.state.as_str(), "expiring" | "expired")) {
+        Some(ca) => Err(CommandError::check(format!(
+            "{} is {}; replace it, or remove it if no node uses it",
+            ca.subject, ca.state
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses certificates that would lock out the caller. The cluster cannot know whether this context was updated.
+fn check_context_trusts(context: &Context, all: &[proto::NewServerCertificate]) -> Result<()> {
+    let now = Timestamp(jiff::Timestamp::now().as_millisecond());
+    // The node reports files that cannot be read.
+    let mut identities = all
+        .iter()
+        .filter_map(|new| certificates::server_identity(&new.content, &new.password).ok());
+    if identities.all(|new| certificates::is_trusted(&new.chain, context.ca(), now)) {
+        return Ok(());
+    }
+    Err(CommandError::conflict(
+        "you and other clients would be locked out, because this context does not trust the issuer of the new \
+         certificate. Include any intermediate CA in the file. To change the CA, run `rookery cert server ca add`, \
+         then `rookery context update` on all clients, and retry. To accept the lockout, pass --confirm-untrusted",
+    ))
+}
+
 impl Replace {
     async fn run(self, session: &mut Session) -> Result<()> {
         let request = proto::ReplaceServerCertificatesRequest {
@@ -118,9 +224,14 @@ impl Replace {
             force: self.force,
             immediately: self.immediately,
             supersede: self.supersede,
+            confirm_untrusted: self.confirm_untrusted,
             request_id: String::new(),
         };
-        let answer = session.client()?.replace_server_certificates(request).await?;
+        let context = session.context()?;
+        if !self.confirm_untrusted {
+            check_context_trusts(&context, &request.certificates)?;
+        }
+        let answer = session.client_of(&context)?.replace_server_certificates(request).await?;
         if answer.unchanged {
             super::message("Nothing to do: the nodes already use these certificates");
             return session.out.one("unchanged", &Row::new().with("unchanged", true));

@@ -6,6 +6,8 @@
 //!   contexts/<name>/           context.toml, <name>.crt, <name>.key, …   0700 / 0600
 //! ```
 
+mod update;
+
 use std::{
     env, fs,
     io::Write as _,
@@ -54,6 +56,8 @@ pub(super) enum Verb {
         /// Context name [default: the current one]
         name: Option<String>,
     },
+    /// Update the context's trusted CAs and node addresses from the cluster
+    Update(update::Update),
     /// Delete a context and its private key from this machine; the certificate stays registered
     Delete {
         /// Context name
@@ -65,10 +69,12 @@ const COLUMNS: &[Column] =
     &[column("current"), column("name"), column("addresses"), column("thumbprint")];
 
 impl Verb {
-    pub(super) fn run(self, session: &mut Session) -> Result<()> {
-        let store = Store::of_user()?;
+    pub(super) async fn run(self, session: &mut Session) -> Result<()> {
+        let store = Store::of_user();
         match self {
+            Self::Update(update) => update.run(session).await,
             Self::Import { package, name, replace, make_current } => {
+                let store = store?;
                 let bytes = read_package(&package)?;
                 let name = store.import(&bytes, name.as_deref(), replace)?;
                 match store.current()?.filter(|current| store.existing(current).is_ok()) {
@@ -84,6 +90,7 @@ impl Verb {
                 session.out.one("name", &store.row(&name)?)
             }
             Self::List => {
+                let store = store?;
                 let rows = store
                     .names()?
                     .iter()
@@ -92,11 +99,13 @@ impl Verb {
                 session.out.list(COLUMNS, "name", &rows)
             }
             Self::Use { name } => {
+                let store = store?;
                 store.load(&name)?;
                 store.set_current(&name)?;
                 session.out.one("name", &store.row(&name)?)
             }
             Self::Show { name } => {
+                let store = store?;
                 let name = match name.or(store.current()?) {
                     Some(name) => name,
                     None => return Err(no_context(&store)),
@@ -104,6 +113,7 @@ impl Verb {
                 session.out.one("name", &store.row(&name)?)
             }
             Self::Delete { name } => {
+                let store = store?;
                 let folder = store.existing(&name)?;
                 session
                     .confirm(Action::Delete, &format!("context {name:?} and its private key"))?;
@@ -120,23 +130,28 @@ impl Verb {
 
 /// Resolves the context from the command-line options, the environment or the saved default, in that order.
 pub(super) fn resolve(file: Option<&Path>, name: Option<&str>) -> Result<Context> {
-    if let Some(file) = file {
-        return load_file(file);
+    let path = locate(file, name)?;
+    if is_package(&path) {
+        return Ok(Context::from_package(&read_package(&path)?)?);
     }
-    if let Some(name) = name {
-        return Store::of_user()?.load(name);
-    }
-    if let Some(file) = env::var_os("ROOKERY_CONTEXT_FILE") {
-        return load_file(Path::new(&file));
-    }
-    if let Ok(name) = env::var("ROOKERY_CONTEXT") {
-        return Store::of_user()?.load(&name);
-    }
-    let store = Store::of_user()?;
-    match store.current()? {
-        Some(name) => store.load(&name),
-        None => Err(no_context(&store)),
-    }
+    Ok(Context::load(&path)?)
+}
+
+/// Returns the path of the selected `context.toml` or package.
+fn locate(file: Option<&Path>, name: Option<&str>) -> Result<PathBuf> {
+    let path = if let Some(file) = file {
+        file.to_owned()
+    } else if let Some(name) = name {
+        Store::of_user()?.existing(name)?
+    } else if let Some(file) = env::var_os("ROOKERY_CONTEXT_FILE") {
+        PathBuf::from(file)
+    } else if let Ok(name) = env::var("ROOKERY_CONTEXT") {
+        Store::of_user()?.existing(&name)?
+    } else {
+        let store = Store::of_user()?;
+        store.existing(&store.current()?.ok_or_else(|| no_context(&store))?)?
+    };
+    Ok(if path.is_dir() { path.join(CONTEXT_FILE) } else { path })
 }
 
 fn no_context(store: &Store) -> CommandError {
@@ -153,12 +168,8 @@ fn no_context(store: &Store) -> CommandError {
     )
 }
 
-fn load_file(path: &Path) -> Result<Context> {
-    if path.extension().is_some_and(|extension| extension == "zip") {
-        return Ok(Context::from_package(&read_package(path)?)?);
-    }
-    let path = if path.is_dir() { path.join(CONTEXT_FILE) } else { path.to_owned() };
-    Ok(Context::load(&path)?)
+fn is_package(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "zip")
 }
 
 fn read_package(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>> {

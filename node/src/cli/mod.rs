@@ -275,7 +275,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Join(join) => join.run(&mut session).await,
         Command::Health(health) => health.run(&mut session).await,
         Command::Config(verb) => verb.run(&mut session),
-        Command::Context(verb) => verb.run(&mut session),
+        Command::Context(verb) => verb.run(&mut session).await,
         Command::Whoami => whoami(&mut session).await,
         Command::Cluster(verb) => verb.run(&mut session).await,
         Command::Cert(verb) => verb.run(&mut session).await,

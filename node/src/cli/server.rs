@@ -23,7 +23,7 @@ use super::{
 use crate::{
     certificates,
     config::{self, Config, LoadedConfig, Overrides},
-    names::{CertificateName, Thumbprint},
+    names::CertificateName,
     server, telemetry,
 };
 
@@ -130,21 +130,16 @@ impl Bootstrap {
             ));
         };
         CertificateName::parse(name).map_err(|e| CommandError::usage(e.to_string()))?;
-        let config = self.socket.file.load()?.config;
         // Check that the package can be written before the cluster is created. Without the package, no client could
         // access the new cluster, and bootstrapping cannot be repeated.
         let place = Place::take(out)?;
         let made = pki::administrator(name)?;
-        let state = admin.node_state().await?;
-        let ca_pem = trusted_by_clients(&config, &state)?;
         let formed = admin.bootstrap(made.der.clone(), name).await?;
-        let about = pki::PackageInfo {
-            ca_pem: &ca_pem,
-            addresses: std::slice::from_ref(&config.advertise.client),
-            nodes: &[Thumbprint::of(&state.certificate)],
-            cluster_id: &formed.cluster_id,
-        };
-        let package = pki::package(name, &made, &about)?;
+        let state = admin.node_state().await.map_err(|error| {
+            let advice = "The cluster was created. Create a package with `rookery admin generate`";
+            CommandError::from(error).hint(advice)
+        })?;
+        let package = pki::package_for(name, &made, &state)?;
         let written = place.display();
         place.fill(&package.zip)?;
         super::message(
@@ -153,14 +148,6 @@ impl Bootstrap {
         let row = formed_row(&formed).with("password", package.password.expose());
         let row = row.with("package", written);
         session.out.one("cluster_id", &row)
-    }
-}
-
-/// Returns the PEM that clients use to verify the node: its `tls.ca`, or the certificate that it presents.
-pub(super) fn trusted_by_clients(config: &Config, state: &GetNodeStateResponse) -> Result<String> {
-    match &config.tls.ca {
-        Some(ca) => Ok(String::from_utf8_lossy(&read(ca)?).into_owned()),
-        None => Ok(certificates::certificate_pem(&state.certificate)),
     }
 }
 

@@ -44,6 +44,7 @@ mod purge;
 mod records;
 mod registry;
 mod second_factor;
+mod server_cas;
 mod server_certificates;
 mod trust;
 mod versions;
@@ -253,6 +254,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
         registry.cluster_id = settings.cluster_id;
         registry.revision = settings.registry_revision;
         registry.next_database_id = settings.next_database_id;
+        registry.server_cas = settings.server_cas.into();
         registry.client_configuration = settings.client_configuration.unwrap_or_default();
     }
     records::all::<CertificateRecord>(read, space, |record| registry.set_certificate(record))?;

@@ -15,7 +15,7 @@ use crate::{
     cluster::{
         ApplyContext, Error, Outcome, Registry, check,
         command::{Authority, Command},
-        denial, done, records,
+        denial, done, records, server_cas,
     },
     limits,
     names::{Incarnation, NodeId, NodeName, Thumbprint},
@@ -63,7 +63,7 @@ impl Command for FormCluster {
                 &mut taken,
             )?;
         }
-        Ok(())
+        server_cas::check_cas(&self.server_cas)
     }
 
     fn revokes(&self, _: &Registry) -> bool {
@@ -84,6 +84,7 @@ impl Command for FormCluster {
             next_node_id: self.nodes.len() as u64 + 1,
             next_database_id: u64::from(self.database_id_offset) + 1,
             registry_revision: 0,
+            server_cas: Vec::new(),
         };
         records::put(state.overlay, &settings)?;
         state.registry.cluster_id.clone_from(&self.cluster_id);
@@ -97,6 +98,7 @@ impl Command for FormCluster {
             let record = state.new_record(administrator, &collection);
             state.store_certificate(record)?;
         }
+        state.store_server_cas(self.server_cas.clone())?;
         let formed = FormedCluster { cluster_id: self.cluster_id.clone() };
         Ok(cluster_outcome::Outcome::FormedCluster(formed))
     }

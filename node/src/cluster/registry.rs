@@ -35,6 +35,8 @@ pub struct Registry {
     pub next_database_id: u64,
     /// The client configuration of the whole cluster.
     pub client_configuration: ClientConfiguration,
+    /// The CAs with which clients verify the nodes, in DER.
+    pub server_cas: Arc<[Vec<u8>]>,
     certificates: OrdMap<Thumbprint, Arc<Certificate>>,
     entries: Entries,
     databases: OrdMap<DatabaseId, Arc<DatabaseRecord>>,

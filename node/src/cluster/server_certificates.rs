@@ -28,6 +28,7 @@ use crate::{
     certificates::ParsedCertificate,
     cluster::{
         ApplyContext, Outcome, Registry, check, cluster_outcome, command::Command, done, records,
+        server_cas,
     },
     limits,
     names::{NodeId, Thumbprint, Timestamp},
@@ -165,7 +166,7 @@ impl Command for StartCertificateReplacement {
                 ));
             }
         }
-        Ok(())
+        server_cas::check_cas(&self.server_cas)
     }
 
     fn revokes(&self, _: &Registry) -> bool {
@@ -188,6 +189,8 @@ impl Command for StartCertificateReplacement {
         for (id, parsed) in &certificates {
             state.may_be_trusted(NodeId(*id), parsed)?;
         }
+        let cas = server_cas::extended(&state.registry.server_cas, &self.server_cas)?;
+        state.store_server_cas(cas)?;
         let mut nodes = self.nodes.clone();
         for node in &mut nodes {
             let (Some(parsed), Some(leaf)) = (certificates.get(&node.node_id), node.chain.first())

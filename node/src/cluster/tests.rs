@@ -217,6 +217,7 @@ fn remove(node_id: u64) -> cluster_command::Command {
 
 fn form(nodes: &[&str], administrators: &[&str]) -> FormCluster {
     FormCluster {
+        server_cas: Vec::new(),
         cluster_id: CLUSTER_ID.into(),
         database_id_offset: 0,
         nodes: nodes.iter().map(|name| node(name, 7443)).collect(),
@@ -974,6 +975,7 @@ fn command_and_record_encodings_are_stable() {
         ..NodeRecord::default()
     };
     let form = FormCluster {
+        server_cas: Vec::new(),
         cluster_id: "i".into(),
         database_id_offset: 0,
         nodes: vec![node.clone()],
@@ -1043,6 +1045,7 @@ fn command_and_record_encodings_are_stable() {
         created_by: vec![4],
     };
     let settings = ClusterSettings {
+        server_cas: Vec::new(),
         client_configuration: None,
         cluster_id: "i".into(),
         next_node_id: 2,

@@ -47,6 +47,7 @@ impl Consensus {
         let consensus = Arc::new_cyclic(|this| Self {
             config: parts.config,
             formation: parts.formation,
+            configured_cas: parts.configured_cas,
             store: parts.store,
             room: parts.room,
             full_disks: super::disk_space::FullDisks::default(),

@@ -91,6 +91,7 @@ impl Consensus {
                 node_certificates,
                 administrators,
                 database_id_offset: rand::random_range(limits::DATABASE_ID_OFFSETS),
+                server_cas: self.configured_cas.clone(),
             })),
         };
         let permit = Permit::internal(ServerOperation::FormCluster, "(setup)");

@@ -88,6 +88,8 @@ pub struct Parts {
     pub config: Arc<Config>,
     /// The formation file, if one is configured.
     pub formation: Option<Formation>,
+    /// The certificates in `tls.ca`. They become the CAs of a cluster that this node forms.
+    pub configured_cas: Vec<Vec<u8>>,
     /// The encrypted store.
     pub store: Arc<dyn Store>,
     /// The free space on the store's file system.
@@ -122,6 +124,7 @@ pub enum State {
 pub struct Consensus {
     config: Arc<Config>,
     formation: Option<Formation>,
+    configured_cas: Vec<Vec<u8>>,
     store: Arc<dyn Store>,
     room: Arc<Room>,
     full_disks: disk_space::FullDisks,

@@ -80,9 +80,6 @@ pub struct Node {
     pub name: String,
     /// Certificate and private key.
     pub identity: Arc<CurrentIdentity>,
-    /// The CA certificate included in certificate packages. Clients use it to verify this cluster's nodes. If `None`,
-    /// packages contain the nodes' own certificates instead.
-    pub ca_pem: Option<String>,
     /// Private key for secrets that were encrypted for this node.
     pub sealing: Arc<SealingKey>,
 }

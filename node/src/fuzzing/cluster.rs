@@ -141,6 +141,7 @@ static FORMED: LazyLock<Replica> = LazyLock::new(|| {
         }
     };
     let form = FormCluster {
+        server_cas: Vec::new(),
         cluster_id: "0f0e0d0c-0b0a-4908-8706-050403020100".to_owned(),
         database_id_offset: 0,
         nodes: ["n1", "n2"].map(node).to_vec(),

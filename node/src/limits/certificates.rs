@@ -31,6 +31,10 @@ pub const CERTIFICATE_WORK_MAX: usize = 2;
 pub const CERTIFICATE_WORK_WAITING_MAX: usize = 64;
 /// Maximum number of old or upcoming certificates that a node may have in addition to its current one.
 pub const NODE_CERTIFICATES_MAX: usize = 7;
+/// Maximum number of CAs with which clients verify the nodes.
+pub const SERVER_CAS_MAX: usize = 16;
+/// Interval between warnings about a CA that expires soon.
+pub const CA_EXPIRY_NOTICE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum length of an error message that a node reports for a failed certificate replacement step, in characters.
 pub const NODE_ERROR_CHARS_MAX: usize = 500;
 /// Maximum size of an encrypted private key, in bytes.

@@ -273,7 +273,24 @@ impl OwnCertificate {
                     .to_owned(),
             ));
         }
-        Ok(())
+        self.keeps_clients(found, &parsed.issuer)
+    }
+
+    /// Refuses a certificate that would lock out the clients which accept the current one. An expired or untrusted
+    /// certificate can be replaced with any other, because a refusal would then protect no client.
+    fn keeps_clients(&self, found: &TlsIdentity, issuer: &str) -> Result<(), Error> {
+        let (registry, current) = (self.consensus.registry(), self.current.load());
+        let now = self.clock.wall();
+        let is_trusted =
+            |it: &TlsIdentity| certificates::is_trusted(it.chain(), &registry.server_cas[..], now);
+        if is_trusted(found) || current.not_after() < now || !is_trusted(&current) {
+            return Ok(());
+        }
+        Err(Error::Unfit(format!(
+            "clients would refuse the new certificate, because its issuer ({issuer}) is not a CA of this cluster. \
+             Append any intermediate CA to the certificate, or add the CA with `rookery cert server ca add` and run \
+             `rookery context update` on all clients"
+        )))
     }
 
     // ---- shared helpers ----

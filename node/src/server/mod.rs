@@ -31,6 +31,7 @@ use self::engine::RaftEngine;
 use crate::{
     authz::{DeniedReason, ServerOperation},
     background::{self, Background},
+    certificates,
     clock::{Clock as _, SystemClock},
     cluster,
     config::{Config, Formation},
@@ -233,6 +234,7 @@ impl RunningNode {
         });
         let found = found.await?;
         let formation = config.formation.file.as_deref().map(Formation::load).transpose()?;
+        let configured_cas = read_cas(&config)?;
         let storage = spawn_blocking({
             let config = config.clone();
             move || Storage::open(&config)
@@ -245,7 +247,6 @@ impl RunningNode {
         let node = Node {
             name: config.node.name.clone(),
             identity: tls.clone(),
-            ca_pem: read_ca(&config)?,
             sealing: sealing.clone(),
         };
         let admin = bind_admin_socket(&config)?; // The folder exists and is locked by now.
@@ -257,6 +258,7 @@ impl RunningNode {
         let parts = Parts {
             config: config.clone(),
             formation: formation.clone(),
+            configured_cas: configured_cas.clone(),
             store: store.clone(),
             room,
             tls: tls.clone(),
@@ -271,6 +273,7 @@ impl RunningNode {
         });
         sentinel.on_failure(move |why| drop(fatal.try_send(why.to_owned())));
         let consensus = Consensus::start(parts).await?;
+        warn_of_unused_cas(&configured_cas, &consensus.registry());
         let clock = Arc::new(SystemClock);
         let own = OwnCertificate::new(
             consensus.clone(),
@@ -423,12 +426,21 @@ fn warn_of_dates(identity: &TlsIdentity) {
     }
 }
 
-/// Reads the CA that clients use to verify this cluster. `None` means that clients use the node certificates.
-fn read_ca(config: &Config) -> anyhow::Result<Option<String>> {
-    let Some(path) = &config.tls.ca else { return Ok(None) };
-    let text = std::fs::read_to_string(path)
-        .with_context(|| format!("cannot read {} (tls.ca)", path.display()))?;
-    Ok(Some(text))
+/// Returns the certificates in `tls.ca`.
+fn read_cas(config: &Config) -> anyhow::Result<Vec<Vec<u8>>> {
+    let Some(path) = &config.tls.ca else { return Ok(Vec::new()) };
+    let failed = || format!("cannot read {} (tls.ca)", path.display());
+    certificates::authorities(&std::fs::read(path).with_context(failed)?).with_context(failed)
+}
+
+/// Logs a warning if a change of `tls.ca` has no effect, because the cluster already has its list of CAs.
+fn warn_of_unused_cas(configured: &[Vec<u8>], registry: &cluster::Registry) {
+    if registry.is_formed() && configured.iter().any(|der| !registry.server_cas.contains(der)) {
+        tracing::warn!(
+            "tls.ca contains a CA that this cluster does not list. The setting applies only when a cluster is \
+             created: add the CA with `rookery cert server ca add`, or remove the setting"
+        );
+    }
 }
 
 fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)> {

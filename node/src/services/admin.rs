@@ -21,7 +21,7 @@ use crate::{
     edge::{convert, health},
     limits,
     names::{self, CertificateName, Thumbprint, ThumbprintPrefix},
-    services::{Services, node_keys, parse},
+    services::{Services, node_keys, parse, server_cas::Anchors},
 };
 
 /// The reason that is logged for commands from the admin socket.
@@ -49,11 +49,14 @@ impl Service {
         let status = engine.status_local().await;
         let state = engine.state();
         let identity = self.0.node.identity.load();
+        let registry = engine.registry();
         Ok(GetNodeStateResponse {
+            ca_pem: Anchors::new(&registry, &identity, self.0.clock.wall()).pem(),
+            client_addresses: registry.nodes().map(|node| node.client_address.clone()).collect(),
             state: state_name(&state).to_owned(),
             node_name: self.0.node.name.clone(),
             node_id: status.node.as_ref().map_or(0, |node| node.id),
-            cluster_id: engine.registry().cluster_id.clone(),
+            cluster_id: registry.cluster_id.clone(),
             thumbprint: identity.thumbprint().to_string(),
             certificate: identity.certificate_der().to_vec(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

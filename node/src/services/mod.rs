@@ -54,6 +54,7 @@ mod parse;
 mod revision;
 pub mod second_factor;
 mod security;
+mod server_cas;
 mod server_certificate;
 mod subscription;
 mod trust;

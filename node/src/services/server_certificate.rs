@@ -11,7 +11,8 @@ use rookery_proto::{
     },
     security::v1::{
         AbortServerCertificateReplacementRequest, AbortServerCertificateReplacementResponse,
-        GetServerCertificateReplacementRequest, GetServerCertificateReplacementResponse,
+        ChangeServerCasRequest, ChangeServerCasResponse, GetServerCertificateReplacementRequest,
+        GetServerCertificateReplacementResponse, ListServerCasRequest, ListServerCasResponse,
         ListServerCertificatesRequest, ListServerCertificatesResponse, NewServerCertificate,
         NodeReplacement, ReloadServerCertificateRequest, ReloadServerCertificateResponse,
         ReplaceServerCertificatesRequest, ReplaceServerCertificatesResponse, ServerCertificate,
@@ -22,6 +23,7 @@ use rustls_pki_types::CertificateDer;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
+use super::server_cas::{Anchors, check_issuers, state};
 use crate::{
     authz::ServerOperation,
     certificates::{self, Usage},
@@ -72,6 +74,8 @@ impl Service {
         if !asked.force {
             covered(registry, &new)?;
         }
+        let identities = new.values().map(|new| &new.identity);
+        let server_cas = check_issuers(registry, identities, asked.confirm_untrusted, at)?;
         let running = registry.replacement().filter(|it| cluster::is_running(it));
         let unchanged = new.iter().all(|(node, new)| is_in_force(registry, *node, new));
         if unchanged && running.is_none() {
@@ -83,6 +87,7 @@ impl Service {
             immediately: asked.immediately,
             forced: asked.force,
             supersede: asked.supersede,
+            server_cas,
         };
         // The encrypted keys differ in each attempt. A retry is therefore recognised by the replacement ID, not by a
         // request ID.
@@ -137,6 +142,38 @@ impl Service {
             thumbprint: thumbprint.to_string(),
             result: looked.word().to_owned(),
         })
+    }
+
+    pub async fn list_server_cas(
+        &self,
+        call: Call<ListServerCasRequest>,
+    ) -> Result<ListServerCasResponse, Status> {
+        let Call { context, .. } = call;
+        let anchors = Anchors::new(&context.registry, &self.0.node.identity.load(), context.at);
+        crate::cpu::heavy_step().await; // Any client can have these signatures verified.
+        Ok(ListServerCasResponse { cas: anchors.list() })
+    }
+
+    pub async fn change_server_cas(
+        &self,
+        call: Call<ChangeServerCasRequest>,
+    ) -> Result<ChangeServerCasResponse, Status> {
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let mut change = log::ChangeServerCas::default();
+        if !request.add.is_empty() || request.remove.is_empty() {
+            let added = certificates::authorities(&request.add);
+            change.server_cas = added.map_err(|why| convert::invalid("add", why))?;
+        }
+        if !request.remove.is_empty() {
+            let removed = request.remove.parse::<Thumbprint>();
+            let removed = removed.map_err(|why| convert::invalid("remove", why))?;
+            let anchors = Anchors::new(&context.registry, &self.0.node.identity.load(), context.at);
+            anchors.check_unused(removed, &change.server_cas)?;
+            change.thumbprint = removed.as_bytes().to_vec();
+        }
+        propose(&self.0, permit, &context, id, Command::ChangeServerCas(change)).await?;
+        Ok(ChangeServerCasResponse {})
     }
 }
 
@@ -355,15 +392,6 @@ fn shown(
     let thumbprint = Thumbprint::from_bytes(thumbprint).ok()?;
     let registered = registry.certificate(&thumbprint)?;
     let parsed = certificates::parse(&registered.der).ok();
-    let state = if at > registered.not_after {
-        "expired"
-    } else if at < registered.not_before {
-        "not yet valid"
-    } else if registered.not_after.0.saturating_sub(at.0) <= cluster::list::EXPIRING_MS {
-        "expiring"
-    } else {
-        "valid"
-    };
     Some(ServerCertificate {
         node_id: node.id,
         node_name: node.name.clone(),
@@ -373,6 +401,6 @@ fn shown(
         not_before_unix_ms: registered.not_before.0,
         not_after_unix_ms: registered.not_after.0,
         in_force,
-        state: state.to_owned(),
+        state: state(registered.not_before, registered.not_after, at).to_owned(),
     })
 }

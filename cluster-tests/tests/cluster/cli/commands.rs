@@ -18,6 +18,7 @@ const ROWS: &str = r#"
 0 rookery context list
 0 rookery context show admin
 0 rookery context use admin
+0 rookery context update
 0 rookery whoami
 0 rookery completion bash
 0 rookery init --out pki --nodes n1=n1.example:7443:7444
@@ -134,6 +135,9 @@ const ROWS: &str = r#"
 2 rookery cert server replace
 5 rookery cert server abort
 0 rookery cert server reload
+0 rookery cert server ca list
+0 rookery cert server ca add pki/ca/ca.crt
+0 rookery cert server ca remove $(rookery cert server ca list -o name | tail -1)
 0 rookery cert purge --yes
 0 rookery second-factor enrol fred
 0 rookery second-factor remove fred --yes

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use rookery_client::proto::admin::v1::GetNodeStateResponse;
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use zeroize::Zeroizing;
 
@@ -120,6 +121,21 @@ pub(in crate::cli) struct PackageInfo<'a> {
     pub(in crate::cli) nodes: &'a [Thumbprint],
     /// The cluster ID.
     pub(in crate::cli) cluster_id: &'a str,
+}
+
+/// Creates a package for the cluster of the local node.
+pub(in crate::cli) fn package_for(
+    name: &str,
+    made: &Credential,
+    node: &GetNodeStateResponse,
+) -> Result<Package> {
+    let about = PackageInfo {
+        ca_pem: &node.ca_pem,
+        addresses: &node.client_addresses,
+        nodes: &[Thumbprint::of(&node.certificate)],
+        cluster_id: &node.cluster_id,
+    };
+    package(name, made, &about)
 }
 
 /// Creates a package with a client's certificate and key, generating a new PFX password.

@@ -107,6 +107,7 @@ fn target(command: &DynamicMessage) -> String {
         }
     }
     match kind.as_str() {
+        "ChangeServerCas" => return "server CAs".to_owned(),
         "SetSecurityPolicy" => return "security policy".to_owned(),
         other if other.ends_with("CertificateReplacement") => {
             return "server certificates".to_owned();
@@ -306,7 +307,7 @@ fn number_word(field: &str, number: u32) -> String {
 
 fn shown_bytes(field: &str, bytes: &[u8]) -> String {
     match field {
-        "der" | "certificate" | "node_certificates" => {
+        "der" | "certificate" | "node_certificates" | "server_cas" => {
             format!("certificate {}", Thumbprint::of(bytes))
         }
         shown if SHOWN_BYTES.contains(&shown) && bytes.len() <= 32 => hex::encode(bytes),

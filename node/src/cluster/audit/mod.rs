@@ -194,6 +194,7 @@ fn operation_name(command: &ClusterCommand, kind: &str) -> String {
         Some(C::SetClientConfiguration(set)) if set.database_id != 0 => {
             return DatabaseOperation::PutClientConfiguration.name().to_owned();
         }
+        Some(C::ChangeServerCas(_)) => return "change-server-cas".to_owned(),
         Some(C::NoteWrongCode(_)) => return "wrong-second-factor-code".to_owned(),
         _ => {}
     }

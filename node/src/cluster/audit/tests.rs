@@ -50,6 +50,7 @@ impl Fixture {
             root: identity("root"),
         };
         let form = FormCluster {
+            server_cas: Vec::new(),
             cluster_id: CLUSTER.into(),
             database_id_offset: 0,
             nodes: vec![NodeRecord {

@@ -185,6 +185,7 @@ mod tests {
 
         // The start of the log still contains the original certificates and node 2.
         let form = FormCluster {
+            server_cas: Vec::new(),
             cluster_id: me.cluster_id.clone(),
             database_id_offset: 0,
             nodes: vec![record("n1", 1), record("n2", 2)],

@@ -100,6 +100,7 @@ impl Fake {
             applied: watch::Sender::default(),
         });
         let form = FormCluster {
+            server_cas: Vec::new(),
             cluster_id: "0f0e0d0c-0b0a-4908-8706-050403020100".into(),
             database_id_offset: 0,
             nodes: vec![NodeRecord {

@@ -106,7 +106,6 @@ impl Fixture {
             node: Node {
                 name: "n1".into(),
                 identity: current.clone(),
-                ca_pem: None,
                 sealing: Arc::new(SealingKey::make().unwrap()),
             },
             clock: Arc::new(SystemClock),

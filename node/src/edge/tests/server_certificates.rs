@@ -21,7 +21,11 @@ fn replace() -> security::ReplaceServerCertificatesRequest {
         content: content.into_bytes(),
         ..security::NewServerCertificate::default()
     };
-    security::ReplaceServerCertificatesRequest { certificates: vec![new], ..Default::default() }
+    security::ReplaceServerCertificatesRequest {
+        certificates: vec![new],
+        confirm_untrusted: true,
+        ..Default::default()
+    }
 }
 
 async fn is_under_way(client: &Client) -> bool {

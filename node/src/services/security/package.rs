@@ -12,10 +12,10 @@ use crate::{
     certificates::{
         self, HolderKey, IssueRequest, PackageContents, Protection, Secret, SigningRequest,
     },
-    cluster::Registry,
     edge::{Edge, Node, convert, decision::CallContext},
     limits,
     names::{CertificateName, Thumbprint, Timestamp},
+    services::server_cas::Anchors,
 };
 
 /// Certificates are backdated by a week, for clients whose clocks are behind.
@@ -156,10 +156,11 @@ pub async fn make(
     let addresses = registry.nodes().map(|node| node.client_address.clone()).collect();
     let node_thumbprints =
         registry.nodes().filter_map(|node| Thumbprint::from_bytes(&node.thumbprint).ok()).collect();
-    let ca_pem = edge.node.ca_pem.clone().unwrap_or_else(|| node_certificates(&registry));
+    let anchors = Anchors::new(&registry, &edge.node.identity.load(), context.at);
     let (node, cluster_id, now) = (edge.node.clone(), registry.cluster_id.clone(), context.at);
-    let making =
-        move || made(&node, wish, Cluster { addresses, node_thumbprints, cluster_id, ca_pem }, now);
+    let making = move || {
+        made(&node, wish, Cluster { addresses, node_thumbprints, cluster_id, anchors }, now)
+    };
     // The key derivation for the PFX file takes tens of milliseconds of CPU time.
     let made = edge.work.run(making).await?;
     made.map_err(|error| convert::internal("Could not create the certificate package", error))
@@ -170,17 +171,7 @@ struct Cluster {
     addresses: Vec<String>,
     node_thumbprints: Vec<Thumbprint>,
     cluster_id: String,
-    ca_pem: String,
-}
-
-/// Returns the certificates of the members in PEM.
-fn node_certificates(registry: &Registry) -> String {
-    let thumbprints =
-        registry.nodes().filter_map(|node| Thumbprint::from_bytes(&node.thumbprint).ok());
-    thumbprints
-        .filter_map(|thumbprint| registry.certificate(&thumbprint))
-        .map(|registration| certificates::certificate_pem(&registration.der))
-        .collect()
+    anchors: Anchors,
 }
 
 fn made(
@@ -228,7 +219,7 @@ fn packed(
         name: name.as_str(),
         der: &der,
         key,
-        ca_pem: &cluster.ca_pem,
+        ca_pem: &cluster.anchors.pem(),
         addresses: &cluster.addresses,
         node_thumbprints: &cluster.node_thumbprints,
         cluster_id: &cluster.cluster_id,

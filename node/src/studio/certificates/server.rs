@@ -258,6 +258,7 @@ pub async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
         force: !form.take("force").is_empty(),
         immediately: !form.take("immediately").is_empty(),
         supersede: !form.take("supersede").is_empty(),
+        confirm_untrusted: !form.take("confirm_untrusted").is_empty(),
         request_id: String::new(),
     };
     match calls.server_certificates().replace_server_certificates(request).await {
