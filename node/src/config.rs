@@ -28,6 +28,7 @@ pub use formation::{Administrator, Formation, FormationError, Member};
 use crate::{
     limits,
     names::{NodeName, Thumbprint},
+    os::secret_file,
 };
 
 /// Prefix of the environment variables.
@@ -706,19 +707,21 @@ impl Config {
         Some(&peer.dial)
     }
 
-    /// Checks that the configured files exist and that other users cannot read the key files.
+    /// Checks that the configured files can be read, that secrets are private, and that the admin socket can be named.
     ///
     /// # Errors
     /// [`Error::Invalid`], listing all problems, if any check fails.
     pub fn check_files(&self, loaded_from: &Path) -> Result<(), Error> {
         let mut problems = Vec::new();
         let mut look = |key: &str, path: &Path, secret: bool| {
-            if let Some((problem, advice)) = file_problem(path, secret) {
+            let opened =
+                if secret { secret_file::open(path) } else { secret_file::open_regular(path) };
+            if let Err(why) = opened {
                 problems.push(Problem {
                     origin: Origin::File(loaded_from.to_owned()),
                     key: key.to_owned(),
-                    problem: format!("points to {}, {problem}", path.display()),
-                    advice,
+                    problem: format!("points to {}, which {why}", path.display()),
+                    advice: why.advice().to_owned(),
                 });
             }
         };
@@ -744,6 +747,15 @@ impl Config {
         }
         if let Some(file) = &self.formation.file {
             look("formation.file", file, false);
+        }
+        let socket = self.admin_socket();
+        if std::os::unix::net::SocketAddr::from_pathname(&socket).is_err() {
+            problems.push(Problem {
+                origin: Origin::File(loaded_from.to_owned()),
+                key: "node.data".to_owned(),
+                problem: format!("is too long for the admin socket {}", socket.display()),
+                advice: "use a path of at most 90 bytes; it may be a symbolic link".to_owned(),
+            });
         }
         if problems.is_empty() { Ok(()) } else { Err(Error::Invalid(problems)) }
     }
@@ -928,25 +940,6 @@ impl Config {
             );
         }
     }
-}
-
-fn file_problem(path: &Path, secret: bool) -> Option<(String, String)> {
-    use std::os::unix::fs::PermissionsExt as _;
-    /// Permissions that a secret file must not have: write access for the group, and any access for others.
-    const TOO_OPEN: u32 = 0o027;
-    let metadata = match std::fs::metadata(path) {
-        Ok(metadata) => metadata,
-        Err(e) => return Some((format!("which cannot be read: {e}"), "check the path".to_owned())),
-    };
-    if !metadata.is_file() {
-        return Some(("which is not a file".to_owned(), "check the path".to_owned()));
-    }
-    let mode = metadata.permissions().mode() & 0o777;
-    if secret && mode & TOO_OPEN != 0 {
-        let problem = format!("which is accessible to other users (mode {mode:04o})");
-        return Some((problem, format!("run: chmod 600 {}", path.display())));
-    }
-    None
 }
 
 /// Splits `host:port`. An IPv6 address must be in brackets, which are removed.

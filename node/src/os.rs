@@ -5,6 +5,7 @@ use std::io;
 pub mod allocator;
 pub mod command;
 pub mod memory;
+pub mod secret_file;
 pub mod terminal;
 
 /// Returns the effective user ID of this process.

@@ -21,7 +21,7 @@ const IMPORTS: &[(&str, &str)] = &[
     ("cpu", "limits names os"),
     ("authz", "names"),
     ("clock", "names"),
-    ("config", "limits names"),
+    ("config", "limits names os"),
     ("crypto", "fault limits names os"),
     ("second_factor", "names"),
     ("tls", "limits names os"),

@@ -39,6 +39,7 @@ mod revocation_history;
 mod revocation_table;
 mod rust_client;
 mod second_factor;
+mod secret_files;
 mod server_certificates;
 mod statistics;
 mod studio_sessions;

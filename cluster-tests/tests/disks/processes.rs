@@ -193,7 +193,7 @@ async fn folders_and_keys_that_others_may_read_are_refused() -> Result<()> {
     let node = &mut cluster.nodes[0];
     for (file, mode) in [
         ("data", 0o755),
-        ("data", 0o710),
+        ("data", 0o701),
         ("data/store", 0o755),
         ("master.key", 0o644),
         ("master.key", 0o640),

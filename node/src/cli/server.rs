@@ -314,7 +314,7 @@ fn own_address(config: &Config) -> String {
 /// The `rookery config` subcommands.
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigVerb {
-    /// Check a configuration and the files it references (exits with code 9 if invalid)
+    /// Check a configuration, its certificate, master key and data folder (exits with code 9 if invalid)
     Check {
         #[command(flatten)]
         file: ConfigFile,
@@ -353,9 +353,7 @@ fn check(file: &ConfigFile, out: &mut Out) -> Result<()> {
     let checked = config::load(&file.config, &Overrides::from_process(&file.set))
         .and_then(|loaded| loaded.config.check_files(&file.config).map(|()| loaded))
         .map_err(|e| CommandError::check(e.to_string()))?;
-    if let Some(path) = &checked.config.formation.file {
-        config::Formation::load(path).map_err(|e| CommandError::check(e.to_string()))?;
-    }
+    server::check(&checked.config).map_err(|e| CommandError::check(format!("{e:#}")))?;
     let row = Row::new()
         .with("file", file.config.display().to_string())
         .with("node", checked.config.node.name)

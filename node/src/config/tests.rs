@@ -283,10 +283,7 @@ fn keys_that_others_can_read_are_refused() {
     mode("master.key", 0o600);
     let config = parse(GOOD, &config_path, &Overrides::default()).unwrap().config;
     let message = config.check_files(&config_path).unwrap_err().to_string();
-    assert!(
-        message.contains("tls.key points to") && message.contains("run: chmod 600"),
-        "{message}"
-    );
+    assert!(message.contains("tls.key points to") && message.contains("chmod 0600"), "{message}");
     assert!(!message.contains("master_key_file"), "{message}");
     mode("node.key", 0o600);
     config.check_files(&config_path).unwrap();

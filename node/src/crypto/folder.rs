@@ -4,7 +4,7 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Seek, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::Path,
 };
 
@@ -17,11 +17,11 @@ pub const SENTINEL_FOLDER: &str = "sentinel";
 
 const LOCK_FILE: &str = "lock";
 
-/// Creates a folder with mode 0700 if it does not exist, and checks that no other user can access it.
+/// Creates a folder with mode 0700 if it does not exist. Removes the group's access to a folder of this user, because
+/// Kubernetes adds it each time it mounts a volume.
 ///
 /// # Errors
-/// [`Error::Folder`] if the path is not a folder, belongs to another user, or is accessible to group or others;
-/// [`Error::Io`] if a file operation fails.
+/// [`Error::Folder`] if the path is not a folder, or other users can access it; [`Error::Io`] if a file operation fails.
 pub fn make_private_folder(path: &Path) -> Result<()> {
     let shown = path.display();
     let failed = || Error::io(format!("the folder {shown} cannot be used"));
@@ -31,20 +31,59 @@ pub fn make_private_folder(path: &Path) -> Result<()> {
         Err(error) => return Err(failed()(error)),
     }
     let metadata = fs::metadata(path).map_err(failed())?;
-    let refuse = |why: String| Err(Error::Folder(why));
-    if !metadata.is_dir() {
-        return refuse(format!("{shown} is not a folder"));
-    }
-    if metadata.uid() != crate::os::effective_user() {
-        return refuse(format!("{shown} belongs to another user (uid {})", metadata.uid()));
-    }
-    if metadata.mode() & 0o077 != 0 {
-        let mode = metadata.mode() & 0o7777;
-        return refuse(format!(
-            "{shown} is accessible to other users (mode {mode:04o}); run: chmod 0700 {shown}"
-        ));
+    check_folder(path, &metadata)?;
+    if metadata.uid() == crate::os::effective_user() && metadata.mode() & 0o070 != 0 {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(failed())?;
+        tracing::info!(path = %shown, "removed the group's access to a folder");
     }
     Ok(())
+}
+
+/// Checks that [`make_private_folder`] will accept a data folder and its subfolders. Changes nothing.
+///
+/// # Errors
+/// Same as for [`make_private_folder`].
+pub fn check_data_folder(path: &Path) -> Result<()> {
+    let failed = |path: &Path| Error::io(format!("the folder {} cannot be used", path.display()));
+    for folder in [path.to_owned(), path.join(STORE_FOLDER), path.join(SENTINEL_FOLDER)] {
+        match fs::metadata(&folder) {
+            Ok(metadata) => check_folder(&folder, &metadata)?,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(failed(&folder)(error));
+            }
+            Err(_) => {}
+        }
+    }
+    let written = if path.exists() { path } else { parent(path) };
+    check_writable(written).map_err(failed(written))
+}
+
+/// Accepts a folder of this user that is closed to others. Also accepts the root of a volume, which belongs to root and
+/// is shared with this user's group. Its mode cannot be changed, but all that a node creates in it is private.
+fn check_folder(path: &Path, metadata: &fs::Metadata) -> Result<()> {
+    let (shown, owner, mode) = (path.display(), metadata.uid(), metadata.mode() & 0o7777);
+    let why = if !metadata.is_dir() {
+        format!("{shown} is not a folder")
+    } else if owner == crate::os::effective_user() {
+        if mode & 0o007 == 0 {
+            return Ok(());
+        }
+        format!("{shown} is accessible to other users (mode {mode:04o}); run: chmod 0700 {shown}")
+    } else if owner != 0 || check_writable(path).is_err() {
+        format!("{shown} belongs to another user (uid {owner}); give it to the node's user")
+    } else if mode & 0o002 != 0 {
+        format!(
+            "every user can write to {shown} (mode {mode:04o}); set node.data to a new folder inside it"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Error::Folder(why))
+}
+
+fn check_writable(folder: &Path) -> io::Result<()> {
+    use rustix::fs::Access;
+    Ok(rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
 /// Fsyncs a folder, so that created, renamed and deleted files in it survive a power cut.
@@ -57,11 +96,11 @@ pub fn sync_folder(path: &Path) -> Result<()> {
 }
 
 fn sync_parent(path: &Path) -> Result<()> {
-    match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => sync_folder(Path::new(".")),
-        Some(parent) => sync_folder(parent),
-        None => Ok(()),
-    }
+    sync_folder(parent(path))
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Locks the data folder for this process until the returned file is dropped.
@@ -125,8 +164,6 @@ fn wipe(mut file: File) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     #[test]
@@ -136,7 +173,18 @@ mod tests {
         make_private_folder(&folder).unwrap();
         assert_eq!(fs::metadata(&folder).unwrap().mode() & 0o777, 0o700);
         make_private_folder(&folder).unwrap();
-        for mode in [0o750, 0o705, 0o770, 0o701] {
+        for mode in [0o750, 0o2770] {
+            fs::set_permissions(&folder, fs::Permissions::from_mode(mode)).unwrap();
+            check_data_folder(&folder).unwrap();
+            assert_eq!(
+                fs::metadata(&folder).unwrap().mode() & 0o7777,
+                mode,
+                "a check changes nothing"
+            );
+            make_private_folder(&folder).unwrap();
+            assert_eq!(fs::metadata(&folder).unwrap().mode() & 0o7777, 0o700);
+        }
+        for mode in [0o755, 0o705, 0o777, 0o701] {
             fs::set_permissions(&folder, fs::Permissions::from_mode(mode)).unwrap();
             let error = make_private_folder(&folder).unwrap_err().to_string();
             assert!(error.contains("chmod 0700"), "{error}");

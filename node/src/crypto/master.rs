@@ -1,9 +1,7 @@
 //! Master key sources: a 256-bit key from a file, the environment or a command, or a passphrase.
 
 use std::{
-    fmt, fs,
-    io::Read,
-    os::unix::fs::MetadataExt,
+    fmt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,7 +11,7 @@ use zeroize::{Zeroize, Zeroizing};
 use super::{Error, KeyId, Result, SecretKey, passphrase, refuse_master as refuse};
 use crate::{
     limits,
-    os::{command::secret_output, terminal},
+    os::{command::secret_output, secret_file, terminal},
 };
 
 /// Timeout for a command that prints the master key or a passphrase.
@@ -26,7 +24,7 @@ const INPUT_BYTES_MAX: usize = 128;
 /// A source of the master key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MasterKeySource {
-    /// A regular file with exactly 32 raw bytes, mode 0600 or 0400, owned by this user. Symbolic links are refused.
+    /// A [`secret_file`] with exactly 32 raw bytes.
     File(PathBuf),
     /// The name of an environment variable with 64 hex digits.
     Environment(String),
@@ -162,7 +160,7 @@ fn from_file(path: &Path) -> Result<MasterKey> {
     MasterKey::new(key)
 }
 
-fn passphrase_of(source: &PassphraseSource) -> Result<Zeroizing<Vec<u8>>> {
+pub(super) fn passphrase_of(source: &PassphraseSource) -> Result<Zeroizing<Vec<u8>>> {
     let bytes_max = *limits::PASSPHRASE_BYTES.end() + 2;
     match source {
         PassphraseSource::File(path) => {
@@ -184,32 +182,10 @@ fn passphrase_of(source: &PassphraseSource) -> Result<Zeroizing<Vec<u8>>> {
     }
 }
 
-/// Reads a file that belongs to this user and that no other user can access. Returns at most `bytes_max` + 1 bytes.
+/// Reads a [`secret_file`]. Returns at most `bytes_max` + 1 bytes.
 fn private_file(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>> {
-    let shown = path.display();
-    let fail = |error| Error::MasterKey(format!("the file {shown} cannot be read: {error}"));
-    let named = fs::symlink_metadata(path).map_err(fail)?;
-    if named.is_symlink() {
-        return refuse(format!("{shown} is a symbolic link; specify the file it points to"));
-    }
-    if !named.is_file() {
-        return refuse(format!("{shown} is not a regular file"));
-    }
-    let file = fs::File::open(path).map_err(fail)?;
-    let opened = file.metadata().map_err(fail)?;
-    if (opened.dev(), opened.ino()) != (named.dev(), named.ino()) {
-        return refuse(format!("{shown} was replaced while it was being opened"));
-    }
-    if opened.uid() != crate::os::effective_user() {
-        return refuse(format!("{shown} belongs to another user (uid {})", opened.uid()));
-    }
-    if opened.mode() & 0o177 != 0 {
-        let mode = opened.mode() & 0o7777;
-        return refuse(format!(
-            "{shown} has mode {mode:04o}, which is too permissive; restrict it with chmod 0600"
-        ));
-    }
-    read_bounded(file, bytes_max).map_err(fail)
+    let content = secret_file::open(path).and_then(|file| secret_file::read(file, bytes_max));
+    content.or_else(|why| refuse(format!("the file {} {why}; {}", path.display(), why.advice())))
 }
 
 fn from_environment(name: &str) -> Result<MasterKey> {
@@ -253,13 +229,6 @@ fn hexadecimal(content: &[u8]) -> std::result::Result<SecretKey, String> {
     Ok(SecretKey::take(&mut bytes))
 }
 
-fn read_bounded(from: impl Read, bytes_max: usize) -> std::io::Result<Zeroizing<Vec<u8>>> {
-    // Preallocated, because a growing buffer would leave parts of the key in memory.
-    let mut content = Zeroizing::new(Vec::with_capacity(bytes_max + 1));
-    from.take(bytes_max as u64 + 1).read_to_end(&mut content)?;
-    Ok(content)
-}
-
 fn from_command(words: &[String], timeout: Duration) -> Result<MasterKey> {
     let content = command_output(words, INPUT_BYTES_MAX + 1, timeout)?;
     let program = words.first().map(String::as_str).unwrap_or_default();
@@ -287,7 +256,7 @@ fn command_output(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
-    use std::os::unix::fs::PermissionsExt;
+    use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;
 
@@ -314,9 +283,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let hex = hex::encode(KEY);
         let newline = [KEY.as_slice(), b"\n"].concat();
-        let rows: [(&[u8], u32, std::result::Result<(), &str>); 10] = [
+        let rows: [(&[u8], u32, std::result::Result<(), &str>); 11] = [
             (KEY, 0o600, Ok(())),
             (KEY, 0o400, Ok(())),
+            (KEY, 0o440, Ok(())),
             (KEY, 0o640, Err("mode 0640")),
             (KEY, 0o604, Err("chmod 0600")),
             (KEY, 0o700, Err("mode 0700")),
@@ -334,7 +304,10 @@ mod tests {
         }
         let link = folder.path().join("link");
         std::os::unix::fs::symlink(folder.path().join("key0"), &link).unwrap();
-        check(load(MasterKeySource::File(link)), Err("symbolic link"));
+        check(load(MasterKeySource::File(link)), Ok(()));
+        let link = folder.path().join("link to an open file");
+        std::os::unix::fs::symlink(folder.path().join("key3"), &link).unwrap();
+        check(load(MasterKeySource::File(link)), Err("mode 0640"));
         let folder = folder.path().to_owned();
         check(load(MasterKeySource::File(folder.clone())), Err("regular file"));
         check(load(MasterKeySource::File(folder.join("none"))), Err("cannot be read"));

@@ -43,10 +43,13 @@ pub use backup_stream::{
 };
 pub use cluster_secret::ClusterSecret;
 pub use file::{FILE_HEADER_BYTES, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, FileCipher, FrameCipher};
-pub use folder::{SENTINEL_FOLDER, STORE_FOLDER, make_private_folder, replace_file, sync_folder};
+pub use folder::{
+    SENTINEL_FOLDER, STORE_FOLDER, check_data_folder, make_private_folder, replace_file,
+    sync_folder,
+};
 pub use keyring::{KEYRING_FILE, Keyring, Keys};
 pub use master::{MASTER_KEY_COMMAND_TIMEOUT, MasterKey, MasterKeySource, PassphraseSource};
-pub use opening::{OpenedKeyring, open_keyring};
+pub use opening::{OpenedKeyring, check_master_key, open_keyring};
 pub use passphrase::KDF_FILE;
 pub use recovery::{RecoveryExport, RecoveryKey};
 pub use seal::{Nonces, Place, Purpose, SEAL_OVERHEAD_BYTES, key_version as sealed_key_version};

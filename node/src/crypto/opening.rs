@@ -6,7 +6,9 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::{Error, KeyId, Keyring, MasterKey, MasterKeySource, Result, passphrase};
+use super::{
+    Error, KeyId, Keyring, MasterKey, MasterKeySource, PassphraseSource, Result, master, passphrase,
+};
 
 /// An open keyring and the source of its master key.
 pub struct OpenedKeyring {
@@ -27,14 +29,50 @@ pub fn open_keyring(
     current: &MasterKeySource,
     next: Option<&MasterKeySource>,
 ) -> Result<OpenedKeyring> {
+    let (master, by_next) = find_master_key(folder, current, next)?;
+    let keyring = Keyring::open(folder, &master)?;
+    passphrase::settle(folder, &master)?;
+    Ok(OpenedKeyring { keyring, by_next })
+}
+
+/// Loads the master key like [`open_keyring`], but changes and locks nothing. Skips a passphrase that must be typed.
+///
+/// # Errors
+/// The master key cannot be loaded, or the keyring was sealed with another one.
+pub fn check_master_key(
+    folder: &Path,
+    current: &MasterKeySource,
+    next: Option<&MasterKeySource>,
+) -> Result<()> {
+    let prompt = MasterKeySource::Passphrase(PassphraseSource::Prompt);
+    if *current == prompt || next == Some(&prompt) {
+        return Ok(());
+    }
+    let sealed_by = Keyring::sealed_by(folder)?;
+    if let (MasterKeySource::Passphrase(source), None) = (current, sealed_by) {
+        return master::passphrase_of(source).map(drop); // Deriving the key would create its salt file.
+    }
+    let given = find_master_key(folder, current, next)?.0.id();
+    match sealed_by.filter(|expected| *expected != given) {
+        Some(expected) => Err(Error::WrongMasterKey { expected, given }),
+        None => Ok(()),
+    }
+}
+
+/// Returns the master key for a data folder, and whether it is the next one.
+fn find_master_key(
+    folder: &Path,
+    current: &MasterKeySource,
+    next: Option<&MasterKeySource>,
+) -> Result<(MasterKey, bool)> {
     let sealed_by = Keyring::sealed_by(folder)?;
     let first = MasterKey::load(current, folder, sealed_by);
     let fits = |key: &MasterKey| sealed_by.is_none_or(|expected| key.id() == expected);
     if first.as_ref().is_ok_and(fits) {
-        return finish(folder, &first?, false);
+        return Ok((first?, false));
     }
     let (Some(next), Some(expected)) = (next, sealed_by) else {
-        return finish(folder, &first?, false);
+        return Ok((first?, false));
     };
     match MasterKey::load(next, folder, sealed_by) {
         Ok(second) if second.id() == expected => {
@@ -44,16 +82,10 @@ pub fn open_keyring(
                 "the keyring is encrypted with the next master key, so the rotation is complete. Set the new key in \
                  [encryption] and delete [encryption.next]; this data folder no longer needs the old key"
             );
-            finish(folder, &second, true)
+            Ok((second, true))
         }
         second => Err(neither(expected, first, second)),
     }
-}
-
-fn finish(folder: &Path, master: &MasterKey, by_next: bool) -> Result<OpenedKeyring> {
-    let keyring = Keyring::open(folder, master)?;
-    passphrase::settle(folder, master)?;
-    Ok(OpenedKeyring { keyring, by_next })
 }
 
 /// Returns the error to report when neither master key opens the keyring.

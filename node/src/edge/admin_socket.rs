@@ -1,8 +1,8 @@
 //! The admin socket: gRPC over `<data>/admin.sock`, for the owner of the node's files.
 //!
 //! It requires no certificate, so that a new node can be set up, and administrators without a valid certificate can
-//! restore their access. Access is restricted by the operating system instead: the socket has mode 0600 in a folder
-//! with mode 0700, and the connecting process must run as the same user as the node, or as root (`SO_PEERCRED`).
+//! restore their access. Access is restricted by the operating system instead: the socket has mode 0600 in the data
+//! folder, and the connecting process must run as the same user as the node, or as root (`SO_PEERCRED`).
 
 use std::{
     fs, io,

@@ -94,6 +94,20 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
     }
 }
 
+/// Loads all that a node needs to start, with the functions that the start uses. Changes nothing and binds no socket, so
+/// the node may be running. Blocks the thread.
+///
+/// # Errors
+/// The certificate, the CAs, the formation file, the data folder or the master key cannot be used.
+pub fn check(config: &Config) -> anyhow::Result<()> {
+    Source::of(&config.tls).read()?;
+    config.formation.file.as_deref().map(Formation::load).transpose()?;
+    read_cas(config)?;
+    crypto::check_data_folder(&config.node.data)?;
+    let (current, next) = node_keys::sources(&config.encryption)?;
+    Ok(crypto::check_master_key(&config.node.data, &current, next.as_ref())?)
+}
+
 /// Raises the open file limit. Otherwise an attacker could exhaust it with idle connections and stop the store. Returns
 /// the limit, which determines the maximum number of connections.
 fn raise_open_files() -> anyhow::Result<u64> {

@@ -1,9 +1,7 @@
 //! This node's certificate and key: loaded with strict file checks, and replaced without a restart.
 
 use std::{
-    fmt, fs, io,
-    io::Read as _,
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    fmt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -21,27 +19,19 @@ use zeroize::{Zeroize as _, Zeroizing};
 use crate::{
     limits,
     names::{Thumbprint, Timestamp},
+    os::secret_file,
 };
 
 /// A certificate or key that cannot serve as this node's identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file cannot be read.
-    #[error("cannot read {path}")]
-    Read {
+    /// The file cannot be read, or other users can access the key.
+    #[error("{path} {why}; {}", why.advice())]
+    File {
         /// The file.
         path: PathBuf,
-        /// The operating system error.
-        #[source]
-        source: io::Error,
-    },
-    /// Other users can read or replace the key.
-    #[error("{path} {why}")]
-    Exposed {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong. The error message prints this text directly after the path.
-        why: String,
+        /// What is wrong.
+        why: secret_file::Error,
     },
     /// The file has the wrong content.
     #[error("{path} {why}")]
@@ -114,11 +104,10 @@ impl TlsIdentity {
         Ok(Self { key: Arc::new(key), thumbprint, not_after, certified: Arc::new(certified) })
     }
 
-    /// Loads the certificate and the key from PEM files. The key file must be owned by the user running this process
-    /// and have mode 0600 or stricter. A symbolic link must not point outside its folder.
+    /// Loads the certificate and the key from PEM files. The key must be in a [`secret_file`].
     ///
     /// # Errors
-    /// Fails if a file cannot be read, the key file violates a rule above, or the content is refused
+    /// Fails if a file cannot be read, the key file is not private, or the content is refused
     /// ([`TlsIdentity::new`]).
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let pem = read_bounded(certificate, Access::Public)?;
@@ -259,7 +248,7 @@ impl ResolvesClientCert for TlsIdentity {
 }
 
 /// Maximum size of a PEM file.
-const PEM_BYTES_MAX: u64 = 256 * 1024;
+const PEM_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
@@ -295,64 +284,16 @@ pub fn read_private_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, IdentityErro
 }
 
 fn read_bounded(path: &Path, access: Access) -> Result<Zeroizing<Vec<u8>>, IdentityError> {
-    let read = |source| IdentityError::Read { path: path.to_owned(), source };
-    let real = path.canonicalize().map_err(read)?;
-    if access == Access::Private {
-        within_its_folder(path, &real)?;
-    }
-    let mut file = fs::OpenOptions::new()
-        .read(true)
-        // If the path is replaced with a symlink or FIFO after the check above, the file is rejected without blocking.
-        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_CLOEXEC)
-        .open(&real)
-        .map_err(read)?;
-    let metadata = file.metadata().map_err(read)?;
-    if !metadata.is_file() {
-        return Err(content(path, "is not a regular file"));
-    }
-    if metadata.len() > PEM_BYTES_MAX {
+    let file = match access {
+        Access::Public => secret_file::open_regular(path),
+        Access::Private => secret_file::open(path),
+    };
+    let bytes = file.and_then(|file| secret_file::read(file, PEM_BYTES_MAX));
+    let bytes = bytes.map_err(|why| IdentityError::File { path: path.to_owned(), why })?;
+    if bytes.len() > PEM_BYTES_MAX {
         return Err(content(path, "is larger than 256 KiB"));
     }
-    if access == Access::Private {
-        closed_to_others(path, &metadata)?;
-    }
-    let mut bytes = Zeroizing::new(Vec::with_capacity(PEM_BYTES_MAX as usize));
-    file.by_ref().take(PEM_BYTES_MAX).read_to_end(&mut bytes).map_err(read)?;
     Ok(bytes)
-}
-
-fn within_its_folder(path: &Path, real: &Path) -> Result<(), IdentityError> {
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        _ => Path::new("."),
-    };
-    let folder = folder
-        .canonicalize()
-        .map_err(|source| IdentityError::Read { path: path.to_owned(), source })?;
-    if real.starts_with(&folder) {
-        return Ok(());
-    }
-    let why = "is a symbolic link that points outside its folder; specify the real path of the key"
-        .to_owned();
-    Err(IdentityError::Exposed { path: path.to_owned(), why })
-}
-
-fn closed_to_others(path: &Path, metadata: &fs::Metadata) -> Result<(), IdentityError> {
-    let exposed = |why| Err(IdentityError::Exposed { path: path.to_owned(), why });
-    let mode = metadata.mode() & 0o7777;
-    if mode & 0o077 != 0 {
-        return exposed(format!(
-            "is accessible to other users (mode {mode:04o}); run `chmod 600` on it"
-        ));
-    }
-    let user = crate::os::effective_user();
-    if metadata.uid() != user {
-        return exposed(format!(
-            "is owned by user {}, but this process runs as user {user}",
-            metadata.uid()
-        ));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -306,14 +306,14 @@ fn key_files_must_be_private_and_match_their_certificate() {
     };
     check("node.key", None);
     check("link.key", None);
-    check("inner/out.key", Some("points outside its folder"));
+    check("inner/out.key", None);
     check("open.key", Some("accessible to other users (mode 0640)"));
     check("two.key", Some("more than one"));
     check("none.key", Some("no unencrypted private key"));
     check("other.key", Some("KeyMismatch"));
     check("garbage.key", Some("cannot be used"));
     check("huge.key", Some("larger than"));
-    check("missing.key", Some("cannot read"));
+    check("missing.key", Some("cannot be read"));
     check("inner", Some("not a regular file"));
 }
 
