@@ -474,13 +474,15 @@ async fn init(folder: &Path, out: &Path, members: &[(String, Addresses)]) -> Res
     let nodes: Vec<String> = members
         .iter()
         .map(|(name, Addresses { client, peer, ops })| {
-            format!("{name}={}:{}:{}:{}", client.ip(), client.port(), peer.port(), ops.port())
+            format!("{name}={client}:{}:{}", peer.port(), ops.port())
         })
         .collect();
     let (nodes, out) = (nodes.join(","), out.display().to_string());
     // Nodes on loopback must not be reachable from other machines. In a namespace, each node has its own address.
     let loopback = members.iter().all(|(_, addresses)| addresses.client.ip().is_loopback());
-    let listen = if loopback { "127.0.0.1" } else { "0.0.0.0" };
+    let ipv6 = members.iter().all(|(_, addresses)| addresses.client.is_ipv6());
+    let own = if ipv6 { "::1" } else { "127.0.0.1" };
+    let listen = if loopback { own } else { "0.0.0.0" };
     let arguments = ["init", "--nodes", &nodes, "--out", &out, "--listen", listen];
     binary::succeed(folder, &[], &arguments).await.map(drop)
 }

@@ -20,6 +20,7 @@ mod groups;
 mod handshake;
 mod histories;
 mod idle;
+mod ipv6;
 mod keys;
 mod lifecycle;
 mod lifecycle_matrix;

@@ -11,7 +11,7 @@
 pub(super) mod pki;
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
@@ -62,7 +62,8 @@ pub(super) struct Init {
     /// Additional host name or IP address to include in every node certificate; repeatable
     #[arg(long, value_name = "HOST")]
     san: Vec<String>,
-    /// IP address to listen on [default: 0.0.0.0, or loopback if the node's client and peer hosts are both localhost]
+    /// IP address to listen on [default: 0.0.0.0; :: for IPv6 addresses; loopback if the node's client and peer hosts
+    /// are both localhost]
     #[arg(long)]
     listen: Option<IpAddr>,
     /// Path to each node's data folder, relative to its configuration file
@@ -305,7 +306,11 @@ impl Plan<'_> {
         let is_local = loopback(client.0).is_some() && loopback(peer.0).is_some();
         let listen = |(host, port): (&str, u16)| {
             let default = loopback(host).filter(|_| is_local);
-            let ip = self.listen.or(default).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            let any: IpAddr = match host.parse::<Ipv6Addr>() {
+                Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
+                Err(_) => Ipv4Addr::UNSPECIFIED.into(),
+            };
+            let ip = self.listen.or(default).unwrap_or(any);
             quoted(&SocketAddr::new(ip, port).to_string())
         };
         let mut text = format!(
@@ -539,6 +544,8 @@ mod tests {
         check("n1=localhost:1,localhost:2", None, ["127.0.0.1:1", "127.0.0.1:2"]);
         check("n1=[::1]:1,[::1]:2", None, ["[::1]:1", "[::1]:2"]);
         check("n1=n1.example:1,10.0.0.1:2", None, ["0.0.0.0:1", "0.0.0.0:2"]);
+        check("n1=[fd00::5]:1,[fd00::5]:2", None, ["[::]:1", "[::]:2"]);
+        check("n1=10.0.0.1:1,[fd00::5]:2", None, ["0.0.0.0:1", "[::]:2"]);
         check("n1=localhost:1,n1:2", None, ["0.0.0.0:1", "0.0.0.0:2"]);
         let all = Some(Ipv4Addr::UNSPECIFIED.into());
         check("n1=127.0.0.1:1,127.0.0.1:2", all, ["0.0.0.0:1", "0.0.0.0:2"]);

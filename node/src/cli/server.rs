@@ -305,7 +305,8 @@ fn host_of(name: &str) -> Option<String> {
 fn own_address(config: &Config) -> String {
     let listen = config.listen.client;
     if listen.ip().is_unspecified() {
-        format!("127.0.0.1:{}", listen.port())
+        let loopback = if listen.is_ipv6() { "[::1]" } else { "127.0.0.1" };
+        format!("{loopback}:{}", listen.port())
     } else {
         listen.to_string()
     }
