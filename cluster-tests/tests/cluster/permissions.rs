@@ -206,6 +206,7 @@ fn rows() -> Vec<Row> {
         "AbortServerCertificateReplacement",
         "ReloadServerCertificate",
         "ChangeServerCas",
+        "RevokeServerCertificate",
     ] {
         add(SERVERS, method, "", ClusterAdmin);
     }
@@ -473,6 +474,7 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         | "AbortServerCertificateReplacement"
         | "ListServerCas"
         | "ChangeServerCas"
+        | "RevokeServerCertificate"
         | "ReloadServerCertificate" => Vec::new(),
         method => anyhow::bail!("the table has no message for {method}"),
     })

@@ -598,3 +598,69 @@ async fn node_with_an_expired_certificate_refuses_clients_until_it_is_replaced()
     cluster.admin(1)?.get("sales", "first").await?;
     cluster.finish().await
 }
+
+/// Revokes a node's previous certificate as soon as the node has reported its switch, and checks that it is refused.
+async fn revoke(cluster: &Cluster, stolen: &Identity) -> Result<()> {
+    let admin = cluster.admin(0)?;
+    eventually("the revocation", SWAP_LIMIT, async || {
+        let request = security::RevokeServerCertificateRequest {
+            thumbprint: stolen.thumbprint(),
+            request_id: request_id(),
+        };
+        Ok(service(&admin).revoke_server_certificate(request).await?)
+    })
+    .await?;
+    for node in &cluster.nodes[..2] {
+        let thief = node.caller(Some(stolen))?;
+        let refused = thief.get("sales", "first").await.err().context("the thief can read")?;
+        anyhow::ensure!(reason(&refused) == "CERTIFICATE_UNKNOWN", "{refused:?}");
+        let channel = connection::channel(node.addresses.peer, node.certificate(), Some(stolen))?;
+        let mut peer =
+            rookery_proto::peer::v1::peer_service_client::PeerServiceClient::new(channel);
+        let probed = peer.probe(rookery_proto::peer::v1::ProbeRequest::default()).await;
+        anyhow::ensure!(probed.is_err(), "the peer listener of {} accepts the thief", node.name);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stolen_certificates_are_revoked_while_a_node_is_down_and_that_node_returns() -> Result<()>
+{
+    let mut cluster = Cluster::start(3).await?;
+    let admin = cluster.admin(0)?;
+    admin.create_database("sales", 3).await?;
+    admin.put("sales", "first", "{}").await?;
+    eventually("sealing keys", HEAL_LIMIT, async || {
+        let all =
+            cluster.nodes.iter().all(|node| node.logged("registered this node's sealing key"));
+        all.then_some(()).context("one is missing")
+    })
+    .await?;
+    cluster.nodes[2].kill()?;
+    let stolen: Vec<Identity> = cluster.nodes.iter().map(|node| node.identity.clone()).collect();
+    let ca = cluster.folder().join("pki/ca");
+
+    // The first node gets new files, and then all nodes get new certificates through the log.
+    let renewed = issued("renewed", &ca)?;
+    write_files(&cluster.nodes[0].folder, &renewed)?;
+    now(&mut cluster, &[&renewed]).await?;
+    revoke(&cluster, &stolen[0]).await?;
+    let new = issued("new", &ca)?;
+    let request = ReplaceServerCertificatesRequest { immediately: true, ..for_all(&new) };
+    replace(&cluster.admin(0)?, request).await?;
+    now(&mut cluster, &[&new, &new]).await?;
+    revoke(&cluster, &stolen[1]).await?;
+
+    // The third node knows both other nodes only by revoked certificates. Their keys must survive a restart.
+    for node in &mut cluster.nodes[..2] {
+        node.kill()?;
+        node.start()?;
+    }
+    cluster.ready().await?;
+    cluster.nodes[2].start()?;
+    reaches(&cluster.admin(0)?, "finished").await?;
+    now(&mut cluster, &[&new, &new, &new]).await?;
+    cluster.ready().await?;
+    cluster.admin(2)?.get("sales", "first").await?;
+    cluster.finish().await
+}

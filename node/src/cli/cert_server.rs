@@ -10,7 +10,7 @@ use rookery_client::{Context, proto::security::v1 as proto};
 use zeroize::Zeroizing;
 
 use super::{
-    Column, CommandError, Result, Row, Session,
+    Action, Column, CommandError, Result, Row, Session,
     cert::read_bounded,
     duration,
     output::{Format, column, time, wide},
@@ -39,6 +39,11 @@ pub(super) enum Verb {
     Abort,
     /// Reload the connected node's certificate from the configured files or command
     Reload,
+    /// Revoke a node's previous certificate now, without waiting for nodes that are down
+    Revoke {
+        /// SHA-256 thumbprint, from `rookery cert server show`
+        thumbprint: Thumbprint,
+    },
     /// Manage the CAs with which clients verify the nodes
     #[command(subcommand)]
     Ca(CaVerb),
@@ -128,6 +133,18 @@ impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
             Self::Ca(verb) => verb.run(session).await,
+            Self::Revoke { thumbprint } => {
+                session.confirm(
+                    Action::Delete,
+                    &format!("the registration of server certificate {thumbprint}"),
+                )?;
+                let thumbprint = thumbprint.to_string();
+                let row = Row::new().with("thumbprint", thumbprint.clone()).with("revoked", true);
+                let request =
+                    proto::RevokeServerCertificateRequest { thumbprint, ..Default::default() };
+                session.client()?.revoke_server_certificate(request).await?;
+                session.out.one("thumbprint", &row)
+            }
             Self::Show => show(session).await,
             Self::Replace(replace) => replace.run(session).await,
             Self::Status { watch, interval } => status(session, watch, interval).await,

@@ -42,6 +42,7 @@ const EXAMPLES: &[&str] = &[
     "rookery cert server status --watch",
     "rookery cert server abort",
     "rookery cert server reload",
+    "rookery cert server revoke 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08",
     "rookery cert server ca list",
     "rookery cert server ca add corp-ca.crt",
     "rookery cert server ca remove 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08",

@@ -19,8 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rookery_proto::log::v1::{
     AbortCertificateReplacement, ActivateCertificateReplacement, CertificateRecord,
     CertificateReplacement, NodeRecord, Refusal, RenewNodeCertificate, ReplacementNode,
-    ReportCertificateReplacement, RetireNodeCertificates, StartCertificateReplacement,
-    certificate_replacement::Phase, report_certificate_replacement::Report,
+    ReportCertificateReplacement, RetireNodeCertificates, RevokeNodeCertificate,
+    StartCertificateReplacement, certificate_replacement::Phase,
+    report_certificate_replacement::Report,
 };
 
 use crate::{
@@ -32,7 +33,7 @@ use crate::{
     },
     limits,
     names::{NodeId, Thumbprint, Timestamp},
-    results::{Stop, refusal, refusal_at},
+    results::{Stop, refusal, refusal_at, with},
 };
 
 /// Once a current certificate is this close to expiry, the replacement stops waiting for members to confirm.
@@ -119,9 +120,57 @@ impl Command for RetireNodeCertificates {
             let message = "this certificate does not belong to the node";
             return Err(refusal_at("NOT_FOUND", "keep", message).into());
         }
+        if self.deferred {
+            state.present(node.id, &self.keep)?;
+            return Ok(done());
+        }
         let next = state.target_of(node.id);
         let node = state.keep_only(node, &keep, next.as_ref())?;
         Ok(cluster_outcome::Outcome::Node(node))
+    }
+}
+
+impl Command for RevokeNodeCertificate {
+    fn operation(&self) -> ServerOperation {
+        ServerOperation::ReplaceServerCertificate
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check::thumbprint(&self.thumbprint).map(drop)
+    }
+
+    fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
+        let thumbprint = check::thumbprint(&self.thumbprint)?;
+        let holders = state.registry.nodes();
+        let holders =
+            holders.filter(|it| state.registry.is_certificate_of(NodeId(it.id), &thumbprint));
+        let holders: Vec<NodeRecord> = holders.map(|it| NodeRecord::clone(it)).collect();
+        if holders.is_empty() {
+            let message = "no node has this certificate; it may already be revoked";
+            return Err(refusal_at("NOT_FOUND", "thumbprint", message).into());
+        }
+        let user = holders.iter().find(|node| {
+            node.thumbprint == self.thumbprint || state.target_of(node.id) == Some(thumbprint)
+        });
+        if let Some(NodeRecord { name, .. }) = user {
+            let message = format!(
+                "node {name} uses this certificate or is about to; give it another one first (`rookery cert server \
+                 replace --immediately`), or remove the node if it is down"
+            );
+            return Err(with(refusal("SERVER_CERTIFICATE_IN_USE", message), "node", name).into());
+        }
+        for mut node in holders {
+            node.other_thumbprints.retain(|other| *other != self.thumbprint);
+            node.revoked_thumbprints.push(self.thumbprint.clone());
+            // The oldest one stays, because a node that has been down all the time knows only that one.
+            if node.revoked_thumbprints.len() > limits::NODE_CERTIFICATES_MAX {
+                node.revoked_thumbprints.remove(1);
+            }
+            node.revision = state.entry.index;
+            state.store_node(node)?;
+        }
+        state.forget_unless_a_members(&self.thumbprint)?;
+        Ok(done())
     }
 }
 
@@ -491,12 +540,13 @@ impl ApplyContext<'_, '_> {
         let kept = NodeRecord {
             thumbprint: keep.as_bytes().to_vec(),
             other_thumbprints: next.iter().map(|next| next.as_bytes().to_vec()).collect(),
-            revision: self.entry.index,
+            revoked_thumbprints: Vec::new(),
             ..node.clone()
         };
-        if kept.thumbprint == node.thumbprint && kept.other_thumbprints == node.other_thumbprints {
+        if kept == node {
             return Ok(node);
         }
+        let kept = NodeRecord { revision: self.entry.index, ..kept };
         self.store_node(kept.clone())?;
         for thumbprint in &had {
             self.forget_unless_a_members(thumbprint)?;

@@ -246,18 +246,25 @@ impl OwnCertificate {
     async fn retire(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
         let Some(record) = registry.node(me) else { return Ok(()) };
         let current = self.current.load().thumbprint();
-        let settled =
-            record.thumbprint == current.as_bytes() && record.other_thumbprints.is_empty();
+        let is_recorded = record.thumbprint == current.as_bytes();
+        let settled = is_recorded
+            && record.other_thumbprints.is_empty()
+            && record.revoked_thumbprints.is_empty();
         if settled || !registry.is_certificate_of(me, &current) || self.candidate.lock().is_some() {
             return Ok(());
         }
-        if !self.consensus.known_to_all(record.revision).await {
-            return Ok(()); // Retried later. Until then, both certificates stay registered.
+        // While a node is missing, both certificates stay registered, unless an administrator revokes the old one.
+        let deferred = !self.consensus.known_to_all(record.revision).await;
+        if deferred && is_recorded {
+            return Ok(());
         }
         self.consensus.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
-        let retire = RetireNodeCertificates { node_id: me.0, keep: current.as_bytes().to_vec() };
+        let keep = current.as_bytes().to_vec();
+        let retire = RetireNodeCertificates { node_id: me.0, keep, deferred };
         self.propose(Command::RetireNodeCertificates(retire)).await?;
-        tracing::info!(thumbprint = %current, "retired the previous server certificates");
+        if !deferred {
+            tracing::info!(thumbprint = %current, "retired the previous server certificates");
+        }
         Ok(())
     }
 
@@ -334,8 +341,13 @@ impl OwnCertificate {
         if !self.consensus.is_fresh() {
             return Ok(());
         }
+        let Some(record) = registry.node(me) else { return Ok(()) };
+        let is_needed = |thumbprint: &Thumbprint| {
+            registry.is_certificate_of(me, thumbprint)
+                || record.revoked_thumbprints.iter().any(|it| it == thumbprint.as_bytes())
+        };
         let mut kept = self.kept.lock();
-        if kept.keep_only(|thumbprint| registry.is_certificate_of(me, thumbprint))? {
+        if kept.keep_only(is_needed)? {
             self.current.set_others(kept.others());
         }
         Ok(())

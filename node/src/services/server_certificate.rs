@@ -15,7 +15,8 @@ use rookery_proto::{
         GetServerCertificateReplacementResponse, ListServerCasRequest, ListServerCasResponse,
         ListServerCertificatesRequest, ListServerCertificatesResponse, NewServerCertificate,
         NodeReplacement, ReloadServerCertificateRequest, ReloadServerCertificateResponse,
-        ReplaceServerCertificatesRequest, ReplaceServerCertificatesResponse, ServerCertificate,
+        ReplaceServerCertificatesRequest, ReplaceServerCertificatesResponse,
+        RevokeServerCertificateRequest, RevokeServerCertificateResponse, ServerCertificate,
         ServerCertificateReplacement,
     },
 };
@@ -142,6 +143,19 @@ impl Service {
             thumbprint: thumbprint.to_string(),
             result: looked.word().to_owned(),
         })
+    }
+
+    pub async fn revoke_server_certificate(
+        &self,
+        call: Call<RevokeServerCertificateRequest>,
+    ) -> Result<RevokeServerCertificateResponse, Status> {
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let thumbprint = request.thumbprint.parse::<Thumbprint>();
+        let thumbprint = thumbprint.map_err(|why| convert::invalid("thumbprint", why))?;
+        let revoke = log::RevokeNodeCertificate { thumbprint: thumbprint.as_bytes().to_vec() };
+        propose(&self.0, permit, &context, id, Command::RevokeNodeCertificate(revoke)).await?;
+        Ok(RevokeServerCertificateResponse {})
     }
 
     pub async fn list_server_cas(

@@ -135,6 +135,7 @@ const ROWS: &str = r#"
 2 rookery cert server replace
 5 rookery cert server abort
 0 rookery cert server reload
+6 rookery cert server revoke $(rookery cert server show -o name | head -1) --yes
 0 rookery cert server ca list
 0 rookery cert server ca add pki/ca/ca.crt
 0 rookery cert server ca remove $(rookery cert server ca list -o name | tail -1)

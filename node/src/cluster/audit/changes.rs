@@ -40,6 +40,7 @@ const OWN_KINDS: &[u8] = &[0x1c, 0x1d, 0x1e];
 const SHOWN_BYTES: &[&str] = &[
     "thumbprint",
     "thumbprints",
+    "revoked_thumbprints",
     "created_by",
     "enrolled_by",
     "author",

@@ -195,6 +195,7 @@ fn operation_name(command: &ClusterCommand, kind: &str) -> String {
             return DatabaseOperation::PutClientConfiguration.name().to_owned();
         }
         Some(C::ChangeServerCas(_)) => return "change-server-cas".to_owned(),
+        Some(C::RevokeNodeCertificate(_)) => return "revoke-server-certificate".to_owned(),
         Some(C::NoteWrongCode(_)) => return "wrong-second-factor-code".to_owned(),
         _ => {}
     }

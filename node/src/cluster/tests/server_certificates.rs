@@ -2,7 +2,7 @@
 
 use rookery_proto::log::v1::{
     AbortCertificateReplacement, ActivateCertificateReplacement, RenewNodeCertificate,
-    ReplacementNode, ReportCertificateReplacement, RetireNodeCertificates,
+    ReplacementNode, ReportCertificateReplacement, RetireNodeCertificates, RevokeNodeCertificate,
     StartCertificateReplacement, certificate_replacement::Phase,
     report_certificate_replacement::Report,
 };
@@ -54,7 +54,11 @@ fn activate(number: u8) -> cluster_command::Command {
 
 fn retire(node_id: u64, keep: &str) -> cluster_command::Command {
     let keep = thumb(keep).as_bytes().to_vec();
-    cluster_command::Command::RetireNodeCertificates(RetireNodeCertificates { node_id, keep })
+    cluster_command::Command::RetireNodeCertificates(RetireNodeCertificates {
+        node_id,
+        keep,
+        deferred: false,
+    })
 }
 
 fn phase(replica: &Replica) -> Phase {
@@ -388,5 +392,33 @@ fn a_node_renews_and_retires_only_its_own_certificates() {
     assert_eq!(known(&replica, 1), [thumb("new1")]);
     assert!(replica.registry().certificate(&thumb("n1")).is_none());
     replica.no(Cert("n1"), retire(1, "n1"), "CERTIFICATE_UNKNOWN", "");
+    replica.check_records();
+}
+
+#[test]
+fn only_certificates_that_no_node_uses_are_revoked() {
+    const IN_USE: &str = "SERVER_CERTIFICATE_IN_USE";
+    let revoke = |name: &str| {
+        let thumbprint = thumb(name).as_bytes().to_vec();
+        cluster_command::Command::RevokeNodeCertificate(RevokeNodeCertificate { thumbprint })
+    };
+    let revoked =
+        |replica: &Replica| replica.registry().node(NodeId(1)).unwrap().revoked_thumbprints.clone();
+    let mut replica = Replica::populated();
+    let start =
+        StartCertificateReplacement { immediately: true, ..start(1, ["new1", "new1", "new3"]) };
+    replica.ok(Cert("root"), begin(start));
+    replica.no(Cert("root"), revoke("n1"), IN_USE, "");
+    replica.ok(Cert("new1"), swapped(1, 1));
+    replica.no(Cert("root"), revoke("new3"), IN_USE, "");
+    replica.no(Cert("root"), revoke("root"), "NOT_FOUND", "thumbprint");
+    replica.ok(Cert("root"), revoke("n1"));
+    assert!(replica.registry().certificate(&thumb("n1")).is_none());
+    assert_eq!(known(&replica, 1), [thumb("new1")]);
+    assert_eq!(revoked(&replica), [thumb("n1").as_bytes().to_vec()]);
+    replica.check_records();
+    replica.ok(Cert("n2"), swapped(1, 2));
+    replica.ok(Cert("n3"), swapped(1, 3));
+    assert!(revoked(&replica).is_empty(), "all nodes know the new certificate");
     replica.check_records();
 }
