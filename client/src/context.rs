@@ -215,7 +215,7 @@ impl Context {
     /// # Errors
     /// [`Error::Credential`] if the key is not valid PEM.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, Error> {
-        PrivateKeyDer::from_pem_slice(&self.key_pem)
+        PrivateKeyDer::from_pem_slice(without_bom(&self.key_pem))
             .map_err(|e| Error::Credential { what: "key", problem: e.to_string() })
     }
 
@@ -276,8 +276,13 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
+/// Removes the byte order mark with which Windows programs begin a text file.
+fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = CertificateDer::pem_slice_iter(pem)
+    let found = CertificateDer::pem_slice_iter(without_bom(pem))
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| Error::Credential { what, problem: e.to_string() })?;
     if found.is_empty() {
@@ -361,7 +366,7 @@ mod tests {
             ("context.toml", CONTEXT.as_bytes()),
             ("alice.crt", certificate.as_bytes()),
             ("alice.key", key.as_bytes()),
-            ("ca.crt", certificate.as_bytes()),
+            ("ca.crt", format!("\u{feff}{certificate}").as_bytes()),
             ("README.md", b"hello"),
         ]);
         let context = Context::from_package(&package).unwrap();

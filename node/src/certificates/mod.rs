@@ -83,6 +83,22 @@ pub enum InputError {
         "no certificate was found; provide one in PEM (-----BEGIN CERTIFICATE-----) or DER format"
     )]
     NoCertificate,
+    /// The text is encoded in UTF-16.
+    #[error(
+        "the file is encoded in UTF-16; save it as UTF-8, for example with `iconv -f utf-16 -t utf-8 FILE`"
+    )]
+    Utf16,
+    /// The input is a PKCS#7 bundle.
+    #[error(
+        "this is a PKCS#7 file (.p7b); extract its certificates with `openssl pkcs7 -in FILE -print_certs`, adding \
+         `-inform der` for a binary file"
+    )]
+    Pkcs7,
+    /// The certificate has an issuer or subject unique ID, which the TLS library does not support.
+    #[error(
+        "the certificate has a unique ID field, which RFC 5280 forbids; have it issued again without this field"
+    )]
+    UniqueId,
     /// The text contains more certificates than are accepted.
     #[error("expected one certificate but found {0}; provide only the leaf certificate")]
     SeveralCertificates(usize),
@@ -186,7 +202,10 @@ pub enum InputError {
     )]
     PrivateKey,
     /// The certificate is not X.509 version 3.
-    #[error("the certificate is X.509 version {0}, but TLS requires version 3")]
+    #[error(
+        "the certificate is X.509 version {0}, but TLS requires version 3; issue it with an extension, for example with \
+         `openssl x509 -req -extfile <(echo extendedKeyUsage=clientAuth,serverAuth)`"
+    )]
     Version(u32),
     /// The nodes' TLS configuration does not support this key type.
     #[error(

@@ -237,7 +237,9 @@ impl Key {
 }
 
 fn elliptic(spki: &SubjectPublicKeyInfo<'_>) -> Key {
-    let curve = spki.algorithm.parameters.as_ref().and_then(|any| any.as_oid().ok());
+    // `as_oid` does not check the tag, and would read explicit curve parameters as an identifier.
+    let named = spki.algorithm.parameters.as_ref().filter(|any| any.tag() == Tag::Oid);
+    let curve = named.and_then(|any| any.as_oid().ok());
     let Some(curve) = curve.map(|oid| oid.to_id_string()) else {
         return Key::Other("ECDSA without a named curve".to_owned());
     };

@@ -6,7 +6,7 @@ use base64::{
 };
 use zeroize::Zeroizing;
 
-use crate::certificates::Secret;
+use crate::certificates::{InputError, Secret, der};
 
 /// Accepts base64 with and without padding, because some programs omit it.
 const TOLERANT: GeneralPurpose = GeneralPurpose::new(
@@ -51,9 +51,26 @@ pub(super) struct Section<'a> {
 impl Section<'_> {
     /// Decodes the section. Returns `None` if it is damaged.
     pub fn decode(&self) -> Option<Vec<u8>> {
-        let text: Vec<u8> =
-            self.body?.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-        TOLERANT.decode(text).ok()
+        let body = self.body?;
+        // Preallocated and zeroized, because the section may be a private key.
+        let mut text = Zeroizing::new(Vec::with_capacity(body.len()));
+        text.extend(body.iter().filter(|byte| !byte.is_ascii_whitespace()));
+        TOLERANT.decode(&*text).ok()
+    }
+
+    /// Returns the certificate in this section, or `None` if its label is not one that OpenSSL reads as a certificate.
+    pub fn certificate(&self) -> Option<Result<Vec<u8>, InputError>> {
+        let decoded = || self.decode().ok_or(InputError::Malformed("the PEM encoding is invalid"));
+        match self.label {
+            b"CERTIFICATE" | b"X509 CERTIFICATE" => Some(decoded()),
+            // OpenSSL's trust settings follow the certificate.
+            b"TRUSTED CERTIFICATE" => Some(decoded().and_then(|mut bytes| {
+                let settings = der::split_value(&bytes)?.2.len();
+                bytes.truncate(bytes.len() - settings);
+                Ok(bytes)
+            })),
+            _ => None,
+        }
     }
 }
 
@@ -70,6 +87,17 @@ pub(super) fn sections(text: &[u8]) -> impl Iterator<Item = Section<'_>> {
             return Some(Section { label, body });
         }
     })
+}
+
+/// Returns why `text` contains no certificate.
+pub(super) fn no_certificate(text: &[u8]) -> InputError {
+    if matches!(text, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..]) {
+        InputError::Utf16
+    } else if sections(text).any(|section| matches!(section.label, b"PKCS7" | b"CMS")) {
+        InputError::Pkcs7
+    } else {
+        InputError::NoCertificate
+    }
 }
 
 /// Returns the text before the END line of a section.
@@ -91,6 +119,8 @@ fn line(text: &[u8]) -> Option<(&[u8], &[u8])> {
     }
     let end = text.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(text.len());
     let (line, behind) = text.split_at_checked(end)?;
+    // Windows programs begin a file with a byte order mark. After files were joined, it can precede any section.
+    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     Some((line.trim_ascii(), behind.get(1..).unwrap_or_default()))
 }
 

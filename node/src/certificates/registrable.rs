@@ -35,7 +35,7 @@ pub enum Usage {
 /// numbers, names and far-future dates are not checked, because nothing depends on them.
 ///
 /// # Errors
-/// Returns the error from the first check that fails. The order is: version, key, dates, CA, key usage, extended key
+/// Returns the error from the first check that fails. The order is: version, unique IDs, key, dates, CA, key usage, extended key
 /// usage, critical extensions, self-signature, and whether the TLS library can parse the certificate.
 pub fn check_registrable(
     parsed: &ParsedCertificate,
@@ -46,6 +46,9 @@ pub fn check_registrable(
     let version = x509.version().0;
     if version != 2 {
         return Err(InputError::Version(version.saturating_add(1)));
+    }
+    if x509.issuer_uid.is_some() || x509.subject_uid.is_some() {
+        return Err(InputError::UniqueId);
     }
     check_key(&Key::of(x509.public_key()))?;
     dates(parsed, at)?;

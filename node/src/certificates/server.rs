@@ -1,13 +1,10 @@
 //! Reads a node's certificate and private key from PEM or PKCS#12.
 
-use rustls_pki_types::{
-    CertificateDer, PrivateKeyDer, ServerName,
-    pem::{PemObject as _, SectionKind},
-};
-use zeroize::{Zeroize as _, Zeroizing};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use zeroize::Zeroizing;
 
 use crate::{
-    certificates::{InputError, bounded, parse::x509, pkcs12},
+    certificates::{InputError, bounded, parse::x509, pem, pkcs12},
     limits,
 };
 
@@ -34,7 +31,7 @@ pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity,
     };
     let count_max = limits::CERTIFICATE_CHAIN_MAX;
     match identity.chain.len() {
-        0 => Err(InputError::NoCertificate),
+        0 => Err(pem::no_certificate(content)),
         count if count > count_max => Err(InputError::ChainTooLong { count, count_max }),
         _ => Ok(identity),
     }
@@ -43,24 +40,18 @@ pub fn server_identity(content: &[u8], password: &str) -> Result<ServerIdentity,
 fn from_pem(content: &[u8]) -> Result<ServerIdentity, InputError> {
     let mut chain = Vec::new();
     let mut keys: Vec<Zeroizing<Vec<u8>>> = Vec::new();
-    for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(content) {
-        let (kind, mut body) =
-            section.map_err(|_| InputError::Malformed("the PEM encoding is invalid"))?;
-        let is_key =
-            [SectionKind::PrivateKey, SectionKind::RsaPrivateKey, SectionKind::EcPrivateKey]
-                .contains(&kind);
-        if kind == SectionKind::Certificate {
-            chain.push(body);
-        } else if is_key {
-            keys.push(Zeroizing::new(body));
-        } else {
-            body.zeroize();
+    for section in pem::sections(content) {
+        if let Some(certificate) = section.certificate() {
+            chain.push(certificate?);
+        } else if matches!(section.label, b"PRIVATE KEY" | b"RSA PRIVATE KEY" | b"EC PRIVATE KEY") {
+            // A key that is encrypted in the legacy format has headers, and cannot be decoded.
+            keys.push(Zeroizing::new(section.decode().ok_or(InputError::NoPrivateKey)?));
         }
     }
     match (keys.pop(), keys.is_empty()) {
         (Some(key), true) => Ok(ServerIdentity { chain, key }),
         (Some(_), false) => Err(InputError::SeveralPrivateKeys),
-        (None, _) if chain.is_empty() => Err(InputError::NoCertificate),
+        (None, _) if chain.is_empty() => Err(pem::no_certificate(content)),
         (None, _) => Err(InputError::NoPrivateKey),
     }
 }

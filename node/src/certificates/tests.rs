@@ -601,3 +601,31 @@ fn invalid_issue_requests_are_refused_with_a_reason() {
     let long = issue_client(&request(&"é".repeat(128)), &ca.der, key).unwrap();
     assert_eq!(parse(&long.der).unwrap().subject, format!("CN={}", "é".repeat(64)));
 }
+
+#[test]
+fn files_of_other_programs_are_read_or_refused_with_advice() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/certificates/testdata");
+    let file = |name: &str| std::fs::read(format!("{folder}/{name}")).unwrap();
+    let der = fixture("v1");
+    let text = certificate_pem(&der);
+    let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let p7b = fixture("p7b");
+    let rows: [(Vec<u8>, Result<(), InputError>); 7] = [
+        (format!("\u{feff}{text}").into_bytes(), Ok(())),
+        (text.replace("CERTIFICATE", "X509 CERTIFICATE").into_bytes(), Ok(())),
+        (file("trusted.pem"), Ok(())),
+        (utf16, Err(InputError::Utf16)),
+        (pem("PKCS7", &p7b).expose().into(), Err(InputError::Pkcs7)),
+        (certificate_pem(&p7b).into_bytes(), Err(InputError::Pkcs7)),
+        (p7b.clone(), Err(InputError::Pkcs7)),
+    ];
+    for (row, (content, expected)) in rows.into_iter().enumerate() {
+        let read = from_upload(&content, None).and_then(Upload::single);
+        assert_eq!(read, expected.map(|()| der.clone()), "row {row}");
+    }
+    let joined = format!("\u{feff}{text}\u{feff}{}", pem("PRIVATE KEY", b"key").expose());
+    assert_eq!(*server_identity(joined.as_bytes(), "").unwrap().key, b"key");
+    let explicit = parse(&fixture("explicit-curve")).unwrap();
+    assert_eq!(explicit.key_algorithm, "ECDSA without a named curve");
+    assert_eq!(judge(&fixture("unique-id"), Usage::Client), Err(InputError::UniqueId));
+}

@@ -70,6 +70,9 @@ fn from_der(bytes: &[u8], password: Option<&str>) -> Result<UploadContents, Inpu
             false => Ok((contents.certificates, contents.private_key)),
         };
     }
+    if is_pkcs7(bytes) {
+        return Err(InputError::Pkcs7);
+    }
     match parse(bytes) {
         Ok(parsed) => Ok((vec![parsed.der], false)),
         Err(InputError::Malformed(_)) if is_private_key(bytes) => Err(InputError::PrivateKey),
@@ -83,18 +86,21 @@ fn from_pem(bytes: &[u8]) -> Result<UploadContents, InputError> {
     for section in pem::sections(bytes) {
         if section.label.ends_with(b"PRIVATE KEY") {
             private_key = true;
-        } else if section.label == b"CERTIFICATE" {
+        } else if let Some(certificate) = section.certificate() {
             if certificates.len() == limits::UPLOAD_CERTIFICATES_MAX {
                 return Err(InputError::TooManyCertificates(limits::UPLOAD_CERTIFICATES_MAX));
             }
-            certificates.push(
-                section.decode().ok_or(InputError::Malformed("the PEM encoding is invalid"))?,
-            );
+            let certificate = certificate?;
+            // Windows gives PKCS#7 files the label of a certificate.
+            if is_pkcs7(&certificate) {
+                return Err(InputError::Pkcs7);
+            }
+            certificates.push(certificate);
         }
     }
     match certificates.is_empty() {
         true if private_key => Err(InputError::PrivateKey),
-        true => Err(InputError::NoCertificate),
+        true => Err(pem::no_certificate(bytes)),
         false => Ok((certificates, private_key)),
     }
 }
@@ -128,6 +134,12 @@ fn holders(all: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, InputError> {
 #[must_use]
 pub fn is_pkcs12(bytes: &[u8]) -> bool {
     content(bytes).is_some_and(|content| content.starts_with(&[0x02, 0x01, 0x03, 0x30]))
+}
+
+/// Returns whether `bytes` begin like a PKCS#7 file (RFC 2315): `SEQUENCE { OID signedData, …`.
+fn is_pkcs7(bytes: &[u8]) -> bool {
+    const SIGNED_DATA: &[u8] = &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x07, 0x02];
+    content(bytes).is_some_and(|content| content.starts_with(SIGNED_DATA))
 }
 
 /// Returns whether `bytes` begin like a private key in PKCS#8 (RFC 5958), PKCS#1 or SEC1:

@@ -111,7 +111,7 @@ impl TlsIdentity {
     /// ([`TlsIdentity::new`]).
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let pem = read_bounded(certificate, Access::Public)?;
-        let chain = CertificateDer::pem_slice_iter(&pem)
+        let chain = CertificateDer::pem_slice_iter(without_bom(&pem))
             .take(limits::CERTIFICATE_CHAIN_MAX + 1)
             .collect::<Result<Vec<_>, _>>()
             .map_err(|_| content(certificate, "is not in PEM format"))?;
@@ -260,10 +260,15 @@ fn content(path: &Path, why: &'static str) -> IdentityError {
     IdentityError::Content { path: path.to_owned(), why }
 }
 
+/// Removes the byte order mark with which Windows programs begin a text file.
+fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
 fn read_key(path: &Path) -> Result<Zeroizing<Vec<u8>>, IdentityError> {
     let pem = read_bounded(path, Access::Private)?;
     let mut keys = Vec::new();
-    for key in PrivateKeyDer::pem_slice_iter(&pem).take(2) {
+    for key in PrivateKeyDer::pem_slice_iter(without_bom(&pem)).take(2) {
         let mut key = key.map_err(|_| content(path, "is not in PEM format"))?;
         keys.push(Zeroizing::new(key.secret_der().to_vec()));
         key.zeroize();

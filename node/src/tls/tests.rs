@@ -285,6 +285,7 @@ fn key_files_must_be_private_and_match_their_certificate() {
     write(&path("node.crt"), &pem("CERTIFICATE", &leaf), 0o644);
     let key_pem = pem("PRIVATE KEY", &key);
     write(&path("node.key"), &key_pem, 0o600);
+    write(&path("bom.key"), &format!("\u{feff}{key_pem}"), 0o600);
     write(&path("open.key"), &key_pem, 0o640);
     write(&path("two.key"), &format!("{key_pem}{key_pem}"), 0o600);
     write(&path("none.key"), "nothing here", 0o400);
@@ -305,6 +306,7 @@ fn key_files_must_be_private_and_match_their_certificate() {
         }
     };
     check("node.key", None);
+    check("bom.key", None);
     check("link.key", None);
     check("inner/out.key", None);
     check("open.key", Some("accessible to other users (mode 0640)"));

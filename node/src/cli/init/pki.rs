@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use rookery_client::proto::admin::v1::GetNodeStateResponse;
-use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use zeroize::Zeroizing;
 
 use crate::{
     certificates::{
-        self, Error, HolderKey, IssueRequest, IssuedCertificate, PackageContents, Protection,
-        Secret, certificate_pem,
+        self, Error, HolderKey, InputError, IssueRequest, IssuedCertificate, PackageContents,
+        Protection, Secret, certificate_pem,
     },
     cli::{CommandError, Result},
     names::{Thumbprint, Timestamp},
@@ -98,9 +97,9 @@ pub(in crate::cli) fn load(certificate: &Path, key: &Path) -> Result<Credential>
 /// Reads the first certificate in a PEM file and returns it as DER.
 pub(in crate::cli) fn certificate(path: &Path) -> Result<Vec<u8>> {
     let pem = std::fs::read(path).map_err(|e| CommandError::file(path, &e))?;
-    let der = CertificateDer::from_pem_slice(&pem)
-        .map_err(|e| CommandError::usage(format!("{}: {e}", path.display())))?;
-    Ok(der.to_vec())
+    let first = certificates::authorities(&pem)
+        .and_then(|all| all.into_iter().next().ok_or(InputError::NoCertificate));
+    first.map_err(|e| CommandError::usage(format!("{}: {e}", path.display())))
 }
 
 /// A client package.
