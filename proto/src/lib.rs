@@ -39,6 +39,21 @@ pub mod codec;
 /// Version of the peer protocol. Peers with a different version are refused.
 pub const PROTOCOL_VERSION: u32 = 3;
 
+macro_rules! sources {
+    ($($path:literal)*) => { &[$(($path, include_str!(concat!("../", $path)))),*] };
+}
+
+/// The paths and texts of the .proto files that applications need to work with documents, including their imports.
+pub const DOCUMENT_PROTOS: &[(&str, &str)] = sources! {
+    "rookery/document/v1/attachment.proto"
+    "rookery/document/v1/change.proto"
+    "rookery/document/v1/conflict.proto"
+    "rookery/document/v1/document.proto"
+    "rookery/document/v1/revision.proto"
+    "rookery/document/v1/subscription.proto"
+    "rookery/options/v1/options.proto"
+};
+
 /// A request from a client.
 pub trait Request: Clone {
     /// Returns the request ID, the idempotency key of the call. `None` if the request type has none.

@@ -308,10 +308,9 @@ async fn signing_requests_are_signed_without_the_private_key() -> Result<()> {
         let mut names: Vec<_> = entries.file_names().map(str::to_owned).collect();
         names.sort();
         let certificate_name = format!("{kind}.crt");
-        anyhow::ensure!(
-            names == ["README.md", "ca.crt", "context.toml", &certificate_name].map(str::to_owned),
-            "{names:?}"
-        );
+        let mut expected = ["README.md", "ca.crt", "context.toml", "proto.zip", &certificate_name];
+        expected.sort_unstable();
+        anyhow::ensure!(names == expected, "{names:?}");
         let certificate = made.certificate.context("a certificate")?;
         anyhow::ensure!(certificate.subject == format!("CN={kind}"), "{certificate:?}");
         let pem = package_entry(&made.package, &certificate_name)?;

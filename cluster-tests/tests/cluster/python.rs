@@ -103,3 +103,63 @@ async fn python_programs_work_with_a_generated_package_and_reflection() -> Resul
     cluster.same_state().await?;
     cluster.finish().await
 }
+
+// The Rust example in the README of a package. The test below checks that both are the same.
+async fn read_order(folder: &std::path::Path) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    let context = rookery_client::Context::load(&folder.join("context.toml"))?;
+    let client = rookery_client::Client::new(&context)?;
+    Ok(client.get("sales", "orders/1").await?.ok_or("no such order")?.json)
+}
+
+#[tokio::test]
+async fn every_example_in_the_readme_of_a_package_works() -> Result<()> {
+    const ORDER: &str = r#"{"total":12}"#;
+    let python = python().await?;
+    let cluster = Cluster::start(1).await?;
+    let admin = cluster.admin(0)?;
+    admin.create_database("sales", 1).await?;
+    admin.put("sales", "orders/1", ORDER).await?;
+    let request = GenerateCertificateRequest {
+        name: "ann".into(),
+        clearance: Clearance::User.into(),
+        grants: granted(&[("sales", Access::Read)]),
+        ..Default::default()
+    };
+    let package = admin.security().generate_certificate(request).await?.into_inner().package;
+    let folder = cluster.folder().join("ann");
+    zip::ZipArchive::new(std::io::Cursor::new(&package))?.extract(&folder)?;
+    std::fs::write(folder.join("ann.zip"), &package)?;
+    let rookery = cluster_tests::binary::path()?;
+    let programs = format!(
+        r#"python() {{ '{}' "$@"; }}; rookery() {{ '{}' "$@"; }}"#,
+        python.display(),
+        rookery.display()
+    );
+    let readme = std::fs::read_to_string(folder.join("README.md"))?;
+    let mut languages = Vec::new();
+    for block in readme.split("```").skip(1).step_by(2) {
+        let (language, code) = block.split_once('\n').context("an empty example")?;
+        languages.push(language);
+        let mut command = Command::new(if language == "sh" { Path::new("sh") } else { &python });
+        match language {
+            "sh" => command.args(["-ec", &format!("{programs}\n{code}")]),
+            "python" => command.args(["-c", code]),
+            "rust" if include_str!("python.rs").contains(code) => continue,
+            _ => anyhow::bail!("this example is not tested: {block}"),
+        };
+        command
+            .current_dir(&folder)
+            .env("ROOKERY_CONFIG", folder.join("store"))
+            .env("no_proxy", "*");
+        let output = command.kill_on_drop(true).output().await?;
+        anyhow::ensure!(output.status.success(), "{code}: {output:?}");
+        anyhow::ensure!(
+            language == "sh" || output.stdout.trim_ascii() == ORDER.as_bytes(),
+            "{output:?}"
+        );
+    }
+    anyhow::ensure!(languages == ["sh", "sh", "sh", "python", "rust"], "{languages:?}");
+    let order = read_order(&folder).await.map_err(|error| anyhow::anyhow!("{error}"))?;
+    anyhow::ensure!(order == ORDER.as_bytes());
+    cluster.finish().await
+}

@@ -63,8 +63,8 @@ struct Context<'a> {
     cluster_id: &'a str,
 }
 
-/// Creates a zip file with `<stem>.pfx`, `<stem>.crt`, `<stem>.key`, `ca.crt`, `context.toml` and `README.md`, each
-/// with mode 0600. If the holder generated the key, `.pfx` and `.key` are left out.
+/// Creates a zip file with `<stem>.pfx`, `<stem>.crt`, `<stem>.key`, `ca.crt`, `context.toml`, `README.md` and
+/// `proto.zip`, each with mode 0600. If the holder generated the key, `.pfx` and `.key` are left out.
 ///
 /// # Errors
 /// Fails if an address is not `host:port`, the key is not PKCS#8, or a file cannot be encoded.
@@ -90,6 +90,10 @@ pub fn package(contents: &PackageContents<'_>) -> Result<Vec<u8>, Error> {
     ] {
         entries.push((name, Zeroizing::new(text.into_bytes())));
     }
+    // A nested archive, because a package must not contain folders.
+    let protos = rookery_proto::DOCUMENT_PROTOS.iter();
+    let protos = protos.map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec().into()));
+    entries.push(("proto.zip".to_owned(), archive(&protos.collect::<Vec<_>>())?.into()));
     archive(&entries)
 }
 

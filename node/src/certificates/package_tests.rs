@@ -57,7 +57,7 @@ fn a_package_contains_all_files_with_private_permissions() {
     let names: Vec<_> = entries.keys().map(String::as_str).collect();
     assert_eq!(
         names,
-        ["README.md", "alice.crt", "alice.key", "alice.pfx", "ca.crt", "context.toml"]
+        ["README.md", "alice.crt", "alice.key", "alice.pfx", "ca.crt", "context.toml", "proto.zip"]
     );
     assert!(entries.values().all(|(mode, _)| mode & 0o777 == 0o600), "{entries:?}");
     let text = |name: &str| String::from_utf8(entries[name].1.clone()).unwrap();
@@ -132,7 +132,7 @@ fn no_name_becomes_a_path_a_device_or_another_file_of_the_package() {
     }
     let ca = authority();
     let entries = package_of(&ca, "../../ca", &Secret::new("p".to_owned()));
-    assert_eq!(entries.len(), 6);
+    assert_eq!(entries.len(), 7);
     for name in entries.keys() {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         assert!(name.chars().all(plain) && !name.contains(".."), "{name}");
@@ -179,10 +179,10 @@ fn a_package_for_a_request_has_no_key_and_explains_where_to_put_it() {
     let client = issue_client(&request("alice"), &ca.der, ca.key_pem.expose()).unwrap();
     let entries = entries(&client.der, "alice", HolderKey::WithHolder);
     let names: Vec<_> = entries.keys().map(String::as_str).collect();
-    assert_eq!(names, ["README.md", "alice.crt", "ca.crt", "context.toml"]);
+    assert_eq!(names, ["README.md", "alice.crt", "ca.crt", "context.toml", "proto.zip"]);
     for (name, (mode, content)) in &entries {
         assert_eq!(mode & 0o777, 0o600, "{name}");
-        let text = String::from_utf8(content.clone()).unwrap();
+        let text = String::from_utf8_lossy(content);
         assert!(!text.contains("PRIVATE KEY"), "{name}");
     }
     let context: toml::Table =

@@ -45,6 +45,7 @@ certificate and generate a new one.
 | `{stem}.key` | the private key, PEM, without a password |
 | `ca.crt` | the CA certificate for verifying the servers, PEM |
 | `context.toml` | addresses and file names, for the command line and client libraries |
+| `proto.zip` | the .proto files of the document API |
 "
     )
 }
@@ -62,10 +63,11 @@ If it is lost or exposed, ask an administrator to delete the certificate, then c
 | `{stem}.crt` | the certificate, PEM |
 | `ca.crt` | the CA certificate for verifying the servers, PEM |
 | `context.toml` | addresses and file names, for the command line and client libraries |
+| `proto.zip` | the .proto files of the document API |
 
 To use the certificate in a browser, create a password-protected PFX file:
 
-```
+```sh
 openssl pkcs12 -export -in {stem}.crt -inkey {stem}.key -name {stem} -out {stem}.pfx
 ```
 "
@@ -95,7 +97,7 @@ Server certificate thumbprints:
 const COMMAND_LINE: &str = "
 ## Command line
 
-```
+```sh
 rookery context import {stem}.zip --use
 rookery whoami
 ```
@@ -106,7 +108,7 @@ const COMMAND_LINE_WITHOUT_KEY: &str = "
 
 Run this in the folder that contains these files:
 
-```
+```sh
 rookery --context-file context.toml whoami
 ```
 ";
@@ -123,15 +125,24 @@ const USES: &str = r#"
 
 ## curl
 
-```
-curl --cert {stem}.crt --key {stem}.key --cacert ca.crt https://{address}/
-curl --cert-type P12 --cert {stem}.pfx --cacert ca.crt https://{address}/     # asks for the password
+```sh
+curl --cert {stem}.crt --key {stem}.key --cacert ca.crt 'https://{address}/studio'
 ```
 
 ## Python
 
+Install `grpcio-tools` with pip, and generate the client in the folder that contains these files:
+
+```sh
+python -m zipfile -e proto.zip proto
+python -m grpc_tools.protoc -I proto --python_out=. --grpc_python_out=. proto/rookery/*/v1/*.proto
+```
+
+This program reads a document:
+
 ```python
 import grpc
+from rookery.document.v1 import document_pb2, document_pb2_grpc
 
 def read(name):
     with open(name, "rb") as file:
@@ -143,17 +154,6 @@ credentials = grpc.ssl_channel_credentials(
     certificate_chain=read("{stem}.crt"),
 )
 channel = grpc.secure_channel("{address}", credentials)
-```
-
-Generate the client from the `proto` folder of Rookery (`pip install grpcio-tools`), then read a document:
-
-```
-python -m grpc_tools.protoc -I proto --python_out=. --grpc_python_out=. proto/rookery/document/v1/document.proto
-```
-
-```python
-from rookery.document.v1 import document_pb2, document_pb2_grpc
-
 documents = document_pb2_grpc.DocumentServiceStub(channel)
 request = document_pb2.GetDocumentRequest(database="sales", id="orders/1")
 print(documents.GetDocument(request).document.json.decode())
@@ -161,12 +161,14 @@ print(documents.GetDocument(request).document.json.decode())
 
 ## Rust
 
-```rust
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
+Depend on the crate `rookery-client`, which is the folder `client` of Rookery's source code. `folder` contains these
+files.
 
-let tls = ClientTlsConfig::new()
-    .ca_certificate(Certificate::from_pem(std::fs::read("ca.crt")?))
-    .identity(Identity::from_pem(std::fs::read("{stem}.crt")?, std::fs::read("{stem}.key")?));
-let channel = Channel::from_static("https://{address}").tls_config(tls)?.connect().await?;
+```rust
+async fn read_order(folder: &std::path::Path) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    let context = rookery_client::Context::load(&folder.join("context.toml"))?;
+    let client = rookery_client::Client::new(&context)?;
+    Ok(client.get("sales", "orders/1").await?.ok_or("no such order")?.json)
+}
 ```
 "#;
