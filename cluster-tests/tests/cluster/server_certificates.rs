@@ -664,3 +664,28 @@ async fn stolen_certificates_are_revoked_while_a_node_is_down_and_that_node_retu
     cluster.admin(2)?.get("sales", "first").await?;
     cluster.finish().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_signatures_are_still_checked_after_a_replacement() -> Result<()> {
+    let mut cluster = Cluster::start(1).await?;
+    let admin = cluster.admin(0)?;
+    let verify = async || {
+        anyhow::Ok(
+            admin.audit().verify(rookery_proto::audit::v1::VerifyRequest {}).await?.into_inner(),
+        )
+    };
+    eventually("a checkpoint", Duration::from_secs(90), async || {
+        (verify().await?.checkpoints > 0).then_some(()).context("the log has no checkpoint")
+    })
+    .await?;
+    let new = new_identity("new")?;
+    replace(&admin, for_all(&new)).await?;
+    reaches(&admin, "finished").await?;
+    let verified = verify().await?;
+    anyhow::ensure!(
+        verified.intact && verified.checkpoints_without_certificate == 0,
+        "{verified:?}"
+    );
+    now(&mut cluster, &[&new]).await?;
+    cluster.finish().await
+}

@@ -259,7 +259,7 @@ async fn verify(session: &mut Session) -> Result<()> {
         .with("records", found.records)
         .with("older_records", found.older_records)
         .with("checkpoints", found.checkpoints)
-        .with("checkpoints_without_certificate", found.checkpoints_without_certificate)
+        .with("signatures_not_checked", found.checkpoints_without_certificate)
         .with("head_hash", hex::encode(&found.head_hash))
         .with("peers", peers);
     session.out.one("intact", &row)?;
@@ -273,7 +273,16 @@ fn verify_file(session: &mut Session, file: &Path, certs: &[PathBuf]) -> Result<
     }
     let opened = File::open(file).map_err(|error| CommandError::file(file, &error))?;
     match lines::verify(BufReader::new(opened), &certificates) {
-        Ok(verified) => session.out.one("intact", &verified_row(&verified)),
+        Ok(verified) => {
+            if verified.walked.unchecked > 0 {
+                super::message(&format!(
+                    "warning: {} signatures were not checked, because their certificates are missing. Pass all current \
+                     and previous node certificates with --certs",
+                    verified.walked.unchecked
+                ));
+            }
+            session.out.one("intact", &verified_row(&verified))
+        }
         Err(Verify::Read(error)) => Err(CommandError::file(file, &error)),
         Err(Verify::ChainError(wrong)) => {
             let row = Row::new()

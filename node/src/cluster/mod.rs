@@ -65,7 +65,10 @@ use rookery_proto::log::v1::{
 
 use self::command::{Authority, Command, typed};
 pub use self::{
-    audit::{AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head},
+    audit::{
+        AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head,
+        audit_signer,
+    },
     certificate::{Certificate, CertificateEntry},
     certificates::{confirmed, is_primary},
     effect::{idle_answer, is_administrative, is_unprivileged, revokes},

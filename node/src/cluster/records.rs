@@ -17,6 +17,7 @@
 //! | `1e` | `AuditHead`; exists from the first audit record on |
 //! | `1f` key ID (8 bytes big endian) | `ClusterSecretRecord` |
 //! | `20` thumbprint (32 bytes) | `SecondFactorRecord` |
+//! | `2a` thumbprint (32 bytes) | `AuditSigner`; never deleted |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
 //! membership), `70` and `71` for [`crate::results`].
@@ -25,9 +26,9 @@ use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
 use rookery_proto::log::v1::{
-    AuditCheckpoint, AuditHead, AuditRecord, CertificateRecord, CertificateReplacement,
-    ClusterSecretRecord, ClusterSettings, DatabaseRecord, JoinTokenRecord, NodeRecord,
-    SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
+    AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
+    CertificateReplacement, ClusterSecretRecord, ClusterSettings, DatabaseRecord, JoinTokenRecord,
+    NodeRecord, SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
 };
 
 use crate::{
@@ -79,6 +80,7 @@ records! {
     AuditRecord 0x1c "audit record" this => this.sequence.to_be_bytes().to_vec();
     AuditCheckpoint 0x1d "audit checkpoint" this => this.sequence.to_be_bytes().to_vec();
     AuditHead 0x1e "audit head" _this => Vec::new();
+    AuditSigner 0x2a "audit signer" this => this.thumbprint.clone();
     ClusterSecretRecord 0x1f "cluster secret" this => this.key_id.to_be_bytes().to_vec();
     SecondFactorRecord 0x20 "second factor" this => this.thumbprint.clone();
 }

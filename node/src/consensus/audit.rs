@@ -32,7 +32,7 @@ use crate::{
     },
     cluster::{self, AuditChunk, Registry},
     limits,
-    names::{GroupId, NodeId, Thumbprint, Timestamp},
+    names::{GroupId, NodeId, Timestamp},
     results,
     storage::{self, Read, Space},
 };
@@ -149,11 +149,14 @@ impl AuditView {
         Ok(cluster::audit_chunk(&*self.read, self.space, after)?.records)
     }
 
-    /// Returns the certificate that a member used to sign a checkpoint, if it is still registered.
-    #[must_use]
-    pub fn signer(&self, checkpoint: &AuditCheckpoint) -> Option<&[u8]> {
-        let thumbprint = Thumbprint::from_bytes(&checkpoint.thumbprint).ok()?;
-        self.registry.certificate(&thumbprint).map(|it| &*it.der)
+    /// Returns the certificate that a member used to sign a checkpoint.
+    fn signer(&self, checkpoint: &AuditCheckpoint) -> Result<Option<Vec<u8>>, ChainError> {
+        cluster::audit_signer(&*self.read, self.space, checkpoint).map_err(|error| {
+            ChainError::at(
+                checkpoint.sequence,
+                format!("cannot read the certificate of its signer: {error}"),
+            )
+        })
     }
 
     /// Verifies the whole chain. Blocks the thread. Keeps only one chunk in memory.
@@ -183,7 +186,7 @@ impl AuditView {
             match item {
                 Item::Record(record) => chain.record(record)?,
                 Item::Checkpoint(checkpoint) => {
-                    chain.checkpoint(checkpoint, self.signer(checkpoint))?;
+                    chain.checkpoint(checkpoint, self.signer(checkpoint)?.as_deref())?;
                 }
             }
         }

@@ -34,7 +34,7 @@ static CONTRACT: LazyLock<Option<DescriptorPool>> =
 const UNTOLD: &[&str] = &["revision", "registry_revision"];
 
 /// Key prefixes of the records that belong to the audit log itself.
-const OWN_KINDS: &[u8] = &[0x1c, 0x1d, 0x1e];
+const OWN_KINDS: &[u8] = &[0x1c, 0x1d, 0x1e, 0x2a];
 
 /// Byte fields that are shown in hex. They contain identifiers, never secrets.
 const SHOWN_BYTES: &[&str] = &[

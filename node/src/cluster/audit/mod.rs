@@ -24,12 +24,12 @@ mod tests;
 use prost::Message as _;
 use rookery_proto::log::v1::{
     AuditChange, AuditCheckpoint, AuditField, AuditHead, AuditLink, AuditOutcome, AuditRecord,
-    CheckpointAudit, ClusterCommand, Command as Envelope, Denial, RecordAction, RecordDenials,
-    Refusal, cluster_command,
+    AuditSigner, CheckpointAudit, ClusterCommand, Command as Envelope, Denial, RecordAction,
+    RecordDenials, Refusal, cluster_command,
 };
 
 pub use self::read::{
-    AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head,
+    AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head, audit_signer,
 };
 use crate::{
     audit::{
@@ -420,9 +420,16 @@ impl Command for CheckpointAudit {
         }
         let certificate = state.signer(signed);
         let cluster_id = &state.registry.cluster_id;
-        if !certificate.is_some_and(|it| checkpoint::is_signed(cluster_id, signed, &it)) {
+        let Some(der) = certificate.filter(|it| checkpoint::is_signed(cluster_id, signed, it))
+        else {
             let message = "the checkpoint is not signed by the member that proposed it";
             return Err(refusal("AUDIT_SIGNATURE_REFUSED", message).into());
+        };
+        if records::get::<AuditSigner>(state.overlay, &signed.thumbprint)?.is_none() {
+            records::put(
+                state.overlay,
+                &AuditSigner { thumbprint: signed.thumbprint.clone(), der },
+            )?;
         }
         let checkpoint = AuditCheckpoint { index: state.entry.index, ..signed.clone() };
         records::put(state.overlay, &checkpoint)?;

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use rookery_proto::log::v1::{AuditCheckpoint, AuditHead, AuditRecord};
+use rookery_proto::log::v1::{AuditCheckpoint, AuditHead, AuditRecord, AuditSigner};
 
 use crate::{
     cluster::records,
@@ -39,6 +39,19 @@ pub fn audit_hash(read: &dyn Read, space: Space, sequence: u64) -> Result<Option
     }
     let head = audit_head(read, space)?;
     Ok(head.filter(|head| head.anchor_sequence == sequence).map(|head| head.anchor_hash))
+}
+
+/// Returns the certificate that signed a checkpoint, in DER.
+///
+/// # Errors
+/// [`Error::Storage`] if the store cannot be read, or [`Error::Corrupt`] if a record is invalid.
+pub fn audit_signer(
+    read: &dyn Read,
+    space: Space,
+    checkpoint: &AuditCheckpoint,
+) -> Result<Option<Vec<u8>>, Error> {
+    let signer: Option<AuditSigner> = records::find(read, space, &checkpoint.thumbprint)?;
+    Ok(signer.map(|signer| signer.der))
 }
 
 /// Returns the checkpoint for a record.
