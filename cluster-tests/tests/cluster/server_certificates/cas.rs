@@ -63,10 +63,13 @@ async fn ca_changes_without_locking_out_updated_clients() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let desk = Desk::new(&cluster).await?;
     let old = desk.expect(0, "cert server ca list -o name").await?.stdout.trim().to_owned();
-    desk.expect(0, "cert generate early --clearance user").await?;
+    let generated = desk.expect(0, "cert generate early --clearance user").await?.stdout;
+    let fields: Vec<_> = generated.lines().filter_map(|line| line.split(' ').next()).collect();
+    anyhow::ensure!(fields.len() == 7 && fields[..2] == ["package", "password"], "{generated}");
     desk.expect(0, "context import early.zip").await?;
+    let admin = cluster.admin(0)?;
     let refused = replace(
-        &cluster.admin(0)?,
+        &admin,
         ReplaceServerCertificatesRequest {
             confirm_untrusted: false,
             ..for_all(&issued("corporate", &desk.0)?)

@@ -13,9 +13,13 @@ use crate::{
     certificates::file_stem,
     cli::{
         CommandError, Result, Session, certificate_ref::CertificateRef, contexts::Place, duration,
-        message,
+        message, output::Format,
     },
 };
+
+/// The fields that the default format shows.
+const SUMMARY: &[&str] =
+    &["package", "password", "name", "clearance", "databases", "expires", "thumbprint"];
 
 /// Options for the generated package.
 #[derive(Debug, Args)]
@@ -124,6 +128,10 @@ fn write(
             "Save the password for the PFX file in the package now. It will not be shown again.",
         );
         described.with("password", password)
+    };
+    let described = match session.out.format {
+        Format::Table => described.only(SUMMARY),
+        Format::Wide | Format::Json | Format::Jsonl | Format::Yaml | Format::Name => described,
     };
     session.out.one("thumbprint", &described)
 }
