@@ -13,12 +13,15 @@
 //! the leaders' wall clocks, which may jump, so every result is also kept for a minimum number of entries. Otherwise a
 //! delayed duplicate of a request could be applied again and restore a permission that was revoked in the meantime.
 //!
+//! The results of a database have a size limit ([`bytes_max`]). At that limit the oldest ones are evicted early, but
+//! never while their call can still be in progress. If all are that recent, commands of clients are refused for a moment.
+//!
 //! | key | value |
 //! | --- | --- |
 //! | `70` request ID (16 bytes) | `KeptResult` |
 //! | `71` log time (8 bytes, sign flipped, big endian) request ID | empty; finds the oldest results for pruning |
 //! | `72` request ID, if it is a version 7 UUID | `KeptResult` |
-//! | `73` | the key at which the pruning of `72` continues |
+//! | `73` | the counted size of all results (8 bytes), then the key at which the pruning of `72` continues |
 //!
 //! Version 7 UUIDs sort by time. If a result expires about an hour after the timestamp in its ID, as nearly all results
 //! of single writes do, it needs no time key (`71`) and is pruned in ID order. The cursor (`73`) skips each of the
@@ -27,17 +30,19 @@
 //! **Invariant:** only the entry's timestamp is used, never a local clock. All replicas therefore delete the same
 //! results at the same entry.
 
-use std::{
-    ops::{Bound, ControlFlow},
-    time::Duration,
-};
+mod pruning;
+
+use std::time::Duration;
 
 use prost::Message as _;
 use rookery_proto::log::v1::{
-    Applied, Command, DatabaseCommand, KeptResult, Refusal, applied, command, database_command,
+    Applied, Command, DatabaseCommand, DocumentResult, DocumentWrite, KeptResult, Refusal, applied,
+    command, database_command,
 };
 use sha2::{Digest as _, Sha256};
 
+use self::pruning::{Ledger, make_room, prune};
+pub(crate) use self::pruning::{bytes_max, counted_bytes};
 use crate::{
     limits,
     names::{RequestId, Thumbprint, Timestamp},
@@ -60,7 +65,6 @@ pub fn is_supported(version: u32) -> bool {
 const RESULT: u8 = 0x70;
 const RESULT_BY_TIME: u8 = 0x71;
 const ORDERED_RESULT: u8 = 0x72;
-const PRUNING_CURSOR: &[u8] = &[0x73];
 
 /// Why an entry could not be applied. The cause is this node's disk or software version. The node must stop; otherwise
 /// its state would diverge from the other replicas. Client errors are returned as a `Refusal` instead.
@@ -177,9 +181,10 @@ pub(crate) struct Entry<'a> {
 /// 2. A malformed envelope is refused.
 /// 3. If the request ID has a stored result, that result is returned. If it belongs to a different command, the new
 ///    command is refused.
-/// 4. `apply` runs. It must not write anything if it refuses.
-/// 5. The result is stored.
-/// 6. Old results are pruned.
+/// 4. If the results are at their size limit, old ones are evicted. If that fails, a client's command is refused.
+/// 5. `apply` runs. It must not write anything if it refuses.
+/// 6. The result is stored.
+/// 7. Old results are pruned.
 ///
 /// `revision` is the registry revision to report if the command is refused. On success, `apply` returns the new
 /// revision.
@@ -201,9 +206,8 @@ pub(crate) fn once(
     };
     let digest = digest(index, command)?;
     let key = result_key(request_id.as_bytes());
-    let old = state.get(&key)?;
-    let old = old.map(|bytes| decode(&bytes).map(|kept| (bytes, kept))).transpose()?;
-    match find(old.as_ref().map(|(_, kept)| kept), &digest, &entry)? {
+    let old = state.get(&key)?.as_deref().map(decode).transpose()?;
+    match find(old.as_ref(), &digest, &entry, writes_of(command))? {
         Lookup::Nothing => {}
         Lookup::Kept(applied) => return Ok(*applied),
         Lookup::OtherCommand => {
@@ -214,6 +218,11 @@ pub(crate) fn once(
             );
             return Ok(answer(applied::Outcome::Refusal(refusal), revision));
         }
+    }
+    if !make_room(state, entry.at, bytes_max(command.size_bytes_max))?
+        && matches!(entry.author, Author::Certificate(_))
+    {
+        return Ok(answer(applied::Outcome::Refusal(too_many_results()), revision));
     }
     let (outcome, revision) = match apply(&entry, state) {
         Ok(applied) => applied,
@@ -226,14 +235,48 @@ pub(crate) fn once(
     {
         return Ok(applied);
     }
+    let mut stored = applied.clone();
     let kept = KeptResult {
         expires_unix_ms: entry.at.0.saturating_add(kept_ms(command)),
-        applied: Some(applied.clone()),
+        omits_ids: omit_ids(results_of(&mut stored), writes_of(command)),
+        applied: Some(stored),
         digest: digest.to_vec(),
+        is_kept_for_a_day: kept_ms(command) > millis(limits::WRITE_RESULT_KEPT),
     };
-    keep(state, request_id, old.as_ref(), &kept)?;
+    keep(state, request_id, old.is_some(), &kept)?;
     prune(state, index, entry.at)?;
     Ok(applied)
+}
+
+fn too_many_results() -> Refusal {
+    let why = "the database is receiving more writes than it can remember for retries within its size limit; slow \
+               down, or ask an Operator to raise the limit";
+    with(refusal("DATABASE_FULL", why), "retry_after_ms", 1_000)
+}
+
+fn writes_of(command: &Command) -> &[DocumentWrite] {
+    match &command.command {
+        Some(command::Command::Database(database)) => &database.writes,
+        Some(command::Command::Cluster(_)) | None => &[],
+    }
+}
+
+fn results_of(applied: &mut Applied) -> &mut [DocumentResult] {
+    match &mut applied.outcome {
+        Some(applied::Outcome::Database(outcome)) => &mut outcome.results,
+        Some(applied::Outcome::Refusal(_) | applied::Outcome::Cluster(_)) | None => &mut [],
+    }
+}
+
+/// Removes the ID of each write from its result, which leaves only generated numbers. Returns whether it did.
+fn omit_ids(results: &mut [DocumentResult], writes: &[DocumentWrite]) -> bool {
+    if results.is_empty() || !results.iter().zip(writes).all(|(it, of)| it.id.starts_with(&of.id)) {
+        return false;
+    }
+    for (result, write) in results.iter_mut().zip(writes) {
+        result.id.replace_range(..write.id.len(), "");
+    }
+    true
 }
 
 fn envelope(index: u64, command: &Command) -> Result<(Entry<'_>, RequestId), Refusal> {
@@ -315,7 +358,7 @@ pub(crate) fn kept(
     Ok(kept.applied.filter(|_| is_valid))
 }
 
-/// Returns the stored result for a request ID.
+/// Returns the stored result for a request ID, which may lack the IDs of documents.
 ///
 /// # Errors
 /// Fails if the record cannot be read.
@@ -334,7 +377,12 @@ enum Lookup {
     OtherCommand,
 }
 
-fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Result<Lookup, Error> {
+fn find(
+    kept: Option<&KeptResult>,
+    digest: &[u8; 32],
+    entry: &Entry<'_>,
+    writes: &[DocumentWrite],
+) -> Result<Lookup, Error> {
     let Some(kept) = kept else { return Ok(Lookup::Nothing) };
     if is_past(kept, entry.index, entry.at) {
         return Ok(Lookup::Nothing); // An expired result is ignored, whether it was already pruned or not.
@@ -342,10 +390,14 @@ fn find(kept: Option<&KeptResult>, digest: &[u8; 32], entry: &Entry<'_>) -> Resu
     if kept.digest != digest {
         return Ok(Lookup::OtherCommand);
     }
-    kept.applied
-        .clone()
-        .map(|applied| Lookup::Kept(Box::new(applied)))
-        .ok_or_else(|| Error::corrupt("request result", "the record is empty"))
+    let empty = || Error::corrupt("request result", "the record is empty");
+    let mut applied = kept.applied.clone().ok_or_else(empty)?;
+    if kept.omits_ids {
+        for (result, write) in results_of(&mut applied).iter_mut().zip(writes) {
+            result.id.insert_str(0, &write.id);
+        }
+    }
+    Ok(Lookup::Kept(Box::new(applied)))
 }
 
 /// Returns whether a result can be discarded: it has expired, and enough entries have followed it.
@@ -391,109 +443,33 @@ fn id_time(id: &[u8]) -> Option<i64> {
 
 /// Returns whether a result needs a time key because its ID does not indicate when it expires.
 fn has_time_key(id: &[u8], kept: &KeptResult) -> bool {
-    id_time(id).is_none_or(|time| {
-        let skew_ms = kept.expires_unix_ms.abs_diff(time + millis(limits::WRITE_RESULT_KEPT));
-        Duration::from_millis(skew_ms) > limits::REQUEST_ID_SKEW_MAX
-    })
+    kept.is_kept_for_a_day
+        || id_time(id).is_none_or(|time| {
+            let skew_ms = kept.expires_unix_ms.abs_diff(time + millis(limits::WRITE_RESULT_KEPT));
+            Duration::from_millis(skew_ms) > limits::REQUEST_ID_SKEW_MAX
+        })
 }
 
-/// Stores a result and replaces `old`, which has expired. A result and its time index entry are always written and
-/// deleted together, so neither has to be read here.
+/// Stores a result. If `had_result`, it replaces one that has expired.
 fn keep(
     state: &mut Overlay<'_>,
     id: RequestId,
-    old: Option<&(Vec<u8>, KeptResult)>,
+    had_result: bool,
     kept: &KeptResult,
 ) -> Result<(), Error> {
-    if let Some((_, expired)) = old
-        && has_time_key(id.as_bytes(), expired)
-    {
-        state.replace(&time_key(expired.expires_unix_ms, id.as_bytes()), Some(&[]), None);
+    let (id, mut ledger) = (id.as_bytes(), Ledger::load(state)?);
+    let (key, value) = (result_key(id), kept.encode_to_vec());
+    if had_result && let Some(expired) = state.get(&key)? {
+        ledger.discard(state, id, &expired)?;
     }
-    let old = old.map(|(bytes, _)| bytes.as_slice());
-    let key = result_key(id.as_bytes());
-    state.replace(&key, old, Some(kept.encode_to_vec()));
-    if has_time_key(id.as_bytes(), kept) {
-        state.replace(&time_key(kept.expires_unix_ms, id.as_bytes()), None, Some(Vec::new()));
-    } else if state.get_cached(PRUNING_CURSOR)?.is_some_and(|cursor| key < cursor) {
-        state.put(PRUNING_CURSOR, key)?; // The leader's clock has jumped back.
+    ledger.add(&value);
+    state.replace(&key, None, Some(value));
+    if has_time_key(id, kept) {
+        state.replace(&time_key(kept.expires_unix_ms, id), None, Some(Vec::new()));
+    } else {
+        ledger.rewind_to(key);
     }
-    Ok(())
-}
-
-/// Deletes expired results, but only at every `limits::RESULTS_PRUNED_EVERY`th log index. Results are deleted in key
-/// order, so each scan must first skip the storage engine's tombstones for deleted keys. Doing this for every entry
-/// would cost more than applying the entry itself.
-fn prune(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
-    if !index.is_multiple_of(limits::RESULTS_PRUNED_EVERY) {
-        return Ok(());
-    }
-    prune_by_id(state, index, now)?;
-    prune_by_time(state, index, now)
-}
-
-/// Deletes expired results that have no time key, and advances the cursor.
-fn prune_by_id(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
-    let age = millis(limits::WRITE_RESULT_KEPT + limits::REQUEST_ID_SKEW_MAX);
-    let [_, _, time @ ..] = now.0.saturating_sub(age).clamp(0, (1 << 48) - 1).to_be_bytes();
-    let to = [&[ORDERED_RESULT], time.as_slice()].concat();
-    let from = state.get_cached(PRUNING_CURSOR)?.unwrap_or_else(|| vec![ORDERED_RESULT]);
-    if from >= to {
-        return Ok(());
-    }
-    let (mut expired, mut last, mut visited, mut failure) = (Vec::new(), None, 0, None);
-    state.scan(&from, Bound::Excluded(&to), &mut |key, value| {
-        visited += 1;
-        match decode(&value) {
-            Ok(kept) if has_time_key(key.get(1..).unwrap_or_default(), &kept) => {}
-            Ok(kept) if is_past(&kept, index, now) => expired.push((key.to_vec(), value)),
-            Ok(_) => return ControlFlow::Break(()), // The log has not advanced far enough yet.
-            Err(error) => failure = Some(error),
-        }
-        last = Some(key.to_vec());
-        if visited < limits::RESULTS_PRUNED_MAX {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    })?;
-    if let Some(error) = failure {
-        return Err(error);
-    }
-    for (key, value) in expired {
-        state.replace(&key, Some(&value), None);
-    }
-    if let Some(mut cursor) = last {
-        cursor.push(0); // The smallest key after the last one.
-        state.put(PRUNING_CURSOR, cursor)?;
-    }
-    Ok(())
-}
-
-/// Deletes expired results that have a time key.
-fn prune_by_time(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
-    let to = time_key(now.0, &[]);
-    let mut old = Vec::new();
-    state.scan(&[RESULT_BY_TIME], Bound::Excluded(&to), &mut |key, _| {
-        old.push(key.to_vec());
-        if old.len() < limits::RESULTS_PRUNED_MAX {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    })?;
-    for key in old {
-        let id = key.get(9..).unwrap_or_default();
-        // If a leader's clock was far behind, a recent result looks expired. It is kept until enough entries have
-        // followed. This may delay the deletion of later results.
-        let kept = state.get(&result_key(id))?.map(|bytes| decode(&bytes)).transpose()?;
-        if kept.is_some_and(|kept| !is_past(&kept, index, now)) {
-            continue;
-        }
-        state.delete(&result_key(id))?;
-        state.delete(&key)?;
-    }
-    Ok(())
+    ledger.save(state)
 }
 
 fn result_key(id: &[u8]) -> Vec<u8> {
@@ -515,7 +491,10 @@ pub(crate) mod testing {
     //! An in-memory store with a single keyspace, for state machine tests.
     #![allow(clippy::unwrap_used, clippy::panic)]
 
-    use std::collections::BTreeMap;
+    use std::{
+        collections::BTreeMap,
+        ops::{Bound, ControlFlow},
+    };
 
     use super::*;
     use crate::{

@@ -148,9 +148,9 @@ fn mask(cluster: &Cluster, folder: &Path, text: &str) -> String {
     masked
 }
 
-/// Masks revisions, which are log indexes and therefore depend on elections.
+/// Masks log indexes and sizes that include them, because they depend on elections.
 fn revisionless(line: &str) -> String {
-    for field in ["revision ", "applied_index "] {
+    for field in ["revision ", "applied_index ", "results_size "] {
         match line.split_once(field) {
             Some((name, _)) if !name.contains(' ') => return format!("{name}{field}[index]"),
             Some(_) | None => {}

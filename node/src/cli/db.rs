@@ -212,6 +212,8 @@ impl Stats {
             .with("bytes", counted.bytes)
             .with("size", counted.size_bytes)
             .with("size_max", limit(counted.size_bytes_max))
+            .with("results_size", counted.results_bytes)
+            .with("results_max", limit(counted.results_bytes_max))
             .with("applied_index", counted.applied_index)
             .with("node", counted.node);
         session.out.one("name", &row)

@@ -116,7 +116,7 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
     }
     results::once(index, command, state, command.registry_revision, |entry, state| {
         check(body)?;
-        // The entry has written nothing yet, so this savepoint matches the one that the caller set for panic recovery.
+        // This replaces the caller's savepoint for panic recovery. So far, the entry has at most evicted old results.
         state.mark();
         let outcome = run(entry, body, command.size_bytes_max, state);
         if outcome.is_err() {

@@ -35,7 +35,7 @@ use crate::{
         sizes,
     },
     names::{CollectionName, DatabaseId, DocumentId, Thumbprint},
-    results::{Stop, refusal},
+    results::{self, Stop, refusal},
     storage::{Read, Space},
 };
 
@@ -389,6 +389,8 @@ impl ReadRequest for GetDatabaseStatisticsRequest {
             bytes: size.bytes,
             size_bytes: sizes::counted_bytes(&view.records())?,
             size_bytes_max: view.size_bytes_max,
+            results_bytes: results::counted_bytes(view.read, view.space)?,
+            results_bytes_max: results::bytes_max(view.size_bytes_max),
             collections: sizes.into_iter().map(collection).collect(),
             next_page_token: next_after.map_or_else(String::new, |after| {
                 page_token::encode_collections(reader.caller, reader.database, &after)

@@ -315,6 +315,17 @@ fn a_repeated_request_id_is_answered_and_not_applied_again() {
 }
 
 #[test]
+fn a_kept_result_does_not_repeat_the_ids_of_its_request() {
+    let mut database = Database::default();
+    let mut writes = Vec::from_iter((0..100).map(|n| delete_write(&format!("{n:0500}"))));
+    writes.push(put_write(&format!("{}/", "p".repeat(400)), "", "{}"));
+    let first = database.apply(&command(1, 1_000, writes.clone()));
+    assert!(results(&first)[100].0.ends_with("p/1"));
+    assert!(crate::results::counted_bytes(&database.memory, space(GROUP)).unwrap() < 1_000);
+    assert_eq!(database.apply(&command(1, 2_000, writes)), first);
+}
+
+#[test]
 fn the_result_of_a_batch_is_kept_for_a_day() {
     let mut database = Database::default();
     let batch = || vec![put_write("x", "", "{}"), put_write("y", "", "{}")];
@@ -490,9 +501,10 @@ fn command_and_record_encodings_are_stable() {
             "1363 = 00000000000000010000000000000002",
             "1500000000000000010000000001 = 0a0161120163",
             "7000000000000000000000000000000001 = \
-             0882dddb011212080110052a0c0a0a0a01611205372d312d30\
-             1a20d26511461e6b8c7e185c18e75069f9c10ee713f90b53aac00b726809c3e914ec",
+             0882dddb01120f080110052a090a071205372d312d30\
+             1a20d26511461e6b8c7e185c18e75069f9c10ee713f90b53aac00b726809c3e914ec2001",
             "71800000000036ee8200000000000000000000000000000001 = ",
+            "73 = 00000000000000ba72",
         ]
     );
 }

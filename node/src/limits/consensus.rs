@@ -20,6 +20,14 @@ pub const REQUEST_ID_SKEW_MAX: Duration = Duration::from_secs(60);
 /// A request's result is kept for at least this many log entries, even if clocks jump. The log cannot grow by this much
 /// while a duplicate request is in transit.
 pub const REQUEST_RESULT_KEPT_ENTRIES: u64 = 65_536;
+/// The results of a database may take as much as its size limit, but at least this many bytes.
+pub const RESULTS_BYTES_ALLOWED_MIN: u64 = 64 * 1024 * 1024;
+/// Bytes that a result counts in addition to its record, for its keys and its seal.
+pub const RESULT_OVERHEAD_BYTES: u64 = 128;
+/// How long a result is kept even if the results are over their limit: twice the longest deadline of a call.
+pub const RESULT_KEPT_MIN: Duration = Duration::from_secs(120);
+/// How many bytes of results an entry discards if they are over their limit. No single result is larger.
+pub const RESULTS_EVICTED_BYTES: u64 = 1024 * 1024;
 /// Maximum delay before a follower is informed of a new commit index. With the delay, the next entry can usually carry
 /// the index, which saves a message.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);

@@ -16,10 +16,13 @@ fn uuid_v7(unix_ms: i64, number: u64) -> Vec<u8> {
 struct Group {
     memory: Memory,
     index: u64,
+    size_bytes_max: u64,
+    /// The size of each outcome.
+    outcome_bytes: usize,
 }
 
 impl Group {
-    /// Applies a batch. Returns false if a stored result prevented it from running.
+    /// Applies a batch. Returns false if a stored result or the size limit prevented it from running.
     fn write(&mut self, id: &[u8], at_unix_ms: i64, writes: usize) -> bool {
         let batch =
             DatabaseCommand { writes: vec![DocumentWrite::default(); writes], command: None };
@@ -28,6 +31,7 @@ impl Group {
             request_id: id.to_vec(),
             author: vec![1; 32],
             at_unix_ms,
+            size_bytes_max: self.size_bytes_max,
             command: Some(command::Command::Database(batch)),
             ..Command::default()
         };
@@ -36,11 +40,17 @@ impl Group {
         let applied = self.memory.batch(1, |state| {
             once(self.index, &command, state, 0, |_, _| {
                 has_run = true;
-                Ok((applied::Outcome::Database(DatabaseOutcome::default()), 0))
+                let skipped_bits = vec![1; self.outcome_bytes];
+                let outcome = DatabaseOutcome { skipped_bits, ..DatabaseOutcome::default() };
+                Ok((applied::Outcome::Database(outcome), 0))
             })
         });
         applied.unwrap();
         has_run
+    }
+
+    fn bytes(&self) -> u64 {
+        counted_bytes(&self.memory, testing::space(1)).unwrap()
     }
 
     fn skip_entries(&mut self) {
@@ -52,6 +62,10 @@ impl Group {
         self.index = (self.index + 1).next_multiple_of(limits::RESULTS_PRUNED_EVERY);
         self.memory.batch(1, |state| prune(state, self.index, Timestamp(now))).unwrap();
         assert_eq!(self.memory.hash, self.memory.rehash());
+        let results =
+            self.memory.records.iter().filter(|(key, _)| matches!(key[0], RESULT | ORDERED_RESULT));
+        let sizes = results.map(|(_, it)| it.len() as u64 + limits::RESULT_OVERHEAD_BYTES);
+        assert_eq!(self.bytes(), sizes.sum::<u64>());
         let count = |kind| self.memory.records.keys().filter(|key| key[0] == kind).count();
         (count(RESULT) + count(ORDERED_RESULT), count(RESULT_BY_TIME))
     }
@@ -67,7 +81,7 @@ fn retention_does_not_depend_on_the_request_id() {
         (uuid_v7(NOW + 5 * HOUR, 0), 1, 1, HOUR),
         (testing::request_id(1), 1, 1, HOUR),
         (uuid_v7(NOW, 0), 2, 1, 24 * HOUR),
-        (uuid_v7(NOW + 23 * HOUR, 0), 2, 0, 24 * HOUR),
+        (uuid_v7(NOW + 23 * HOUR, 0), 2, 1, 24 * HOUR),
     ] {
         let mut group = Group::default();
         assert!(group.write(&id, NOW, writes));
@@ -115,5 +129,27 @@ fn expired_result_can_be_replaced_before_it_is_pruned() {
         assert!(group.write(&uuid_v7(NOW, 0), now, 1));
         group.skip_entries();
         assert_eq!(group.prune(now), (1, usize::from(now != NOW)));
+    }
+}
+
+#[test]
+fn results_stay_within_their_limit_and_recent_ones_are_never_evicted() {
+    const RESULT_BYTES: usize = 900_000;
+    let max = limits::RESULTS_BYTES_ALLOWED_MIN + RESULT_BYTES as u64;
+    let unordered = |_, number| testing::request_id(number);
+    for (id, writes) in [(uuid_v7 as fn(i64, u64) -> Vec<u8>, 1), (uuid_v7, 2), (unordered, 1)] {
+        let mut group = Group { size_bytes_max: 1, outcome_bytes: RESULT_BYTES, ..<_>::default() };
+        let accepted = (0..80).filter(|n| group.write(&id(NOW, *n), NOW, writes)).count();
+        assert_eq!(accepted, 75, "the rest is refused");
+        let soon = NOW + millis(limits::RESULT_KEPT_MIN);
+        assert!(!group.write(&id(soon, 100), soon, writes));
+        assert!(!group.write(&id(NOW, 0), soon, writes), "it is still remembered");
+        let later = soon + millis(limits::REQUEST_ID_SKEW_MAX) + 1;
+        for number in 100..110 {
+            assert!(group.write(&id(later, number), later, writes));
+            assert!(group.bytes() <= max);
+        }
+        assert!(!group.write(&id(NOW, 74), later, writes), "only the oldest were evicted");
+        group.prune(later);
     }
 }
