@@ -222,11 +222,15 @@ fn save(
     old: Option<&ContentRecord>,
     new: Option<&ContentRecord>,
 ) -> Result<(), Error> {
-    let size = |head: Option<&ContentRecord>| {
-        head.filter(|it| !it.discarded).map(|it| Size::of_one(it.bytes)).unwrap_or_default()
-    };
-    context.sizes.others.remove(size(old))?;
-    context.sizes.others.add(size(new))?;
+    let sizes = &mut context.sizes;
+    for (discarded, total) in [(false, &mut sizes.others), (true, &mut sizes.garbage)] {
+        let size = |head: Option<&ContentRecord>| {
+            let head = head.filter(|it| it.discarded == discarded);
+            head.map(|it| Size::of_one(it.bytes)).unwrap_or_default()
+        };
+        total.remove(size(old))?;
+        total.add(size(new))?;
+    }
     let old_bytes = old.map(Message::encode_to_vec);
     context.state.replace(&head_key(id), old_bytes.as_deref(), new.map(Message::encode_to_vec));
     let due = |head: Option<&ContentRecord>| head?.due_unix_ms;

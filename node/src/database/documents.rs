@@ -10,6 +10,7 @@ use super::{
     counters, due, history, indexes,
     position::Position,
     records,
+    sizes::metadata_bytes,
 };
 use crate::results::{Error, Stop};
 
@@ -253,9 +254,11 @@ fn replace(
     let old = old.map(|old| &old.record);
     if let Some(old) = old {
         sizes.collection(&old.collection).remove(Size::of_one(old.json.len() as u64))?;
+        sizes.others.remove(metadata_size(id, old))?;
     }
     if let Some(new) = new {
         sizes.collection(&new.collection).add(Size::of_one(new.json.len() as u64))?;
+        sizes.others.add(metadata_size(id, new))?;
     }
     // An absent document has no collection and no times, like the default record.
     let absent = DocumentRecord::default();
@@ -280,4 +283,8 @@ fn replace(
         due::time(old.refresh_unix_ms),
         due::time(new.refresh_unix_ms),
     )
+}
+
+fn metadata_size(id: &str, record: &DocumentRecord) -> Size {
+    Size { documents: 0, bytes: metadata_bytes(id, &record.collection, &record.vector) }
 }

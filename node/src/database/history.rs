@@ -117,6 +117,9 @@ pub(super) fn clean_up(
         context.state.replace(&metadata_key, metadata.as_deref(), None);
         let version: VersionRecord = records::parse(&metadata.unwrap_or_default())?;
         attachments::release(context, &version.attachments)?;
+        if !version.deleted {
+            context.sizes.garbage.remove(Size::with_id(id, version.bytes))?;
+        }
         history.head.first_stored += 1;
         budget.spend(
             json.map_or(0, |json| json.len()) + attachments::work_bytes(&version.attachments),
@@ -202,7 +205,7 @@ impl<'a> History<'a> {
     ) -> Result<(), Stop> {
         charge_copy(context, document.json.len())?;
         let version = VersionRecord { replaced_unix_ms: context.now, ..metadata(&document) };
-        context.sizes.others.add(Size::of_one(version.bytes))?;
+        context.sizes.others.add(Size::with_id(self.id, version.bytes))?;
         attachments::retain(context, &version.attachments)?;
         context.state.replace(&key(self.id, self.head.next, JSON), None, Some(document.json));
         self.head.versions += 1;
@@ -226,7 +229,9 @@ impl<'a> History<'a> {
 
     fn hide_all(&mut self, context: &mut Context<'_, '_>) -> Result<(), Error> {
         let head = &mut self.head;
-        context.sizes.others.remove(Size { documents: head.versions.into(), bytes: head.bytes })?;
+        let documents = u64::from(head.versions);
+        let bytes = head.bytes + documents * Size::with_id(self.id, 0).bytes;
+        context.sizes.hide(Size { documents, bytes })?;
         (head.first_kept, head.versions, head.bytes) = (head.next, 0, 0);
         Ok(())
     }
@@ -260,7 +265,7 @@ impl<'a> History<'a> {
             head.first_kept += 1;
             head.versions = head.versions.saturating_sub(1);
             head.bytes = head.bytes.saturating_sub(oldest.bytes);
-            context.sizes.others.remove(Size::of_one(oldest.bytes))?;
+            context.sizes.hide(Size::with_id(self.id, oldest.bytes))?;
         }
         Ok(None)
     }

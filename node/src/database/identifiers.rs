@@ -28,7 +28,7 @@ pub(super) fn allocate(
     let key = Prefix::LastNumber.key(prefix);
     let previous: u64 = context.state.record(&key)?.unwrap_or_default();
     if previous == 0 {
-        context.sizes.others.add(Size::of_one(0))?;
+        context.sizes.others.add(Size::with_id(prefix, 0))?;
     }
     for first in (0..u64::BITS).map_while(|exponent| previous.checked_add(1 << exponent)) {
         let Some(last) = first.checked_add(u64::from(count) - 1) else { break };

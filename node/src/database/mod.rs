@@ -136,8 +136,7 @@ fn run(
     context.size_bytes_max = size_bytes_max;
     let outcome = typed(command).apply(&mut context)?;
     // An index build stops itself at the size limit. Refusing its entry would block all due items.
-    let is_exempt = context.settings.0.first_counted_index_id.is_some()
-        && matches!(command.command, Some(database_command::Command::RunDue(_)));
+    let is_exempt = matches!(command.command, Some(database_command::Command::RunDue(_)));
     context.sizes.write(context.state, if is_exempt { 0 } else { size_bytes_max })?;
     Ok(outcome)
 }

@@ -222,10 +222,21 @@ pub(super) fn active_trim(state: &impl Records) -> Result<Option<OperationRecord
 /// Deletes an ended operation. `item` is its name in the due list.
 pub(super) fn expire(context: &mut Context<'_, '_>, item: &[u8]) -> Result<usize, Error> {
     let id = item.try_into().map_err(|error| Error::corrupt("operation ID", error))?;
-    let record = listed(context.state, u64::from_be_bytes(id))?;
     let mut list = list(context.state)?;
-    list.ended.retain(|id| *id != record.id);
+    let bytes = remove(context, &mut list, u64::from_be_bytes(id))?;
     context.state.put(LIST_KEY, list.encode_to_vec())?;
+    Ok(bytes)
+}
+
+/// Deletes an ended operation and returns its size. The caller saves the list.
+fn remove(
+    context: &mut Context<'_, '_>,
+    list: &mut OperationsRecord,
+    id: u64,
+) -> Result<usize, Error> {
+    let record = listed(context.state, id)?;
+    list.ended.retain(|other| *other != id);
+    list.ended_bytes = list.ended_bytes.saturating_sub(record.encoded_len() as u64);
     context.state.delete(&key(record.id))?;
     context.state.delete(&due_key(&record))?;
     Ok(record.encoded_len())
@@ -304,20 +315,30 @@ fn cancel(
 fn save(context: &mut Context<'_, '_>, mut record: OperationRecord) -> Result<(), Error> {
     let progress = record.progress.get_or_insert_default();
     enforce_limits(progress);
-    if is_final(progress.state()) && record.ended_unix_ms == 0 {
+    if !is_final(progress.state()) {
+        return Ok(context.state.put(&key(record.id), record.encode_to_vec())?);
+    }
+    let mut list = list(context.state)?;
+    if record.ended_unix_ms == 0 {
         record.ended_unix_ms = context.now.max(record.started_unix_ms).max(1);
         record.pending.clear();
-        let mut list = list(context.state)?;
         list.active.retain(|id| *id != record.id);
         list.ended.push(record.id);
-        context.state.put(LIST_KEY, list.encode_to_vec())?;
         context.state.delete(&definition_key(record.id))?;
         context.state.put(&due_key(&record), Vec::new())?;
-        if list.ended.len() > limits::OPERATIONS_ENDED_MAX {
-            expire(context, &list.ended[0].to_be_bytes())?;
-        }
+    } else {
+        let old_bytes = listed(context.state, record.id)?.encoded_len() as u64;
+        list.ended_bytes = list.ended_bytes.saturating_sub(old_bytes);
     }
-    Ok(context.state.put(&key(record.id), record.encode_to_vec())?)
+    list.ended_bytes = list.ended_bytes.saturating_add(record.encoded_len() as u64);
+    context.state.put(&key(record.id), record.encode_to_vec())?;
+    while list.ended.len() > limits::OPERATIONS_ENDED_MAX
+        || (list.ended_bytes > limits::OPERATIONS_ENDED_BYTES_MAX && !list.ended.is_empty())
+    {
+        let oldest = list.ended[0];
+        remove(context, &mut list, oldest)?;
+    }
+    Ok(context.state.put(LIST_KEY, list.encode_to_vec())?)
 }
 
 fn enforce_limits(progress: &mut OperationProgress) {

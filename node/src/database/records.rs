@@ -5,7 +5,7 @@
 //! | `10` ID | `DocumentRecord` |
 //! | `11` length (1 byte), collection, ID | empty; only for documents with a collection |
 //! | `12` | number of documents and their JSON bytes; 8 bytes each |
-//! | `12 01` | the same for old versions, values, counters and ID prefixes; then the number of remembered deletions |
+//! | `12 01` | the same for old versions, values, counters and ID prefixes, and for what waits for deletion; then the number of remembered deletions |
 //! | `13` collection | like `12`, for one collection; the empty name is for documents without a collection |
 //! | `14` ID | `DeletionRecord` |
 //! | `15` | position of the newest change that was pruned |

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message as _;
+use rookery_proto::document::v1::VectorPart;
+
 use super::records::{self, Prefix};
 use crate::{
     limits,
@@ -37,6 +40,11 @@ impl Size {
         Self { documents: 1, bytes }
     }
 
+    /// Like [`Size::of_one`], for a record that is stored under an ID.
+    pub(super) fn with_id(id: &str, bytes: u64) -> Self {
+        Self::of_one(bytes.saturating_add(metadata_bytes(id, "", &[])))
+    }
+
     /// Adds two sizes; `None` on overflow.
     pub(super) fn plus(self, other: Self) -> Option<Self> {
         Some(Self {
@@ -67,11 +75,19 @@ impl Size {
     }
 }
 
-/// The totals of everything except documents. They share a record, so that a put checks both limits with one lookup.
+/// Returns the counted size of the metadata that the fixed amount for each document does not cover.
+pub(super) fn metadata_bytes(id: &str, collection: &str, vector: &[VectorPart]) -> u64 {
+    let names = (id.len() + collection.len()).saturating_sub(limits::NAME_BYTES_COVERED) as u64;
+    names * limits::NAME_COPIES + vector.iter().map(|part| part.encoded_len() as u64).sum::<u64>()
+}
+
+/// The totals of everything except documents. They share a record, so that a put checks all limits with one lookup.
 #[derive(Default, PartialEq)]
 struct Others {
     /// Old versions, attachments, values, counters and ID prefixes. Each of them counts like a document.
     size: Size,
+    /// Hidden versions and discarded attachments, which the due list has not deleted yet.
+    garbage: Size,
     /// Number of tombstones and `LEFT_COLLECTION` entries.
     deletions: u64,
 }
@@ -79,13 +95,18 @@ struct Others {
 impl Others {
     fn decode(record: Option<&[u8]>) -> Result<Self, Error> {
         let Some(record) = record else { return Ok(Self::default()) };
-        let (size, deletions) =
-            record.split_last_chunk().ok_or_else(|| Error::corrupt("size", "expected 24 bytes"))?;
-        Ok(Self { size: Size::decode(size)?, deletions: u64::from_be_bytes(*deletions) })
+        let malformed = || Error::corrupt("size", "expected 40 bytes");
+        let (sizes, deletions) = record.split_last_chunk().ok_or_else(malformed)?;
+        let (size, garbage) = sizes.split_at_checked(16).ok_or_else(malformed)?;
+        Ok(Self {
+            size: Size::decode(size)?,
+            garbage: Size::decode(garbage)?,
+            deletions: u64::from_be_bytes(*deletions),
+        })
     }
 
     fn encode(&self) -> Vec<u8> {
-        [self.size.encode().as_slice(), &self.deletions.to_be_bytes()].concat()
+        [self.size.encode(), self.garbage.encode(), self.deletions.to_be_bytes().to_vec()].concat()
     }
 
     fn counted_bytes_with_documents(&self, state: &impl records::Records) -> Result<u64, Error> {
@@ -100,6 +121,8 @@ pub(super) struct Recount {
     collections: BTreeMap<String, Change>,
     /// The change to [`Others::size`].
     pub others: Change,
+    /// The change to [`Others::garbage`].
+    pub garbage: Change,
     /// The change to [`Others::deletions`].
     pub deletions: i64,
     /// Whether the entry uses a new ID or leaves a collection. A delete only replaces an entry of the change list.
@@ -122,6 +145,10 @@ impl Change {
         sum(&mut self.removed, size)
     }
 
+    fn is_zero(&self) -> bool {
+        self.added == self.removed
+    }
+
     fn apply_to(&self, mut size: Size) -> Result<Size, Error> {
         sum(&mut size, self.added)?;
         size.minus(self.removed).ok_or_else(|| {
@@ -140,6 +167,12 @@ impl Recount {
         self.collections.entry(name.to_owned()).or_default()
     }
 
+    /// Moves versions that readers no longer see to the garbage.
+    pub(super) fn hide(&mut self, size: Size) -> Result<(), Error> {
+        self.others.remove(size)?;
+        self.garbage.add(size)
+    }
+
     /// Writes the new sizes, and deletes the records of empty collections. Refuses an entry that grows the database
     /// beyond `bytes_max`; 0 means no limit.
     pub(super) fn write(self, state: &mut Overlay<'_>, bytes_max: u64) -> Result<(), Stop> {
@@ -150,14 +183,19 @@ impl Recount {
         }
         resize(state, DOCUMENTS, &total)?;
         self.write_others(state)?;
+        let replaces_versions = total.added.documents > 0 && self.garbage.added.documents > 0;
         total.merge(&self.others)?;
         let growth = total.added.counted_bytes().saturating_sub(total.removed.counted_bytes());
-        if bytes_max == 0 || (growth == 0 && !self.grows_change_list) {
+        if bytes_max == 0 || (growth == 0 && !self.grows_change_list && !replaces_versions) {
             return Ok(());
         }
         let others = Others::decode(state.get(OTHERS)?.as_deref())?;
         if self.grows_change_list {
             check_deletions(others.deletions, bytes_max)?;
+        }
+        if replaces_versions || growth > 0 {
+            // Its own garbage does not count against an entry, because no wait would remove that.
+            check_garbage(others.garbage.minus(self.garbage.added).unwrap_or_default(), bytes_max)?;
         }
         let after = others.counted_bytes_with_documents(state)?;
         if growth == 0 || after <= bytes_max {
@@ -172,18 +210,32 @@ impl Recount {
     }
 
     fn write_others(&self, state: &mut Overlay<'_>) -> Result<(), Error> {
-        if self.others.added == self.others.removed && self.deletions == 0 {
+        if self.others.is_zero() && self.garbage.is_zero() && self.deletions == 0 {
             return Ok(());
         }
         let old = state.get(OTHERS)?;
-        let Others { size, deletions } = Others::decode(old.as_deref())?;
+        let Others { size, garbage, deletions } = Others::decode(old.as_deref())?;
         let deletions = deletions
             .checked_add_signed(self.deletions)
             .ok_or_else(|| Error::corrupt("size", "the number of deletions is out of range"))?;
-        let new = Others { size: self.others.apply_to(size)?, deletions };
+        let new = Others {
+            size: self.others.apply_to(size)?,
+            garbage: self.garbage.apply_to(garbage)?,
+            deletions,
+        };
         state.replace(OTHERS, old.as_deref(), (new != Others::default()).then(|| new.encode()));
         Ok(())
     }
+}
+
+/// Slows down writers that replace data faster than the due list deletes it.
+fn check_garbage(garbage: Size, bytes_max: u64) -> Result<(), Stop> {
+    if garbage.counted_bytes() <= bytes_max.max(limits::GARBAGE_BYTES_ALLOWED_MIN) {
+        return Ok(());
+    }
+    let why = "the database is still deleting old versions and attachments, which take more than its size limit; \
+               wait a few seconds, then send the write with a new request ID";
+    Err(refusal("DATABASE_FULL", why).into())
 }
 
 /// Allows as many deletions as the database can hold documents, so that emptying a full database makes room.
@@ -219,7 +271,7 @@ fn sum(to: &mut Size, size: Size) -> Result<(), Error> {
 }
 
 fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Error> {
-    if change.added == change.removed {
+    if change.is_zero() {
         return Ok(());
     }
     let old = state.get(key)?;

@@ -59,7 +59,7 @@ impl Write for PutValue {
             expires_unix_ms: self.expires_unix_ms,
         };
         context.state.replace(&Prefix::Value.key(&write.id), None, Some(record.encode_to_vec()));
-        context.sizes.others.add(Size::of_one(self.json.len() as u64))?;
+        context.sizes.others.add(Size::with_id(&write.id, self.json.len() as u64))?;
         due::Kind::Value.reschedule(
             context.state,
             &write.id,
@@ -115,7 +115,7 @@ fn remove(context: &mut Context<'_, '_>, key: &str) -> Result<Option<ValueRecord
     let Some(bytes) = context.read(&record_key)? else { return Ok(None) };
     let old: ValueRecord = records::parse(&bytes)?;
     context.state.replace(&record_key, Some(&bytes), None);
-    context.sizes.others.remove(Size::of_one(old.json.len() as u64))?;
+    context.sizes.others.remove(Size::with_id(key, old.json.len() as u64))?;
     due::Kind::Value.reschedule(context.state, key, due::time(old.expires_unix_ms), None)?;
     Ok(Some(old))
 }

@@ -21,6 +21,12 @@ pub const DATABASE_BYTES_DEFAULT: u64 = 10 * 1024 * 1024 * 1024;
 /// Per-document overhead in bytes, counted towards the database size on top of the JSON. Never change this value: all
 /// nodes must calculate the same size in `apply`.
 pub const DOCUMENT_OVERHEAD_BYTES: u64 = 256;
+/// The number of bytes of an ID and its collection name that [`DOCUMENT_OVERHEAD_BYTES`] covers.
+pub const NAME_BYTES_COVERED: usize = 64;
+/// Each further byte counts this many times, because several records repeat the names.
+pub const NAME_COPIES: u64 = 3;
+/// Old versions and attachments that wait for deletion may take as much as the size limit, but at least this many bytes.
+pub const GARBAGE_BYTES_ALLOWED_MIN: u64 = 128 * 1024 * 1024;
 /// Maximum length of a database name, in bytes.
 pub const DATABASE_NAME_BYTES_MAX: usize = 128;
 /// Maximum number of databases in a cluster.

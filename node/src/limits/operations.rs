@@ -7,6 +7,8 @@ use std::time::Duration;
 pub const OPERATIONS_ACTIVE_MAX: usize = 16;
 /// Maximum number of ended operations that a database keeps.
 pub const OPERATIONS_ENDED_MAX: usize = 1_000;
+/// Maximum total size of the ended operations that a database keeps, in bytes.
+pub const OPERATIONS_ENDED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// How long an ended operation is kept, in milliseconds.
 pub const OPERATION_KEPT_MS: i64 = 7 * 24 * 3600 * 1000;
 /// Maximum number of failures that an operation lists.

@@ -48,7 +48,7 @@ impl<'a> Losers<'a> {
         self.head.lost_unix_ms.push(context.now);
         let number = self.head.discarded + self.head.lost_unix_ms.len() as u64;
         let bytes = record.encode_to_vec();
-        context.sizes.others.add(Size::of_one(bytes.len() as u64))?;
+        context.sizes.others.add(Size::with_id(self.id, bytes.len() as u64))?;
         context.state.replace(&key(self.id, number), None, Some(bytes));
         Ok(attachments::retain(context, &record.attachments)?)
     }
@@ -67,7 +67,7 @@ impl<'a> Losers<'a> {
         let key = key(self.id, self.head.discarded);
         let bytes = context.read(&key)?.ok_or_else(|| records::missing("losing version"))?;
         let record: LosingVersionRecord = records::parse(&bytes)?;
-        context.sizes.others.remove(Size::of_one(bytes.len() as u64))?;
+        context.sizes.others.remove(Size::with_id(self.id, bytes.len() as u64))?;
         context.state.replace(&key, Some(&bytes), None);
         attachments::release(context, &record.attachments)?;
         Ok(bytes.len() + attachments::work_bytes(&record.attachments))

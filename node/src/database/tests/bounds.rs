@@ -127,9 +127,52 @@ fn a_small_batch_cannot_read_or_copy_unlimited_data() {
 }
 
 #[test]
+fn long_names_count_towards_the_size_limit() {
+    let (id, collection) = ("i".repeat(164), "c".repeat(100));
+    check(&format!(
+        "
+        rule versions=1
+        put {id} {{}} in={collection}
+        show size => 858
+        put {id} {{}}; put-value {id} 1
+        show size => 1973
+        delete {id}; delete-value {id}
+        delete-revisions {id}
+        show size => 0
+        "
+    ));
+}
+
+#[test]
+fn writes_wait_while_too_much_is_hidden_but_not_deleted() {
+    let mut session = check("limit 10000");
+    let others = [0, 0, 0, limits::GARBAGE_BYTES_ALLOWED_MIN, 0].map(u64::to_be_bytes).concat();
+    session.set_record(sizes::OTHERS, others);
+    session.check(
+        "
+        rule versions=1
+        put a {}; put b {}
+        put a {}
+        put a {}
+        put a {} => DATABASE_FULL
+        upload one => DATABASE_FULL
+        delete b
+        due
+        put a {}
+        due
+        upload one
+        discard one
+        put a {} => DATABASE_FULL
+        due
+        put a {}
+        ",
+    );
+}
+
+#[test]
 fn too_many_remembered_deletions_stop_only_new_ids_and_collection_changes() {
     let mut session = check("limit 10000");
-    let others = [0, 0, limits::DELETIONS_ALLOWED_MIN].map(u64::to_be_bytes).concat();
+    let others = [0, 0, 0, 0, limits::DELETIONS_ALLOWED_MIN].map(u64::to_be_bytes).concat();
     session.set_record(sizes::OTHERS, others);
     session.check(
         r#"

@@ -218,6 +218,23 @@ fn the_last_thousand_ended_operations_are_kept_for_a_week() {
 }
 
 #[test]
+fn ended_operations_with_many_failures_are_discarded_earlier() {
+    let mut session = check("at 1000");
+    let mut progress = OperationProgress { state: OperationState::Done.into(), ..<_>::default() };
+    let text = "x".repeat(limits::OPERATION_TEXT_BYTES_MAX);
+    for _ in 0..limits::OPERATION_FAILURES_MAX {
+        crate::database::operations::add_failure(&mut progress, &text, &text, &text);
+    }
+    for _ in 0..40 {
+        let (id, progress) = (start(&mut session, None), Some(progress.clone()));
+        let report = ReportOperation { id, run: 1, progress, ..<_>::default() };
+        apply(&mut session, Command::ReportOperation(report)).unwrap();
+    }
+    let kept = session.records().keys().filter(|key| key[0] == 0x1c && key.len() == 9).count();
+    assert_eq!((kept, show(&session, 1).as_str()), (27, "NOT_FOUND"));
+}
+
+#[test]
 fn a_revert_returns_each_document_to_its_state_at_that_time() {
     let mut session = check(
         r#"
