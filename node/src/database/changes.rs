@@ -5,7 +5,7 @@
 //!
 //! Tombstones and those further entries are pruned after the retention period. The newest pruned position is kept, so
 //! that a reader who missed a deletion gets an error instead of an incomplete feed.
-//! Until then, `sizes` counts them as deletions and limits their number.
+//! Until then, `sizes` counts them as deletions. Beyond their limit the oldest are pruned early ([`due::prune_excess`]).
 
 use prost::Message as _;
 use rookery_proto::{
@@ -19,6 +19,7 @@ use super::{
     due,
     position::Position,
     records::{self, Prefix, Records},
+    sizes::deletion_weight,
 };
 use crate::results::Error;
 
@@ -47,6 +48,7 @@ pub(super) fn record_put(
     };
     if !old_collection.is_empty() && old_collection != collection {
         context.sizes.grows_change_list = true;
+        context.sizes.deletions += deletion_weight(id, old_collection, &[]);
         append(context, ChangeKind::LeftCollection, id, old_collection)?;
     }
     append(context, ChangeKind::Put, id, collection)
@@ -84,6 +86,7 @@ fn write_tombstone(
     stamp: Stamp,
 ) -> Result<Position, Error> {
     let position = append(context, ChangeKind::Deleted, id, collection)?;
+    context.sizes.deletions += deletion_weight(id, collection, &stamp.vector);
     let tombstone = DeletionRecord {
         collection: collection.to_owned(),
         revision: position.index,
@@ -99,18 +102,20 @@ fn write_tombstone(
 /// Removes the entry with this key, and its tombstone if it has one.
 pub(super) fn prune(context: &mut Context<'_, '_>, key: &[u8]) -> Result<(), Error> {
     let (position, kind) = parse_key(key)?;
+    let bytes = context.state.get(key)?.ok_or_else(|| records::missing("change"))?;
+    let ChangeRecord { id, collection } = records::parse(&bytes)?;
+    context.state.replace(key, Some(&bytes), None);
+    let mut vector = Vec::new();
     if kind == ChangeKind::Deleted {
-        let change: ChangeRecord =
-            context.state.record(key)?.ok_or_else(|| records::missing("change"))?;
-        let tombstone_key = Prefix::Tombstone.key(change.id);
-        let tombstone: DeletionRecord =
-            context.state.record(&tombstone_key)?.ok_or_else(|| records::missing("tombstone"))?;
-        context.state.replace(&tombstone_key, Some(&tombstone.encode_to_vec()), None);
+        let key = Prefix::Tombstone.key(&id);
+        let bytes = context.state.get(&key)?.ok_or_else(|| records::missing("tombstone"))?;
+        let tombstone: DeletionRecord = records::parse(&bytes)?;
+        context.state.replace(&key, Some(&bytes), None);
         let newest = pruned_time(context)?.max(tombstone.deleted_unix_ms);
         context.state.put(PRUNED_TIME, newest.encode_to_vec())?;
+        vector = tombstone.vector;
     }
-    context.state.delete(key)?;
-    context.sizes.deletions -= 1;
+    context.sizes.deletions -= deletion_weight(&id, &collection, &vector);
     let newest = pruned_position(context.state)?.max(position);
     Ok(context.state.put(PRUNED, newest.encode())?)
 }
@@ -145,7 +150,6 @@ fn append(
     let key = key(position, kind as u8);
     context.state.replace(&key, None, Some(value(id, collection)));
     if kind != ChangeKind::Put {
-        context.sizes.deletions += 1;
         due::Kind::Tombstone.reschedule(context.state, key, None, Some(context.now))?;
     }
     Ok(position)
@@ -168,7 +172,7 @@ fn remove_tombstone(
     let key = key(Position::from(&tombstone), ChangeKind::Deleted as u8);
     context.state.delete(&tombstone_key)?;
     context.state.delete(&key)?;
-    context.sizes.deletions -= 1;
+    context.sizes.deletions -= deletion_weight(id, &tombstone.collection, &tombstone.vector);
     due::Kind::Tombstone.reschedule(context.state, key, Some(tombstone.deleted_unix_ms), None)?;
     Ok(Some(tombstone))
 }

@@ -5,10 +5,14 @@
 //!
 //! Index builds and removals are always due. They have a separate budget, so index work and due items do not delay each
 //! other.
+//!
+//! Each kind is a queue, and the storage engine remembers the deleted keys at its head until it compacts them. A busy
+//! queue therefore has a floor: a key that no item precedes, at which scans start.
 
 use std::ops::ControlFlow;
 
-use rookery_proto::log::v1::{DatabaseOutcome, RunDue};
+use prost::Message as _;
+use rookery_proto::log::v1::{DatabaseOutcome, DueFloorsRecord, RunDue};
 
 use super::{
     attachments, changes,
@@ -16,9 +20,9 @@ use super::{
     conflicts,
     context::Context,
     documents, history, indexes, operations,
-    records::{Keyspace, Prefix, Records, text},
+    records::{Keyspace, Prefix, Records, parse, text},
     settings::Settings,
-    subscriptions, values,
+    sizes, subscriptions, values,
 };
 use crate::{
     authz::DatabaseOperation,
@@ -30,6 +34,7 @@ use crate::{
 
 /// Flipping the sign bit of a time makes its bytes sort chronologically.
 const SIGN_BIT: u64 = 1 << 63;
+const FLOORS: &[u8] = &[Prefix::Due as u8];
 
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
@@ -94,9 +99,39 @@ impl Kind {
             state.delete(&self.key(old, item.as_ref()))?;
         }
         if let Some(new) = new {
-            state.put(&self.key(new, item.as_ref()), Vec::new())?;
+            let key = self.key(new, item.as_ref());
+            state.put(&key, Vec::new())?;
+            if floors(state)?.floors.get(&(self as u32)).is_some_and(|floor| key < *floor) {
+                self.set_floor(state, key)?;
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether this kind can have many items. All of them must be added with [`Self::reschedule`].
+    fn has_floor(self) -> bool {
+        matches!(self, Self::Expiry | Self::Refresh | Self::Value | Self::Tombstone | Self::History)
+    }
+
+    fn set_floor(self, state: &mut Overlay<'_>, key: Vec<u8>) -> Result<(), Error> {
+        let mut record = floors(state)?;
+        record.floors.insert(self as u32, key);
+        Ok(state.put(FLOORS, record.encode_to_vec())?)
+    }
+
+    /// Like [`Self::items`], for items that are about to be processed. Raises the floor to the first of them.
+    fn take_items(
+        self,
+        context: &mut Context<'_, '_>,
+        until: i64,
+        count_max: usize,
+    ) -> Result<Vec<Item>, Error> {
+        let floors = floors(context.state)?;
+        let items = self.items(context.state, &context.settings, &floors, until, count_max)?;
+        if self.has_floor() && items.len() >= limits::DUE_FLOOR_ITEMS_MIN {
+            self.set_floor(context.state, items[0].key.clone())?;
+        }
+        Ok(items)
     }
 
     /// Returns up to `count_max` of the earliest items of this kind that are due by `until`.
@@ -104,6 +139,7 @@ impl Kind {
         self,
         state: &impl Records,
         settings: &Settings,
+        floors: &DueFloorsRecord,
         until: i64,
         count_max: usize,
     ) -> Result<Vec<Item>, Error> {
@@ -121,7 +157,8 @@ impl Kind {
             | Self::Operation
             | Self::Hold => 0,
         };
-        state.each(&[Prefix::Due as u8, self as u8], &[], |key, _| {
+        let floor = floors.floors.get(&(self as u32)).map(Vec::as_slice);
+        state.each(&[Prefix::Due as u8, self as u8], floor.unwrap_or_default(), |key, _| {
             let parts = key.get(2..).and_then(<[u8]>::split_first_chunk);
             let (time, name) =
                 parts.ok_or_else(|| Error::corrupt("due item", "the key is too short"))?;
@@ -168,6 +205,10 @@ impl Kind {
     }
 }
 
+fn floors(state: &mut Overlay<'_>) -> Result<DueFloorsRecord, Error> {
+    parse(&state.get_cached(FLOORS)?.unwrap_or_default())
+}
+
 struct Item {
     key: Vec<u8>,
     name: Vec<u8>,
@@ -211,11 +252,39 @@ pub fn next_due(read: &dyn Read, space: Space) -> Result<Option<Timestamp>, Erro
     if settings.0.has_index_work {
         return Ok(Some(Timestamp(0)));
     }
+    let floors = state.record(FLOORS)?.unwrap_or_default();
     let mut first_items = Vec::new();
     for kind in KINDS.iter().chain(LATER_KINDS) {
-        first_items.extend(kind.items(&state, &settings, i64::MAX, 1)?);
+        first_items.extend(kind.items(&state, &settings, &floors, i64::MAX, 1)?);
     }
     Ok(first_items.iter().map(|item| item.due_unix_ms).min().map(Timestamp))
+}
+
+/// Prunes the oldest tombstones early if the database remembers too many deletions, unless it merges with others.
+///
+/// The entry that adds `new_deletions` does this itself, so that no writer can outrun the pruning. It must have written
+/// its sizes.
+pub(super) fn prune_excess(context: &mut Context<'_, '_>, new_deletions: i64) -> Result<(), Stop> {
+    let max = sizes::deletions_max(context.size_bytes_max);
+    if max == 0 || context.settings.merges() {
+        return Ok(());
+    }
+    let excess = sizes::deletions(context.state)?.saturating_sub(max);
+    if excess == 0 {
+        return Ok(());
+    }
+    // Pruning more than necessary saves the next small entries a scan.
+    let count =
+        usize::try_from(excess.min(new_deletions.max(0).cast_unsigned())).unwrap_or(usize::MAX);
+    let count = count.clamp(limits::DUE_ITEMS_MAX, limits::BATCH_WRITES_MAX);
+    let mut budget = Budget::new(count);
+    for item in Kind::Tombstone.take_items(context, i64::MAX, count)? {
+        Kind::Tombstone.run(context, &item, &mut budget)?;
+        if context.sizes.deletions.unsigned_abs() >= excess.max(limits::DUE_ITEMS_MAX as u64) {
+            break;
+        }
+    }
+    std::mem::take(&mut context.sizes).write(context.state, 0)
 }
 
 impl Command for RunDue {
@@ -226,7 +295,7 @@ impl Command for RunDue {
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         let mut budget = Budget::new(limits::DUE_ITEMS_MAX);
         'kinds: for kind in kinds_in_turn(context.index) {
-            for item in kind.items(context.state, &context.settings, context.now, budget.items)? {
+            for item in kind.take_items(context, context.now, budget.items)? {
                 kind.run(context, &item, &mut budget)?;
                 if budget.is_exhausted() || context.indexes.work.fills_step() {
                     break 'kinds;

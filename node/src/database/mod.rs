@@ -137,7 +137,15 @@ fn run(
     let outcome = typed(command).apply(&mut context)?;
     // An index build stops itself at the size limit. Refusing its entry would block all due items.
     let is_exempt = matches!(command.command, Some(database_command::Command::RunDue(_)));
-    context.sizes.write(context.state, if is_exempt { 0 } else { size_bytes_max })?;
+    let sizes = std::mem::take(&mut context.sizes);
+    let new_deletions = sizes.deletions;
+    sizes.write(context.state, if is_exempt { 0 } else { size_bytes_max })?;
+    // The steps of an operation have written their sizes themselves.
+    if new_deletions > 0
+        || matches!(command.command, Some(database_command::Command::StepOperation(_)))
+    {
+        due::prune_excess(&mut context, new_deletions)?;
+    }
     Ok(outcome)
 }
 

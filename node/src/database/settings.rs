@@ -61,6 +61,11 @@ impl Settings {
         self.0.may_have_histories
     }
 
+    /// Returns whether the database has merged versions from another one, or has conflict rules.
+    pub(super) fn merges(&self) -> bool {
+        !self.0.source.is_empty()
+    }
+
     pub(super) fn documents_expire(&self) -> bool {
         self.0.expiration.as_ref().is_none_or(|expiration| !expiration.disabled)
     }

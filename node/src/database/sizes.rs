@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use rookery_proto::document::v1::VectorPart;
 
-use super::records::{self, Prefix};
+use super::{
+    records::{self, Prefix},
+    settings::Settings,
+};
 use crate::{
     limits,
     results::{Error, Stop, refusal},
@@ -88,7 +91,7 @@ struct Others {
     size: Size,
     /// Hidden versions and discarded attachments, which the due list has not deleted yet.
     garbage: Size,
-    /// Number of tombstones and `LEFT_COLLECTION` entries.
+    /// Number of tombstones and `LEFT_COLLECTION` entries, weighted by [`deletion_weight`].
     deletions: u64,
 }
 
@@ -190,7 +193,7 @@ impl Recount {
             return Ok(());
         }
         let others = Others::decode(state.get(OTHERS)?.as_deref())?;
-        if self.grows_change_list {
+        if self.grows_change_list && Settings::load_cached(state)?.merges() {
             check_deletions(others.deletions, bytes_max)?;
         }
         if replaces_versions || growth > 0 {
@@ -238,16 +241,35 @@ fn check_garbage(garbage: Size, bytes_max: u64) -> Result<(), Stop> {
     Err(refusal("DATABASE_FULL", why).into())
 }
 
-/// Allows as many deletions as the database can hold documents, so that emptying a full database makes room.
+/// Returns how many deletions a tombstone or a `LEFT_COLLECTION` entry counts as.
+pub(super) fn deletion_weight(id: &str, collection: &str, vector: &[VectorPart]) -> i64 {
+    1 + (metadata_bytes(id, collection, vector) / limits::DOCUMENT_OVERHEAD_BYTES).cast_signed()
+}
+
+/// Returns the weighted number of deletions that the change feed remembers.
+pub(super) fn deletions(state: &impl records::Records) -> Result<u64, Error> {
+    Ok(Others::decode(state.bytes(OTHERS)?.as_deref())?.deletions)
+}
+
+/// Allows as many deletions as the database can hold documents, so that emptying a full database prunes none of them.
+/// 0 means no limit.
+pub(super) fn deletions_max(bytes_max: u64) -> u64 {
+    match bytes_max {
+        0 => 0,
+        _ => (bytes_max / limits::DOCUMENT_OVERHEAD_BYTES).max(limits::DELETIONS_ALLOWED_MIN),
+    }
+}
+
+/// Refuses more deletions in a database that merges. If it forgot one early, a late version could revive the document.
 fn check_deletions(deletions: u64, bytes_max: u64) -> Result<(), Stop> {
-    let max = (bytes_max / limits::DOCUMENT_OVERHEAD_BYTES).max(limits::DELETIONS_ALLOWED_MIN);
+    let max = deletions_max(bytes_max);
     if deletions <= max {
         return Ok(());
     }
     let message = format!(
         "the database is full: its size limit allows the change feed to remember {max} deletions and collection \
-         changes; shorten their retention (`rookery db settings --tombstones-kept`), or ask an Operator to raise \
-         the limit"
+         changes, and a database that merges with others must not forget them early; shorten their retention \
+         (`rookery db settings --tombstones-kept`), or ask an Operator to raise the limit"
     );
     Err(refusal("DATABASE_FULL", message).into())
 }
@@ -261,8 +283,21 @@ pub(super) fn counted_bytes(state: &impl records::Records) -> Result<u64, Error>
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn deletions_are_counted(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> bool {
     let prefix = [Prefix::Due as u8, super::due::Kind::Tombstone as u8];
-    let waiting = records.keys().filter(|key| key.starts_with(&prefix)).count() as u64;
-    Others::decode(records.get(OTHERS).map(Vec::as_slice)).is_ok_and(|it| it.deletions == waiting)
+    let weight = |key: &Vec<u8>| {
+        let key = key.get(10..)?;
+        let change =
+            rookery_proto::log::v1::ChangeRecord::decode(records.get(key)?.as_slice()).ok()?;
+        let mut vector = Vec::new();
+        if key.last() == Some(&(rookery_proto::document::v1::ChangeKind::Deleted as u8)) {
+            let tombstone = records.get(&Prefix::Tombstone.key(&change.id))?.as_slice();
+            vector = rookery_proto::log::v1::DeletionRecord::decode(tombstone).ok()?.vector;
+        }
+        Some(deletion_weight(&change.id, &change.collection, &vector).cast_unsigned())
+    };
+    let waiting: Option<u64> =
+        records.keys().filter(|key| key.starts_with(&prefix)).map(weight).sum();
+    let others = Others::decode(records.get(OTHERS).map(Vec::as_slice));
+    others.is_ok_and(|it| Some(it.deletions) == waiting)
 }
 
 fn sum(to: &mut Size, size: Size) -> Result<(), Error> {

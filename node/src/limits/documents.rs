@@ -63,6 +63,8 @@ pub const DELETIONS_ALLOWED_MIN: u64 = 100_000;
 pub const TRIMMED_PER_WRITE_MAX: usize = 4;
 /// Maximum number of due items that one log entry processes.
 pub const DUE_ITEMS_MAX: usize = 512;
+/// An entry that finds this many due items of one kind raises the floor of their queue.
+pub const DUE_FLOOR_ITEMS_MIN: usize = 32;
 /// A log entry stops processing due items after this many bytes of JSON.
 pub const DUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Default tombstone retention, in seconds.

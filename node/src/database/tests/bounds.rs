@@ -1,7 +1,10 @@
 //! Tests the limits on input, on responses, and on the work of one log entry.
 
 use prost::Message as _;
-use rookery_proto::log::v1::DocumentRecord;
+use rookery_proto::{
+    database::v1::GetDatabaseStatisticsRequest,
+    log::v1::{DocumentRecord, SettingsRecord},
+};
 
 use super::script::{check, join};
 use crate::{
@@ -170,8 +173,28 @@ fn writes_wait_while_too_much_is_hidden_but_not_deleted() {
 }
 
 #[test]
-fn too_many_remembered_deletions_stop_only_new_ids_and_collection_changes() {
+fn a_session_store_at_its_limit_of_deletions_prunes_the_oldest_and_keeps_running() {
+    let mut session = check("limit 1000000");
+    let others = [0, 0, 0, 0, limits::DELETIONS_ALLOWED_MIN - 1_500].map(u64::to_be_bytes).concat();
+    session.set_record(sizes::OTHERS, others);
+    session.check("put first {}\nfeed from-start as=early => first\ndelete first");
+    for second in 1..=5 {
+        let puts = batch(1_000, &format!("put {second}/% {{}} expires={second}000"));
+        session.check(&format!("{puts}\nat {second}000\ndue\nshow count => 0"));
+        let found = session.read(|_: &mut GetDatabaseStatisticsRequest| {}).unwrap();
+        assert_eq!(found.deletions_max, limits::DELETIONS_ALLOWED_MIN);
+        assert!((found.deletions_max - 600..=found.deletions_max).contains(&found.deletions));
+    }
+    assert_eq!(session.run("feed after=$early").unwrap_err().reason, "CHANGES_PRUNED");
+    // An item before the floor of its queue is still found.
+    session.check("put late {} expires=1\ndue\nshow count => 0");
+}
+
+#[test]
+fn in_a_database_that_merges_too_many_deletions_stop_only_new_ids_and_collection_changes() {
     let mut session = check("limit 10000");
+    let settings = SettingsRecord { source: "a".repeat(32), ..SettingsRecord::default() };
+    session.set_record(&[0x1a], settings.encode_to_vec());
     let others = [0, 0, 0, 0, limits::DELETIONS_ALLOWED_MIN].map(u64::to_be_bytes).concat();
     session.set_record(sizes::OTHERS, others);
     session.check(
