@@ -35,6 +35,8 @@ pub const NAMES: &[&str] = &[
     "apply-after",
     // Before each command of a database is applied.
     "database-apply-before",
+    // Before the changes of a database's entries are written.
+    "database-write-before",
     "snapshot-build-before",
     "snapshot-build-after",
     // Before the first chunk is sent, and after the trailer is sent.

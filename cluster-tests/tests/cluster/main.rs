@@ -9,6 +9,7 @@ mod certificates;
 mod cli;
 mod clocks;
 mod costs;
+mod disk_space;
 mod document_features;
 mod documents;
 mod durability;

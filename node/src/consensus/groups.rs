@@ -526,8 +526,12 @@ impl Consensus {
                 tracing::warn!(database = %id, error = %e, "database group did not shut down cleanly");
             }
             running.state.retire();
-            // Wait for tasks that are still applying entries and hold a reference to the state. Without the group's
-            // key, they would fail and stop the node.
+            // openraft does not wait for its state machine, which would fail without the group's key. It skips its
+            // backlog now, but the current run can take long on a busy node.
+            while Arc::strong_count(&running.machine) > 1 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            // Readers discard their results from now on, so they are only given a moment.
             let patience = Instant::now() + Duration::from_secs(5);
             while Arc::strong_count(&running.state) > 1 && Instant::now() < patience {
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -238,7 +238,12 @@ impl GroupState {
         let generation = *self.generation.read();
         batch.put(record_space(self.group), APPLIED, applied.encode(generation));
         // The write may wait for a log fsync. A stalled disk must not block the other tasks of this thread.
-        crate::cpu::blocking(|| self.store.write(batch, Durability::Buffered))
+        crate::cpu::blocking(|| {
+            if self.group != GroupId::CLUSTER {
+                fault_point!("database-write-before").map_err(storage::Error::file)?;
+            }
+            self.store.write(batch, Durability::Buffered)
+        })
     }
 
     pub(in crate::consensus) fn publish(&self, applied: &AppliedRecord) {

@@ -146,6 +146,10 @@ impl StateMachine {
         run: &mut std::vec::IntoIter<EntryResponder<Types>>,
         turn: Option<Turn>,
     ) -> Result<(), MachineError> {
+        if self.state.is_retired() {
+            run.for_each(drop); // The replica is about to be destroyed.
+            return Ok(());
+        }
         fault_point!("apply-before").map_err(storage::Error::file)?;
         let store = Arc::clone(self.state.store());
         let mut overlay = Overlay::new(&*store, self.state.space(), self.applied.hash);
