@@ -16,6 +16,7 @@ mod read_index;
 mod scrub;
 pub mod snapshot;
 pub mod state_machine;
+pub(super) mod state_size;
 
 #[cfg(test)]
 mod raft_tests;
@@ -91,6 +92,8 @@ pub struct Group {
     pub(super) fence: Fence,
     /// The highest index that this replica did not apply in time for a read (see [`lag`]).
     missed_index: AtomicU64,
+    /// The followers that are receiving a snapshot from this node.
+    transfers: log_compaction::SnapshotTransfers,
 }
 
 impl Group {
@@ -360,8 +363,9 @@ impl Consensus {
             snapshot_after_mib: times.snapshot_after_mib,
             hold: Duration::from_millis(times.hold_entries_ms),
         };
+        let (size, transfers) = (state_size::StateSize::of(&state), sent.clone());
         let purging =
-            log_compaction::keep_purged(raft.clone(), policy, sizes, sent, self.room.clone());
+            log_compaction::keep_purged(raft.clone(), policy, size, sizes, sent, self.room.clone());
         self.jobs.spawn("log compaction", ShutdownPolicy::Drop, purging);
         let this = self.this.clone();
         let reads = ReadRounds::start(move || {
@@ -386,6 +390,7 @@ impl Consensus {
             disk_quota,
             fence,
             missed_index: AtomicU64::new(0),
+            transfers,
         });
         self.groups.insert(group.clone());
         Ok(group)

@@ -6,15 +6,18 @@ mod compactions;
 mod scan_queue;
 mod transactions;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use rookery_proto::peer::v1::{
     ReplicaAnswer, ReplicaCall, forward_request, forward_response, replica_call::Action,
 };
-use tokio::{task::spawn_blocking, time::timeout_at};
+use tokio::{
+    task::spawn_blocking,
+    time::{timeout, timeout_at},
+};
 
-use super::{Consensus, Error, Fresh, Group, peers::forwarding};
+use super::{Consensus, Error, Fresh, Group, groups::log_compaction, peers::forwarding};
 use crate::{
     authz::{self, DatabaseOperation, DatabasePermit, ServerOperation},
     database, limits,
@@ -131,7 +134,17 @@ impl Consensus {
             }
             Action::Compact(operation) => {
                 let compactions = &self.replica_calls.compactions;
-                if let Some(sizes) = compactions.poll(&self.store, group.id, operation).await? {
+                let hold = Duration::from_millis(self.config.raft.hold_entries_ms);
+                let (replica, committer) = (group.clone(), self.committer.clone());
+                // The log still contains the deleted documents. If it cannot be purged, the state is compacted anyway.
+                let purge = async move {
+                    let purging = log_compaction::purge_now(&replica, operation, hold);
+                    let _purged = timeout(limits::PURGE_TIMEOUT, purging).await;
+                    drop(committer.drained().await);
+                };
+                if let Some(sizes) =
+                    compactions.poll(&self.store, group.id, operation, purge).await?
+                {
                     answer.disk_bytes_before = Some(sizes.bytes_before);
                     answer.disk_bytes = sizes.bytes_after;
                 }

@@ -399,6 +399,7 @@ async fn a_few_large_entries_cause_a_snapshot_and_are_purged() {
         tokio::spawn(log_compaction::keep_purged(
             node.raft.clone(),
             log_compaction::Policy { kept: 5_000, snapshot_after_mib: 2, hold },
+            <_>::default(),
             node.log_sizes.clone(),
             SnapshotTransfers::default(),
             Arc::new(storage::Room::unwatched()),

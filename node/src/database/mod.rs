@@ -60,9 +60,9 @@ pub(crate) use read::{decode_document, size_of_collection};
 pub(crate) use records::collection_key;
 pub(crate) use records::{after_prefix, collection_prefix, collection_size_key, document_key};
 pub use settings::amplifies_puts;
-pub use sizes::Size;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use sizes::deletions_are_counted;
+pub use sizes::{Size, state_bytes};
 
 use self::{commands::typed, context::Context};
 use crate::{

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     limits,
-    results::{Error, Stop, refusal},
-    storage::Overlay,
+    results::{self, Error, Stop, refusal},
+    storage::{Overlay, Read, Space},
 };
 
 /// The key of the total size of all documents.
@@ -272,6 +272,21 @@ fn check_deletions(deletions: u64, bytes_max: u64) -> Result<(), Stop> {
          (`rookery db settings --tombstones-kept`), or ask an Operator to raise the limit"
     );
     Err(refusal("DATABASE_FULL", message).into())
+}
+
+/// Estimates the size of the whole state, including what has a limit of its own.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn state_bytes(read: &dyn Read, space: Space) -> Result<u64, Error> {
+    let others = Others::decode(read.get(space, OTHERS)?.as_deref())?;
+    let parts = [
+        others.counted_bytes_with_documents(&records::Keyspace { read, space })?,
+        others.garbage.counted_bytes(),
+        others.deletions.saturating_mul(limits::DOCUMENT_OVERHEAD_BYTES),
+        results::counted_bytes(read, space)?,
+    ];
+    Ok(parts.into_iter().fold(0, u64::saturating_add))
 }
 
 /// Returns the size to which the limit of the database applies.

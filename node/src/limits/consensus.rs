@@ -156,6 +156,12 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Valid range for `raft.snapshot_after_mib`.
 pub const SNAPSHOT_AFTER_MIB: std::ops::RangeInclusive<usize> = 1..=65_536;
+/// Log growth that triggers a snapshot of a small database, in MiB. It leaves room for the largest entries.
+pub const SMALL_DATABASE_LOG_MIB: usize = 16;
+/// Minimum time between two readings of a database's size, for the size of its log.
+pub const STATE_SIZE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a compaction waits for the log of its replica to be purged.
+pub const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long log entries are kept for a follower after it has received a snapshot.
 pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// How long a call waits after another node has stopped the database's group. If the database was deleted, this node

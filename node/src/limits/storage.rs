@@ -44,3 +44,15 @@ pub const BACKUP_CHUNK_BYTES_MAX: usize = 1024 * 1024;
 pub const DISK_SHARES: u32 = 1 << 20;
 /// Maximum number of disk shares that the commands of one group can hold together.
 pub const GROUP_DISK_SHARES_MAX: u32 = DISK_SHARES / 2;
+/// The least amount of deleted data that is worth a compaction of its own, in bytes.
+pub const RECLAIMED_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// How long the store waits for further deletions before it reclaims the space of a database.
+pub const RECLAIM_DELAY: Duration = Duration::from_secs(5);
+/// The same for deleted ranges, such as purged log entries. Also the delay after an attempt that found too little room.
+pub const RECLAIM_RANGE_DELAY: Duration = Duration::from_secs(30);
+/// How often a manual compaction checks the free space.
+pub const COMPACTION_ROOM_INTERVAL: Duration = Duration::from_millis(10);
+/// What a compaction may write between such a check and its cancellation, in bytes.
+pub const COMPACTION_MARGIN_BYTES: u64 = 8 * 1024 * 1024;
+/// How long the disk reserve stays released after a write or a compaction has asked for it.
+pub const RESERVE_LOAN: Duration = Duration::from_secs(1);

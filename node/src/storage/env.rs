@@ -1,5 +1,5 @@
 //! The Rust part of `env_shim.cc`, which encrypts and authenticates RocksDB's files. All unsafe code in the storage
-//! layer is in this file, including a snapshot that owns a reference to its database.
+//! layer is in this file, including a snapshot that owns a reference to its database, and calls that the binding lacks.
 //!
 //! Every file that RocksDB opens through this environment uses the [`crypto::FileCipher`] format: write-ahead logs,
 //! tables, manifests, options, `CURRENT`, `IDENTITY`. RocksDB's own text log would bypass this environment, so its
@@ -8,11 +8,11 @@
 #![allow(unsafe_code)] // For RocksDB's C++ interface. Comments explain why each block is sound.
 
 use std::{
-    ffi::{c_char, c_int, c_void},
+    ffi::{CStr, c_char, c_int, c_void},
     sync::Arc,
 };
 
-use rocksdb::{DB, Env, SnapshotWithThreadMode};
+use rocksdb::{AsRawPtr as _, DB, Env, SnapshotWithThreadMode};
 
 use crate::crypto::{
     self, FILE_HEADER_BYTES, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, FileCipher, FrameCipher,
@@ -187,6 +187,45 @@ unsafe extern "C" fn close(file: *mut c_void) {
 unsafe extern "C" fn release(context: *mut c_void) {
     // SAFETY: `context` is the box that `encrypting` created, and `release` is called once.
     drop(unsafe { Box::from_raw(context.cast::<FileCipher>()) });
+}
+
+/// Cancels all manual compactions and waits for them. New ones end at once, until [`allow_manual_compactions`].
+pub(super) fn cancel_manual_compactions(database: &DB) {
+    // SAFETY: the pointer is valid while the database is borrowed, and RocksDB allows this call from any thread.
+    unsafe { librocksdb_sys::rocksdb_disable_manual_compaction(database.as_raw_ptr()) }
+}
+
+/// Undoes one call of [`cancel_manual_compactions`].
+pub(super) fn allow_manual_compactions(database: &DB) {
+    // SAFETY: same as for `cancel_manual_compactions`.
+    unsafe { librocksdb_sys::rocksdb_enable_manual_compaction(database.as_raw_ptr()) }
+}
+
+/// Changes options of an open database. Returns RocksDB's message if that fails.
+pub(super) fn set_database_options(
+    database: &DB,
+    options: [(&CStr, &CStr); 2],
+) -> Result<(), String> {
+    let (names, values) = (options.map(|it| it.0.as_ptr()), options.map(|it| it.1.as_ptr()));
+    let mut error = std::ptr::null_mut();
+    // SAFETY: the database is borrowed, and both arrays hold two C strings that outlive the call. RocksDB sets `error`
+    // only to a C string that the caller must free.
+    unsafe {
+        let database = database.as_raw_ptr();
+        librocksdb_sys::rocksdb_set_db_options(
+            database,
+            2,
+            names.as_ptr(),
+            values.as_ptr(),
+            &raw mut error,
+        );
+        if error.is_null() {
+            return Ok(());
+        }
+        let message = CStr::from_ptr(error).to_string_lossy().into_owned();
+        librocksdb_sys::rocksdb_free(error.cast());
+        Err(message)
+    }
 }
 
 /// A snapshot that owns a reference to its database.

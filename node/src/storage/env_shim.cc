@@ -171,7 +171,10 @@ class WritableFile final : public rocksdb::FSWritableFileOwnerWrapper {
 
   void PrepareWrite(std::size_t, std::size_t len, const IOOptions& options,
                     IODebugContext* dbg) override {
-    target()->PrepareWrite(offset_, len, options, dbg);
+    // Preallocating a table would take 70 MiB at once, faster than a compaction on a full disk can be cancelled.
+    if (!is_table_) {
+      target()->PrepareWrite(offset_, len, options, dbg);
+    }
   }
 
   // This is only a hint to the operating system, so it does not matter that the encrypted file is a little longer than

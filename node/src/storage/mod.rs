@@ -223,7 +223,7 @@ pub trait Store: Read + 'static {
     fn has_key(&self, group: GroupId) -> bool;
 
     /// Removes the records of a database group from all tables and generations. The data key of the group is not
-    /// needed.
+    /// needed. Open views of the group become incomplete. Soon afterwards no file contains its keys any more.
     ///
     /// # Errors
     /// [`Error::Folder`] for the cluster group, because its records include the node's own data. Otherwise same as for
@@ -246,6 +246,9 @@ pub trait Store: Read + 'static {
     fn compact_group(&self, _group: GroupId) -> Result<Option<Compacted>> {
         Ok(Some(Compacted::default()))
     }
+
+    /// Compacts the state of a group soon, in the background, because much of it was deleted.
+    fn reclaim_state(&self, _group: GroupId) {}
 
     /// Creates a data key for a group. Does nothing if the group already has one.
     ///

@@ -27,12 +27,12 @@ use std::{
     io::{self, Read as _},
     ops::{Bound, ControlFlow},
     path::{Path, PathBuf},
-    sync::{Arc, Weak, mpsc},
+    sync::{Arc, mpsc},
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB,
     DBCompressionType, DBPinnableSlice, DBRawIteratorWithThreadMode, DBRecoveryMode, FlushOptions,
@@ -61,6 +61,7 @@ mod ascending;
 mod compaction;
 mod files;
 mod readers;
+mod reclaim;
 mod reseal;
 mod verify;
 
@@ -105,7 +106,7 @@ impl Table {
 /// The encrypted store of a node's data folder.
 pub struct Rocks {
     inner: Arc<Inner>,
-    _watch: Watch,
+    _threads: [Watch; 2],
 }
 
 struct Inner {
@@ -118,6 +119,9 @@ struct Inner {
     /// Writes take this lock in shared mode. Key rotations briefly take it exclusively (`reseal.rs`).
     gate: RwLock<()>,
     readers: Readers,
+    reclaims: reclaim::Requests,
+    /// Held by a manual compaction.
+    compacting: Mutex<()>,
 }
 
 impl Rocks {
@@ -161,10 +165,19 @@ impl Rocks {
             failing: FailureLatch::default(),
             gate: RwLock::new(()),
             readers: Readers::default(),
+            reclaims: reclaim::Requests::default(),
+            compacting: Mutex::new(()),
         };
+        reclaim::resume(&inner)?;
         let inner = Arc::new(inner);
-        let watch = Watch::start(Arc::downgrade(&inner))?;
-        Ok(Arc::new(Self { inner, _watch: watch }))
+        let mut compacts = true;
+        let threads = [
+            Watch::start("store-watch", &inner, move |inner| watch(inner, &mut compacts))?,
+            Watch::start("store-reclaim", &inner, |inner| {
+                reclaim::run_next(inner, Instant::now());
+            })?,
+        ];
+        Ok(Arc::new(Self { inner, _threads: threads }))
     }
 
     /// Sets the callback for the first failed write, flush, compaction, or keyring change. It is called once, on
@@ -180,13 +193,7 @@ impl Rocks {
     /// # Errors
     /// [`Error::Engine`] if the flush fails.
     pub fn flush(&self) -> Result<()> {
-        let mut handles = vec![column_family(&self.inner.database, "default")?];
-        for table in TABLES {
-            handles.push(column_family(&self.inner.database, table.name())?);
-        }
-        let handles: Vec<_> = handles.iter().collect();
-        let result = self.inner.database.flush_cfs_opt(&handles, &FlushOptions::default());
-        result.map_err(|error| self.inner.fail(&error))
+        self.inner.flush()?.map_err(|error| self.inner.fail(&error))
     }
 
     /// Returns true if the storage has failed, e.g. in a flush or a compaction.
@@ -205,24 +212,6 @@ impl Rocks {
         let end = after_prefix(&prefix);
         self.inner.database.compact_range_cf(&handle, Some(prefix.as_slice()), end.as_deref());
         Ok(())
-    }
-
-    /// Returns the generations of a group that contain records, in ascending order.
-    fn generations(&self, table: Table, group: GroupId) -> Result<Vec<u32>> {
-        let handle = column_family(&self.inner.database, table.name())?;
-        let mut found = Vec::new();
-        let mut iterator = self.inner.database.raw_iterator_cf_opt(&handle, total_order());
-        iterator.seek(prefix(Space { table, group, generation: 0 }));
-        while let Some(key) = iterator.key() {
-            let Some(generation) = generation_of(key, group) else { break };
-            found.push(generation);
-            let Some(next) = after_prefix(&prefix(Space { table, group, generation })) else {
-                break;
-            };
-            iterator.seek(next);
-        }
-        iterator.status().map_err(|error| self.inner.fail(&error))?;
-        Ok(found)
     }
 }
 
@@ -448,8 +437,7 @@ pub(super) fn write_failure(path: &Path, error: &impl std::fmt::Display) -> Stri
 
 const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
 
-/// The thread that looks for failed background jobs and checks the free space a few times per second, until the store
-/// is dropped.
+/// A thread that repeats a step a few times per second, until the store is dropped.
 struct Watch {
     end: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -458,12 +446,20 @@ struct Watch {
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Watch {
-    fn start(inner: Weak<Inner>) -> Result<Self> {
-        let (end, ended) = mpsc::channel();
-        let thread = thread::Builder::new()
-            .name("store-watch".to_owned())
-            .spawn(move || watch(&inner, &ended))
-            .map_err(|error| {
+    fn start(
+        name: &str,
+        inner: &Arc<Inner>,
+        mut step: impl FnMut(&Inner) + Send + 'static,
+    ) -> Result<Self> {
+        let (inner, (end, ended)) = (Arc::downgrade(inner), mpsc::channel());
+        let repeat = move || {
+            while ended.recv_timeout(WATCH_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let Some(inner) = inner.upgrade() else { return };
+                step(&inner);
+            }
+        };
+        let thread =
+            thread::Builder::new().name(name.to_owned()).spawn(repeat).map_err(|error| {
                 Error::Engine(format!("cannot start the store monitor thread: {error}"))
             })?;
         Ok(Self { end: Some(end), thread: Some(thread) })
@@ -484,24 +480,21 @@ impl Drop for Watch {
     }
 }
 
-fn watch(inner: &Weak<Inner>, ended: &mpsc::Receiver<()>) {
-    let mut compacts = true;
-    while ended.recv_timeout(WATCH_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
-        let Some(inner) = inner.upgrade() else { return };
-        match inner.room.look() {
-            Ok(look) => {
-                let enough = look.level == Level::Enough;
-                if compacts != enough {
-                    inner.compact_by_itself(enough);
-                    compacts = enough;
-                }
-            }
-            Err(error) => {
-                let _told = inner.fail(&error); // There is no caller to return it to.
+/// Checks the free space, and looks for failed background jobs. `compacts` says whether automatic compaction is on.
+fn watch(inner: &Inner, compacts: &mut bool) {
+    match inner.room.look() {
+        Ok(look) => {
+            let enough = look.level == Level::Enough;
+            if *compacts != enough {
+                inner.compact_by_itself(enough);
+                *compacts = enough;
             }
         }
-        inner.check_background();
+        Err(error) => {
+            let _told = inner.fail(&error); // There is no caller to return it to.
+        }
     }
+    inner.check_background();
 }
 
 fn engine(error: &rocksdb::Error) -> Error {
@@ -589,6 +582,30 @@ impl Inner {
             }
             None => Ok(()),
         }
+    }
+
+    fn flush(&self) -> Result<std::result::Result<(), rocksdb::Error>> {
+        let mut handles = vec![column_family(&self.database, "default")?];
+        for table in TABLES {
+            handles.push(column_family(&self.database, table.name())?);
+        }
+        let handles: Vec<_> = handles.iter().collect();
+        Ok(self.database.flush_cfs_opt(&handles, &FlushOptions::default()))
+    }
+
+    /// Writes a batch. The caller holds the gate.
+    fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
+        self.room.make_room(batch.size_in_bytes())?;
+        fault_point!("store-write-before").map_err(|error| self.fail(&error))?;
+        counts::WRITES.add();
+        self.database.write(batch).map_err(|error| self.fail(&error))?;
+        // The write and the sync are separate steps, because a write with the sync option would block all other writes
+        // until the sync is complete.
+        if durability == Durability::Synced {
+            counts::SYNCS.add();
+            self.database.flush_wal(true).map_err(|error| self.fail(&error))?;
+        }
+        fault_point!("store-write-after").map_err(|error| self.fail(&error))
     }
 
     fn engine_batch(&self, batch: &Batch) -> Result<WriteBatch> {
@@ -863,18 +880,9 @@ impl Store for Rocks {
     fn write(&self, batch: Batch, durability: Durability) -> Result<()> {
         self.inner.check_working()?;
         let _among_others = self.inner.gate.read();
-        let batch = self.inner.engine_batch(&batch)?;
-        self.inner.room.make_room(batch.size_in_bytes())?;
-        fault_point!("store-write-before").map_err(|error| self.inner.fail(&error))?;
-        counts::WRITES.add();
-        self.inner.database.write(batch).map_err(|error| self.inner.fail(&error))?;
-        // The write and the sync are separate steps, because a write with the sync option would block all other writes
-        // until the sync is complete.
-        if durability == Durability::Synced {
-            counts::SYNCS.add();
-            self.inner.database.flush_wal(true).map_err(|error| self.inner.fail(&error))?;
-        }
-        fault_point!("store-write-after").map_err(|error| self.inner.fail(&error))
+        self.inner.write(self.inner.engine_batch(&batch)?, durability)?;
+        reclaim::note_deleted_ranges(&self.inner, &batch.changes);
+        Ok(())
     }
 
     fn view(&self) -> Arc<dyn Read> {
@@ -892,21 +900,20 @@ impl Store for Rocks {
         if group == GroupId::CLUSTER {
             return Err(Error::Folder("cannot clear the cluster group's records".to_owned()));
         }
-        let mut batch = Batch::default();
-        for table in TABLES {
-            for generation in self.generations(table, group)? {
-                batch.delete_range(Space { table, group, generation }, Vec::new(), None);
-            }
-        }
-        self.write(batch, Durability::Synced)
+        reclaim::clear_group(&self.inner, group)
     }
 
     fn disk_bytes(&self, group: GroupId) -> Result<u64> {
-        compaction::disk_bytes(self, group)
+        compaction::disk_bytes(&self.inner, group)
     }
 
     fn compact_group(&self, group: GroupId) -> Result<Option<super::Compacted>> {
-        compaction::compact(self, group)
+        compaction::compact_group(&self.inner, group)
+    }
+
+    fn reclaim_state(&self, group: GroupId) {
+        let state = compaction::KeyRange::of_group(Table::State, group);
+        reclaim::request(&self.inner, reclaim::Subject::Shrunk(group), vec![state]);
     }
 
     fn create_key(&self, group: GroupId) -> Result<()> {

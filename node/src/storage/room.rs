@@ -19,12 +19,13 @@ use std::{
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::atomic::{AtomicU8, AtomicU64, Ordering},
+    time::Instant,
 };
 
 use parking_lot::Mutex;
 
 use super::{Error, Result};
-use crate::crypto::sync_folder;
+use crate::{crypto::sync_folder, limits};
 
 /// Name of the file that reserves disk space for revocations.
 pub const RESERVE_FILE: &str = "reserve";
@@ -70,6 +71,8 @@ pub struct Room {
     held: Mutex<bool>,
     level: AtomicU8,
     free_bytes: AtomicU64,
+    /// When [`Room::borrow`] last needed the reserve.
+    borrowed_at: Mutex<Option<Instant>>,
     /// Returns the file system's free space in bytes. Replaced in tests.
     probe: Box<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>,
 }
@@ -92,6 +95,7 @@ impl Room {
             held: Mutex::new(false),
             level: AtomicU8::new(Level::Enough as u8),
             free_bytes: AtomicU64::new(u64::MAX),
+            borrowed_at: Mutex::new(None),
             probe: Box::new(|_| Ok(u64::MAX)),
         }
     }
@@ -112,6 +116,7 @@ impl Room {
             held: Mutex::new(held),
             level: AtomicU8::new(Level::Enough as u8),
             free_bytes: AtomicU64::new(0),
+            borrowed_at: Mutex::new(None),
             probe,
         };
         room.look()?;
@@ -168,7 +173,10 @@ impl Room {
                 reserve_bytes = self.reserve_bytes,
                 "the data folder's file system is full: releasing the disk reserve for revocations"
             );
-        } else if !*held && free >= self.reserve_bytes + self.needed_bytes() + margin {
+        } else if !*held
+            && !self.is_borrowed()
+            && free >= self.reserve_bytes + self.needed_bytes() + margin
+        {
             match allocate(&self.path(), self.reserve_bytes) {
                 Ok(()) => {
                     *held = true;
@@ -205,6 +213,26 @@ impl Room {
             self.look_for(wanted)?;
         }
         Ok(())
+    }
+
+    /// Returns whether `bytes` can be written without reaching [`Level::Low`].
+    pub(super) fn can_spare(&self, bytes: u64) -> Result<bool> {
+        Ok(self.free()? >= bytes.saturating_add(self.needed_bytes()))
+    }
+
+    /// Returns whether `bytes` can be written if all but a quarter of the reserve is used. If they need the reserve, it
+    /// is released for [`limits::RESERVE_LOAN`].
+    pub(super) fn borrow(&self, bytes: u64) -> Result<bool> {
+        let wanted = bytes.saturating_add(self.reserve_bytes / 4);
+        if self.reserve_bytes == 0 || self.free()? >= wanted {
+            return Ok(true);
+        }
+        *self.borrowed_at.lock() = Some(Instant::now());
+        Ok(self.look_for(wanted)?.free_bytes >= wanted)
+    }
+
+    fn is_borrowed(&self) -> bool {
+        self.borrowed_at.lock().is_some_and(|at| at.elapsed() < limits::RESERVE_LOAN)
     }
 
     fn judge(&self, free: u64, held: bool) -> Level {

@@ -16,7 +16,8 @@
 //!
 //! Each limit on the number of entries has a matching size limit, and whichever is reached first applies. Let S be
 //! `raft.snapshot_after_mib`. A snapshot is taken when the log has grown by S MiB. Of the entries that the snapshot
-//! covers, the last S/2 MiB are always kept, and up to 2 × S MiB are held temporarily.
+//! covers, the last S/2 MiB are always kept, and up to 2 × S MiB are held temporarily. For a smaller database, S is its
+//! size, but at least [`limits::SMALL_DATABASE_LOG_MIB`]: sending its state is cheaper than sending a longer log.
 //!
 //! **Invariant:** at most [`limits::LOG_ENTRIES_HELD_MAX`] entries that a snapshot covers are kept. More are kept only
 //! while a follower is receiving a snapshot, and only as long as the free disk space is at least
@@ -34,7 +35,7 @@ use parking_lot::Mutex;
 
 use crate::{
     consensus::{
-        groups::{Raft, log_sizes::LogSizes},
+        groups::{Group, Raft, log_sizes::LogSizes, state_size::StateSize},
         types::{self},
     },
     limits,
@@ -167,7 +168,8 @@ impl Log {
 /// state, so that the group can be deleted.
 pub(in crate::consensus) async fn keep_purged(
     raft: Raft,
-    policy: Policy,
+    configured: Policy,
+    mut state: StateSize,
     sizes: Arc<Mutex<LogSizes>>,
     sent: SnapshotTransfers,
     room: Arc<Room>,
@@ -179,8 +181,12 @@ pub(in crate::consensus) async fn keep_purged(
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             // The metrics of an idle group do not change when the hold time ends.
-            () = tokio::time::sleep(policy.hold), if seen.is_holding() => {}
+            () = tokio::time::sleep(configured.hold), if seen.is_holding() => {}
+            () = tokio::time::sleep(limits::STATE_SIZE_INTERVAL), if state.is_outdated() => {}
         }
+        let state_mib = state.mib().max(limits::SMALL_DATABASE_LOG_MIB);
+        let snapshot_after_mib = configured.snapshot_after_mib.min(state_mib);
+        let policy = Policy { snapshot_after_mib, ..configured };
         let log = {
             let metrics = changes.borrow_watched();
             if metrics.running_state.is_err() {
@@ -213,6 +219,31 @@ pub(in crate::consensus) async fn keep_purged(
             return; // openraft has stopped.
         }
     }
+}
+
+/// Purges all entries up to `index` that no responsive follower needs, for a manual compaction.
+pub(in crate::consensus) async fn purge_now(
+    group: &Group,
+    index: u64,
+    hold: Duration,
+) -> Option<()> {
+    let mut applied = group.state.subscribe();
+    applied.wait_for(|state| state.index >= index).await.ok()?;
+    let (raft, wait) = (&group.raft, group.raft.wait(None));
+    // A trigger is ignored while an earlier snapshot is being built.
+    while group.metrics().snapshot.is_none_or(|last| last.index < index) {
+        raft.trigger().snapshot().await.ok()?;
+        tokio::time::sleep(LOOK).await;
+    }
+    let metrics = group.metrics();
+    let followers = metrics.replication.iter().flatten().filter(|(node, _)| {
+        types::answered_within(&metrics, **node, hold)
+            || group.transfers.needs_entries(**node, Instant::now())
+    });
+    let upto = followers.map(|(_, at)| at.as_ref().map_or(0, |at| at.index)).fold(index, u64::min);
+    raft.trigger().purge_log(upto).await.ok()?;
+    let purged = wait.metrics(|it| it.purged.is_some_and(|last| last.index >= upto), "purge");
+    purged.await.ok().map(drop)
 }
 
 /// Takes a snapshot if the log has grown enough, and purges the entries that are no longer needed.

@@ -25,12 +25,13 @@ struct Finished {
 pub(super) struct Compactions(Arc<Mutex<VecDeque<Finished>>>);
 
 impl Compactions {
-    /// Starts the compaction for an operation if necessary. Returns `None` until it has ended.
+    /// Starts the compaction for an operation if necessary, after `prepare`. Returns `None` until it has ended.
     pub(super) async fn poll(
         &self,
         store: &Arc<dyn Store>,
         group: GroupId,
         operation: u64,
+        prepare: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Option<Compacted>, Error> {
         let Ok(mut results) =
             timeout(limits::COMPACTION_POLL_WAIT, self.0.clone().lock_owned()).await
@@ -53,13 +54,17 @@ impl Compactions {
             };
         }
         let store = store.clone();
-        drop(spawn_blocking(move || {
+        let compact = move || {
             let result = store.compact_group(group);
             if let Err(error) = &result {
                 tracing::error!(%group, %error, "compaction failed");
             }
             results.push_front(Finished { group, operation, result });
             results.truncate(limits::COMPACTION_RESULTS_MAX);
+        };
+        drop(tokio::spawn(async move {
+            prepare.await;
+            drop(spawn_blocking(compact));
         }));
         Ok(None)
     }

@@ -1,69 +1,121 @@
-//! The size of a group in the table files, and its manual compaction.
+//! The size of a group in the table files, and manual compactions, which never fill the disk.
+//!
+//! How much a compaction writes is unknown until it has run: it is little if most of its input is deleted. A manual
+//! compaction therefore starts on any disk, and is cancelled if the space runs out.
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
+use std::{sync::mpsc, thread};
 
-use super::{PREFIX_BYTES, Rocks, column_family, prefix};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, ErrorKind, Range};
+
+use super::{Inner, column_family, prefix};
 use crate::{
+    limits,
     names::GroupId,
-    storage::{Compacted, Result, Space, Table},
+    storage::{Compacted, Error, Result, Space, Table, env},
 };
 
-const GROUP_TABLES: [Table; 2] = [Table::State, Table::Raft];
-
-/// Returns the first and the last key prefix of a group.
-fn key_range(table: Table, group: GroupId) -> [[u8; PREFIX_BYTES]; 2] {
-    [0, u32::MAX].map(|generation| prefix(Space { table, group, generation }))
+/// A range of complete keys in one table.
+#[derive(Debug, Clone)]
+pub(super) struct KeyRange {
+    pub(super) table: Table,
+    pub(super) from: Vec<u8>,
+    pub(super) to: Vec<u8>,
 }
 
-pub(super) fn disk_bytes(store: &Rocks, group: GroupId) -> Result<u64> {
-    let database = &store.inner.database;
-    let mut bytes = 0;
-    for table in GROUP_TABLES {
-        let handle = column_family(database, table.name())?;
-        let [from, to] = key_range(table, group);
-        let sizes = database.get_approximate_sizes_cf(&handle, &[Range::new(&from, &to)]);
-        bytes += sizes.iter().sum::<u64>();
+impl KeyRange {
+    /// Returns the range of all generations of a group. No key equals its end.
+    pub(super) fn of_group(table: Table, group: GroupId) -> Self {
+        let from = prefix(Space { table, group, generation: 0 }).to_vec();
+        let last = prefix(Space { table, group, generation: u32::MAX });
+        Self { table, from, to: [last.as_slice(), &[u8::MAX]].concat() }
     }
-    Ok(bytes)
+
+    /// Estimates the size in the table files, including deleted records.
+    pub(super) fn disk_bytes(&self, inner: &Inner) -> Result<u64> {
+        let handle = column_family(&inner.database, self.table.name())?;
+        let ranges = [Range::new(&self.from, &self.to)];
+        Ok(inner.database.get_approximate_sizes_cf(&handle, &ranges).iter().sum())
+    }
 }
 
-pub(super) fn compact(store: &Rocks, group: GroupId) -> Result<Option<Compacted>> {
-    let inner = &store.inner;
-    let has_room = |bytes: u64| -> Result<bool> {
-        let free_bytes = inner.room.look()?.free_bytes;
-        Ok(free_bytes.saturating_sub(inner.room.needed_bytes()) >= bytes)
-    };
-    if !has_room(super::WRITE_BUFFERS_BYTES as u64)? {
-        return Ok(None);
-    }
+fn state_and_log(group: GroupId) -> [KeyRange; 2] {
+    [Table::Raft, Table::State].map(|table| KeyRange::of_group(table, group))
+}
+
+pub(super) fn disk_bytes(inner: &Inner, group: GroupId) -> Result<u64> {
+    state_and_log(group).iter().map(|range| range.disk_bytes(inner)).sum()
+}
+
+pub(super) fn compact_group(inner: &Inner, group: GroupId) -> Result<Option<Compacted>> {
     // Without this flush, the size would omit recent writes, and the compaction would appear to increase it.
-    store.flush()?;
-    let bytes_before = disk_bytes(store, group)?;
-    if !has_room(rewritten_bytes(store, group)?)? {
+    if !flush(inner, true)? {
         return Ok(None);
     }
+    let bytes_before = disk_bytes(inner, group)?;
+    if !compact(inner, &state_and_log(group), true)? {
+        return Ok(None);
+    }
+    Ok(Some(Compacted { bytes_before, bytes_after: disk_bytes(inner, group)? }))
+}
+
+fn has_room(inner: &Inner, may_use_reserve: bool) -> Result<bool> {
+    match may_use_reserve {
+        true => inner.room.borrow(limits::COMPACTION_MARGIN_BYTES),
+        false => inner.room.can_spare(limits::COMPACTION_MARGIN_BYTES),
+    }
+}
+
+/// Flushes the memtables. Returns false if the disk is too full, or the node is stopping.
+pub(super) fn flush(inner: &Inner, may_use_reserve: bool) -> Result<bool> {
+    if !has_room(inner, may_use_reserve)? {
+        return Ok(false);
+    }
+    match inner.flush()? {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::ShutdownInProgress => Ok(false),
+        Err(error) => Err(inner.fail(&error)),
+    }
+}
+
+/// Compacts ranges that have been flushed. Returns false if the space ran out.
+pub(super) fn compact(inner: &Inner, ranges: &[KeyRange], may_use_reserve: bool) -> Result<bool> {
+    // A cancellation affects all manual compactions.
+    let _alone = inner.compacting.lock();
+    let (end, ended) = mpsc::channel::<()>();
+    let guard = move || {
+        while has_room(inner, may_use_reserve).unwrap_or(false) {
+            if ended.recv_timeout(limits::COMPACTION_ROOM_INTERVAL)
+                != Err(mpsc::RecvTimeoutError::Timeout)
+            {
+                return false;
+            }
+        }
+        env::cancel_manual_compactions(&inner.database);
+        true
+    };
+    let is_cancelled = thread::scope(|scope| {
+        let guard = thread::Builder::new().name("store-room".to_owned()).spawn_scoped(scope, guard);
+        let guard = guard.map_err(Error::file)?;
+        let compacted = ranges.iter().try_for_each(|range| compact_range(inner, range));
+        drop(end);
+        let is_cancelled = guard.join().unwrap_or(false);
+        if is_cancelled {
+            env::allow_manual_compactions(&inner.database);
+        }
+        compacted.map(|()| is_cancelled)
+    })?;
+    inner.check_background();
+    inner.check_working()?;
+    Ok(!is_cancelled)
+}
+
+fn compact_range(inner: &Inner, range: &KeyRange) -> Result<()> {
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
     options.set_exclusive_manual_compaction(false);
-    for table in GROUP_TABLES {
-        let handle = column_family(&inner.database, table.name())?;
-        let [from, to] = key_range(table, group);
-        inner.database.compact_range_cf_opt(&handle, Some(from), Some(to), &options);
-    }
-    inner.check_background();
-    inner.check_working()?;
-    Ok(Some(Compacted { bytes_before, bytes_after: disk_bytes(store, group)? }))
-}
-
-/// Returns the size of all files that overlap a group. They are rewritten whole, including the records of other groups.
-fn rewritten_bytes(store: &Rocks, group: GroupId) -> Result<u64> {
-    let [from, to] = key_range(Table::State, group);
-    let files = store.inner.database.live_files().map_err(|error| super::engine(&error))?;
-    let overlapping = files.iter().filter(|file| {
-        file.start_key.as_deref().is_none_or(|start| start <= to.as_slice())
-            && file.end_key.as_deref().is_none_or(|end| end >= from.as_slice())
-    });
-    Ok(overlapping.map(|file| file.size as u64).sum())
+    let handle = column_family(&inner.database, range.table.name())?;
+    inner.database.compact_range_cf_opt(&handle, Some(&range.from), Some(&range.to), &options);
+    Ok(())
 }
 
 #[cfg(test)]
