@@ -17,12 +17,13 @@ use cluster_tests::{
     indexes, request,
     wait::eventually,
     workload::Load,
+    writes,
 };
 use futures::future::join_all;
 use rookery_client::{Client, Context};
 use rookery_proto::{
     database::v1::CompactDatabaseRequest,
-    document::v1::{RevisionRule, SetRevisionSettingsRequest},
+    document::v1::{DeleteByQueryRequest, RevisionRule, SetRevisionSettingsRequest},
     index::v1::DeleteIndexRequest,
     operation::v1::{Operation, OperationState},
     security::v1::{Access, Clearance, LogOutRequest},
@@ -53,10 +54,14 @@ struct Full {
 impl Full {
     /// Starts the cluster. If this machine cannot mount file systems, reports the test as not run and returns `None`.
     async fn start(nodes: usize, disk_mib: u32) -> Result<Option<Self>> {
+        Self::with_reserve(nodes, disk_mib, RESERVE_MIB).await
+    }
+
+    async fn with_reserve(nodes: usize, disk_mib: u32, reserve_mib: u64) -> Result<Option<Self>> {
         let Some(disks) = Disks::in_memory("a full disk", disk_mib, nodes)? else {
             return Ok(None);
         };
-        let reserve = RESERVE_MIB.to_string();
+        let reserve = reserve_mib.to_string();
         let mut cluster = Cluster::prepare(nodes, &[("storage.reserve_mib", &reserve)]).await?;
         // On a completely full disk, the storage engine cannot save its options when compaction is paused.
         let engine = ["persist options", "failed to enable or disable compaction"];
@@ -145,15 +150,6 @@ impl Full {
         Ok(client.wait_for_operation(DATABASE, &started.operation_id).await?)
     }
 
-    /// Leaves enough space for writes on every disk, but not enough for a compaction.
-    async fn compaction_fails(&self) -> Result<()> {
-        (0..3).try_for_each(|node| self.fill(node, RESERVE_MIB))?;
-        let ended = self.compact().await?;
-        let outcome = (ended.state(), ended.reason.as_str(), ended.failures.len());
-        anyhow::ensure!(outcome == (OperationState::Failed, "DISK_FULL", 3), "{ended:?}");
-        Ok(())
-    }
-
     async fn reads_everywhere(&self) -> Result<()> {
         for caller in &self.everywhere {
             let read = eventually("a read", HEAL_LIMIT, async || {
@@ -210,7 +206,6 @@ async fn one_full_disk_blocks_nothing_and_all_full_disks_block_only_writes() -> 
         written.check(caller, DATABASE).await?;
     }
 
-    full.compaction_fails().await?;
     full.everywhere[0].put_index(DATABASE, &indexes::definition("ByN", "Items", &["n"])).await?;
 
     // Fill all disks completely. Each node must release its reserved disk space so that a revocation can still succeed.
@@ -308,5 +303,81 @@ async fn small_puts_that_move_large_documents_into_histories_do_not_stop_the_nod
     }
     full.empty(0)?;
     full.says_full(0, false, NOTICE_LIMIT).await?;
+    full.cluster.finish().await
+}
+
+fn document(bytes: usize) -> String {
+    format!(r#"{{"a":"{}"}}"#, "x".repeat(bytes))
+}
+
+#[tokio::test]
+async fn deleting_documents_and_compacting_frees_a_full_disk() -> Result<()> {
+    let Some(full) = Full::start(1, 400).await? else { return Ok(()) };
+    let (caller, json) = (&full.everywhere[0], document(1 << 20));
+    for number in 0..40 {
+        caller.batch(DATABASE, vec![writes::put_in(&number.to_string(), "Items", &json)]).await?;
+    }
+    anyhow::ensure!(full.compact().await?.state() == OperationState::Done);
+
+    // With 36 MiB free, of which 16 are for revocations, there is no room for a copy of 40 MiB.
+    full.fill(0, 0)?;
+    full.says_full(0, true, NOTICE_LIMIT).await?;
+    eventually("the reserve is given up", NOTICE_LIMIT, async || {
+        anyhow::ensure!(!full.cluster.status(0).await?.disk_reserve_held);
+        Ok(())
+    })
+    .await?;
+    full.fill(0, 36)?;
+    let ended = full.compact().await?;
+    anyhow::ensure!(
+        (ended.state(), &*ended.reason) == (OperationState::Failed, "DISK_FULL"),
+        "{ended:?}"
+    );
+
+    // Now the disk is as full as when the node first refuses writes.
+    full.empty(0)?;
+    full.says_full(0, false, NOTICE_LIMIT).await?;
+    full.fill(0, RESERVE_MIB / 2 - 4)?;
+    full.says_full(0, true, NOTICE_LIMIT).await?;
+    let refused = caller.put(DATABASE, "late", "{}").await.err().context("a put was accepted")?;
+    anyhow::ensure!(reason(&refused) == "DISK_FULL", "{refused:?}");
+    caller.batch(DATABASE, vec![writes::delete("0"), writes::delete("1")]).await?;
+    let client = Client::new(&Context::from_package(&fs::read(&full.cluster.package)?)?)?;
+    let delete = request!(DATABASE, DeleteByQueryRequest { query: "from Items" });
+    let id = client.delete_by_query(delete).await?.operation_id;
+    anyhow::ensure!(client.wait_for_operation(DATABASE, &id).await?.changed == 38);
+    let ended = full.compact().await?;
+    anyhow::ensure!(ended.state() == OperationState::Done, "{ended:?}");
+    full.says_full(0, false, NOTICE_LIMIT).await?;
+    caller.put(DATABASE, "late", "{}").await?;
+    full.cluster.finish().await
+}
+
+#[tokio::test]
+async fn a_follower_without_room_for_a_committed_entry_waits_and_catches_up() -> Result<()> {
+    // The old versions are written twice, which is more than the follower's free space and its reserve.
+    const DOCUMENTS: usize = 4;
+    let Some(mut full) = Full::with_reserve(3, DISK_MIB, 16).await? else { return Ok(()) };
+    let (caller, json) = (&full.everywhere[0], document(4_000_000));
+    for number in 0..DOCUMENTS {
+        caller.put(DATABASE, &number.to_string(), &json).await?;
+    }
+    let rules = [RevisionRule { versions_max: 1, ..Default::default() }];
+    let settings = request!(DATABASE, SetRevisionSettingsRequest { rules: rules });
+    caller.revisions().set_revision_settings(settings).await?;
+    // Otherwise a compaction in the background could use or free space.
+    anyhow::ensure!(full.compact().await?.state() == OperationState::Done);
+    let leader = full.cluster.leader(DATABASE).await?;
+    let follower = (leader + 1) % 3;
+    full.fill(follower, 12)?;
+
+    let puts = (0..DOCUMENTS).map(|number| writes::put(&number.to_string(), "{}")).collect();
+    full.everywhere[leader].batch(DATABASE, puts).await?;
+    full.says_full(follower, true, HEAL_LIMIT).await?;
+    anyhow::ensure!(full.everywhere[follower].get(DATABASE, "0").await? == b"{}");
+    anyhow::ensure!(full.cluster.nodes[follower].logged("this replica waits for free space"));
+    full.empty(follower)?;
+    full.says_full(follower, false, HEAL_LIMIT).await?;
+    full.cluster.same_state().await?;
     full.cluster.finish().await
 }

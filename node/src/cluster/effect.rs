@@ -9,7 +9,7 @@ use rookery_proto::log::v1::{
 
 use super::{Registry, done, second_factor, takes_rights_away};
 use crate::{
-    authz::{Clearance, DatabaseOperation},
+    authz::{Clearance, DatabaseOperation, ServerOperation},
     names::{DatabaseName, NodeId, Thumbprint},
 };
 
@@ -93,11 +93,15 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
         }
         Some(C::DeleteDatabase(delete)) => database(&delete.name).is_some(),
         Some(C::DestroyDeletedDatabase(destroy)) => registry.kept_database(destroy.id).is_ok(),
-        Some(C::RecordAction(action))
-            if action.operation == DatabaseOperation::DeleteIndex.name() =>
-        {
-            true
-        }
+        // These records precede database commands that free space.
+        Some(C::RecordAction(action)) => [
+            DatabaseOperation::DeleteIndex.name(),
+            DatabaseOperation::DeleteByQuery.name(),
+            DatabaseOperation::DeleteRevisions.name(),
+            DatabaseOperation::KillOperation.name(),
+            ServerOperation::CompactDatabase.name(),
+        ]
+        .contains(&action.operation.as_str()),
         Some(C::RemoveNode(remove)) => registry.node(NodeId(remove.node_id)).is_some(),
         // A renewal does not count as a revocation: it adds permissions, and any holder of a registered key can trigger
         // one.

@@ -11,6 +11,8 @@
 //!    serve the reads, and the replica catches up when the disk has space again. The follower still responds to vote
 //!    requests and heartbeats.
 //! 4. A leader with a full disk transfers its leadership to a voter with space.
+//! 5. A replica that has no room for the changes of committed entries waits for it (`groups::state_machine`). Its node
+//!    counts as full meanwhile.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,11 +21,12 @@ use std::{
 
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use rookery_proto::log::v1::{Proposal, database_command, proposal};
+use rookery_proto::log::v1::{Proposal, proposal};
 
 use super::{Consensus, Error, Group};
 use crate::{
     authz::Author,
+    database::{self, Freeing},
     limits,
     names::{GroupId, NodeId},
     storage::Level,
@@ -105,12 +108,14 @@ impl Consensus {
         let level = self.room.level();
         let needed = match &proposal.command {
             Some(proposal::Command::Cluster(command)) => self.may_use_reserve(author, command),
-            // Otherwise the index that filled the disk would fill it again. The audit record that precedes this command
-            // is rate-limited.
-            Some(proposal::Command::Database(command)) => {
-                matches!(command.command, Some(database_command::Command::DeleteIndex(_)))
+            Some(proposal::Command::Database(command)) if !self.full_nodes().is_empty() => {
+                match group.state.read(|read, space| database::freeing(read, space, command))? {
+                    Freeing::No => false,
+                    Freeing::Deletion => !self.room.is_half_of_reserve_used(),
+                    Freeing::Maintenance => true,
+                }
             }
-            None => false,
+            Some(proposal::Command::Database(_)) | None => false,
         };
         if level == Level::None {
             return Err(disk_full(&format!(
@@ -159,14 +164,15 @@ impl Consensus {
         }
         match self.room.level() {
             Level::Enough => true,
-            Level::Low => group == GroupId::CLUSTER || !self.others_do_without(group),
+            Level::Low if group == GroupId::CLUSTER => true,
+            Level::Low => !self.room.is_last_quarter_reached() && !self.others_do_without(group),
             Level::None => false,
         }
     }
 
     /// Returns whether a majority of a group's voters has space. If not, voters with full disks must accept the
-    /// leader's remaining entries. Otherwise nothing could be committed, and even reads would fail. The number of these
-    /// entries is bounded, because the leader accepts no more commands.
+    /// leader's remaining entries. Otherwise nothing could be committed, and even reads would fail. The leader then
+    /// accepts only commands that free space.
     fn others_do_without(&self, group: GroupId) -> bool {
         let Some(group) = self.groups.find(group) else { return true };
         let voters: BTreeSet<NodeId> = group.raft.voter_ids().map(NodeId).collect();

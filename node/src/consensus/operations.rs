@@ -96,15 +96,25 @@ impl Consensus {
 
     /// Returns why the operations of a database must wait, if they must.
     pub(super) fn operations_pause(&self, group: &Group) -> Option<Refusal> {
+        self.pause_of(group, &Proposal::default())
+    }
+
+    /// Returns whether an operation must wait. One that frees space continues on a full disk.
+    fn is_paused(&self, group: &Group, id: u64) -> bool {
+        let step = Command::StepOperation(StepOperation { id, ..StepOperation::default() });
+        self.pause_of(group, &self.operation_proposal(group.id, step)).is_some()
+    }
+
+    fn pause_of(&self, group: &Group, proposal: &Proposal) -> Option<Refusal> {
         if !self.registry().database_by_id(DatabaseId(group.id.0)).is_some_and(|it| it.enabled) {
             let why = "the database is disabled; the operation continues when it is enabled";
             return Some(refusal("DATABASE_DISABLED", why));
         }
-        self.disk_pause(group)
+        self.disk_pause(group, proposal)
     }
 
-    fn disk_pause(&self, group: &Group) -> Option<Refusal> {
-        match self.check_room(group, LEADER, &Proposal::default()) {
+    fn disk_pause(&self, group: &Group, proposal: &Proposal) -> Option<Refusal> {
+        match self.check_room(group, LEADER, proposal) {
             Err(Error::Refused(refusal)) => Some(*refusal),
             _ => None,
         }
@@ -189,7 +199,7 @@ impl Consensus {
         runner: &mut Runner,
     ) -> Result<(), Error> {
         self.authorize_step(group, record).await?;
-        let step = if self.operations_pause(group).is_some() && record.run == 0 {
+        let step = if self.is_paused(group, record.id) && record.run == 0 {
             None
         } else {
             tokio::select! {
@@ -200,7 +210,7 @@ impl Consensus {
         if let Some(step) = step {
             // The registry may have changed while the step was prepared.
             self.authorize_step(group, record).await?;
-            if self.operations_pause(group).is_none() || record.run != 0 {
+            if !self.is_paused(group, record.id) || record.run != 0 {
                 return self.propose_step(group, record, step).await;
             }
         }
@@ -238,7 +248,7 @@ impl Consensus {
         record: &OperationRecord,
         runner: &mut Runner,
     ) -> Option<StepOperation> {
-        let can_report = self.disk_pause(group).is_none();
+        let can_report = self.disk_pause(group, &Proposal::default()).is_none();
         runner.last_report.take_if(|(reports, _)| *reports != record.steps || !can_report);
         let (_, since) = runner.last_report.get_or_insert((record.steps, Instant::now()));
         (since.elapsed() >= limits::OPERATION_SILENCE_MAX).then(|| {

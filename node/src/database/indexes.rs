@@ -31,7 +31,7 @@ pub use self::{
 };
 pub(super) use self::{
     maintenance::{Maintenance, check_unique, update},
-    steps::run_step,
+    steps::{is_removing, run_step},
 };
 use super::records::{self, Keyspace, Prefix};
 use crate::{

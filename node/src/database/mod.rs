@@ -25,6 +25,7 @@ mod context;
 mod counters;
 mod documents;
 mod due;
+mod freeing;
 mod history;
 mod identifiers;
 pub mod indexes;
@@ -54,6 +55,7 @@ pub(crate) use attachments::{attachments_bytes, check_attachment_size};
 pub use conflicts::source_id;
 pub(crate) use contents::Contents;
 pub use due::next_due;
+pub use freeing::{Freeing, freeing};
 pub use read::{Collections, ListQuery, Page, collections, get, list, size};
 pub(crate) use read::{decode_document, size_of_collection};
 #[cfg(any(test, feature = "fuzzing"))]

@@ -57,6 +57,10 @@ impl Settings {
         find(collection).or_else(|| find("")).filter(|rule| !rule.disabled)
     }
 
+    pub(super) fn keeps_revisions(&self) -> bool {
+        self.0.revision_rules.iter().any(|rule| !rule.disabled)
+    }
+
     pub(super) fn may_have_histories(&self) -> bool {
         self.0.may_have_histories
     }
@@ -92,8 +96,8 @@ impl Settings {
 /// # Errors
 /// Fails if the settings cannot be read.
 pub fn amplifies_puts(state: &mut Overlay<'_>) -> Result<bool, Error> {
-    let Settings(settings) = Settings::load_cached(state)?;
-    Ok(settings.has_indexes || settings.revision_rules.iter().any(|rule| !rule.disabled))
+    let settings = Settings::load_cached(state)?;
+    Ok(settings.0.has_indexes || settings.keeps_revisions())
 }
 
 /// Converts seconds to milliseconds, saturating at `i64::MAX`.

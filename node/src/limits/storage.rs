@@ -56,3 +56,9 @@ pub const COMPACTION_ROOM_INTERVAL: Duration = Duration::from_millis(10);
 pub const COMPACTION_MARGIN_BYTES: u64 = 8 * 1024 * 1024;
 /// How long the disk reserve stays released after a write or a compaction has asked for it.
 pub const RESERVE_LOAN: Duration = Duration::from_secs(1);
+/// Changes of committed entries up to this size are written even on a full disk, so that elections and reads still work.
+pub const UNCLAIMED_WRITE_BYTES_MAX: usize = 4 * 1024;
+/// How often changes that do not fit on the disk are tried again. Shorter than [`RESERVE_LOAN`].
+pub const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The disk space that one automatic compaction may need, in bytes.
+pub const AUTOMATIC_COMPACTION_BYTES_MAX: u64 = 1024 * 1024 * 1024;

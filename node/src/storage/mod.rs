@@ -30,7 +30,7 @@ pub use overlay::{Overlay, StateHash};
 pub use rocks::{
     Failure, FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Verification, Walk, verify,
 };
-pub use room::{Level, RESERVE_FILE, Room};
+pub use room::{Claim, Level, RESERVE_FILE, Room};
 pub use rotation::{Phase, Progress, Rotation, Subject};
 pub use sentinel::Sentinel;
 
@@ -215,6 +215,14 @@ pub trait Store: Read + 'static {
     /// # Errors
     /// [`Error::Engine`] if the write fails. The batch may or may not have been written, and the node must stop.
     fn write(&self, batch: Batch, durability: Durability) -> Result<()>;
+
+    /// Sets disk space aside for a batch, or returns `None` if it does not fit now.
+    ///
+    /// # Errors
+    /// [`Error::Engine`] if the file system fails.
+    fn claim_space(&self, _batch: &Batch) -> Result<Option<Claim>> {
+        Ok(Some(Claim::default()))
+    }
 
     /// Returns a consistent view of the current data. Later writes do not change it.
     fn view(&self) -> Arc<dyn Read>;

@@ -20,7 +20,7 @@
 //! - After the first failed write, nothing more is written. This includes failures of a background flush or compaction.
 //!   The [`Rocks::on_failure`] callback runs, and the process exits. RocksDB's automatic recovery is off, because it
 //!   could restore partial writes.
-//! - Free disk space is checked before each write ([`Room`]). While space is low, automatic compaction is off.
+//! - Free disk space is checked before each write ([`Room`]). Automatic compaction is off while it might not fit.
 
 use std::{
     fs::{self, OpenOptions},
@@ -43,7 +43,7 @@ use super::{
     Batch, Change, Durability, Error, Lookup, Read, Result, Space, Store, Table, counts,
     env::{self, OwnedSnapshot},
     failure_latch::FailureLatch,
-    room::{Level, Room},
+    room::{Claim, Level, Room},
     sentinel,
 };
 use crate::{
@@ -78,6 +78,8 @@ const SMALL_CACHE_BYTES: usize = 64 * 1024 * 1024;
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
 /// Total write buffer size across all column families.
 const WRITE_BUFFERS_BYTES: usize = 48 * 1024 * 1024;
+/// What an empty write buffer takes, mostly for its filter.
+const EMPTY_MEMTABLE_BYTES: u64 = 1024 * 1024;
 const WAL_BYTES_MAX: u64 = 128 * 1024 * 1024;
 const MANIFEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -482,9 +484,11 @@ impl Drop for Watch {
 
 /// Checks the free space, and looks for failed background jobs. `compacts` says whether automatic compaction is on.
 fn watch(inner: &Inner, compacts: &mut bool) {
+    inner.count_unflushed();
     match inner.room.look() {
         Ok(look) => {
-            let enough = look.level == Level::Enough;
+            let enough = look.level == Level::Enough
+                && reclaim::fits_automatic_compaction(inner, look.free_bytes);
             if *compacts != enough {
                 inner.compact_by_itself(enough);
                 *compacts = enough;
@@ -590,7 +594,21 @@ impl Inner {
             handles.push(column_family(&self.database, table.name())?);
         }
         let handles: Vec<_> = handles.iter().collect();
-        Ok(self.database.flush_cfs_opt(&handles, &FlushOptions::default()))
+        let flushed = self.database.flush_cfs_opt(&handles, &FlushOptions::default());
+        self.count_unflushed();
+        Ok(flushed)
+    }
+
+    /// Returns a numeric property of a table, or 0 if it is not available.
+    fn property(&self, table: Table, name: &str) -> u64 {
+        let handle = column_family(&self.database, table.name()).ok();
+        handle.and_then(|it| self.database.property_int_value_cf(&it, name).ok()?).unwrap_or(0)
+    }
+
+    fn count_unflushed(&self) {
+        let bytes = |table| self.property(table, "rocksdb.cur-size-all-mem-tables");
+        let sizes = TABLES.map(|table| bytes(table).saturating_sub(EMPTY_MEMTABLE_BYTES));
+        self.room.set_unflushed(sizes.iter().sum());
     }
 
     /// Writes a batch. The caller holds the gate.
@@ -883,6 +901,13 @@ impl Store for Rocks {
         self.inner.write(self.inner.engine_batch(&batch)?, durability)?;
         reclaim::note_deleted_ranges(&self.inner, &batch.changes);
         Ok(())
+    }
+
+    fn claim_space(&self, batch: &Batch) -> Result<Option<Claim>> {
+        match batch.changes.iter().map(engine_bytes).sum() {
+            0..=limits::UNCLAIMED_WRITE_BYTES_MAX => Ok(Some(Claim::default())),
+            bytes => self.inner.room.claim(bytes),
+        }
     }
 
     fn view(&self) -> Arc<dyn Read> {

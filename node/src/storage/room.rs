@@ -10,6 +10,9 @@
 //! | less than R/8 | `Low`; the reserve is released | the same, with R more bytes of free space |
 //! | less than R/8 again | [`Level::None`] | votes and heartbeats |
 //!
+//! What the storage engine has yet to flush counts as used. Compactions and the changes of committed entries may borrow
+//! the reserve down to R/4.
+//!
 //! The reserve is restored as soon as there is enough space. To prevent flapping, returning to a higher level requires
 //! an extra R/8 bytes of free space. No restart is needed.
 
@@ -18,7 +21,10 @@ use std::{
     io,
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU8, AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, AtomicU64, Ordering},
+    },
     time::Instant,
 };
 
@@ -62,6 +68,18 @@ pub struct Look {
     pub reserve_held: bool,
 }
 
+/// Disk space that is set aside for a write until this value is dropped.
+#[derive(Debug, Default)]
+pub struct Claim(Option<(Arc<AtomicU64>, u64)>);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if let Some((total, bytes)) = &self.0 {
+            total.fetch_sub(*bytes, Ordering::Relaxed);
+        }
+    }
+}
+
 /// The free space monitor for one data folder.
 pub struct Room {
     folder: PathBuf,
@@ -73,6 +91,10 @@ pub struct Room {
     free_bytes: AtomicU64,
     /// When [`Room::borrow`] last needed the reserve.
     borrowed_at: Mutex<Option<Instant>>,
+    /// The size of the next flush, which can start at any time and cannot be cancelled.
+    unflushed_bytes: AtomicU64,
+    /// The sum of all [`Claim`]s.
+    claimed_bytes: Arc<AtomicU64>,
     /// Returns the file system's free space in bytes. Replaced in tests.
     probe: Box<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>,
 }
@@ -96,6 +118,8 @@ impl Room {
             level: AtomicU8::new(Level::Enough as u8),
             free_bytes: AtomicU64::new(u64::MAX),
             borrowed_at: Mutex::new(None),
+            unflushed_bytes: AtomicU64::new(0),
+            claimed_bytes: Arc::default(),
             probe: Box::new(|_| Ok(u64::MAX)),
         }
     }
@@ -117,6 +141,8 @@ impl Room {
             level: AtomicU8::new(Level::Enough as u8),
             free_bytes: AtomicU64::new(0),
             borrowed_at: Mutex::new(None),
+            unflushed_bytes: AtomicU64::new(0),
+            claimed_bytes: Arc::default(),
             probe,
         };
         room.look()?;
@@ -209,10 +235,38 @@ impl Room {
         }
         // A write never needs more than twice its size on disk, including the overhead of sealing, keys and log frames.
         let wanted = (bytes as u64).saturating_mul(2).max(self.reserve_bytes / 8);
-        if self.free()? < wanted {
+        let free = self.free()?;
+        // Fast writes must not outrun the periodic check of the level.
+        if free < wanted || (free < self.needed_bytes() && self.level() == Level::Enough) {
             self.look_for(wanted)?;
         }
+        self.unflushed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
+    }
+
+    pub(super) fn set_unflushed(&self, bytes: u64) {
+        self.unflushed_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets space aside for a write of this size, or returns `None` if it does not fit. The level then stays low for a
+    /// moment.
+    pub(super) fn claim(&self, bytes: usize) -> Result<Option<Claim>> {
+        let bytes = (bytes as u64).saturating_mul(2);
+        let others = self.claimed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let claim = Claim(Some((self.claimed_bytes.clone(), bytes)));
+        Ok(self.borrow(others.saturating_add(bytes))?.then_some(claim))
+    }
+
+    /// Returns whether half of the reserve is used. The rest is for administrators.
+    #[must_use]
+    pub fn is_half_of_reserve_used(&self) -> bool {
+        !self.reserve_held() && self.free_bytes() < self.needed_bytes()
+    }
+
+    /// Returns whether only the last quarter of the reserve is left, which databases never use.
+    #[must_use]
+    pub fn is_last_quarter_reached(&self) -> bool {
+        !self.reserve_held() && self.free_bytes() < self.reserve_bytes / 4
     }
 
     /// Returns whether `bytes` can be written without reaching [`Level::Low`].
@@ -274,7 +328,8 @@ impl Room {
     }
 
     fn free(&self) -> Result<u64> {
-        (self.probe)(&self.folder).map_err(|error| {
+        let unflushed = self.unflushed_bytes.load(Ordering::Relaxed);
+        (self.probe)(&self.folder).map(|free| free.saturating_sub(unflushed)).map_err(|error| {
             Error::Engine(format!(
                 "cannot determine the free space of {}: {error}",
                 self.folder.display()
@@ -330,8 +385,6 @@ fn fill(file: &File, bytes: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::sync::Arc;
-
     use super::*;
 
     const MIB: u64 = 1024 * 1024;
@@ -385,6 +438,21 @@ mod tests {
         room.make_room(1).unwrap();
         assert!(!room.reserve_held());
         assert_eq!(room.level(), Level::Low);
+    }
+
+    #[test]
+    fn claims_borrow_the_reserve_but_never_its_last_quarter() {
+        let folder = tempfile::tempdir().unwrap();
+        let room = room(folder.path(), 100 * MIB, &Arc::new(AtomicU64::new(0)));
+        let first = room.claim(30 << 20).unwrap();
+        assert!(first.is_some() && room.level() == Level::Enough);
+        assert!(room.claim(19 << 20).unwrap().is_none());
+        assert_eq!(room.level(), Level::Low);
+        assert!(room.claim(18 << 20).unwrap().is_some());
+        room.set_unflushed(MIB);
+        assert!(room.claim(18 << 20).unwrap().is_none());
+        drop(first);
+        assert!(room.claim(47 << 20).unwrap().is_some());
     }
 
     #[test]

@@ -460,7 +460,7 @@ fn database_actions_need_access_and_cannot_displace_administrative_records() {
         let command = ClusterCommand { command: Some(action) };
         let may_use_reserve =
             crate::cluster::revokes(&fixture.cluster.registry(), Some(&author), &command);
-        assert!(!may_use_reserve);
+        assert_eq!(may_use_reserve, operation == "delete-revisions", "only if it frees space");
     }
 }
 

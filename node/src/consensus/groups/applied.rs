@@ -30,7 +30,7 @@ use crate::{
     },
     fault::fault_point,
     names::GroupId,
-    storage::{self, Batch, Durability, Read, Space, StateHash, Store, Table},
+    storage::{self, Batch, Claim, Durability, Read, Space, StateHash, Store, Table},
 };
 
 const APPLIED: &[u8] = b"applied";
@@ -225,6 +225,18 @@ impl GroupState {
 
     pub(in crate::consensus) fn record(&self) -> Result<AppliedRecord, MachineError> {
         read_record(&*self.store, self.group).map(|(_, applied)| applied)
+    }
+
+    /// Sets disk space aside for the changes of committed entries, or returns `None` if they do not fit now. The
+    /// cluster group never waits, because its entries are small and the reserve exists for them.
+    pub(in crate::consensus) fn claim_space(
+        &self,
+        changes: &Batch,
+    ) -> Result<Option<Claim>, storage::Error> {
+        if self.group == GroupId::CLUSTER {
+            return Ok(Some(Claim::default()));
+        }
+        self.store.claim_space(changes)
     }
 
     /// Writes the changes from a batch of entries, together with the new applied position.

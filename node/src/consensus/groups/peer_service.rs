@@ -820,6 +820,9 @@ impl<H: PeerHandler> Install<H> {
                 Part::Header(_) => {
                     return Err(Status::invalid_argument("the snapshot header was sent twice"));
                 }
+                Part::Chunk(_) if !self.handler.takes_entries(self.header.group, true) => {
+                    return Err(Status::resource_exhausted("this node's disk is full"));
+                }
                 Part::Chunk(chunk) => {
                     sink = blocking(move || sink.write(&chunk.data).map(|()| sink)).await?;
                 }

@@ -119,6 +119,8 @@ pub struct StateMachine {
     log_sizes: Arc<Mutex<LogSizes>>,
     /// `None` for the cluster group, which never waits for a turn.
     account: Option<Arc<Account>>,
+    /// The changes of the last run, if they did not fit on the disk.
+    postponed: Option<Batch>,
 }
 
 impl StateMachine {
@@ -131,7 +133,7 @@ impl StateMachine {
         let applied = state.record()?;
         let log_sizes = Arc::new(Mutex::new(LogSizes::new(applied.state().index)));
         let account = state.group().database().map(|id| Account::of(Owner::Database(id)));
-        Ok(Self { machine, state, applied, log_sizes, account })
+        Ok(Self { machine, state, applied, log_sizes, account, postponed: None })
     }
 
     /// Returns the sizes of the applied entries, for log compaction.
@@ -196,11 +198,32 @@ impl StateMachine {
         if self.state.group() != GroupId::CLUSTER {
             answer(std::mem::take(&mut replies));
         }
-        self.write(overlay.into_batch())?;
+        let changes = overlay.into_batch();
+        let Some(_claim) = self.state.claim_space(&changes)? else {
+            self.postponed = Some(changes);
+            return Ok(());
+        };
+        self.write(changes)?;
         self.machine.publish();
         self.state.publish(&self.applied);
         answer(replies);
         fault_point!("apply-after").map_err(storage::Error::file)?;
+        Ok(())
+    }
+
+    /// Completes a run whose changes did not fit on the disk, as soon as they do.
+    async fn write_postponed(&mut self) -> Result<(), storage::Error> {
+        let Some(changes) = self.postponed.take() else { return Ok(()) };
+        tracing::warn!(group = %self.state.group(), "the disk is full; this replica waits for free space");
+        while !self.state.is_retired() {
+            if let Some(_claim) = self.state.claim_space(&changes)? {
+                self.write(changes)?;
+                self.machine.publish();
+                self.state.publish(&self.applied);
+                break;
+            }
+            tokio::time::sleep(limits::ROOM_RETRY_INTERVAL).await;
+        }
         Ok(())
     }
 
@@ -340,6 +363,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 } else {
                     self.apply_run(&mut run, None)?;
                 }
+                self.write_postponed().await?;
                 if !run.as_slice().is_empty() {
                     tokio::task::yield_now().await;
                 }

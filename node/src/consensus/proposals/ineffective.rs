@@ -174,8 +174,7 @@ impl Consensus {
     ) -> bool {
         let registry = self.registry();
         let author = author.thumbprint();
-        let is_last_part =
-            !self.room.reserve_held() && self.room.free_bytes() < self.room.needed_bytes();
+        let is_last_part = self.room.is_half_of_reserve_used();
         cluster::revokes(&registry, author.as_ref(), command)
             && (!is_last_part || cluster::is_administrative(&registry, author.as_ref(), command))
     }

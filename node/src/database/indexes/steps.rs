@@ -55,6 +55,11 @@ pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(),
     catalog.save(context)
 }
 
+/// Returns whether the next step removes entries.
+pub(in crate::database) fn is_removing(state: &impl records::Records) -> Result<bool, Error> {
+    Ok(!catalog::removals(state, 1)?.is_empty())
+}
+
 /// Indexes the next documents after the cursor. Returns true if the build has ended.
 fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<bool, Error> {
     let index = Index::parse(record.clone())?;

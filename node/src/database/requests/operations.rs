@@ -10,7 +10,10 @@ use rookery_proto::{
 };
 
 use super::{Paging, ReadRequest, Reader, View};
-use crate::{database::operations, limits, results::Stop};
+use crate::{
+    authz::{DatabaseOperation, ServerOperation},
+    {database::operations, limits, results::Stop},
+};
 
 impl ReadRequest for GetOperationRequest {
     type Query = Self;
@@ -97,7 +100,11 @@ impl ReadRequest for ListOperationsRequest {
 fn operation(record: OperationRecord, database: &str, view: &View<'_>) -> Operation {
     let mut progress = record.progress.unwrap_or_default();
     // This state is not stored, because a full disk could not record it.
-    if let Some(pause) = view.pause.filter(|_| record.ended_unix_ms == 0) {
+    let frees_space =
+        [DatabaseOperation::DeleteByQuery.name(), ServerOperation::CompactDatabase.name()]
+            .contains(&record.kind.as_str());
+    let pause = view.pause.filter(|pause| !frees_space || pause.reason != "DISK_FULL");
+    if let Some(pause) = pause.filter(|_| record.ended_unix_ms == 0) {
         operations::set_state(
             &mut progress,
             OperationState::Waiting,

@@ -28,6 +28,8 @@ pub(super) enum Subject {
     Shrunk(GroupId),
     /// The deleted ranges of a group in one table.
     Ranges(GroupId, Table),
+    /// A table that is not compacted automatically, because the disk is too small.
+    Table(Table),
 }
 
 #[derive(Debug)]
@@ -46,7 +48,7 @@ pub(super) struct Requests(Mutex<BTreeMap<Subject, Request>>);
 pub(super) fn request(inner: &Inner, subject: Subject, ranges: Vec<KeyRange>) {
     let delay = match subject {
         Subject::Cleared(_) | Subject::Shrunk(_) => limits::RECLAIM_DELAY,
-        Subject::Ranges(..) => limits::RECLAIM_RANGE_DELAY,
+        Subject::Ranges(..) | Subject::Table(_) => limits::RECLAIM_RANGE_DELAY,
     };
     schedule(
         inner,
@@ -66,7 +68,9 @@ fn schedule(inner: &Inner, subject: Subject, mut request: Request) {
         // Otherwise frequent deletions and overlapping readers could postpone the compaction for ever.
         request.reader = match subject {
             Subject::Cleared(_) => request.reader.max(other.reader),
-            Subject::Shrunk(_) | Subject::Ranges(..) => request.reader.min(other.reader),
+            Subject::Shrunk(_) | Subject::Ranges(..) | Subject::Table(_) => {
+                request.reader.min(other.reader)
+            }
         };
     }
     requests.insert(subject, request);
@@ -87,6 +91,25 @@ pub(super) fn note_deleted_ranges(inner: &Inner, changes: &[Change]) {
             request(inner, Subject::Ranges(space.group, space.table), vec![range]);
         }
     }
+}
+
+/// Returns whether an automatic compaction is sure to fit on the disk. It cannot be cancelled, and would stop the node
+/// otherwise. If not, small tables get a manual compaction instead.
+pub(super) fn fits_automatic_compaction(inner: &Inner, free_bytes: u64) -> bool {
+    const NEW_FILES_MAX: u64 = 4; // RocksDB's own threshold.
+    let max = limits::AUTOMATIC_COMPACTION_BYTES_MAX;
+    let sizes = TABLES.map(|table| (table, inner.property(table, "rocksdb.live-sst-files-size")));
+    let spare_bytes = free_bytes.saturating_sub(inner.room.needed_bytes() / 2);
+    if sizes.iter().all(|(_, bytes)| max.min(*bytes) <= spare_bytes) {
+        return true;
+    }
+    for (table, bytes) in sizes {
+        if bytes <= max && inner.property(table, "rocksdb.num-files-at-level0") >= NEW_FILES_MAX {
+            let all = KeyRange { table, from: Vec::new(), to: vec![u8::MAX] };
+            request(inner, Subject::Table(table), vec![all]);
+        }
+    }
+    false
 }
 
 /// Removes all records of a group. Files that hold nothing else are deleted at once, which needs no free space.
