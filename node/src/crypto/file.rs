@@ -189,7 +189,9 @@ impl FrameCipher {
     /// [`Error::NotAuthentic`] if the frame has no content or is longer than [`FRAME_BYTES_MAX`].
     pub fn seal(&self, offset: u64, frame: &mut [u8]) -> Result<()> {
         let (length, head, content) = split(frame)?;
-        let tag = seal::encrypt(self.key.expose(), self.nonce_at(offset), &[], content)?;
+        let tag =
+            rookery_aead::fast::encrypt(self.key.expose(), self.nonce_at(offset), &[], content)
+                .ok_or(seal::TOO_LARGE)?;
         head[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
         head[LENGTH_BYTES..].copy_from_slice(&tag);
         Ok(())
@@ -206,7 +208,9 @@ impl FrameCipher {
             return Err(Error::NotAuthentic("a frame length was modified"));
         }
         let tag = tag.try_into().expect("the head is a length and a tag");
-        seal::decrypt(self.key.expose(), self.nonce_at(offset), &[], content, tag)
+        rookery_aead::fast::decrypt(self.key.expose(), self.nonce_at(offset), &[], content, tag)
+            .then_some(())
+            .ok_or(seal::WRONG_TAG)
     }
 
     fn nonce_at(&self, offset: u64) -> [u8; NONCE_BYTES] {

@@ -17,7 +17,8 @@ const HEADER_BYTES: usize = 1 + 4;
 const NONCE_BYTES: usize = rookery_aead::NONCE_BYTES;
 const TAG_BYTES: usize = rookery_aead::TAG_BYTES;
 const DOMAIN: &[u8; 12] = b"rookery seal";
-const WRONG_TAG: Error = Error::NotAuthentic("the authentication tag does not match");
+pub(super) const WRONG_TAG: Error = Error::NotAuthentic("the authentication tag does not match");
+pub(super) const TOO_LARGE: Error = Error::NotAuthentic("the data is too large to encrypt");
 
 /// Number of bytes that sealing adds to a record.
 pub const SEAL_OVERHEAD_BYTES: usize = HEADER_BYTES + NONCE_BYTES + TAG_BYTES;
@@ -114,7 +115,12 @@ pub(super) fn seal(
     sealed.extend_from_slice(&nonce);
     sealed.extend_from_slice(content);
     let (_, body) = sealed.split_at_mut(HEADER_BYTES + NONCE_BYTES);
-    let tag = encrypt(key, nonce, &place.associated_data(&header), body)?;
+    let data = place.associated_data(&header);
+    let tag = if place.purpose == Purpose::Record {
+        rookery_aead::fast::encrypt(key, nonce, &data, body).ok_or(TOO_LARGE)?
+    } else {
+        encrypt(key, nonce, &data, body)?
+    };
     sealed.extend_from_slice(&tag);
     Ok(sealed)
 }
@@ -148,8 +154,12 @@ pub(super) fn open(key: &[u8; 32], place: &Place<'_>, sealed: &[u8]) -> Result<V
     let Some((body, tag)) = body.split_last_chunk::<TAG_BYTES>() else {
         return Err(Error::NotAuthentic("the record is too short"));
     };
-    rookery_aead::decrypt_to_vec(key, *nonce, &place.associated_data(&header), body, *tag)
-        .ok_or(WRONG_TAG)
+    let data = place.associated_data(&header);
+    if place.purpose == Purpose::Record {
+        return rookery_aead::fast::decrypt_to_vec(key, *nonce, &data, body, *tag).ok_or(WRONG_TAG);
+    }
+    let mut content = body.to_vec();
+    decrypt(key, *nonce, &data, &mut content, *tag).map(|()| content)
 }
 
 /// Encrypts `buffer` in place and returns the tag.
@@ -159,8 +169,7 @@ pub(super) fn encrypt(
     associated_data: &[u8],
     buffer: &mut [u8],
 ) -> Result<[u8; TAG_BYTES]> {
-    rookery_aead::encrypt(key, nonce, associated_data, buffer)
-        .ok_or(Error::NotAuthentic("the data is too large to encrypt"))
+    rookery_aead::encrypt(key, nonce, associated_data, buffer).ok_or(TOO_LARGE)
 }
 
 /// Decrypts `buffer` in place. If the tag does not match, returns an error and leaves the buffer unchanged.

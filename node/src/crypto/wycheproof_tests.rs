@@ -47,6 +47,10 @@ fn xchacha20_poly1305_agrees_with_wycheproof() {
         let decrypted = seal::decrypt(key, nonce, &test.aad, &mut opened, tag);
         let mut sealed = test.pt.to_vec();
         let made = seal::encrypt(key, nonce, &test.aad, &mut sealed).unwrap();
+        let fast = rookery_aead::fast::decrypt_to_vec(key, nonce, &test.aad, &test.ct, tag);
+        assert_eq!(fast.as_ref(), decrypted.is_ok().then_some(&opened), "{}", test.tc_id);
+        let fast = rookery_aead::fast::encrypt(key, nonce, &test.aad, &mut test.pt.to_vec());
+        assert_eq!(fast, Some(made), "{}", test.tc_id);
         match test.result {
             TestResult::Valid | TestResult::Acceptable => {
                 decrypted.unwrap();
