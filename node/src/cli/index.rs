@@ -235,6 +235,14 @@ impl Build {
 }
 
 fn build_failure(index: &Index) -> CommandError {
+    if !index.expensive_document_id.is_empty() {
+        return CommandError::conflict(format!(
+            "cannot build the index {:?}, because indexing the document {:?} needs too much processing",
+            name_of(index),
+            index.expensive_document_id
+        ))
+        .hint("Make its indexed values smaller or delete another index, then run `rookery index reset`");
+    }
     let mut error = CommandError::conflict(format!(
         "cannot build the unique index {:?}, because these documents have equal values:",
         name_of(index)
@@ -300,6 +308,10 @@ fn row(index: &Index, with_entries: bool, is_table: bool) -> Row {
             .with("progress", progress(index))
     } else {
         row.with("definition", definition::to_json(&definition)).with("state", state)
+    };
+    let row = match index.expensive_document_id.as_str() {
+        "" => row,
+        id => row.with("expensive_document_id", id),
     };
     row.with("replacement", index.replacement)
         .with("revision", index.revision)

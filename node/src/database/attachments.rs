@@ -61,6 +61,7 @@ pub(super) fn update(
     old: &[AttachmentRecord],
     new: &[AttachmentRecord],
 ) -> Result<(), Error> {
+    context.count((old.len() + new.len()) * limits::COST_ATTACHMENT);
     if old == new {
         return Ok(());
     }
@@ -73,7 +74,6 @@ fn count(
     attachment: &AttachmentRecord,
     change: i64,
 ) -> Result<(), Error> {
-    context.charge_read(limits::ATTACHMENT_WORK_BYTES);
     // Every old version repeats the names, so they count towards the size limit.
     let size = Size { documents: 0, bytes: attachment.encoded_len() as u64 };
     if change > 0 {
@@ -98,7 +98,6 @@ pub(super) fn resolve(
     context: &mut Context<'_, '_>,
     link: &LinkAttachment,
 ) -> Result<AttachmentRecord, Stop> {
-    context.charge_read(limits::ATTACHMENT_WORK_BYTES);
     let LinkAttachment { name, content_type, content_id, sha256: expected } = link.clone();
     let ContentRecord { bytes, sha256, .. } = head(context.state, &content_id)?.unwrap_or_default();
     if sha256.is_empty() {

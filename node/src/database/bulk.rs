@@ -32,6 +32,10 @@ impl Command for BulkBatch {
         self.writes.since().max(OPERATIONS_COMMAND_VERSION)
     }
 
+    fn input_cost(&self) -> usize {
+        self.writes.input_cost()
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         OnExisting::try_from(self.on_existing).map_err(|why| invalid("on_existing", why))?;
         self.writes.check()
@@ -82,7 +86,7 @@ fn skip_existing(
             Target::Counter(_) => write.condition.is_none() && skipped_ids.contains(id),
             Target::Document | Target::Value | Target::NewDocument => false,
         };
-        context.check_reads()?;
+        context.check_cost()?;
         if is_skipped {
             skipped_ids.extend((target == Target::Document).then_some(id));
             let operation = Some(Operation::Check(CheckWrite {}));

@@ -17,6 +17,12 @@ pub(super) trait Command {
         FIRST_COMMAND_VERSION
     }
 
+    /// Returns the cost of receiving and validating the command, which may be invalid. Commands that are always small
+    /// need no price.
+    fn input_cost(&self) -> usize {
+        0
+    }
+
     /// Validates the fields without reading the state.
     fn check(&self) -> Result<(), Refusal> {
         Ok(())

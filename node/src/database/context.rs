@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rookery_proto::log::v1::Refusal;
 
 use super::{
-    check::over_limit, indexes::Maintenance, position::Position, records::Records as _,
-    settings::Settings, sizes::Recount,
+    cost, indexes::Maintenance, position::Position, records::Records as _, settings::Settings,
+    sizes::Recount,
 };
 use crate::{
     limits,
@@ -28,10 +28,6 @@ pub(super) struct Context<'a, 's> {
     pub now: i64,
     /// The thumbprint of the author. Empty if the node itself is the author.
     pub author: Vec<u8>,
-    /// How many more bytes the patches of this entry may process.
-    pub patch_budget_bytes: usize,
-    /// How many more bytes this entry may copy to or from histories.
-    pub history_budget_bytes: usize,
     /// The explicit IDs in the batch. Generated IDs must not collide with them. Filled only if the batch generates an
     /// ID.
     pub batch_ids: BTreeSet<String>,
@@ -41,13 +37,18 @@ pub(super) struct Context<'a, 's> {
     pub size_bytes_max: u64,
     /// Whether deletions ignore `purge_on_delete`.
     pub keeps_histories: bool,
-    read_bytes: usize,
+    /// The cost so far, without store accesses.
+    charged: usize,
+    /// The cost of the store accesses before this context was created.
+    earlier_storage_cost: usize,
+    cost_max: usize,
     next_ordinal: u32,
 }
 
 impl<'a, 's> Context<'a, 's> {
     pub(super) fn new(entry: &Entry<'_>, state: &'a mut Overlay<'s>) -> Result<Self, Error> {
         Ok(Self {
+            earlier_storage_cost: cost::of_storage(state.usage()),
             settings: Settings::load_cached(state)?,
             state,
             sizes: Recount::default(),
@@ -59,18 +60,18 @@ impl<'a, 's> Context<'a, 's> {
                 Author::Certificate(thumbprint) => thumbprint.as_bytes().to_vec(),
                 Author::Node(_) => Vec::new(),
             },
-            patch_budget_bytes: limits::PATCH_WORK_BYTES_MAX,
-            history_budget_bytes: limits::HISTORY_COPY_BYTES_MAX,
             batch_ids: BTreeSet::new(),
             document_positions: BTreeMap::new(),
             size_bytes_max: 0,
             keeps_histories: false,
-            read_bytes: 0,
+            charged: 0,
+            cost_max: limits::COMMAND_COST_MAX,
             next_ordinal: 0,
         })
     }
 
-    /// Applies a part of the entry with its own budgets and size check. If it is refused, only this part is rolled back.
+    /// Applies a part of the entry with its own budget and size check. If it is refused, only this part is rolled back.
+    /// Its cost counts towards the entry in either case.
     pub(super) fn nested<T>(
         &mut self,
         apply: impl FnOnce(&mut Context<'_, '_>) -> Result<T, Stop>,
@@ -91,7 +92,8 @@ impl<'a, 's> Context<'a, 's> {
             ..Context::new(&entry, self.state)?
         };
         let result = apply(&mut inner);
-        let Context { settings, sizes, indexes, next_ordinal, .. } = inner;
+        let Context { settings, sizes, indexes, next_ordinal, charged, .. } = inner;
+        self.charged += charged;
         (self.indexes, self.next_ordinal) = (indexes.without_claims(), next_ordinal);
         let result =
             result.and_then(|it| sizes.write(self.state, self.size_bytes_max).map(|()| it));
@@ -103,31 +105,44 @@ impl<'a, 's> Context<'a, 's> {
         result
     }
 
-    /// Returns how many bytes have been read and patched.
-    pub(super) fn work_bytes(&self) -> usize {
-        self.read_bytes + (limits::PATCH_WORK_BYTES_MAX - self.patch_budget_bytes)
+    /// Returns the cost so far.
+    pub(super) fn cost(&self) -> usize {
+        self.charged + cost::of_storage(self.state.usage()) - self.earlier_storage_cost
     }
 
-    /// Reads a record that may be large, and counts its size for [`Context::check_reads`].
-    pub(super) fn read(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let record = self.state.get(key)?;
-        self.read_bytes += record.as_ref().map_or(0, Vec::len);
-        Ok(record)
+    /// Returns the cost that may still be spent.
+    pub(super) fn budget(&self) -> usize {
+        self.cost_max.saturating_sub(self.cost())
     }
 
-    /// Counts other work as if it had read this many bytes.
-    pub(super) fn charge_read(&mut self, bytes: usize) {
-        self.read_bytes += bytes;
+    /// Removes the limit on the cost, for work that must never be refused. The caller must bound that work itself.
+    pub(super) fn lift_cost_limit(&mut self) {
+        self.cost_max = usize::MAX;
     }
 
-    /// Refuses a command that has read too much. Without a limit, a small batch could read gigabytes.
-    pub(super) fn check_reads(&self) -> Result<(), Refusal> {
-        let max = limits::COMMAND_READ_BYTES_MAX;
-        if self.read_bytes <= max {
-            return Ok(());
-        }
-        let why = format!("this request would read more than {max} bytes of stored data; split it");
-        Err(over_limit("", why))
+    /// Counts work without checking the budget. The caller checks it later.
+    pub(super) fn count(&mut self, cost: usize) {
+        self.charged += cost;
+    }
+
+    /// Counts work that is about to be done, and refuses the command if it exceeds the budget.
+    pub(super) fn charge(&mut self, cost: usize) -> Result<(), Refusal> {
+        self.count(cost);
+        self.check_cost()
+    }
+
+    /// Refuses a command that has exceeded its budget.
+    pub(super) fn check_cost(&self) -> Result<(), Refusal> {
+        if self.cost() <= self.cost_max { Ok(()) } else { Err(cost::exceeded()) }
+    }
+
+    /// Runs work that spends a budget of at most `cost_max`, and counts what it has spent.
+    pub(super) fn metered<T>(&mut self, cost_max: usize, work: impl FnOnce(&mut usize) -> T) -> T {
+        let granted = self.budget().min(cost_max);
+        let mut budget = granted;
+        let result = work(&mut budget);
+        self.count(granted - budget);
+        result
     }
 
     /// Allocates the position of the next change.

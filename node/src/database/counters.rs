@@ -13,7 +13,7 @@ use super::{
     check::{self, invalid, over_limit},
     context::Context,
     documents,
-    records::{self, Prefix, Records},
+    records::{Prefix, Records},
     writes::{self, Target, Write},
 };
 use crate::{
@@ -121,8 +121,9 @@ pub(super) fn load(state: &impl Records, id: &str) -> Result<Counters, Error> {
 }
 
 fn load_for_write(context: &mut Context<'_, '_>, id: &str) -> Result<Counters, Error> {
-    let bytes = context.read(&Prefix::Counters.key(id))?.unwrap_or_default();
-    Ok(records::parse::<CountersRecord>(&bytes)?.counters)
+    let counters = load(context.state, id)?;
+    context.count(counters.len() * limits::COST_COUNTER);
+    Ok(counters)
 }
 
 pub(super) fn delete_all(context: &mut Context<'_, '_>, id: &str) -> Result<(), Error> {

@@ -55,7 +55,7 @@ impl Content {
 }
 
 fn load(context: &mut Context<'_, '_>, id: &str) -> Result<Option<StoredDocument>, Error> {
-    let Some(bytes) = context.read(&records::document_key(id))? else { return Ok(None) };
+    let Some(bytes) = context.state.get(&records::document_key(id))? else { return Ok(None) };
     Ok(Some(StoredDocument { record: records::decode(&bytes)?, bytes }))
 }
 
@@ -209,7 +209,7 @@ pub(super) fn restamp(
         conflicted,
         ..old.record.clone()
     };
-    Ok(replace(context, id, Some(old), Some(&record))?)
+    replace(context, id, Some(old), Some(&record))
 }
 
 /// Processes a document from the due list: deletes it if it has expired, and refreshes it otherwise. Returns the cost
@@ -240,7 +240,7 @@ fn replace(
     id: &str,
     old: Option<&StoredDocument>,
     new: Option<&DocumentRecord>,
-) -> Result<(), Error> {
+) -> Result<(), Stop> {
     context.document_positions.remove(id);
     indexes::update(context, id, old.map(|old| &old.record), new)?;
     attachments::update(
@@ -282,7 +282,8 @@ fn replace(
         id,
         due::time(old.refresh_unix_ms),
         due::time(new.refresh_unix_ms),
-    )
+    )?;
+    Ok(())
 }
 
 fn metadata_size(id: &str, record: &DocumentRecord) -> Size {

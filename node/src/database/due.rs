@@ -3,7 +3,7 @@
 //! The leader waits for [`next_due`] and then proposes `RunDue`. The entry names no items: each replica finds them in its
 //! own state, using the time of the entry. All replicas therefore process the same items at the same log index.
 //!
-//! Index builds and removals are always due. They have a separate budget, so index work and due items do not delay each
+//! Index builds and removals are always due. They have a separate budget, so index work and due items rarely delay each
 //! other.
 //!
 //! Each kind is a queue, and the storage engine remembers the deleted keys at its head until it compacts them. A busy
@@ -280,6 +280,7 @@ pub(super) fn prune_excess(context: &mut Context<'_, '_>, new_deletions: i64) ->
     let mut budget = Budget::new(count);
     for item in Kind::Tombstone.take_items(context, i64::MAX, count)? {
         Kind::Tombstone.run(context, &item, &mut budget)?;
+        context.check_cost()?;
         if context.sizes.deletions.unsigned_abs() >= excess.max(limits::DUE_ITEMS_MAX as u64) {
             break;
         }
@@ -293,16 +294,21 @@ impl Command for RunDue {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
+        // A refusal would block all timed work. The cost of one item is bounded, and the loop ends with the step.
+        context.lift_cost_limit();
         let mut budget = Budget::new(limits::DUE_ITEMS_MAX);
         'kinds: for kind in kinds_in_turn(context.index) {
             for item in kind.take_items(context, context.now, budget.items)? {
                 kind.run(context, &item, &mut budget)?;
-                if budget.is_exhausted() || context.indexes.work.fills_step() {
+                if budget.is_exhausted() || context.cost() >= limits::STEP_COST_MAX {
                     break 'kinds;
                 }
             }
         }
-        indexes::run_step(context)?;
+        // One expensive document can cost several steps, both here and in a build. An entry must not have two of them.
+        if context.cost() < 2 * limits::STEP_COST_MAX {
+            indexes::run_step(context)?;
+        }
         Ok(DatabaseOutcome::default())
     }
 }

@@ -203,7 +203,6 @@ impl<'a> History<'a> {
         context: &mut Context<'_, '_>,
         document: DocumentRecord,
     ) -> Result<(), Stop> {
-        charge_copy(context, document.json.len())?;
         let version = VersionRecord { replaced_unix_ms: context.now, ..metadata(&document) };
         context.sizes.others.add(Size::with_id(self.id, version.bytes))?;
         attachments::retain(context, &version.attachments)?;
@@ -293,21 +292,6 @@ impl<'a> History<'a> {
         }
         Ok(())
     }
-}
-
-/// Accounts for JSON that is copied to or from a history. Without a limit, a small batch could copy gigabytes.
-pub(super) fn charge_copy(context: &mut Context<'_, '_>, bytes: usize) -> Result<(), Refusal> {
-    context.history_budget_bytes =
-        context.history_budget_bytes.checked_sub(bytes).ok_or_else(|| {
-            let max = limits::HISTORY_COPY_BYTES_MAX;
-            check::over_limit(
-                "",
-                format!(
-                    "this batch would create more than {max} bytes of revisions; split the batch"
-                ),
-            )
-        })?;
-    Ok(())
 }
 
 /// Returns the head record of a document's history, or an empty record if the document has no history.

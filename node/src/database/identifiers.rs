@@ -36,18 +36,18 @@ pub(super) fn allocate(
             context.state.put(&key, last.encode_to_vec())?;
             return Ok(first);
         }
-        context.check_reads()?;
+        context.check_cost()?;
     }
     Err(over_limit("", "no more IDs can be generated for this prefix; use a different prefix")
         .into())
 }
 
-fn is_taken(context: &mut Context<'_, '_>, id: &str) -> Result<bool, Error> {
+fn is_taken(context: &Context<'_, '_>, id: &str) -> Result<bool, Error> {
     if context.batch_ids.contains(id) {
         return Ok(true);
     }
     let may_have_histories = context.settings.may_have_histories();
-    let mut exists = |prefix: Prefix| context.read(&prefix.key(id)).map(|record| record.is_some());
+    let exists = |prefix: Prefix| context.state.get(&prefix.key(id)).map(|record| record.is_some());
     Ok(exists(Prefix::Document)?
         || exists(Prefix::Tombstone)?
         // A history can outlive its tombstone, and an unrelated document must not continue it.

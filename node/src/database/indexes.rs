@@ -4,8 +4,11 @@
 //! the definition and the document (`entries`, `groups`), so no reverse mapping is stored. `RunDue` entries build and
 //! remove indexes in bounded steps (`steps`). This module does not choose or scan indexes for queries.
 //!
-//! A *large document* has too many values for an index. It gets one marker entry instead, and every query that uses the
-//! index must also read the document.
+//! A *large document* has too many values or too much text for an index. It gets one marker entry instead, and every
+//! query that uses the index must also read the document.
+//!
+//! **Invariant:** removing a document's entries from all indexes has a bounded cost, so a deletion is never refused. A
+//! write is refused, or a build fails, if it would break this.
 //!
 //! **Invariant:** a ready index has exactly the entries of all documents in its collection. An unfinished one has exactly
 //! those of the documents up to its cursor. Writes rely on this to update the state hash without reading entries.
@@ -20,6 +23,7 @@ mod groups;
 pub mod keys;
 mod listing;
 mod maintenance;
+mod source;
 mod steps;
 pub mod terms;
 
@@ -64,6 +68,11 @@ impl Index {
             .map_err(|refusal| Error::corrupt("index definition", refusal.message))?;
         let (name, collection) = (definition.name, definition.collection);
         Ok(Self { id: record.id, name, collection, state, layout, cursor: record.cursor })
+    }
+
+    /// Returns whether the index, which must be active, contains the entries of this document.
+    fn covers(&self, id: &str) -> bool {
+        self.state == IndexState::Ready || id <= self.cursor.as_str()
     }
 
     /// Returns the prefix of all entry keys. It is followed by one component per field, then the document ID.

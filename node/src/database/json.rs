@@ -6,7 +6,16 @@
 
 use std::borrow::Cow;
 
+use super::paths::Number;
 use crate::limits;
+
+/// The digits of 2¹⁰²⁴ − 2⁹⁷⁰, the smallest number that rounds to infinity as a double.
+const OVERFLOW_DIGITS: &str = "\
+    1797693134862315807937289714053034150799341327100378269361737789804449682927647509466490179775872070963\
+    3028641669288791094655554785194040263065748867150582068190890200070838367627385484581771153176447573027\
+    0069855571366959622842914819860834936475292719074168444365510704342711559699508093042880177904174497792";
+/// Objects with more members than this are checked for duplicate names by hashing instead of sorting.
+const SORTED_NAMES_MAX: usize = 32;
 
 /// The position and cause of an error in a document.
 ///
@@ -264,9 +273,7 @@ impl<'a> Parser<'a> {
         self.at += 1;
         if let Some(open) = self.open.pop() {
             let names = self.names.get_mut(open.names_from..).unwrap_or_default();
-            names.sort_unstable_by(|a, b| (&a.text, a.offset).cmp(&(&b.text, b.offset)));
-            let twice = names.windows(2).filter(|pair| pair[0].text == pair[1].text);
-            if let Some(offset) = twice.map(|pair| pair[1].offset).min() {
+            if let Some(offset) = first_duplicate(names) {
                 return Err(Violation { offset, rule: Rule::DuplicateName });
             }
             self.names.truncate(open.names_from);
@@ -332,12 +339,8 @@ impl<'a> Parser<'a> {
             return self.fail(Rule::Number); // A leading zero, such as 01.
         }
         let text = self.bytes.get(start..self.at).unwrap_or_default();
-        // Numbers of up to 308 characters without an exponent are always in range, so only the others need the conversion.
-        let finite = (!exponent && text.len() <= 308)
-            || std::str::from_utf8(text)
-                .ok()
-                .and_then(|text| text.parse::<f64>().ok())
-                .is_some_and(f64::is_finite);
+        // Numbers of up to 308 characters without an exponent are always in range.
+        let finite = (!exponent && text.len() <= 308) || fits_double(Number::new(text));
         if finite { Ok(()) } else { Err(Violation { offset: start, rule: Rule::NumberRange }) }
     }
 
@@ -387,6 +390,25 @@ impl<'a> Parser<'a> {
     fn fail<T>(&self, rule: Rule) -> Step<T> {
         Err(Violation { offset: self.at, rule })
     }
+}
+
+/// Returns the offset of the first name that repeats an earlier one.
+#[allow(clippy::disallowed_types)] // The set is never iterated, so its order cannot matter.
+fn first_duplicate(names: &mut [Name<'_>]) -> Option<usize> {
+    if names.len() > SORTED_NAMES_MAX {
+        let mut seen = std::collections::HashSet::with_capacity(names.len());
+        return names.iter().find(|&name| !seen.insert(&*name.text)).map(|name| name.offset);
+    }
+    names.sort_unstable_by(|a, b| (&a.text, a.offset).cmp(&(&b.text, b.offset)));
+    let twice = names.windows(2).filter(|pair| pair[0].text == pair[1].text);
+    twice.map(|pair| pair[1].offset).min()
+}
+
+/// Compares digits, because parsing a short number that lies halfway between two doubles can take many microseconds.
+fn fits_double(number: Number<'_>) -> bool {
+    let overflow = OVERFLOW_DIGITS.bytes().map(|digit| digit - b'0');
+    let magnitude = i64::from(number.exponent()).cmp(&(OVERFLOW_DIGITS.len() as i64));
+    magnitude.then_with(|| number.digits().cmp(overflow)).is_lt()
 }
 
 /// Decodes the escape at `at`. Returns its character and the offset after it.
@@ -655,6 +677,27 @@ mod tests {
             if validate(&bytes).is_ok() {
                 prop_assert!(serde_json::from_slice::<serde_json::Value>(&bytes).is_ok());
             }
+        }
+    }
+
+    #[test]
+    fn number_range_is_that_of_a_double() {
+        let below = format!("{}1.9", &OVERFLOW_DIGITS[..308]);
+        let others =
+            "1.7976931348623158e308 -1.7976931348623159e308 0.001e311 0.002e311 0e999 1e-999 1e309";
+        for text in others.split(' ').chain([OVERFLOW_DIGITS, below.as_str()]) {
+            let is_finite = text.parse::<f64>().is_ok_and(f64::is_finite);
+            assert_eq!(validate_value(text.as_bytes()).is_ok(), is_finite, "{text}");
+        }
+    }
+
+    #[test]
+    fn first_duplicate_is_reported_in_objects_of_any_width() {
+        for width in [2, 2 * SORTED_NAMES_MAX] {
+            let members = Vec::from_iter((0..width).map(|name| format!(r#""{name}":0"#))).join(",");
+            let json = format!(r#"{{{members},"\u0031":0,"0":0}}"#);
+            let found = validate(json.as_bytes()).map_err(|error| (error.offset, error.rule));
+            assert_eq!(found, Err((members.len() + 2, Rule::DuplicateName)));
         }
     }
 }

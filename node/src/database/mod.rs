@@ -11,6 +11,8 @@
 //! **Invariant:** apply is deterministic. It uses no clock, randomness, environment or registry: the entry contains the
 //! time, and the node that proposed the command has authorized it.
 //!
+//! **Invariant:** the work of an entry is bounded (`cost`), and a stored document can always be deleted.
+//!
 //! **Invariant:** the rules in [`check()`] are part of the log format. Entries outlive builds, so the rules and limits
 //! that `apply` enforces may change only with a new `Command` version.
 
@@ -22,6 +24,7 @@ mod commands;
 mod conflicts;
 mod contents;
 mod context;
+mod cost;
 mod counters;
 mod documents;
 mod due;
@@ -69,6 +72,7 @@ pub use sizes::{Size, state_bytes};
 use self::{commands::typed, context::Context};
 use crate::{
     authz::DatabaseOperation,
+    limits,
     results::{self, Entry, Stop},
     storage::Overlay,
 };
@@ -95,10 +99,19 @@ pub fn since(command: &DatabaseCommand) -> u32 {
 /// `INVALID_ARGUMENT` if a field is invalid, or `LIMIT_EXCEEDED` if it exceeds a limit. The refusal includes the field
 /// path.
 pub fn check(command: &DatabaseCommand) -> Result<(), Refusal> {
+    validate(command).map(drop)
+}
+
+/// Like [`check()`], but returns the cost of the validation.
+fn validate(command: &DatabaseCommand) -> Result<usize, Refusal> {
     if command.command.is_some() && !command.writes.is_empty() {
         return Err(check::invalid("writes", "writes cannot be combined with another command"));
     }
-    typed(command).check()
+    let input_cost = typed(command).input_cost();
+    if input_cost > limits::INPUT_COST_MAX {
+        return Err(cost::exceeded());
+    }
+    typed(command).check().map(|()| input_cost)
 }
 
 /// Applies the entry at `index` to the state of its database.
@@ -117,10 +130,10 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
         writes::known(index, write)?;
     }
     results::once(index, command, state, command.registry_revision, |entry, state| {
-        check(body)?;
+        let input_cost = validate(body)?;
         // This replaces the caller's savepoint for panic recovery. So far, the entry has at most evicted old results.
         state.mark();
-        let outcome = run(entry, body, command.size_bytes_max, state);
+        let outcome = run(entry, body, input_cost, command.size_bytes_max, state);
         if outcome.is_err() {
             state.undo();
         }
@@ -131,11 +144,13 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
 fn run(
     entry: &Entry<'_>,
     command: &DatabaseCommand,
+    input_cost: usize,
     size_bytes_max: u64,
     state: &mut Overlay<'_>,
 ) -> Result<DatabaseOutcome, Stop> {
     let mut context = Context::new(entry, state)?;
     context.size_bytes_max = size_bytes_max;
+    context.count(input_cost);
     let outcome = typed(command).apply(&mut context)?;
     // An index build stops itself at the size limit. Refusing its entry would block all due items.
     let is_exempt = matches!(command.command, Some(database_command::Command::RunDue(_)));

@@ -11,16 +11,19 @@ mod editor;
 mod operation;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(super) mod tree;
 
 use rookery_proto::{document::v1::patch::Change, log::v1::Refusal};
 
 use self::{
     editor::{Editor, Failure},
     operation::Operation,
-    tree::{Item, Value},
+    tree::Item,
 };
-use super::json::{self, InvalidJson};
+use super::{
+    cost,
+    json::{self, InvalidJson},
+};
 use crate::{
     limits,
     results::{refusal, refusal_at, with},
@@ -31,27 +34,35 @@ use crate::{
 /// # Errors
 /// Returns a refusal that names the invalid field, such as `json_patch[3].path`.
 pub fn check(change: &Change) -> Result<(), Refusal> {
-    let patch = parse_patch(change)?;
+    let text = validate_patch(change)?;
     match change {
-        Change::JsonPatch(_) => operation::parse_all(&patch).map(drop),
+        Change::JsonPatch(_) => operation::parse_all(&tree::parse(text).value).map(drop),
         Change::MergePatch(_) => Ok(()),
     }
 }
 
-/// Returns the patched document, and subtracts the work from `budget_bytes`.
+/// Returns the cost of parsing a patch, which may be invalid.
+pub(super) fn parse_cost(change: &Change) -> usize {
+    let (Change::JsonPatch(text) | Change::MergePatch(text)) = change;
+    cost::of_tree(cost::measure(text))
+}
+
+/// Returns the patched document, and subtracts the cost from `budget`.
 ///
 /// # Errors
 /// In addition to the refusals of [`check`]:
 /// - `PATCH_TEST_FAILED` if a `test` finds a different value.
 /// - `PATCH_FAILED` if the patch cannot be applied to this document.
 /// - `LIMIT_EXCEEDED` if the budget is exhausted, or if the document exceeds a limit after any operation.
-pub fn apply(change: &Change, json: &[u8], budget_bytes: &mut usize) -> Result<Vec<u8>, Refusal> {
+pub fn apply(change: &Change, json: &[u8], budget: &mut usize) -> Result<Vec<u8>, Refusal> {
     let refuse = |failure: Failure| {
         let message = format!("the patch cannot be applied: {failure}");
         refusal_at(failure.reason(), field(change), message)
     };
-    let patch = parse_patch(change)?;
-    let mut editor = Editor::new(parse_document(json)?, &patch, budget_bytes).map_err(refuse)?;
+    let parse_cost = parse_cost(change) + cost::of_tree(cost::measure(json));
+    cost::spend(budget, parse_cost).ok_or_else(|| refuse(Failure::Budget))?;
+    let patch = tree::parse(validate_patch(change)?).value;
+    let mut editor = Editor::new(parse_document(json)?, budget);
     match change {
         Change::JsonPatch(_) => {
             for (number, operation) in operation::parse_all(&patch)?.iter().enumerate() {
@@ -92,7 +103,8 @@ fn field(change: &Change) -> &'static str {
     }
 }
 
-fn parse_patch(change: &Change) -> Result<Value<'_>, Refusal> {
+/// Returns the text of a patch if it is valid JSON.
+fn validate_patch(change: &Change) -> Result<&[u8], Refusal> {
     // A JSON Patch wraps each value in an array and an object.
     let (text, wrapper_depth) = match change {
         Change::JsonPatch(text) => (text, 2),
@@ -109,7 +121,7 @@ fn parse_patch(change: &Change) -> Result<Value<'_>, Refusal> {
         let reason = if error.rule.is_limit() { "LIMIT_EXCEEDED" } else { "INVALID_ARGUMENT" };
         with(refusal_at(reason, field(change), error.to_string()), "offset", error.offset)
     })?;
-    Ok(tree::parse(text).value)
+    Ok(text)
 }
 
 fn parse_document(text: &[u8]) -> Result<Item<'_>, Refusal> {

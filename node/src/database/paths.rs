@@ -7,11 +7,12 @@ mod number;
 mod syntax;
 mod value;
 
+pub(super) use self::value::string_end;
 pub use self::{
     decimal::{Decimal, Sum},
     number::Number,
     syntax::{InvalidPath, is_name_part, is_name_start, is_reserved},
-    value::{Kind, Value, write_string},
+    value::{Extent, Kind, Value, write_string},
 };
 use super::indexes::terms;
 
@@ -36,6 +37,11 @@ impl Path {
     /// tested too.
     pub fn any<'a>(&self, root: Value<'a>, mut test: impl FnMut(Value<'a>) -> bool) -> bool {
         any(&self.steps, root, &mut test)
+    }
+
+    /// Like [`Path::any`], for a caller that has already taken the first step to `start`.
+    pub fn any_from<'a>(&self, start: Value<'a>, mut test: impl FnMut(Value<'a>) -> bool) -> bool {
+        any(self.steps.get(1..).unwrap_or_default(), start, &mut test)
     }
 
     /// Visits all values of the path in document order, including missing ones.
@@ -110,7 +116,8 @@ impl Field {
         self.convert(self.path.first(root), read)
     }
 
-    fn convert<T>(&self, value: Value<'_>, read: impl FnOnce(Value<'_>) -> T) -> T {
+    /// Passes a value of the path to `read`, after applying `lower`.
+    pub fn convert<T>(&self, value: Value<'_>, read: impl FnOnce(Value<'_>) -> T) -> T {
         if self.lower
             && let Some(text) = value.as_str()
         {

@@ -5,6 +5,7 @@ mod attachments;
 mod bounds;
 mod conflicts;
 mod convergence;
+mod costs;
 mod expiration;
 mod feed;
 mod formats;

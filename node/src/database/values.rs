@@ -33,6 +33,10 @@ impl Write for PutValue {
         self.json.len()
     }
 
+    fn input_cost(&self) -> usize {
+        super::cost::of_validation(&self.json)
+    }
+
     fn check(&self, _: &DocumentWrite) -> Result<(), Refusal> {
         if self.json.len() > limits::VALUE_BYTES_MAX {
             let why = format!(
@@ -98,7 +102,7 @@ pub(super) fn peek_position(
     context: &mut Context<'_, '_>,
     key: &str,
 ) -> Result<Option<Position>, Error> {
-    let Some(bytes) = context.read(&Prefix::Value.key(key))? else { return Ok(None) };
+    let Some(bytes) = context.state.get(&Prefix::Value.key(key))? else { return Ok(None) };
     let value: ValueRecord = records::parse(&bytes)?;
     Ok((!context.has_passed(value.expires_unix_ms)).then(|| Position::from(&value)))
 }
@@ -112,7 +116,7 @@ fn test_and_remove(context: &mut Context<'_, '_>, write: &DocumentWrite) -> Resu
 
 fn remove(context: &mut Context<'_, '_>, key: &str) -> Result<Option<ValueRecord>, Error> {
     let record_key = Prefix::Value.key(key);
-    let Some(bytes) = context.read(&record_key)? else { return Ok(None) };
+    let Some(bytes) = context.state.get(&record_key)? else { return Ok(None) };
     let old: ValueRecord = records::parse(&bytes)?;
     context.state.replace(&record_key, Some(&bytes), None);
     context.sizes.others.remove(Size::with_id(key, old.json.len() as u64))?;

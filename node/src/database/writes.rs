@@ -72,6 +72,11 @@ pub(super) trait Write {
         0
     }
 
+    /// Returns the cost of receiving and validating the payload, which may be invalid.
+    fn input_cost(&self) -> usize {
+        self.payload_bytes() * limits::COST_INPUT_BYTE
+    }
+
     /// Validates the fields without reading the state. The field path of a refusal is relative to the write.
     fn check(&self, _write: &DocumentWrite) -> Result<(), Refusal> {
         Ok(())
@@ -120,6 +125,15 @@ impl Command for Vec<DocumentWrite> {
         self.iter().filter_map(typed).map(Write::since).max().unwrap_or(FIRST_COMMAND_VERSION)
     }
 
+    fn input_cost(&self) -> usize {
+        let cost = |write: &DocumentWrite| {
+            let payload = typed(write).map_or(0, Write::input_cost);
+            limits::COST_WRITE + write.id.len() * limits::COST_INPUT_BYTE + payload
+        };
+        // `check` refuses a longer batch with a more specific message.
+        self.iter().take(limits::BATCH_WRITES_MAX).map(cost).sum()
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         if self.is_empty() {
             return Err(invalid("writes", "the batch must contain at least one write"));
@@ -152,6 +166,10 @@ impl Command for Vec<DocumentWrite> {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
+        // A document must always remain deletable. The limits on its size and its index entries bound the cost.
+        if let [DocumentWrite { operation: Some(Operation::Delete(_)), .. }] = self.as_slice() {
+            context.lift_cost_limit();
+        }
         for (index, write) in self.iter().enumerate() {
             let target = known(context.index, write)?.target(&write.id);
             if target == Target::NewDocument && context.batch_ids.is_empty() {
@@ -163,12 +181,12 @@ impl Command for Vec<DocumentWrite> {
             }
             if matches!(target, Target::Counter(_)) && write.condition.is_some() {
                 test_document(context, write).map_err(|stop| in_batch(index, stop))?;
-                context.check_reads().map_err(|refusal| in_batch(index, refusal.into()))?;
+                context.check_cost().map_err(|refusal| in_batch(index, refusal.into()))?;
             }
         }
         let mut results = Vec::with_capacity(self.len());
         for (index, write) in self.iter().enumerate() {
-            let result = apply_write(context, index, write, self.len() > 1);
+            let result = apply_write(context, index, write);
             if matches!(&result, Err(Stop::Refused(refusal)) if refusal.reason != "CONCURRENCY") {
                 test_later_preconditions(context, self, index)?;
             }
@@ -183,19 +201,14 @@ fn apply_write(
     context: &mut Context<'_, '_>,
     index: usize,
     write: &DocumentWrite,
-    can_split: bool,
 ) -> Result<DocumentResult, Stop> {
     let kind = known(context.index, write)?;
     let result = kind.apply(write, context).map_err(|stop| in_batch(index, stop))?;
-    // A single write cannot be split, and the limits for large documents bound its work.
-    if can_split {
-        context.check_reads().map_err(|refusal| in_batch(index, refusal.into()))?;
-        context.indexes.work.check_batch()?;
-    }
+    context.check_cost().map_err(|refusal| in_batch(index, refusal.into()))?;
     Ok(result)
 }
 
-/// Tests the preconditions after the write at index `refused`, as far as the read limit allows.
+/// Tests the preconditions after the write at index `refused`, as far as the budget allows.
 fn test_later_preconditions(
     context: &mut Context<'_, '_>,
     writes: &[DocumentWrite],
@@ -203,7 +216,7 @@ fn test_later_preconditions(
 ) -> Result<(), Stop> {
     let later = writes.iter().enumerate().skip(refused + 1);
     for (index, write) in later.filter(|(_, write)| write.condition.is_some()) {
-        context.check_reads().map_err(|refusal| in_batch(refused, refusal.into()))?;
+        context.check_cost().map_err(|refusal| in_batch(refused, refusal.into()))?;
         let target = known(context.index, write)?.target(&write.id);
         let current = match target {
             Target::Document => peek_position(context, &write.id)?,

@@ -6,7 +6,7 @@ use super::input::{Input, push_piece};
 use crate::database::{json, patch};
 
 /// Keeps each case fast, and lets short inputs exhaust the budget.
-const BUDGET_BYTES: usize = 256 * 1024;
+const BUDGET: usize = 4_000_000;
 
 /// Checks that a patch yields a valid document or a short refusal, and that a diff reproduces the change.
 pub(super) fn apply(bytes: &[u8]) -> bool {
@@ -45,7 +45,7 @@ fn check_diff(old: &[u8], new: &[u8]) {
 }
 
 fn run(change: &Change, document: &[u8]) -> Result<Vec<u8>, Refusal> {
-    let mut budget = BUDGET_BYTES;
+    let mut budget = BUDGET;
     patch::apply(change, document, &mut budget)
 }
 

@@ -8,7 +8,7 @@ pub const ATTACHMENTS_MAX: usize = 100;
 pub const ATTACHMENT_NAME_BYTES_MAX: usize = 256;
 /// Size of a stored chunk, in bytes. Never change this value: reads use it to find an offset.
 pub const ATTACHMENT_CHUNK_BYTES: usize = 512 * 1024;
-/// Cost of updating one reference count, expressed in bytes for the work limits of a log entry.
+/// Cost of updating one reference count, expressed in bytes for `DUE_BYTES_MAX`.
 pub const ATTACHMENT_WORK_BYTES: usize = 2 * 1024;
 /// Maximum number of chunks of one upload that are in flight.
 pub const UPLOAD_CHUNKS_IN_FLIGHT_MAX: usize = 4;

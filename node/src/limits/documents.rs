@@ -53,10 +53,6 @@ pub const COUNTER_NAME_BYTES_MAX: usize = 128;
 pub const COLLECTION_RULES_MAX: usize = 100;
 /// Maximum number of old versions that a revision rule can keep per document.
 pub const VERSIONS_MAX: u32 = 10_000;
-/// Maximum size of the JSON that one log entry copies to or from histories, in bytes.
-pub const HISTORY_COPY_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum size of the stored documents, values and counters that a client's command reads, in bytes.
-pub const COMMAND_READ_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Number of deletions that a database may remember even if its size limit is tiny.
 pub const DELETIONS_ALLOWED_MIN: u64 = 100_000;
 /// Maximum number of old versions that a write trims itself. The due list trims the rest.

@@ -23,32 +23,16 @@ pub const INDEX_DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of digits on either side of the decimal point in a summed number. Above this, the document counts as
 /// large.
 pub const INDEX_SUM_DIGITS_MAX: i32 = 50;
-/// Maximum number of index entries that a batch of several writes can change.
-pub const INDEX_BATCH_ENTRIES_MAX: usize = 200_000;
-/// Maximum size of the index entries that a batch of several writes can change, in bytes.
-pub const INDEX_BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum JSON that a batch of several writes can scan for indexes, in bytes. The old and the new version of a document
-/// each count once per indexed path.
-pub const INDEX_BATCH_SCAN_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// The extra scan cost of visiting an array element or a term, in bytes. With a higher cost, a full batch that overwrites
-/// dense arrays under 10 paths would be refused.
-pub const INDEX_VISIT_BYTES: usize = 4;
-/// A back-fill step, or a round of expirations, ends after it has scanned this many bytes for indexes.
-pub const INDEX_STEP_SCAN_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// A back-fill step ends after this many documents.
 pub const INDEX_STEP_DOCUMENTS_MAX: usize = 500;
 /// A back-fill step ends after this many bytes of JSON.
 pub const INDEX_STEP_JSON_BYTES_MAX: usize = 1024 * 1024;
-/// A back-fill step, or a round of expirations, ends after it has changed this many entries.
-pub const INDEX_STEP_ENTRIES_MAX: usize = 20_000;
-/// A step ends after it has changed this many bytes of entries.
-pub const INDEX_STEP_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Maximum number of entries that one step removes from retired indexes.
-pub const INDEX_STEP_REMOVALS_MAX: usize = 10_000;
 /// Maximum number of large documents, and of duplicates, that are listed for an index.
 pub const INDEX_EXAMPLES_MAX: usize = 10;
 /// Maximum number of entries that `ListIndexes` counts per index.
 pub const INDEX_COUNTED_ENTRIES_MAX: u64 = 100_000;
+/// Maximum size of the entries that `ListIndexes` counts per index, in bytes.
+pub const INDEX_COUNTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of large documents that `ListIndexes` counts per index.
 pub const INDEX_COUNTED_LARGE_MAX: u64 = 1_000;
 /// Maximum length of a key component, in bytes. Longer ones are truncated, and a hash of the full value is appended.

@@ -6,6 +6,7 @@ mod certificates;
 mod conflicts;
 mod connections;
 mod consensus;
+mod costs;
 mod cpu;
 mod databases;
 mod documents;
@@ -22,7 +23,8 @@ mod subscriptions;
 mod telemetry;
 
 pub use self::{
-    attachments::*, audit::*, certificates::*, conflicts::*, connections::*, consensus::*, cpu::*,
-    databases::*, documents::*, exchange::*, groups::*, indexes::*, operations::*, patch::*,
-    queries::*, requests::*, storage::*, studio::*, subscriptions::*, telemetry::*,
+    attachments::*, audit::*, certificates::*, conflicts::*, connections::*, consensus::*,
+    costs::*, cpu::*, databases::*, documents::*, exchange::*, groups::*, indexes::*,
+    operations::*, patch::*, queries::*, requests::*, storage::*, studio::*, subscriptions::*,
+    telemetry::*,
 };

@@ -19,8 +19,8 @@ pub const OPERATION_COUNTS_MAX: usize = 64;
 pub const OPERATION_TEXT_BYTES_MAX: usize = 512;
 /// Maximum number of documents that one step changes.
 pub const OPERATION_STEP_ITEMS_MAX: usize = 512;
-/// A step ends after it has read, processed and written this many bytes.
-pub const OPERATION_STEP_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum number of bytes that a step writes before its last document.
+pub const OPERATION_STEP_BYTES_MAX: usize = super::STEP_COST_MAX / super::COST_WRITTEN_BYTE;
 /// How often an operation retries a document that another client has changed.
 pub const OPERATION_CONFLICTS_MAX: u32 = 10;
 

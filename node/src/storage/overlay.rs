@@ -2,6 +2,7 @@
 //! changes made by earlier ones.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     ops::{Bound, ControlFlow},
 };
@@ -24,7 +25,27 @@ pub struct Overlay<'a> {
     marked: Option<Savepoint>,
     /// Values of `base` that [`Overlay::get_cached`] has read.
     cached: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    written_bytes: usize,
+    usage: Cell<Usage>,
+}
+
+/// The accesses to an overlay, including those that were undone. The counts do not depend on whether a record is pending,
+/// cached or stored, so replicas that batch their entries differently count the same.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Number of keys that were looked up.
+    pub lookups: usize,
+    /// Number of scans.
+    pub scans: usize,
+    /// Number of records that lookups and scans have found.
+    pub read_records: usize,
+    /// Size of their keys and values.
+    pub read_bytes: usize,
+    /// Number of records that were stored or removed.
+    pub written_records: usize,
+    /// Size of their keys and new values.
+    pub written_bytes: usize,
+    /// Size of their old values.
+    pub replaced_bytes: usize,
 }
 
 /// The data that [`Overlay::undo`] needs to restore the marked state.
@@ -110,7 +131,7 @@ impl<'a> Overlay<'a> {
             watched: None,
             marked: None,
             cached: BTreeMap::new(),
-            written_bytes: 0,
+            usage: Cell::default(),
         }
     }
 
@@ -125,17 +146,21 @@ impl<'a> Overlay<'a> {
     /// # Errors
     /// Same as for [`Read::get`].
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        match self.pending.get(key) {
-            Some(value) => Ok(value.clone()),
-            None => self.base.get(self.space, key),
-        }
+        let value = match self.pending.get(key) {
+            Some(value) => value.clone(),
+            None => self.base.get(self.space, key)?,
+        };
+        Ok(self.count_lookup(key, value))
     }
 
     /// Like [`Read::ascending`], but includes pending changes. The overlay is passed to each lookup, so that it can
     /// change in between.
     pub fn ascending(&self) -> impl FnMut(&Self, &[u8]) -> Result<Option<Vec<u8>>> + use<'a> {
         let mut stored = self.base.ascending(self.space);
-        move |this, key| this.pending.get(key).cloned().map_or_else(|| stored(key), Ok)
+        move |this, key| {
+            let value = this.pending.get(key).cloned().map_or_else(|| stored(key), Ok)?;
+            Ok(this.count_lookup(key, value))
+        }
     }
 
     /// Same as [`Overlay::get`], but reads the store only once per overlay. Use it for small records that most entries
@@ -145,17 +170,36 @@ impl<'a> Overlay<'a> {
     /// Same as for [`Read::get`].
     pub fn get_cached(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if let Some(value) = self.pending.get(key).or_else(|| self.cached.get(key)) {
-            return Ok(value.clone());
+            return Ok(self.count_lookup(key, value.clone()));
         }
         let value = self.base.get(self.space, key)?;
         self.cached.insert(key.to_vec(), value.clone());
-        Ok(value)
+        Ok(self.count_lookup(key, value))
+    }
+
+    fn count_lookup(&self, key: &[u8], value: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        self.usage.update(|usage| Usage { lookups: usage.lookups + 1, ..usage });
+        value.inspect(|value| self.count_read(key, value))
+    }
+
+    fn count_read(&self, key: &[u8], value: &[u8]) {
+        self.usage.update(|usage| Usage {
+            read_records: usage.read_records + 1,
+            read_bytes: usage.read_bytes + key.len() + value.len(),
+            ..usage
+        });
+    }
+
+    /// Returns the accesses so far.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        self.usage.get()
     }
 
     /// Returns the size of all keys and values written so far, including those that were overwritten or undone.
     #[must_use]
     pub fn written_bytes(&self) -> usize {
-        self.written_bytes
+        self.usage().written_bytes
     }
 
     /// Stores a value.
@@ -174,6 +218,7 @@ impl<'a> Overlay<'a> {
     pub fn replace(&mut self, key: &[u8], old: Option<&[u8]>, value: Option<Vec<u8>>) {
         if let Some(old) = old {
             self.hash.remove(key, old);
+            self.usage.get_mut().replaced_bytes += old.len();
         }
         if let Some(value) = &value {
             self.hash.add(key, value);
@@ -193,7 +238,9 @@ impl<'a> Overlay<'a> {
     }
 
     fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {
-        self.written_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
+        let usage = self.usage.get_mut();
+        usage.written_records += 1;
+        usage.written_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
         let before = self.pending.insert(key.to_vec(), value);
         if let Some(marked) = &mut self.marked {
             marked.before.push((key.to_vec(), before));
@@ -261,6 +308,11 @@ impl<'a> Overlay<'a> {
         to: Bound<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
     ) -> Result<()> {
+        self.usage.update(|usage| Usage { scans: usage.scans + 1, ..usage });
+        let mut visit = |key: &[u8], value: Vec<u8>| {
+            self.count_read(key, &value);
+            visit(key, value)
+        };
         let range = (Bound::Included(from), to);
         let mut pending = self.pending.range::<[u8], _>(range).peekable();
         let mut broke = false;
@@ -414,6 +466,34 @@ mod tests {
         assert_eq!(batch.changes.len(), 6);
         assert!(batch.changes.contains(&Change::Delete(SPACE, b"f".to_vec())));
         assert!(batch.changes.contains(&Change::Put(SPACE, b"d".to_vec(), b"2".to_vec())));
+    }
+
+    #[test]
+    fn usage_does_not_depend_on_where_records_are() {
+        let (empty, stored) = (Base::of(&[]), Base::of(&[("a", "1"), ("b", "22")]));
+        let mut pending = Overlay::new(&empty, SPACE, StateHash::default());
+        for (key, value) in [("a", "1"), ("b", "22"), ("c", "gone")] {
+            pending.put(key.as_bytes(), value.into()).unwrap();
+        }
+        pending.delete(b"c").unwrap();
+        pending.usage.take();
+        for mut overlay in [pending, Overlay::new(&stored, SPACE, StateHash::default())] {
+            overlay.get_cached(b"a").unwrap();
+            overlay.get_cached(b"a").unwrap();
+            overlay.ascending()(&overlay, b"c").unwrap();
+            scanned(&overlay, "", Bound::Unbounded, 9);
+            overlay.put(b"b", b"333".to_vec()).unwrap();
+            let expected = Usage {
+                lookups: 4,
+                scans: 1,
+                read_records: 5,
+                read_bytes: 12,
+                written_records: 1,
+                written_bytes: 4,
+                replaced_bytes: 2,
+            };
+            assert_eq!(overlay.usage(), expected);
+        }
     }
 
     #[test]

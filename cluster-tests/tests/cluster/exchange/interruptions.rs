@@ -52,13 +52,13 @@ pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
 
 pub async fn split_batch_is_applied_once(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "split").await?;
-    // The batch exceeds the scan limit of 512 MiB with 256 indexed paths, but not with 248. The real scans are short.
+    // The batch exceeds its budget with 256 indexed paths, but not with 248. The real scans are short.
     let paths = ["a.a", "a.b", "a.c", "a.d", "a.e", "a.f", "a.g", "a.h"];
     for number in 0..32 {
         let index = indexes::definition(&format!("i{number}"), "C", &paths);
         database.callers[0].put_index(&database.name, &index).await?;
     }
-    let document = |number| format!(r#"{{"a":{number},"b":"{}"}}"#, "x".repeat(533_000));
+    let document = |number| format!(r#"{{"a":["{}",{number}]}}"#, "x".repeat(288_000));
     let file = [1, 2, 3, 4].map(|number| line("x/", &document(number))).concat();
     let same_id = format!("--request-id {}", request_id());
     import(&database, &file, &same_id, json!({"documents": 4})).await?;

@@ -107,6 +107,11 @@ impl Write for PutWithAttachments {
         links + self.put.as_ref().map_or(0, Write::payload_bytes)
     }
 
+    fn input_cost(&self) -> usize {
+        let links: usize = self.attachments.iter().map(Write::input_cost).sum();
+        links + self.put.as_ref().map_or(0, Write::input_cost)
+    }
+
     fn check(&self, write: &DocumentWrite) -> Result<(), Refusal> {
         self.put.as_ref().ok_or_else(missing_put)?.check(write)?;
         check_count("attachments", self.attachments.len())?;

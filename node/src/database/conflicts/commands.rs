@@ -53,14 +53,16 @@ impl Command for ResolveConflict {
         let stamp = Stamp::local(context, id, old.as_ref().map(|old| &old.record))?;
         let stamp = Stamp { conflicted: false, ..stamp };
         let mut outcome = DatabaseOutcome::default();
-        match chosen_content(context, choice(self)?, current.clone(), old.as_ref())? {
+        let chosen = chosen_content(context, choice(self)?, current.clone(), old.as_ref())?;
+        // This comes first, so that the indexes cannot spend the whole budget before it.
+        losers.discard_all(context)?;
+        match chosen {
             Some(content) => {
                 let position = documents::store_stamped(context, id, old, content, stamp)?;
                 outcome.resolved_etag = context.etag(position);
             }
             None => delete(context, &current, old, stamp)?,
         }
-        losers.discard_all(context)?;
         indexes::check_unique(context)?;
         Ok(outcome)
     }

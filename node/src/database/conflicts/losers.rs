@@ -65,7 +65,7 @@ impl<'a> Losers<'a> {
         self.head.lost_unix_ms.remove(0);
         self.head.discarded += 1;
         let key = key(self.id, self.head.discarded);
-        let bytes = context.read(&key)?.ok_or_else(|| records::missing("losing version"))?;
+        let bytes = context.state.get(&key)?.ok_or_else(|| records::missing("losing version"))?;
         let record: LosingVersionRecord = records::parse(&bytes)?;
         context.sizes.others.remove(Size::with_id(self.id, bytes.len() as u64))?;
         context.state.replace(&key, Some(&bytes), None);

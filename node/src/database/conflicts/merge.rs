@@ -16,10 +16,10 @@ use super::{
 use crate::{
     authz::DatabaseOperation,
     database::{
-        attachments,
         check::{self, invalid, over_limit},
         commands::Command,
         context::Context,
+        cost,
         documents::{self, Content, StoredDocument},
         indexes,
     },
@@ -34,6 +34,15 @@ impl Command for MergeDocuments {
 
     fn since(&self) -> u32 {
         OPERATIONS_COMMAND_VERSION
+    }
+
+    fn input_cost(&self) -> usize {
+        let cost = |version: &ForeignVersion| {
+            limits::COST_WRITE
+                + version.vector.len() * limits::COST_VECTOR_PART
+                + cost::of_validation(&version.json)
+        };
+        self.versions.iter().take(limits::MERGE_VERSIONS_MAX).map(cost).sum()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -78,11 +87,7 @@ impl Command for MergeDocuments {
                 Stop::Refused(refusal) => Stop::Refused(check::within("versions", index, refusal)),
                 Stop::Failed(error) => Stop::Failed(error),
             })?;
-            // A single version cannot be split, and the limits for large documents bound its work.
-            if self.versions.len() > 1 {
-                context.check_reads()?;
-                context.indexes.work.check_batch()?;
-            }
+            context.check_cost()?;
         }
         indexes::check_unique(context)?;
         Ok(DatabaseOutcome { merge_counts: Some(counts), ..DatabaseOutcome::default() })
@@ -143,12 +148,13 @@ fn merge(
         // Every version contains the default one, whose vector is empty.
         None => current_version(context.state, &settings.source, id)?.unwrap_or_default().0,
     };
-    let Some(decision) = rules::decide(&settings.conflict_rules, &local, &foreign) else {
+    let decision_cost = rules::cost(&settings.conflict_rules, &local, &foreign);
+    context.charge(decision_cost)?;
+    let Some(decision) = rules::decide(&context.settings.0.conflict_rules, &local, &foreign) else {
         counts.ignored += 1;
         return Ok(());
     };
-    vector::check_room(&decision.version.vector, &settings.source)?;
-    charge(context, old.as_ref(), &foreign)?;
+    vector::check_room(&decision.version.vector, &context.settings.0.source)?;
     let conflicted = if decision.strategy.is_some() {
         counts.conflicts += 1;
         keep_losers(context, &decision, old.as_ref(), [local, foreign])?
@@ -157,20 +163,6 @@ fn merge(
         losers::head(context.state, id)?.open
     };
     store(context, decision.version, old, conflicted)
-}
-
-/// Accounts for comparing, keeping and rewriting both versions. Without a limit, a small request could write gigabytes.
-fn charge(
-    context: &mut Context<'_, '_>,
-    old: Option<&StoredDocument>,
-    foreign: &ForeignVersion,
-) -> Result<(), Refusal> {
-    let old_bytes = old
-        .map_or(0, |old| old.record.json.len() + attachments::work_bytes(&old.record.attachments));
-    let left = context.patch_budget_bytes.checked_sub(3 * (old_bytes + foreign.json.len()));
-    let why = "this request would rewrite too much stored data; split it";
-    context.patch_budget_bytes = left.ok_or_else(|| over_limit("", why))?;
-    Ok(())
 }
 
 /// Keeps the versions that differ from the result. Returns whether the document has an open conflict.

@@ -4,7 +4,10 @@ use rookery_proto::document::v1::{ConflictRule, ConflictStrategy, ForeignVersion
 use sha2::{Digest as _, Sha256};
 
 use super::vector;
-use crate::database::patch;
+use crate::{
+    database::{cost, patch},
+    limits,
+};
 
 /// The combination of two versions.
 pub(super) struct Decision {
@@ -38,6 +41,31 @@ pub(super) fn decide(
     Some(Decision { version: ForeignVersion { modified_unix_ms, vector, ..winner }, strategy })
 }
 
+/// Returns the most that [`decide`] can cost.
+pub(super) fn cost(
+    rules: &[ConflictRule],
+    local: &ForeignVersion,
+    foreign: &ForeignVersion,
+) -> usize {
+    let vector = vector::join(&local.vector, &foreign.vector);
+    let may_unite = vector != local.vector
+        && vector != foreign.vector
+        && [local, foreign].iter().any(|it| strategy(rules, it) == ConflictStrategy::Merge);
+    let cost = |version: &ForeignVersion| {
+        let union = if may_unite { cost::of_tree(cost::measure(&version.json)) } else { 0 };
+        union
+            + version.json.len() * limits::COST_MERGED_BYTE
+            + version.vector.len() * limits::COST_VECTOR_PART
+    };
+    cost(local) + cost(foreign)
+}
+
+fn strategy(rules: &[ConflictRule], version: &ForeignVersion) -> ConflictStrategy {
+    let find = |name: &str| rules.iter().find(|rule| rule.collection == name);
+    let rule = find(&version.collection).or_else(|| find(""));
+    rule.map_or(ConflictStrategy::Latest, ConflictRule::strategy)
+}
+
 /// Compares the JSON and the collection. All deletions are equal.
 pub(super) fn has_same_content(a: &ForeignVersion, b: &ForeignVersion) -> bool {
     (a.deleted && b.deleted) || (a.json == b.json && a.collection == b.collection)
@@ -50,10 +78,7 @@ fn resolve(
 ) -> (ForeignVersion, ConflictStrategy) {
     let order = a.modified_unix_ms.cmp(&b.modified_unix_ms).then_with(|| rank(a).cmp(&rank(b)));
     let (earlier, later) = if order.is_lt() { (a, b) } else { (b, a) };
-    let collection = if later.deleted { &earlier.collection } else { &later.collection };
-    let find = |name: &str| rules.iter().find(|rule| rule.collection == name);
-    let rule = find(collection).or_else(|| find(""));
-    let strategy = rule.map_or(ConflictStrategy::Latest, ConflictRule::strategy);
+    let strategy = strategy(rules, if later.deleted { earlier } else { later });
     let mut winner = later.clone();
     // The later version wins as a whole if one side is a deletion, or if the union would be too large.
     if strategy == ConflictStrategy::Merge

@@ -2,11 +2,27 @@
 
 /// Returns whether a character is a letter, a mark or a digit (general categories L, M and N).
 pub(super) fn is_word(character: char) -> bool {
-    if character.is_ascii() {
-        return character.is_ascii_alphanumeric();
+    let code = u32::from(character);
+    match WORD_BITS.get(code as usize / 64) {
+        Some(bits) => (bits >> (code % 64)) & 1 == 1,
+        None => WORD_BOUNDS.partition_point(|bound| *bound <= code) % 2 == 1,
     }
-    WORD_BOUNDS.partition_point(|bound| *bound <= u32::from(character)) % 2 == 1
 }
+
+/// One bit for each character of the Basic Multilingual Plane, set for word characters.
+static WORD_BITS: [u64; 1024] = {
+    let mut bits = [0u64; 1024];
+    let mut range = 0;
+    while WORD_BOUNDS[range] < 0x10000 {
+        let mut code = WORD_BOUNDS[range] as usize;
+        while code < WORD_BOUNDS[range + 1] as usize {
+            bits[code / 64] |= 1 << (code % 64);
+            code += 1;
+        }
+        range += 2;
+    }
+    bits
+};
 
 /// Returns whether a word character belongs to a script that is written without spaces.
 pub(super) fn is_unspaced(character: char) -> bool {

@@ -163,6 +163,7 @@ fn set_state(
         (IndexAction::Disable, _) => {
             catalog.retire(context.state, name_of(&index), |other| other.id != index.id)?;
             index.duplicates.clear();
+            index.expensive_document_id.clear();
             return Ok(catalog.deactivate(context.state, index, IndexState::Disabled)?);
         }
         _ => {}

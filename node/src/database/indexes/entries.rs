@@ -6,10 +6,13 @@ use super::{
     Index, IndexedField, Layout,
     groups::{self, Groups},
     keys,
-    maintenance::Work,
+    source::{Source, component_cost},
     terms,
 };
-use crate::{database::paths::Value, limits};
+use crate::{
+    database::{cost::spend, paths::Value},
+    limits,
+};
 
 /// Everything that an index stores for one version of a document.
 #[derive(Default)]
@@ -17,28 +20,49 @@ pub(super) struct Entries {
     /// The complete keys of the entries, sorted.
     pub keys: Vec<Vec<u8>>,
     pub groups: Groups,
+    /// The cost of computing the entries and of removing them from the index.
+    pub cost: usize,
 }
 
 impl Entries {
-    /// Computes the entries, and charges the scan to `work`.
-    pub(super) fn new(index: &Index, id: &str, json: &[u8], work: &mut Work) -> Self {
-        let document = Value::new(json);
+    /// Computes the entries. Returns `None` if the budget is too small; otherwise the result does not depend on it.
+    pub(super) fn new(
+        index: &Index,
+        id: &str,
+        source: &Source<'_>,
+        budget: &mut usize,
+    ) -> Option<Self> {
+        let may_be_large = match &index.layout {
+            Layout::Fields { fields, .. } => fields.iter().any(IndexedField::is_multivalued),
+            Layout::Groups(_) => true,
+        };
+        let granted = if may_be_large { limits::INDEX_DOCUMENT_COST_MAX } else { *budget };
+        let mut left = granted;
         let entries = match &index.layout {
             Layout::Fields { fields, .. } => {
-                work.count_scan(json.len(), fields.len());
-                entry_keys(index.entry_prefix(), fields, id, document, work)
+                entry_keys(index.entry_prefix(), fields, id, source, &mut left)
                     .map(|keys| Self { keys, ..Self::default() })
             }
-            Layout::Groups(grouping) => {
-                work.count_scan(json.len(), grouping.keys.len() + grouping.sums.len());
-                groups::of_document(grouping, document, work)
-                    .map(|groups| Self { groups, ..Self::default() })
-            }
+            Layout::Groups(grouping) => groups::of_document(grouping, source, &mut left)
+                .map(|groups| Self { groups, ..Self::default() }),
         };
-        entries.unwrap_or_else(|| {
+        let spent = granted - left;
+        if spend(budget, spent).is_none() {
+            *budget = 0;
+            return None;
+        }
+        let entries = entries.or_else(|| {
             let marker = [index.large_prefix().as_slice(), id.as_bytes()].concat();
-            Self { keys: vec![marker], ..Self::default() }
-        })
+            may_be_large.then(|| Self { keys: vec![marker], ..Self::default() })
+        })?;
+        Some(Self { cost: spent + entries.removal_cost(), ..entries })
+    }
+
+    fn removal_cost(&self) -> usize {
+        let key =
+            |key: &Vec<u8>| limits::COST_WRITTEN_RECORD + key.len() * limits::COST_WRITTEN_BYTE;
+        let groups = self.groups.iter().map(|(key, group)| group.update_cost(key));
+        self.keys.iter().map(key).chain(groups).sum()
     }
 
     /// Returns the key prefix that must be unique, or `None` if the index is not unique or the document is exempt.
@@ -50,20 +74,24 @@ impl Entries {
     }
 }
 
-/// Returns the sorted keys of a document, or `None` if it is a large document. `key` is their common prefix.
+/// Returns the sorted keys of a document, or `None` if there are too many or the budget is exhausted. `key` is their
+/// common prefix.
 fn entry_keys(
     mut key: Vec<u8>,
     fields: &[IndexedField],
     id: &str,
-    document: Value<'_>,
-    work: &mut Work,
+    source: &Source<'_>,
+    budget: &mut usize,
 ) -> Option<Vec<Vec<u8>>> {
     let mut multivalued = None;
     for indexed in fields {
         if indexed.is_multivalued() {
-            multivalued = Some((key.len(), distinct_components(indexed, document, work)?));
+            multivalued = Some((key.len(), distinct_components(indexed, source, budget)?));
         } else {
-            indexed.field.with_first(document, |value| keys::push(&mut key, value));
+            source.each(&indexed.field.path, budget, |value, budget| {
+                key.extend(component(indexed, value, budget)?);
+                Some(())
+            })?;
         }
     }
     key.extend_from_slice(id.as_bytes());
@@ -75,28 +103,44 @@ fn entry_keys(
     })
 }
 
-/// Returns the components of an array or text field, or `None` if there are too many.
+/// Returns the components of an array or text field, or `None` if there are too many or the budget is exhausted.
 fn distinct_components(
     indexed: &IndexedField,
-    document: Value<'_>,
-    work: &mut Work,
+    source: &Source<'_>,
+    budget: &mut usize,
 ) -> Option<BTreeSet<Vec<u8>>> {
     let mut components = BTreeSet::new();
-    let is_large = indexed.field.any(document, |value| {
-        work.count_visits(1);
-        if !indexed.text {
-            components.insert(keys::component(value));
-            return components.len() > limits::INDEX_DOCUMENT_VALUES_MAX;
+    source.each(&indexed.field.path, budget, |value, budget| {
+        if indexed.text {
+            return add_terms(&mut components, value, budget);
         }
-        terms::any(&value.as_str().unwrap_or_default(), |term| {
-            work.count_visits(1);
-            components.insert(keys::string(term.as_bytes()));
-            components.len() > limits::INDEX_DOCUMENT_TERMS_MAX
-        })
-    });
+        components.insert(component(indexed, value, budget)?);
+        (components.len() <= limits::INDEX_DOCUMENT_VALUES_MAX).then_some(())
+    })?;
     if components.is_empty() {
         // Queries on the other fields of the index must still find the document.
         components.insert(vec![keys::NO_VALUES]);
     }
-    (!is_large).then_some(components)
+    Some(components)
+}
+
+fn component(indexed: &IndexedField, value: Value<'_>, budget: &mut usize) -> Option<Vec<u8>> {
+    spend(budget, component_cost(&indexed.field, value.kind(), value.extent()))?;
+    Some(indexed.field.convert(value, keys::component))
+}
+
+fn add_terms(
+    components: &mut BTreeSet<Vec<u8>>,
+    value: Value<'_>,
+    budget: &mut usize,
+) -> Option<()> {
+    spend(budget, limits::COST_INDEX_VALUE + value.raw().len() * limits::COST_TEXT_BYTE)?;
+    let text = value.as_str().unwrap_or_default();
+    spend(budget, terms::normalised_characters(&text) * limits::COST_TEXT_CHARACTER)?;
+    let is_large = terms::any(&text, |term| {
+        components.insert(keys::string(term.as_bytes()));
+        components.len() > limits::INDEX_DOCUMENT_TERMS_MAX
+            || spend(budget, limits::COST_INDEX_VALUE).is_none()
+    });
+    (!is_large).then_some(())
 }

@@ -5,9 +5,13 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use rookery_proto::log::v1::{GroupRecord, SumRecord};
 
-use super::{Grouping, keys, maintenance::Work};
+use super::{
+    Grouping, keys,
+    source::{Source, component_cost},
+};
 use crate::{
     database::{
+        cost::{self, spend},
         paths::{Field, Number, Path, Sum, Value},
         records,
     },
@@ -46,6 +50,22 @@ impl Group {
         GroupRecord { keys: self.keys, count: self.count, sums }.encode_to_vec()
     }
 
+    /// Returns the cost of the arithmetic that adds this group to a stored one, or subtracts it.
+    pub(super) fn arithmetic_cost(&self) -> usize {
+        (1 + self.sums.len()) * limits::COST_GROUP_UPDATE
+    }
+
+    /// Like [`Group::arithmetic_cost`], but includes reading and writing the stored group.
+    pub(super) fn update_cost(&self, components: &[u8]) -> usize {
+        let sum_bytes = 2 * limits::INDEX_SUM_DIGITS_MAX.unsigned_abs() as usize;
+        let bytes = components.len() + self.key_bytes() + self.sums.len() * sum_bytes;
+        self.arithmetic_cost() + limits::COST_LOOKUP + cost::of_rewrite(bytes)
+    }
+
+    fn key_bytes(&self) -> usize {
+        self.keys.iter().map(Vec::len).sum()
+    }
+
     pub(super) fn merge(&mut self, other: &Self) {
         self.count += other.count;
         self.sums.iter_mut().zip(&other.sums).for_each(|(sum, other)| sum.merge(other));
@@ -65,28 +85,34 @@ pub(super) type Groups = BTreeMap<Vec<u8>, Group>;
 /// make a document count as large. This keeps every group record small.
 pub(super) fn of_document(
     grouping: &Grouping,
-    document: Value<'_>,
-    work: &mut Work,
+    source: &Source<'_>,
+    budget: &mut usize,
 ) -> Option<Groups> {
-    let sources = Sources::new(grouping, document, work)?;
+    let origins = Origins::new(grouping, source, budget)?;
     let mut groups = Groups::new();
     let mut bytes = 0;
-    let whole_document = Path::default();
-    let is_large = grouping.array.as_ref().unwrap_or(&whole_document).any(document, |element| {
-        let Some((components, group)) = sources.read(element, work) else { return true };
+    let mut add = |element: Value<'_>, budget: &mut usize| {
+        let (components, group) = origins.read(element, budget)?;
         if let Some(existing) = groups.get_mut(&components) {
             existing.merge(&group);
         } else {
-            bytes += components.len() + group.keys.iter().map(Vec::len).sum::<usize>();
+            bytes += components.len() + group.key_bytes();
             groups.insert(components, group);
         }
-        groups.len() > limits::INDEX_DOCUMENT_VALUES_MAX || bytes > limits::INDEX_DOCUMENT_BYTES_MAX
-    });
-    (!is_large).then_some(groups)
+        let fits = groups.len() <= limits::INDEX_DOCUMENT_VALUES_MAX
+            && bytes <= limits::INDEX_DOCUMENT_BYTES_MAX;
+        fits.then_some(())
+    };
+    match &grouping.array {
+        Some(array) => source.each(array, budget, add)?,
+        // Without an array, no key or sum is read from an element.
+        None => add(Value::MISSING, budget)?,
+    }
+    Some(groups)
 }
 
 /// Where a key or a sum comes from.
-enum Source<P, T> {
+enum Origin<P, T> {
     /// A path relative to the grouped element.
     Element(P),
     /// A result for the whole document, which is computed only once.
@@ -99,63 +125,84 @@ struct Key {
     json: Vec<u8>,
 }
 
-struct Sources {
-    keys: Vec<Source<Field, Key>>,
-    sums: Vec<Source<Path, Sum>>,
+struct Origins {
+    keys: Vec<Origin<Field, Key>>,
+    sums: Vec<Origin<Path, Sum>>,
 }
 
-impl Sources {
-    fn new(grouping: &Grouping, document: Value<'_>, work: &mut Work) -> Option<Self> {
+impl Origins {
+    /// Reads the keys and sums of the whole document, and charges for the passes over the elements.
+    fn new(grouping: &Grouping, source: &Source<'_>, budget: &mut usize) -> Option<Self> {
         let relative = |path: &Path| path.strip_prefix(grouping.array.as_ref()?);
-        let keys = grouping.keys.iter().map(|field| match relative(&field.path) {
-            Some(path) => Some(Source::Element(Field { path, lower: field.lower })),
-            None => read_key(field, document).map(Source::Document),
-        });
-        let sums = grouping.sums.iter().map(|path| match relative(path) {
-            Some(path) => Some(Source::Element(path)),
-            None => read_sum(path, document, work).map(Source::Document),
-        });
-        Some(Self { keys: keys.collect::<Option<_>>()?, sums: sums.collect::<Option<_>>()? })
+        let mut origins = Self { keys: Vec::new(), sums: Vec::new() };
+        for field in &grouping.keys {
+            if let Some(path) = relative(&field.path) {
+                source.start(&field.path, budget)?;
+                origins.keys.push(Origin::Element(Field { path, lower: field.lower }));
+            } else {
+                // A key outside the array has exactly one value.
+                source.each(&field.path, budget, |value, budget| {
+                    origins.keys.push(Origin::Document(read_key(field, value, budget)?));
+                    Some(())
+                })?;
+            }
+        }
+        for path in &grouping.sums {
+            if let Some(relative) = relative(path) {
+                source.start(path, budget)?;
+                origins.sums.push(Origin::Element(relative));
+            } else {
+                let mut sum = Sum::default();
+                source.each(path, budget, |value, budget| add_number(&mut sum, value, budget))?;
+                origins.sums.push(Origin::Document(sum));
+            }
+        }
+        Some(origins)
     }
 
     /// Returns the components and the group of a single element.
-    fn read(&self, element: Value<'_>, work: &mut Work) -> Option<(Vec<u8>, Group)> {
-        work.count_visits(self.keys.len() + self.sums.len());
+    fn read(&self, element: Value<'_>, budget: &mut usize) -> Option<(Vec<u8>, Group)> {
+        spend(budget, (self.keys.len() + self.sums.len()) * limits::COST_GROUP_VALUE)?;
         let mut components = Vec::new();
         let mut group = Group { keys: Vec::new(), count: 1, sums: Vec::new() };
-        for source in &self.keys {
-            let key = match source {
-                Source::Element(field) => read_key(field, element)?,
-                Source::Document(key) => key.clone(),
+        for origin in &self.keys {
+            let key = match origin {
+                Origin::Element(field) => read_key(field, field.path.first(element), budget)?,
+                Origin::Document(key) => key.clone(),
             };
             components.extend(key.component);
             group.keys.push(key.json);
         }
-        for source in &self.sums {
-            group.sums.push(match source {
-                Source::Element(path) => read_sum(path, element, work)?,
-                Source::Document(sum) => sum.clone(),
+        for origin in &self.sums {
+            group.sums.push(match origin {
+                Origin::Element(path) => {
+                    let mut sum = Sum::default();
+                    let has_failed =
+                        path.any(element, |value| add_number(&mut sum, value, budget).is_none());
+                    (!has_failed).then_some(sum)?
+                }
+                Origin::Document(sum) => sum.clone(),
             });
         }
         Some((components, group))
     }
 }
 
-fn read_key(field: &Field, root: Value<'_>) -> Option<Key> {
-    field.with_first(root, |value| {
+fn read_key(field: &Field, value: Value<'_>, budget: &mut usize) -> Option<Key> {
+    let extent = value.extent();
+    // The canonical form takes a pass for each level of nesting.
+    let passes = extent.depth * cost::of_pass(extent);
+    spend(budget, 2 * component_cost(field, value.kind(), extent) + passes)?;
+    field.convert(value, |value| {
         let component = keys::component(value);
         (!keys::is_truncated(&component)).then(|| Key { component, json: value.to_canonical() })
     })
 }
 
-fn read_sum(path: &Path, root: Value<'_>, work: &mut Work) -> Option<Sum> {
-    let visits_per_value = usize::from(path.has_array());
-    let mut sum = Sum::default();
-    let is_extreme = path.any(root, |value| {
-        work.count_visits(visits_per_value);
-        let Some(number) = value.as_number() else { return false };
-        sum.add(number);
-        number.exponent().max(number.decimals()) > limits::INDEX_SUM_DIGITS_MAX
-    });
-    (!is_extreme).then_some(sum)
+/// Adds a value if it is a number. Returns `None` for an extreme number, or if the budget is exhausted.
+fn add_number(sum: &mut Sum, value: Value<'_>, budget: &mut usize) -> Option<()> {
+    let Some(number) = value.as_number() else { return Some(()) };
+    spend(budget, limits::COST_GROUP_VALUE)?;
+    let is_extreme = number.exponent().max(number.decimals()) > limits::INDEX_SUM_DIGITS_MAX;
+    (!is_extreme).then(|| sum.add(number))
 }

@@ -21,7 +21,10 @@ use std::{cmp::Ordering, ops::Range};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    database::paths::{Kind, Number, Value},
+    database::{
+        patch::tree,
+        paths::{Kind, Number, Value},
+    },
     limits::KEY_COMPONENT_BYTES_MAX,
 };
 
@@ -134,20 +137,25 @@ fn encode(key: &mut Vec<u8>, value: Value<'_>) {
         Kind::Number => encode_number(key, value.as_number().unwrap_or_default()),
         Kind::False => key.push(FALSE),
         Kind::True => key.push(TRUE),
-        Kind::Array => {
-            key.push(ARRAY);
-            value.elements().for_each(|element| encode(key, element));
-            key.push(END);
-        }
-        Kind::Object => {
-            key.push(OBJECT);
-            for (name, member) in value.sorted_members() {
-                encode_string(key, &name);
-                encode(key, member);
-            }
-            key.push(END);
-        }
+        // Reading in place would scan the innermost values again for each level of nesting.
+        Kind::Array | Kind::Object => encode_tree(key, &tree::parse(value.raw()).value),
     }
+}
+
+fn encode_tree(key: &mut Vec<u8>, value: &tree::Value<'_>) {
+    let (tag, container) = match value {
+        tree::Value::Scalar(text) => return encode(key, Value::new(text)),
+        tree::Value::Array(array) => (ARRAY, array),
+        tree::Value::Object(object) => (OBJECT, object),
+    };
+    key.push(tag);
+    for item in &container.items {
+        if tag == OBJECT {
+            encode_string(key, &item.name);
+        }
+        encode_tree(key, &item.value);
+    }
+    key.push(END);
 }
 
 fn encode_string(key: &mut Vec<u8>, text: &[u8]) {

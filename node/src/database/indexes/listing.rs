@@ -83,6 +83,7 @@ fn describe(
         documents_indexed,
         documents_left: documents - documents_indexed,
         duplicates: record.duplicates.clone(),
+        expensive_document_id: record.expensive_document_id.clone(),
         ..api::Index::default()
     };
     if !catalog::is_active(index.state) {
@@ -95,8 +96,13 @@ fn describe(
         Ok(increment(&mut listed.large_documents, limits::INDEX_COUNTED_LARGE_MAX))
     })?;
     if count_entries {
+        let mut bytes = 0;
         for prefix in [index.entry_prefix(), index.group_prefix()] {
-            is_complete &= state.each(&prefix, &[], |_, _| {
+            is_complete &= state.each(&prefix, &[], |key, value| {
+                bytes += key.len() + value.len();
+                if bytes > limits::INDEX_COUNTED_BYTES_MAX {
+                    return Ok(ControlFlow::Break(()));
+                }
                 Ok(increment(&mut listed.entries, limits::INDEX_COUNTED_ENTRIES_MAX))
             })?;
         }

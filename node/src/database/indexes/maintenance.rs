@@ -6,16 +6,16 @@ use std::{
     rc::Rc,
 };
 
-use rookery_proto::{
-    index::v1::IndexState,
-    log::v1::{DocumentRecord, Refusal},
-};
+use rookery_proto::log::v1::{DocumentRecord, Refusal};
 
-use super::{Group, Index, accounting::SizeChange, catalog, entries::Entries, keys};
+use super::{
+    Group, Index, accounting::SizeChange, catalog, entries::Entries, keys, source::Source,
+};
 use crate::{
     database::{
         check::over_limit,
         context::Context,
+        cost,
         records::{self, Prefix},
     },
     limits,
@@ -23,13 +23,12 @@ use crate::{
     storage::Overlay,
 };
 
-/// The index work of one log entry.
+/// The index state of one log entry.
 #[derive(Default)]
 pub(in crate::database) struct Maintenance {
     /// The parsed indexes of the collections that the entry has written to.
     by_collection: BTreeMap<String, Rc<[Index]>>,
     claims: Vec<Claim>,
-    pub work: Work,
 }
 
 impl Maintenance {
@@ -47,70 +46,13 @@ struct Claim {
     prefix: Vec<u8>,
 }
 
-/// The number and size of the entries and groups that were changed, and the cost of computing them.
-#[derive(Default)]
-pub(in crate::database) struct Work {
-    pub(super) entries: usize,
-    bytes: usize,
-    pub(super) scan_bytes: usize,
-}
-
-impl Work {
-    pub(super) fn count(&mut self, bytes: usize) {
-        self.entries += 1;
-        self.bytes += bytes;
-    }
-
-    /// Charges the worst case, in which each path scans all of the JSON.
-    pub(super) fn count_scan(&mut self, json_bytes: usize, paths: usize) {
-        self.scan_bytes = self.scan_bytes.saturating_add(json_bytes.saturating_mul(paths));
-    }
-
-    /// Charges for array elements or terms, which take time even if they add no entry.
-    pub(super) fn count_visits(&mut self, visits: usize) {
-        self.scan_bytes = self.scan_bytes.saturating_add(visits * limits::INDEX_VISIT_BYTES);
-    }
-
-    /// Returns whether background work must continue in another log entry.
-    pub fn fills_step(&self) -> bool {
-        self.entries >= limits::INDEX_STEP_ENTRIES_MAX
-            || self.bytes >= limits::INDEX_STEP_BYTES_MAX
-            || self.scan_bytes >= limits::INDEX_STEP_SCAN_BYTES_MAX
-    }
-
-    /// Refuses a batch that exceeds the limits on index work.
-    pub fn check_batch(&self) -> Result<(), Refusal> {
-        let (entries_max, bytes_max) =
-            (limits::INDEX_BATCH_ENTRIES_MAX, limits::INDEX_BATCH_BYTES_MAX);
-        if self.entries <= entries_max && self.bytes <= bytes_max {
-            return self.check_scan();
-        }
-        let why = format!(
-            "a batch can change at most {entries_max} index entries with a total of {bytes_max} bytes; split the batch"
-        );
-        Err(over_limit("writes", why))
-    }
-
-    fn check_scan(&self) -> Result<(), Refusal> {
-        let max = limits::INDEX_BATCH_SCAN_BYTES_MAX;
-        if self.scan_bytes <= max {
-            return Ok(());
-        }
-        let why = format!(
-            "a batch can scan at most {max} bytes to update indexes, and each indexed path scans the document again; \
-             split the batch"
-        );
-        Err(over_limit("writes", why))
-    }
-}
-
 /// Replaces the entries of a document's old version with those of its new version.
 pub(in crate::database) fn update(
     context: &mut Context<'_, '_>,
     id: &str,
     old: Option<&DocumentRecord>,
     new: Option<&DocumentRecord>,
-) -> Result<(), Error> {
+) -> Result<(), Stop> {
     if !context.settings.0.has_indexes {
         return Ok(());
     }
@@ -131,15 +73,28 @@ fn update_collection(
     id: &str,
     old: Option<&[u8]>,
     new: Option<&[u8]>,
-) -> Result<(), Error> {
+) -> Result<(), Stop> {
     if collection.is_empty() || old == new {
         return Ok(());
     }
-    for index in active_indexes(context, collection)?.iter() {
-        let work = &mut context.indexes.work;
-        let old = old.map(|json| Entries::new(index, id, json, work)).unwrap_or_default();
-        let new = new.map(|json| Entries::new(index, id, json, work)).unwrap_or_default();
-        if let Some(prefix) = new.unique_prefix(index, id).filter(|_| old.keys != new.keys) {
+    let indexes = active_indexes(context, collection)?;
+    if indexes.is_empty() {
+        return Ok(());
+    }
+    let new = new.map(|json| new_entries(context, &indexes, id, json)).transpose()?;
+    let mut new = new.into_iter().flatten();
+    let old = old.map(|json| read_source(context, json)).transpose()?;
+    for index in indexes.iter() {
+        let new = new.next().unwrap_or_default();
+        let unique_prefix = new.unique_prefix(index, id);
+        // A build has not yet checked the cost of a document after its cursor, so a deletion must not compute its entries.
+        let old = match old.as_ref().filter(|_| index.covers(id) || unique_prefix.is_some()) {
+            Some(old) => context
+                .metered(usize::MAX, |budget| Entries::new(index, id, old, budget))
+                .ok_or_else(cost::exceeded)?,
+            None => Entries::default(),
+        };
+        if let Some(prefix) = unique_prefix.filter(|_| old.keys != new.keys) {
             let claim = Claim {
                 index_name: index.name.clone(),
                 id: id.to_owned(),
@@ -147,15 +102,64 @@ fn update_collection(
             };
             context.indexes.claims.push(claim);
         }
-        if index.state == IndexState::Ready || id <= index.cursor.as_str() {
-            write_difference(context.state, index, id, &old, &new, &mut context.indexes.work)?
-                .apply(context, index.id)?;
+        if index.covers(id) {
+            write_difference(context, index, id, &old, &new)?;
         }
     }
     Ok(())
 }
 
-fn active_indexes(context: &mut Context<'_, '_>, collection: &str) -> Result<Rc<[Index]>, Error> {
+/// Computes the entries of a new version for each index. Refuses a document that would be too expensive to delete.
+fn new_entries(
+    context: &mut Context<'_, '_>,
+    indexes: &[Index],
+    id: &str,
+    json: &[u8],
+) -> Result<Vec<Entries>, Refusal> {
+    let source = read_source(context, json)?;
+    let mut allowance = limits::DOCUMENT_INDEXES_COST_MAX.saturating_sub(source.cost);
+    let entries = indexes.iter().map(|index| {
+        entries_within(context, index, id, &source, &mut allowance)?.ok_or_else(|| {
+            let why = format!(
+                "indexing this document needs too much processing, and the index `{}` exceeds the limit; make the \
+                 indexed values smaller, split the document, or delete an index of its collection",
+                index.name
+            );
+            with(over_limit("", why), "index", &index.name)
+        })
+    });
+    entries.collect()
+}
+
+/// Locates the members of a document, and charges for it.
+pub(super) fn read_source<'a>(
+    context: &mut Context<'_, '_>,
+    json: &'a [u8],
+) -> Result<Source<'a>, Refusal> {
+    let source = Source::new(json);
+    context.charge(source.cost).map(|()| source)
+}
+
+/// Computes entries, and subtracts [`Entries::cost`] from the document's `allowance`. Returns `None` if that is too small.
+pub(super) fn entries_within(
+    context: &mut Context<'_, '_>,
+    index: &Index,
+    id: &str,
+    source: &Source<'_>,
+    allowance: &mut usize,
+) -> Result<Option<Entries>, Refusal> {
+    let is_budget_smaller = context.budget() < *allowance;
+    match context.metered(*allowance, |budget| Entries::new(index, id, source, budget)) {
+        Some(entries) => Ok(cost::spend(allowance, entries.cost).map(|()| entries)),
+        None if is_budget_smaller => Err(cost::exceeded()),
+        None => Ok(None),
+    }
+}
+
+pub(super) fn active_indexes(
+    context: &mut Context<'_, '_>,
+    collection: &str,
+) -> Result<Rc<[Index]>, Error> {
     if let Some(indexes) = context.indexes.by_collection.get(collection) {
         return Ok(Rc::clone(indexes));
     }
@@ -169,44 +173,43 @@ fn active_indexes(context: &mut Context<'_, '_>, collection: &str) -> Result<Rc<
 
 /// Writes only what differs. `old` must be exactly what the index contains for the document.
 pub(super) fn write_difference(
-    state: &mut Overlay<'_>,
+    context: &mut Context<'_, '_>,
     index: &Index,
     id: &str,
     old: &Entries,
     new: &Entries,
-    work: &mut Work,
-) -> Result<SizeChange, Error> {
+) -> Result<(), Stop> {
     let mut size = SizeChange::default();
     let value = u16::try_from(id.len()).map_err(|error| Error::corrupt("ID", error))?.to_be_bytes();
     for key in old.keys.iter().filter(|key| new.keys.binary_search(key).is_err()) {
-        state.replace(key, Some(value.as_slice()), None);
+        context.state.replace(key, Some(value.as_slice()), None);
         size.record(key, Some(value.as_slice()), None);
-        work.count(key.len());
     }
     for key in new.keys.iter().filter(|key| old.keys.binary_search(key).is_err()) {
-        state.replace(key, None, Some(value.to_vec()));
+        context.state.replace(key, None, Some(value.to_vec()));
         size.record(key, None, Some(value.as_slice()));
-        work.count(key.len());
     }
-    let added = new.groups.keys().filter(|components| !old.groups.contains_key(*components));
-    for components in old.groups.keys().chain(added) {
+    let added = new.groups.iter().filter(|(components, _)| !old.groups.contains_key(*components));
+    for (components, group) in old.groups.iter().chain(added) {
+        context.charge(group.arithmetic_cost())?;
         let (old, new) = (old.groups.get(components), new.groups.get(components));
         if old != new {
             let key = [index.group_prefix().as_slice(), components.as_slice()].concat();
-            work.count(update_group(state, &key, old, new, &mut size)?);
+            update_group(context.state, &key, old, new, &mut size)?;
         }
     }
-    Ok(size)
+    size.apply(context, index.id)?;
+    Ok(context.check_cost()?)
 }
 
-/// Replaces a document's contribution to a group, and deletes the group if it is empty. Returns the bytes written.
+/// Replaces a document's contribution to a group, and deletes the group if it is empty.
 fn update_group(
     state: &mut Overlay<'_>,
     key: &[u8],
     old: Option<&Group>,
     new: Option<&Group>,
     size: &mut SizeChange,
-) -> Result<usize, Error> {
+) -> Result<(), Error> {
     let stored = state.get(key)?;
     let mut group = stored.as_deref().map(Group::decode).transpose()?;
     if let Some(old) = old {
@@ -217,15 +220,15 @@ fn update_group(
         group.merge(new);
     }
     let value = group.or_else(|| new.cloned()).filter(|group| group.count > 0).map(Group::encode);
-    let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
     size.record(key, stored.as_deref(), value.as_deref());
     state.replace(key, stored.as_deref(), value);
-    Ok(bytes)
+    Ok(())
 }
 
 /// Refuses a batch whose final state violates a unique index.
 pub(in crate::database) fn check_unique(context: &Context<'_, '_>) -> Result<(), Stop> {
     for Claim { index_name, id, prefix } in &context.indexes.claims {
+        context.check_cost()?;
         // The other ID is not a secret, because write access to a database includes read access.
         if let Some(other_id) = find_duplicate(context.state, prefix, id)? {
             let message = format!(

@@ -16,21 +16,22 @@ use super::{
     accounting::{self, SizeChange},
     catalog::{self, Catalog},
     entries::Entries,
-    maintenance::{Work, find_duplicate, write_difference},
+    maintenance::{active_indexes, entries_within, find_duplicate, read_source, write_difference},
 };
 use crate::{
     database::{
         context::Context,
+        cost,
         records::{self, Prefix, Records as _},
     },
     limits,
-    results::Error,
+    results::{Error, Stop},
     storage::Overlay,
 };
 
 /// Continues the oldest removal or build. The log entry must not change documents afterwards, because it may have cached
 /// the old cursors.
-pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(), Error> {
+pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(), Stop> {
     if !context.settings.0.has_index_work {
         return Ok(());
     }
@@ -46,13 +47,13 @@ pub(in crate::database) fn run_step(context: &mut Context<'_, '_>) -> Result<(),
             catalog.indexes.insert(index.id, index);
         } else if !back_fill(context, &mut index)? {
             catalog.indexes.insert(index.id, index);
-        } else if index.duplicates.is_empty() {
+        } else if index.duplicates.is_empty() && index.expensive_document_id.is_empty() {
             catalog.finish(context.state, index)?;
         } else {
             catalog.deactivate(context.state, index, IndexState::Failed)?;
         }
     }
-    catalog.save(context)
+    Ok(catalog.save(context)?)
 }
 
 /// Returns whether the next step removes entries.
@@ -61,27 +62,28 @@ pub(in crate::database) fn is_removing(state: &impl records::Records) -> Result<
 }
 
 /// Indexes the next documents after the cursor. Returns true if the build has ended.
-fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<bool, Error> {
+fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<bool, Stop> {
     let index = Index::parse(record.clone())?;
     let (ids, is_last_step) = next_ids(context.state, &index)?;
-    let (mut work, mut json_bytes) = (Work::default(), 0);
+    let (cost_max, mut json_bytes) = (context.cost() + limits::STEP_COST_MAX, 0);
     let mut lookup = context.state.ascending();
     for id in ids {
-        if work.fills_step() || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
+        if context.cost() >= cost_max || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
             return Ok(false);
         }
-        let state = &mut *context.state;
-        let stored = lookup(state, &records::document_key(&id))?;
+        let stored = lookup(context.state, &records::document_key(&id))?;
         let document = records::decode(&stored.ok_or_else(|| records::missing("document"))?)?;
         json_bytes += document.json.len();
-        let entries = Entries::new(&index, &id, &document.json, &mut work);
+        let Some(entries) = affordable_entries(context, &index, &id, &document.json)? else {
+            record.expensive_document_id = id;
+            return Ok(true);
+        };
         if let Some(prefix) = entries.unique_prefix(&index, &id)
-            && let Some(first_id) = find_duplicate(state, prefix, &id)?
+            && let Some(first_id) = find_duplicate(context.state, prefix, &id)?
         {
             record.duplicates.push(Duplicate { first_id, second_id: id.clone() });
         }
-        write_difference(state, &index, &id, &Entries::default(), &entries, &mut work)?
-            .apply(context, index.id)?;
+        write_difference(context, &index, &id, &Entries::default(), &entries)?;
         record.cursor = id;
         record.documents += 1;
         if record.duplicates.len() >= limits::INDEX_EXAMPLES_MAX {
@@ -89,6 +91,27 @@ fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<
         }
     }
     Ok(is_last_step)
+}
+
+/// Returns a document's entries in a new index, or `None` if they would make the document too expensive to delete.
+fn affordable_entries(
+    context: &mut Context<'_, '_>,
+    index: &Index,
+    id: &str,
+    json: &[u8],
+) -> Result<Option<Entries>, Stop> {
+    let source = read_source(context, json)?;
+    let mut allowance = limits::DOCUMENT_BUILD_COST_MAX.saturating_sub(source.cost);
+    let entries = entries_within(context, index, id, &source, &mut allowance)?;
+    if entries.as_ref().is_some_and(|it| it.cost > limits::DOCUMENT_BUILD_UNCHECKED_COST_MAX) {
+        let others = active_indexes(context, &index.collection)?;
+        for other in others.iter().filter(|other| other.id != index.id && other.covers(id)) {
+            if entries_within(context, other, id, &source, &mut allowance)?.is_none() {
+                return Ok(None);
+            }
+        }
+    }
+    Ok(entries)
 }
 
 /// Returns the IDs for one step, and whether they are the last ones of the collection.
@@ -113,16 +136,16 @@ fn remove_entries(
     removal: IndexRemovalRecord,
 ) -> Result<SizeChange, Error> {
     let id = removal.id.to_be_bytes();
-    let mut work = Work::default();
+    let mut spent = 0;
     let mut found = Vec::new();
     let mut next_key = None;
     for table in [Prefix::IndexEntry, Prefix::IndexGroup] {
         state.each(&table.key(id), &removal.cursor, |key, value| {
-            if work.entries >= limits::INDEX_STEP_REMOVALS_MAX || work.fills_step() {
+            if spent >= limits::STEP_COST_MAX {
                 next_key.get_or_insert_with(|| key.to_vec());
                 return Ok(ControlFlow::Break(()));
             }
-            work.count(key.len() + value.len());
+            spent += cost::of_rewrite(key.len() + value.len());
             found.push((key.to_vec(), value));
             Ok(ControlFlow::Continue(()))
         })?;

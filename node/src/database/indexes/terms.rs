@@ -6,7 +6,7 @@
 //! **Invariant:** the output never changes, because index entries are replicated state. Only the characters of a fixed
 //! table reach the Unicode libraries, and Unicode keeps their normal forms and case pairs stable.
 
-use unicode_normalization::UnicodeNormalization as _;
+use unicode_normalization::{UnicodeNormalization as _, char::decompose_compatible};
 
 use super::characters::{is_unspaced, is_word};
 use crate::limits;
@@ -23,6 +23,15 @@ pub struct SearchTerm {
 /// Returns whether `test` holds for some term of a text, and stops at the first such term.
 pub fn any(text: &str, mut test: impl FnMut(&str) -> bool) -> bool {
     analyse(text, &mut |term, _| test(term))
+}
+
+/// Returns how many characters the analysis of a text has to normalise. One character can decompose into 18.
+pub(super) fn normalised_characters(text: &str) -> usize {
+    let mut count = 0;
+    for character in text.chars().filter(|character| !character.is_ascii()) {
+        decompose_compatible(known(character), |_| count += 1);
+    }
+    count
 }
 
 /// Returns the terms of a search text in their order, including repeated ones.
@@ -48,48 +57,83 @@ pub fn lower(text: &str) -> String {
 
 fn lower_char(character: char) -> impl Iterator<Item = char> {
     // A later version of Unicode can give an existing letter a new lower-case mapping.
-    let is_stable = is_word(character) && character.to_lowercase().all(is_word);
-    character.to_lowercase().filter(move |_| is_stable).chain((!is_stable).then_some(character))
+    let lower = (is_word(character) && !is_unspaced(character)).then(|| character.to_lowercase());
+    let lower = lower.filter(|lower| lower.clone().all(is_word));
+    let unchanged = lower.is_none().then_some(character);
+    lower.into_iter().flatten().chain(unchanged)
 }
 
 /// Receives a term and whether `*` follows it. Returns true to stop.
 type Visitor<'a> = dyn FnMut(&str, bool) -> bool + 'a;
 
+/// Normalises only the runs of characters that are not ASCII. Without accents, ASCII never combines with its neighbours.
 fn analyse(text: &str, visit: &mut Visitor<'_>) -> bool {
-    if text.is_ascii() {
-        return split(text.bytes().map(|byte| char::from(byte.to_ascii_lowercase())), visit);
+    let mut splitter =
+        Splitter { term: String::new(), term_chars: 0, before_term: ' ', previous: ' ', visit };
+    let mut rest = text;
+    while !rest.is_empty() {
+        let (ascii, other) = split_where(rest, |byte| !byte.is_ascii());
+        let (other, following) = split_where(other, |byte| byte.is_ascii());
+        if ascii.bytes().any(|byte| splitter.push(char::from(byte.to_ascii_lowercase())))
+            || (!other.is_empty() && normalise(other).any(|character| splitter.push(character)))
+        {
+            return true;
+        }
+        rest = following;
     }
-    let known = text.chars().map(|character| match character {
-        '\u{2019}' => '\'',
-        _ if character.is_ascii() || is_word(character) => character,
-        _ => ' ',
-    });
-    let unaccented = known.nfkd().filter(|character| !('\u{300}'..='\u{36f}').contains(character));
-    split(unaccented.nfc().flat_map(lower_char), visit)
+    splitter.push(' ')
 }
 
-fn split(characters: impl Iterator<Item = char>, visit: &mut Visitor<'_>) -> bool {
-    let mut term = String::new();
-    let mut term_chars = 0;
-    let (mut before_term, mut previous) = (' ', ' ');
-    for character in characters.chain([' ']) {
+fn split_where(text: &str, is_end: impl Fn(u8) -> bool) -> (&str, &str) {
+    text.split_at(text.bytes().position(is_end).unwrap_or(text.len()))
+}
+
+fn normalise(text: &str) -> impl Iterator<Item = char> {
+    let decomposed = text.chars().map(known).nfkd();
+    let unaccented = decomposed.filter(|character| !('\u{300}'..='\u{36f}').contains(character));
+    unaccented.nfc().flat_map(lower_char)
+}
+
+/// Replaces a character that is not ASCII with a separator, unless it is in the fixed table.
+fn known(character: char) -> char {
+    match character {
+        '\u{2019}' => '\'',
+        _ if is_word(character) => character,
+        _ => ' ',
+    }
+}
+
+/// Collects normalised characters into terms.
+struct Splitter<'v, 'a> {
+    term: String,
+    term_chars: usize,
+    before_term: char,
+    previous: char,
+    visit: &'v mut Visitor<'a>,
+}
+
+impl Splitter<'_, '_> {
+    /// Adds a character. Returns true if it ends a term at which the visitor stops.
+    fn push(&mut self, character: char) -> bool {
         let is_in_term = is_word(character);
-        if term_chars > 0 && (!is_in_term || is_unspaced(character) || is_unspaced(previous)) {
-            let is_possessive = before_term == '\'' && term == "s";
-            if !is_possessive && visit(&term, character == '*') {
+        if self.term_chars > 0
+            && (!is_in_term || is_unspaced(character) || is_unspaced(self.previous))
+        {
+            let is_possessive = self.before_term == '\'' && self.term == "s";
+            if !is_possessive && (self.visit)(&self.term, character == '*') {
                 return true;
             }
-            term.clear();
-            term_chars = 0;
+            self.term.clear();
+            self.term_chars = 0;
         }
-        if term_chars == 0 {
-            before_term = previous;
+        if self.term_chars == 0 {
+            self.before_term = self.previous;
         }
-        if is_in_term && term_chars < limits::TERM_CHARS_MAX {
-            term.push(character);
-            term_chars += 1;
+        if is_in_term && self.term_chars < limits::TERM_CHARS_MAX {
+            self.term.push(character);
+            self.term_chars += 1;
         }
-        previous = character;
+        self.previous = character;
+        false
     }
-    false
 }

@@ -1,4 +1,4 @@
-//! Tests for the key encoding, the analyser and the scan budget.
+//! Tests for the key encoding, the analyser and the cost of entries.
 
 use proptest::prelude::*;
 use rookery_proto::{
@@ -7,8 +7,8 @@ use rookery_proto::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Index, characters, entries::Entries, keys, maintenance::Work, terms};
-use crate::{database::paths::Value, limits};
+use super::{Index, characters, entries::Entries, keys, source::Source, terms};
+use crate::database::paths::Value;
 
 fn value(json: &str) -> Value<'_> {
     Value::new(json.as_bytes())
@@ -117,32 +117,37 @@ fn analyser_output_is_fixed_for_all_characters() {
     assert_eq!(hex::encode(hash.finalize()), expected);
 }
 
+fn entries(fields: &[&str], group_by: &[&str], json: &str, budget: &mut usize) -> Option<Entries> {
+    let field = |path: &&str| IndexField { path: (*path).into(), text: false };
+    let definition = IndexDefinition {
+        name: "i".into(),
+        collection: "c".into(),
+        fields: fields.iter().map(field).collect(),
+        group_by: group_by.iter().map(|path| (*path).into()).collect(),
+        ..Default::default()
+    };
+    let index = Index::parse(IndexRecord { definition: Some(definition), ..Default::default() });
+    Entries::new(&index.unwrap(), "d", &Source::new(json.as_bytes()), budget)
+}
+
 #[test]
-fn scans_are_charged_for_each_path_and_element() {
-    let json = br#"{"a":[1,1,1],"b":[2,2]}"#;
-    let field = |path: &str| IndexField { path: path.into(), text: false };
-    let base = IndexDefinition { name: "i".into(), collection: "c".into(), ..Default::default() };
-    let fields = IndexDefinition { fields: vec![field("a[]"), field("b")], ..base.clone() };
-    let groups = IndexDefinition { group_by: vec!["a[]".into()], sum: vec!["b[]".into()], ..base };
-    for (definition, visits) in [(fields, 3), (groups, 8)] {
-        let record = IndexRecord { definition: Some(definition), ..Default::default() };
-        let mut work = Work::default();
-        Entries::new(&Index::parse(record).unwrap(), "d", json, &mut work);
-        assert_eq!(work.scan_bytes, 2 * json.len() + visits * limits::INDEX_VISIT_BYTES);
+fn a_path_is_charged_only_for_the_member_that_it_starts_with() {
+    let json = format!(r#"{{"a":[{{"b":"{}"}}],"n":1}}"#, "x".repeat(100_000));
+    for (path, passes) in [("n", 0), ("missing", 0), ("a.c", 1), ("a[].c", 2), ("a[].c[]", 3)] {
+        let cost = entries(&[path], &[], &json, &mut 1_000_000).unwrap().cost;
+        assert_eq!(cost / 100_000, passes, "{path}");
     }
 }
 
 #[test]
-fn scans_fill_steps_and_limit_batches() {
-    let overwrite_bytes = 2 * limits::BATCH_BYTES_MAX;
-    for (json_bytes, paths, visits, fills_step, is_refused) in [
-        (limits::INDEX_STEP_JSON_BYTES_MAX, 12, 0, false, false),
-        (overwrite_bytes, 10, 10 * overwrite_bytes / 2, true, false),
-        (31 * limits::DOCUMENT_BYTES_MAX, 20, 0, true, true),
-    ] {
-        let mut work = Work::default();
-        work.count_scan(json_bytes, paths);
-        work.count_visits(visits);
-        assert_eq!((work.fills_step(), work.check_batch().is_err()), (fills_step, is_refused));
+fn a_small_budget_never_changes_the_entries() {
+    let json = r#"{"a":[1,{"b":2}],"n":"x"}"#;
+    for (fields, group_by) in [(&["a", "n"][..], &[][..]), (&["a[]"], &[]), (&[], &["a[]", "n"])] {
+        let mut left = 1_000_000;
+        let expected = entries(fields, group_by, json, &mut left).unwrap();
+        let needed = 1_000_000 - left;
+        assert!(entries(fields, group_by, json, &mut (needed - 1)).is_none());
+        let exact = entries(fields, group_by, json, &mut { needed }).unwrap();
+        assert_eq!((exact.keys, exact.groups), (expected.keys, expected.groups));
     }
 }

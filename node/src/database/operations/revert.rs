@@ -84,7 +84,6 @@ fn revert(
 ) -> Result<Result<(), Refusal>, Error> {
     let state = &*step.context.state;
     let current: Option<DocumentRecord> = state.record(&records::document_key(id))?;
-    step.spent_bytes += current.as_ref().map_or(0, |it| it.json.len());
     let head = history::head(state, id)?;
     let (collection, changed_unix_ms) = match &current {
         Some(document) => (&document.collection, history::stored_unix_ms(document)),

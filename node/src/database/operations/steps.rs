@@ -25,7 +25,6 @@ use crate::{
         due::Budget,
         history,
         records::{Prefix, Records as _},
-        writes,
     },
     limits,
     results::{Error, OPERATIONS_COMMAND_VERSION, Stop, refusal},
@@ -38,6 +37,10 @@ impl Command for StepOperation {
 
     fn since(&self) -> u32 {
         OPERATIONS_COMMAND_VERSION.max(self.writes.since())
+    }
+
+    fn input_cost(&self) -> usize {
+        self.writes.input_cost()
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -53,6 +56,8 @@ impl Command for StepOperation {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
+        // A refusal would block the operation. Each write has its own budget, and the step ends when it is full.
+        context.lift_cost_limit();
         let mut record = load(context.state, self.id)?;
         let definition: Option<StartOperation> = context.state.record(&definition_key(self.id))?;
         let Some(definition) = definition.filter(|_| record.steps == self.number) else {
@@ -64,7 +69,7 @@ impl Command for StepOperation {
             record.runner = shorten(&self.runner);
         }
         let progress = record.progress.take().unwrap_or_default();
-        let mut step = Step { context, record, progress, spent_bytes: 0 };
+        let mut step = Step { context, record, progress };
         step.run(self, definition.task.as_ref())?;
         let Step { record, progress, .. } = step;
         save(context, OperationRecord { progress: Some(progress), ..record })?;
@@ -77,7 +82,6 @@ pub(super) struct Step<'c, 'a, 's> {
     pub context: &'c mut Context<'a, 's>,
     pub record: OperationRecord,
     pub progress: OperationProgress,
-    pub spent_bytes: usize,
 }
 
 impl Step<'_, '_, '_> {
@@ -109,27 +113,22 @@ impl Step<'_, '_, '_> {
 
     /// Changes one document and counts the change. If the write is refused, only this write is rolled back.
     pub fn write(&mut self, write: DocumentWrite) -> Result<Result<(), Refusal>, Error> {
-        self.spent_bytes += writes::known(self.context.index, &write)?.payload_bytes();
         Ok(self.attempt(&vec![write])?.map(|outcome| {
             let is_changed = outcome.results.iter().any(|result| !result.unchanged);
             self.progress.changed = self.progress.changed.saturating_add(is_changed.into());
         }))
     }
 
-    /// Applies a command as if the operation's author had sent it, with its own budgets and size check.
+    /// Applies a command as if the operation's author had sent it, with its own budget and size check.
     fn attempt(
         &mut self,
         command: &dyn Command,
     ) -> Result<Result<DatabaseOutcome, Refusal>, Error> {
-        let (author, mut work_bytes) = (self.record.author.clone(), 0);
-        let written_before = self.context.state.written_bytes();
+        let author = self.record.author.clone();
         let outcome = self.context.nested(|context| {
             context.author = author;
-            let outcome = command.apply(context);
-            work_bytes = context.work_bytes();
-            outcome
+            command.apply(context)
         });
-        self.spent_bytes += work_bytes + self.context.state.written_bytes() - written_before;
         match outcome {
             Ok(outcome) => Ok(Ok(outcome)),
             Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
@@ -143,8 +142,7 @@ impl Step<'_, '_, '_> {
 
     /// Returns whether the remaining work must wait for the next step.
     pub fn is_full(&self) -> bool {
-        self.spent_bytes >= limits::OPERATION_STEP_BYTES_MAX
-            || self.context.indexes.work.fills_step()
+        self.context.cost() >= limits::STEP_COST_MAX
     }
 
     /// Moves the cursor to an item that has been examined.

@@ -7,7 +7,10 @@ use super::{
     operation::{Action, Operation, Pointer},
     tree::{Container, Item, Size, Value},
 };
-use crate::{database::json::Rule, limits};
+use crate::{
+    database::{cost, json::Rule},
+    limits,
+};
 
 /// Why a valid patch cannot be applied to a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -27,8 +30,7 @@ pub(super) enum Failure {
     #[error("after this change, {0}")]
     Limit(Rule),
     #[error(
-        "the patches of one request may read, copy and write at most {} bytes; split the request",
-        limits::PATCH_WORK_BYTES_MAX
+        "the patches of this request need more processing than one request may take; split the request"
     )]
     Budget,
 }
@@ -47,31 +49,30 @@ impl Failure {
     }
 }
 
-/// The remaining work budget, in bytes.
+/// The remaining work budget.
 struct Budget<'b>(&'b mut usize);
 
 impl Budget<'_> {
-    fn charge(&mut self, bytes: usize) -> Result<(), Failure> {
-        *self.0 = self.0.checked_sub(bytes).ok_or(Failure::Budget)?;
-        Ok(())
+    fn charge(&mut self, cost: usize) -> Result<(), Failure> {
+        cost::spend(self.0, cost).ok_or(Failure::Budget)
     }
 
     /// Measures a value, and charges for visiting its members.
     fn measure(&mut self, value: &Value<'_>) -> Result<Size, Failure> {
         let size = value.size();
-        self.charge(size.members * limits::PATCH_MEMBER_WORK_BYTES)?;
+        self.charge(size.members * limits::COST_JSON_ITEM)?;
         Ok(size)
     }
 
-    /// Like `measure`, but also charges for the text of the value.
+    /// Like `measure`, but also charges for copying or comparing the value.
     fn read(&mut self, value: &Value<'_>) -> Result<Size, Failure> {
         let size = self.measure(value)?;
-        self.charge(size.bytes)?;
+        self.charge(size.bytes * limits::COST_TREE_BYTE + size.members * limits::COST_TREE_ITEM)?;
         Ok(size)
     }
 
     fn shift(&mut self, items: usize) -> Result<(), Failure> {
-        self.charge(items / limits::PATCH_SHIFTS_PER_WORK_BYTE)
+        self.charge(items / limits::SHIFTS_PER_COST)
     }
 }
 
@@ -85,22 +86,19 @@ pub(super) struct Editor<'a, 'b> {
 }
 
 impl<'a, 'b> Editor<'a, 'b> {
-    /// Starts editing, and charges for parsing the document and the patch.
-    pub fn new(
-        root: Item<'a>,
-        patch: &Value<'_>,
-        budget_bytes: &'b mut usize,
-    ) -> Result<Self, Failure> {
-        let mut budget = Budget(budget_bytes);
-        budget.read(patch)?;
-        budget.charge(root.overhead_bytes())?;
-        let Size { bytes, members, .. } = budget.read(&root.value)?;
-        Ok(Self { root, bytes, members, budget })
+    /// Starts editing. The caller has paid for parsing and writing the document.
+    pub fn new(root: Item<'a>, budget: &'b mut usize) -> Self {
+        let Size { bytes, members, .. } = root.value.size();
+        Self { root, bytes, members, budget: Budget(budget) }
     }
 
     /// Applies one operation of a JSON Patch.
     pub fn apply(&mut self, operation: &Operation<'_, 'a>) -> Result<(), Failure> {
         let path = &operation.path;
+        for pointer in operation.source().into_iter().chain([path]) {
+            let steps = pointer.depth().min(limits::DOCUMENT_DEPTH_MAX);
+            self.budget.charge(steps * limits::COST_POINTER_STEP)?;
+        }
         match &operation.action {
             Action::Add(value) => self.add(path, Value::clone(value))?,
             Action::Remove => drop(self.remove(path)?),

@@ -22,7 +22,7 @@ fn operations(script: &str) -> Change {
 }
 
 fn run(document: &str, change: &Change) -> Result<String, Refusal> {
-    let mut budget = limits::PATCH_WORK_BYTES_MAX;
+    let mut budget = limits::COMMAND_COST_MAX;
     apply(change, document.as_bytes(), &mut budget).map(|json| String::from_utf8(json).unwrap())
 }
 
@@ -194,7 +194,7 @@ fn document_limits_hold_after_every_operation() {
 #[test]
 fn work_is_charged_to_the_budget() {
     // The document, the patch and the result have 7 bytes each. Two members are parsed.
-    let work = 21 + 2 * limits::PATCH_MEMBER_WORK_BYTES;
+    let work = 14 * limits::COST_TREE_BYTE + 2 * limits::COST_TREE_ITEM + 7;
     let change = Change::MergePatch(r#"{"a":2}"#.into());
     let mut budget = 2 * work - 1;
     apply(&change, br#"{"a":1}"#, &mut budget).unwrap();
@@ -204,7 +204,7 @@ fn work_is_charged_to_the_budget() {
     let document = format!(r#"{{"n":1.{},"a":{}}}"#, "0".repeat(10_000), object(0..500, "1"));
     for script in ["copy /b /n; ", "test /n 1; ", "move /b /a; move /a /b; "] {
         let repeat =
-            |times| apply(&operations(&script.repeat(times)), document.as_bytes(), &mut 200_000);
+            |times| apply(&operations(&script.repeat(times)), document.as_bytes(), &mut 700_000);
         repeat(2).unwrap();
         assert_eq!(repeat(20).unwrap_err().reason, "LIMIT_EXCEEDED", "{script}");
     }

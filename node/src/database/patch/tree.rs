@@ -4,11 +4,11 @@
 
 use std::borrow::Cow;
 
-use crate::database::json;
+use crate::database::{json, paths};
 
 /// A JSON value.
 #[derive(Clone)]
-pub(super) enum Value<'a> {
+pub(in crate::database) enum Value<'a> {
     /// The text of a string, number, boolean or null.
     Scalar(&'a [u8]),
     Array(Container<'a>),
@@ -17,7 +17,7 @@ pub(super) enum Value<'a> {
 
 /// The content of an array or object.
 #[derive(Clone, Default)]
-pub(super) struct Container<'a> {
+pub(in crate::database) struct Container<'a> {
     /// Elements by index, or members sorted by name.
     #[allow(clippy::vec_box)] // An insertion shifts only pointers.
     pub items: Vec<Box<Item<'a>>>,
@@ -29,7 +29,7 @@ pub(super) struct Container<'a> {
 
 /// A member, an element or the root, with the text around its value.
 #[derive(Clone)]
-pub(super) struct Item<'a> {
+pub(in crate::database) struct Item<'a> {
     /// The decoded name of a member.
     pub name: Cow<'a, [u8]>,
     pub value: Value<'a>,
@@ -43,7 +43,7 @@ pub(super) struct Item<'a> {
 
 /// The measurements that the document limits apply to.
 #[derive(Clone, Copy)]
-pub(super) struct Size {
+pub(in crate::database) struct Size {
     pub bytes: usize,
     pub members: usize,
     pub depth: usize,
@@ -125,7 +125,9 @@ impl<'a> Container<'a> {
 
     pub fn in_text_order(&self) -> Vec<&Item<'a>> {
         let mut items: Vec<_> = self.items.iter().map(|item| &**item).collect();
-        items.sort_by_key(|item| item.order);
+        if !items.is_sorted_by_key(|item| item.order) {
+            items.sort_by_cached_key(|item| item.order);
+        }
         items
     }
 
@@ -209,7 +211,7 @@ pub(super) fn write_string(text: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Builds the tree of a text that [`json`] has validated.
-pub(super) fn parse(text: &[u8]) -> Item<'_> {
+pub(in crate::database) fn parse(text: &[u8]) -> Item<'_> {
     Parser { rest: text }.item(false)
 }
 
@@ -261,18 +263,15 @@ impl<'a> Parser<'a> {
             container.items.push(Box::new(item));
         }
         if is_object {
-            container.sort_by_name();
+            // Cached keys save a cache miss for each comparison in a wide object.
+            container.items.sort_by_cached_key(|item| item.name.clone());
         }
         container
     }
 
     /// Consumes a string, including its quotes.
     fn string(&mut self) -> &'a [u8] {
-        let mut end = 1;
-        while end < self.rest.len() && self.rest[end] != b'"' {
-            end += if self.rest[end] == b'\\' { 2 } else { 1 };
-        }
-        self.take(end + 1)
+        self.take(paths::string_end(self.rest, 0))
     }
 
     fn whitespace(&mut self) -> &'a [u8] {

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, cmp::Ordering, iter};
 
 use super::Number;
-use crate::database::json;
+use crate::{database::json, limits};
 
 /// The type of a value, in sort order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +22,21 @@ pub enum Kind {
     Array,
     /// An object.
     Object,
+}
+
+/// The measurements of a value that determine the cost of processing it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Extent {
+    /// The length of its text.
+    pub bytes: usize,
+    /// The number of members and elements at all levels. An empty container counts as one.
+    pub items: usize,
+    /// The number of members at all levels.
+    pub names: usize,
+    /// The number of comparisons that sorting the members of all objects takes.
+    pub comparisons: usize,
+    /// The deepest nesting.
+    pub depth: usize,
 }
 
 /// A value inside valid JSON, or a missing value.
@@ -67,6 +82,45 @@ impl<'a> Value<'a> {
         &self.0[..value_length(self.0)]
     }
 
+    /// Measures the value in one pass. The text need not be valid: measuring stops where it exceeds the limits of a
+    /// document, because validation stops there too.
+    #[must_use]
+    pub fn extent(self) -> Extent {
+        let text = self.0;
+        if !matches!(self.kind(), Kind::Array | Kind::Object) {
+            return Extent { bytes: value_length(text), ..Extent::default() };
+        }
+        let mut extent = Extent::default();
+        // The number of names in each open container. A patch wraps its values in two more levels.
+        let mut open = [0u32; limits::DOCUMENT_DEPTH_MAX + 3];
+        let (mut offset, mut depth) = (0, 0);
+        while offset < text.len() && extent.items <= 2 * limits::DOCUMENT_MEMBERS_MAX {
+            match text[offset] {
+                b'"' => offset = string_end(text, offset) - 1,
+                b',' => extent.items += 1,
+                b':' => open[depth] += 1,
+                b'[' | b'{' if depth + 1 == open.len() => break,
+                b'[' | b'{' => {
+                    depth += 1;
+                    extent.items += 1;
+                    extent.depth = extent.depth.max(depth);
+                }
+                b']' | b'}' => {
+                    let names = std::mem::take(&mut open[depth]) as usize;
+                    extent.names += names;
+                    extent.comparisons += names * names.max(1).ilog2() as usize;
+                    depth -= 1;
+                    if depth == 0 {
+                        return Extent { bytes: offset + 1, ..extent };
+                    }
+                }
+                _ => {}
+            }
+            offset += 1;
+        }
+        Extent { bytes: offset, ..extent }
+    }
+
     /// Returns the decoded UTF-8 bytes of a string. Allocates only if the string has escapes.
     #[must_use]
     pub fn as_bytes(self) -> Option<Cow<'a, [u8]>> {
@@ -98,11 +152,17 @@ impl<'a> Value<'a> {
     /// Returns the decoded names and the values of an object, in document order. Other types have no members.
     pub fn members(self) -> impl Iterator<Item = (Cow<'a, [u8]>, Value<'a>)> {
         let mut items = Items::new(self.0, b'{');
+        iter::from_fn(move || items.next_member())
+    }
+
+    /// Like [`Value::members`], but measures each value instead of skipping it.
+    pub fn measured_members(self) -> impl Iterator<Item = (Cow<'a, [u8]>, Value<'a>, Extent)> {
+        let mut items = Items::new(self.0, b'{');
         iter::from_fn(move || {
-            let item = items.next()?.0;
-            let (name, rest) = item.split_at(string_end(item, 0));
-            items.current = rest.trim_ascii_start().get(1..)?.trim_ascii_start();
-            Some((json::unquote(name)?, Value(items.current)))
+            let (name, value) = items.next_member()?;
+            let extent = value.extent();
+            items.current = value.0.get(extent.bytes..)?;
+            Some((name, value, extent))
         })
     }
 
@@ -219,6 +279,13 @@ impl<'a> Items<'a> {
             has_started: false,
         }
     }
+
+    fn next_member(&mut self) -> Option<(Cow<'a, [u8]>, Value<'a>)> {
+        let item = self.next()?.0;
+        let (name, rest) = item.split_at(string_end(item, 0));
+        self.current = rest.trim_ascii_start().get(1..)?.trim_ascii_start();
+        Some((json::unquote(name)?, Value(self.current)))
+    }
 }
 
 impl<'a> Iterator for Items<'a> {
@@ -259,14 +326,17 @@ fn value_length(text: &[u8]) -> usize {
 }
 
 /// Returns the offset after the string whose opening quote is at `start`.
-fn string_end(text: &[u8], start: usize) -> usize {
+pub(in crate::database) fn string_end(text: &[u8], start: usize) -> usize {
+    // This loop has no branch for escapes, because text with many of them would make it unpredictable.
+    let mut is_escaped = false;
     let mut offset = start + 1;
     while offset < text.len() {
-        match text[offset] {
-            b'"' => return offset + 1,
-            b'\\' => offset += 2,
-            _ => offset += 1,
+        let byte = text[offset];
+        offset += 1;
+        if (byte == b'"') & !is_escaped {
+            return offset;
         }
+        is_escaped = (byte == b'\\') & !is_escaped;
     }
     text.len()
 }

@@ -60,7 +60,7 @@ fn large_documents_are_read_patched_and_expired_in_bounded_steps() {
         show documents a b c => LIMIT_EXCEEDED ids
         feed from-start documents as=next => a, b, ...
         feed after=$next documents => c
-        patch a [{copies}]; patch b [{copies}] => LIMIT_EXCEEDED writes[1].json_patch[7]
+        patch a [{copies}]; patch b [{copies}] => LIMIT_EXCEEDED writes[1].json_patch[9]
         at 1
         run-due
         show count => 1
@@ -121,11 +121,11 @@ fn a_small_batch_cannot_read_or_copy_unlimited_data() {
     let mut session = check("rule versions=1");
     let json = document(limits::DOCUMENT_BYTES_MAX).into_bytes();
     let record = DocumentRecord { json, ..DocumentRecord::default() }.encode_to_vec();
-    for n in 0..32 {
+    for n in 0..40 {
         session.set_record(&document_key(&format!("{n}/1")), record.clone());
     }
-    for (write, refused) in [("check %/1 if=exists", 31), ("put %/ {}", 31), ("delete %/1", 16)] {
-        session.check(&format!("{} => LIMIT_EXCEEDED writes[{refused}]", batch(32, write)));
+    for (write, refused) in [("check %/1 if=exists", 35), ("put %/ {}", 35), ("delete %/1", 10)] {
+        session.check(&format!("{} => LIMIT_EXCEEDED writes[{refused}]", batch(40, write)));
     }
 }
 

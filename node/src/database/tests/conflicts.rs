@@ -376,3 +376,16 @@ fn commands_and_records_match_the_golden_file() {
     let expected = std::fs::read_to_string(path).unwrap_or_default();
     assert!(printed == expected, "the format has changed:\n{printed}");
 }
+
+#[test]
+fn merges_are_charged_for_the_width_of_their_documents() {
+    let members = Vec::from_iter((0..99_000).map(|name| format!(r#""{name}":0"#))).join(",");
+    let mut session = check(&format!("put a {{{members}}}; put b {{{members}}}"));
+    set_rules(&mut session, &[("", Merge)]);
+    let foreign = version(1, 1, 0, &format!("{{{members},\"x\":1}}"));
+    let both = vec![foreign.clone(), ForeignVersion { id: "b".into(), ..foreign.clone() }];
+    let command = merge_command(&session, "1", both);
+    let Refusal { reason, field, .. } = run(&mut session, command).unwrap_err();
+    assert_eq!([reason, field], ["LIMIT_EXCEEDED", "versions[1]"]);
+    assert_eq!(merge(&mut session, foreign).conflicts, 1);
+}

@@ -221,7 +221,8 @@ fn batch_with_too_much_index_work_is_refused() {
     let long = "x".repeat(300);
     let put = format!(r#"put #{long} {{"a":"{long}","b":"{long}","v":[{}]}} in=c"#, numbers(500));
     let mut session = check("index i in=c fields=v[],a,b,lower(a),lower(b)");
-    session.check(&format!("{} => LIMIT_EXCEEDED writes", batch(100, &put)));
+    assert_eq!(session.run(&batch(100, &put)).unwrap_err().reason, "LIMIT_EXCEEDED");
+    session.check(&batch(2, &put));
 }
 
 fn random_line() -> impl Strategy<Value = String> {

@@ -12,13 +12,13 @@ use super::{Target, Write, deleted, stored, test_document, test_precondition};
 use crate::{
     authz::DatabaseOperation,
     database::{
-        check::{self, invalid, over_limit},
+        check::{self, invalid},
         context::Context,
+        cost,
         documents::{self, Content, StoredDocument},
         history, identifiers, patch,
         position::Position,
     },
-    limits,
     results::Stop,
 };
 
@@ -33,6 +33,10 @@ impl Write for PutDocument {
 
     fn payload_bytes(&self) -> usize {
         self.json.len()
+    }
+
+    fn input_cost(&self) -> usize {
+        cost::of_validation(&self.json)
     }
 
     fn check(&self, write: &DocumentWrite) -> Result<(), Refusal> {
@@ -132,6 +136,10 @@ impl Write for Patch {
         change + self.if_missing.len()
     }
 
+    fn input_cost(&self) -> usize {
+        self.change.as_ref().map_or(0, patch::parse_cost) + cost::of_validation(&self.if_missing)
+    }
+
     fn check(&self, _: &DocumentWrite) -> Result<(), Refusal> {
         check::collection(self.collection())?;
         check::time("expires_unix_ms", self.expires_unix_ms())?;
@@ -153,7 +161,7 @@ impl Write for Patch {
             None => Content::new(context, self.collection().to_owned(), self.if_missing.clone()),
             Some(StoredDocument { record, .. }) => Content {
                 collection: self.collection.as_ref().unwrap_or(&record.collection).clone(),
-                json: patched_json(self, &record.json, &mut context.patch_budget_bytes)?,
+                json: patched_json(context, self, &record.json)?,
                 expires_unix_ms: record.expires_unix_ms,
                 refresh_unix_ms: record.refresh_unix_ms,
                 attachments: None,
@@ -169,21 +177,15 @@ impl Write for Patch {
     }
 }
 
-fn patched_json(patch: &Patch, json: &[u8], budget_bytes: &mut usize) -> Result<Vec<u8>, Refusal> {
-    if let Some(change) = &patch.change {
-        return patch::apply(change, json, budget_bytes);
+fn patched_json(
+    context: &mut Context<'_, '_>,
+    patch: &Patch,
+    json: &[u8],
+) -> Result<Vec<u8>, Refusal> {
+    match &patch.change {
+        Some(change) => context.metered(usize::MAX, |budget| patch::apply(change, json, budget)),
+        None => Ok(json.to_vec()),
     }
-    // A patch that only changes metadata still reads and writes the whole document.
-    *budget_bytes = budget_bytes.checked_sub(2 * json.len()).ok_or_else(|| {
-        let max = limits::PATCH_WORK_BYTES_MAX;
-        over_limit(
-            "",
-            format!(
-                "the patches in this batch would process more than {max} bytes; split the batch"
-            ),
-        )
-    })?;
-    Ok(json.to_vec())
 }
 
 impl Write for RevertDocument {
@@ -209,7 +211,6 @@ impl Write for RevertDocument {
         if version.deleted {
             return Err(history::not_a_version("etag").into());
         }
-        history::charge_copy(context, json.len())?;
         let mut content = Content::new(context, version.collection, json);
         // Restoring an expiry time that has passed would delete the document again.
         if !documents::has_expired(context, version.expires_unix_ms) {

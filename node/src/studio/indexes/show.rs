@@ -142,7 +142,9 @@ impl Row {
             IndexState::Stopped => ("stopped", "warn", "The build is paused until you start it."),
             IndexState::Disabled => ("disabled", "", "Only the definition is kept."),
             IndexState::Removing => ("removing", "", "The old entries are being removed."),
-            IndexState::Failed => ("failed", "bad", "The build found duplicate values."),
+            IndexState::Failed => {
+                ("failed", "bad", "The build found documents that it cannot index.")
+            }
             IndexState::Unspecified => ("unknown", "", ""),
         }
     }
