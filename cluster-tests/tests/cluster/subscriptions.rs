@@ -37,6 +37,7 @@ async fn subscriptions_deliver_every_document_to_one_worker() -> Result<()> {
         scenario!(slow_worker_keeps_its_hold_while_another_waits),
         scenario!(lost_access_ends_the_stream_and_keeps_the_progress),
         scenario!(invalid_input_is_refused),
+        scenario!(calls_without_effect_do_not_reach_the_log),
         scenario!(command_line_manages_and_takes_over),
     )?;
     Box::pin(worker_survives_the_loss_of_its_node_and_the_leader(&mut cluster)).await?;
@@ -89,6 +90,32 @@ async fn slow_worker_keeps_its_hold_while_another_waits(db: &Database) -> Result
     third.close().await;
     ensure!(subscription(db).await?.worker.is_empty(), "closing did not release the hold");
     refused(second.acknowledge(&cursor).await, "SUBSCRIPTION_TAKEN").map(drop)
+}
+
+async fn calls_without_effect_do_not_reach_the_log(db: &Database) -> Result<()> {
+    const CALLS: u64 = 20;
+    let log_index = async || {
+        let request = request!(db.name, ListSubscriptionsRequest {});
+        let position = db.client.list_subscriptions(request).await?.position;
+        anyhow::Ok(position.context("no position")?.index)
+    };
+    put(db, &["a"], 1).await?;
+    let (started, before) = (Instant::now(), log_index().await?);
+    for _ in 0..CALLS {
+        refused(worker(db, 0, ConsumeMode::Unspecified).next().await, "NotFound")?;
+    }
+    create(db, "from Orders").await?;
+    let mut first = worker(db, 1, ConsumeMode::Unspecified);
+    let cursor = expect(&mut first, &["a"]).await?;
+    for _ in 0..CALLS {
+        first.acknowledge(&cursor).await?;
+        refused(worker(db, 2, ConsumeMode::Unspecified).next().await, "SUBSCRIPTION_IN_USE")?;
+    }
+    // The hold is renewed every three seconds, and an election adds an entry.
+    let (entries, renewals) = (log_index().await? - before, started.elapsed().as_secs() / 3);
+    ensure!(entries < CALLS + renewals, "{entries} log entries");
+    first.close().await;
+    Ok(())
 }
 
 async fn lost_access_ends_the_stream_and_keeps_the_progress(db: &Database) -> Result<()> {

@@ -73,8 +73,9 @@ use self::{commands::typed, context::Context};
 use crate::{
     authz::DatabaseOperation,
     limits,
-    results::{self, Entry, Stop},
-    storage::Overlay,
+    names::Timestamp,
+    results::{self, Author, Entry, Stop},
+    storage::{Overlay, Read, Space, StateHash},
 };
 
 /// Returns the operation that the command's author must be authorized to perform. `None` means that only the leader of
@@ -139,6 +140,27 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
         }
         Ok((applied::Outcome::Database(outcome?), command.registry_revision))
     })
+}
+
+/// Returns the outcome of a valid command if it would change nothing as the entry at `index`. Writes nothing.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn idle_outcome(
+    read: &dyn Read,
+    space: Space,
+    index: u64,
+    at: Timestamp,
+    command: &DatabaseCommand,
+) -> Result<Option<applied::Outcome>, Error> {
+    let entry = Entry { index, at, author: Author::Node(""), version: results::COMMAND_VERSION };
+    let mut state = Overlay::new(read, space, StateHash::default());
+    match run(&entry, command, 0, 0, &mut state) {
+        Ok(_) if state.hash() != StateHash::default() => Ok(None),
+        Ok(outcome) => Ok(Some(applied::Outcome::Database(outcome))),
+        Err(Stop::Refused(refusal)) => Ok(Some(applied::Outcome::Refusal(refusal))),
+        Err(Stop::Failed(error)) => Err(error),
+    }
 }
 
 fn run(

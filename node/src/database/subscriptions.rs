@@ -188,6 +188,10 @@ fn acknowledge(
         let why = "a later cursor has already been acknowledged; use the cursor of the last batch";
         return Err(invalid("acknowledge", why));
     }
+    // A repeated acknowledgement changes nothing, so that it needs no log entry.
+    if acknowledged == record.acknowledged {
+        return Ok(record);
+    }
     record.scanned = record.scanned.max(acknowledged.clone());
     Ok(SubscriptionRecord { acknowledged, acknowledged_unix_ms: context.now, ..record })
 }

@@ -1,11 +1,12 @@
-//! Limits the number of cluster commands that have no effect.
+//! Limits the number of commands that have no effect.
 //!
-//! Every log entry costs an audit record, a result that is stored for a day, and disk space on every node, even if its
-//! command is refused. Before the leader writes a command to the log, it applies three rules:
+//! Every log entry costs a stored result and disk space on every node, and in the cluster group an audit record, even if
+//! its command is refused. Before the leader writes a command to the log, it applies three rules:
 //!
-//! 1. A second-factor command that would change nothing is answered from the registry, without a log entry.
-//! 2. Each certificate has a budget for commands that are refused, affect only the caller, or record an action of a
-//!    database Admin. Once it is used up, further commands are refused, and recorded like denied calls.
+//! 1. A second-factor command that would change nothing is answered from the registry, without a log entry. So is a
+//!    database command that needs only Read access, from the state of its database.
+//! 2. Each certificate has a budget for cluster commands that are refused, affect only the caller, or record an action
+//!    of a database Admin. Once it is used up, further commands are refused, and recorded like denied calls.
 //! 3. On a full disk, only commands that revoke existing permissions may use the reserved disk space. Once that space
 //!    runs low, only administrators' commands may use it.
 
@@ -17,16 +18,16 @@ use std::{
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rookery_proto::log::v1::{
-    Applied, ClusterCommand, ClusterOutcome, Proposal, Refusal, applied, proposal,
+    Applied, ClusterCommand, ClusterOutcome, DatabaseCommand, Proposal, Refusal, applied, proposal,
 };
 
 use super::budget::{Budget, Rate};
 use crate::{
-    authz::Author,
+    authz::{Access, Author},
     cluster,
     consensus::{Consensus, Error, Group},
-    limits,
-    names::{RequestId, Thumbprint},
+    database, limits,
+    names::{RequestId, Thumbprint, Timestamp},
     results,
 };
 
@@ -93,6 +94,9 @@ impl Consensus {
         proposal: &Proposal,
         deadline: Instant,
     ) -> Result<Gate, Error> {
+        if let Some(proposal::Command::Database(command)) = &proposal.command {
+            return self.gate_database(group, proposal, command, deadline).await;
+        }
         let (Some(proposal::Command::Cluster(command)), Author::Certificate(author)) =
             (&proposal.command, author)
         else {
@@ -109,6 +113,39 @@ impl Consensus {
             return Ok(Gate::Open(Some(Token { author, is_unprivileged })));
         }
         Err(Error::Refused(Box::new(too_many(command))))
+    }
+
+    /// Applies rule 1 to a database command. The commands of writers always reach the log, because a retry must find
+    /// their stored result.
+    async fn gate_database(
+        &self,
+        group: &Group,
+        proposal: &Proposal,
+        command: &DatabaseCommand,
+        deadline: Instant,
+    ) -> Result<Gate, Error> {
+        if database::operation(command).is_none_or(|it| it.required() > Access::Read) {
+            return Ok(Gate::Open(None));
+        }
+        let screen = || -> Result<Gate, Error> {
+            let (index, _) = group.state.applied();
+            let (view, space) = group.state.view();
+            let now = Timestamp(self.entry_time());
+            let outcome = database::idle_outcome(view.as_ref(), space, index + 1, now, command);
+            // The view of a deleted database may be unreadable.
+            group.check_not_retired()?;
+            let (outcome, registry_revision) = (outcome?, proposal.registry_revision);
+            Ok(match outcome {
+                Some(_) => Gate::Answered(Box::new(Applied { index, registry_revision, outcome })),
+                None => Gate::Open(None),
+            })
+        };
+        if matches!(screen()?, Gate::Open(_)) {
+            return Ok(Gate::Open(None));
+        }
+        // If this node is no longer the leader, its state may be outdated.
+        Box::pin(self.linearize(group, deadline)).await?;
+        screen()
     }
 
     /// Refunds the command's rate limit token. There is no refund if the state machine refused the command, the command
