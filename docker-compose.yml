@@ -67,7 +67,7 @@ services:
     ports: ["127.0.0.1:7443:7443"]
     volumes: ["n3-config:/etc/rookery:ro", "n3-data:/var/lib/rookery"]
 
-  # Every node is healthy, and one of them answers an administrator: there is a quorum.
+  # Every node is healthy, reaches the others, and answers an administrator.
   ready:
     <<: *hardened
     command: ["--context-file", "/client/admin.zip", "--address", "n1:7441", "--timeout", "60s", "cluster", "status"]

@@ -138,6 +138,6 @@ step "verify every acknowledged write on every node"
 while read -r id; do
   for node in n1 n2 n3; do reads $node "$id" || fail "$node lost $id"; done
 done <"$folder/acknowledged"
-through n1 cluster status
+healthy
 
 step "all checks passed ($(wc -l <"$folder/acknowledged") acknowledged writes)"

@@ -41,6 +41,6 @@ for _ in $(seq 60); do
   sleep 0.5
 done
 [ "$(through n1 doc get sales after)" = '{"n1":"dead"}' ] || fail "n1 did not recover"
-through n1 cluster status
+healthy
 
 step "all checks passed"

@@ -24,6 +24,10 @@ through() { # NODE ARGUMENTS...: runs rookery as the Cluster Admin, connected on
   shift
   "$rookery" --context-file "$folder/admin.zip" --address "localhost:$port" --timeout "$call_timeout" "$@"
 }
+healthy() { # waits until all nodes and replicas are running, and prints the status
+  for _ in $(seq 10); do through n1 cluster status >/dev/null 2>&1 && break; done
+  through n1 cluster status || fail "the cluster is degraded"
+}
 up() { # starts the cluster, waits until it is ready, and copies admin.zip to $folder
   local ready status
   "${compose[@]}" up -d 2>&1 | tail -n 3

@@ -44,6 +44,7 @@ mod second_factor;
 mod secret_files;
 mod server_certificates;
 mod statistics;
+mod status;
 mod studio_sessions;
 mod subscriptions;
 mod trust;

@@ -1,5 +1,7 @@
 //! `rookery cluster`: nodes, groups, joining and leaving.
 
+pub(super) mod status;
+
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -7,13 +9,13 @@ use rookery_client::{Client, proto::cluster::v1 as proto};
 
 use super::{
     Action, Column, CommandError, Result, Row, Session, duration,
-    output::{Format, column, time, wide},
+    output::{column, time, wide},
     server,
 };
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Show the state of all nodes and Raft groups
+    /// Show the state of all nodes and Raft groups (exits with code 8 if a node or replica is down)
     Status {
         /// Refresh until interrupted
         #[arg(long)]
@@ -88,37 +90,13 @@ const NODES: &[Column] = &[
     wide("peer_address"),
     wide("thumbprint"),
 ];
-const GROUPS: &[Column] = &[
-    column("node"),
-    column("reachable"),
-    column("fresh"),
-    column("group"),
-    column("role"),
-    column("leader_id"),
-    column("term"),
-    column("applied_index"),
-    column("lag"),
-    column("replication"),
-    wide("committed_index"),
-    wide("snapshot_index"),
-    wide("voters"),
-    wide("learners"),
-    wide("registry_revision"),
-    wide("resident_bytes"),
-    wide("disk_free_bytes"),
-    column("disk_full"),
-    wide("disk_reserve_held"),
-    wide("certificate_expires"),
-    wide("version"),
-    wide("state_hash"),
-];
 const TOKENS: &[Column] = &[column("id"), column("created"), column("expires"), wide("created_by")];
 
 impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
             Self::Status { watch, interval, local } => {
-                status(session, watch, interval, local).await
+                status::run(session, watch, interval, local).await
             }
             Self::Nodes => {
                 let topology = session.client()?.topology().await?;
@@ -239,91 +217,4 @@ pub(super) fn node_row(node: &proto::Node) -> Row {
         .with("client_address", node.client_address.clone())
         .with("peer_address", node.peer_address.clone())
         .with("thumbprint", node.thumbprint.clone())
-}
-
-async fn status(session: &mut Session, watch: bool, interval: Duration, local: bool) -> Result<()> {
-    let client = session.client()?;
-    loop {
-        let request = proto::GetStatusRequest { local_only: local };
-        match client.get_status(request).await {
-            Ok(status) => {
-                if watch && matches!(session.out.format, Format::Table | Format::Wide) {
-                    session.out.bytes(b"\x1b[2J\x1b[H")?;
-                }
-                session.out.list(GROUPS, "node", &status_rows(&status))?;
-                status.nodes.iter().for_each(warn_of_expiry);
-            }
-            // With `--watch`, report the error and continue, so that the user sees when the cluster is available again.
-            Err(e) if watch => super::message(&format!("error: {e}")),
-            Err(e) => return Err(e.into()),
-        }
-        if !watch {
-            return Ok(());
-        }
-        tokio::select! {
-            () = tokio::time::sleep(interval) => {}
-            _ = tokio::signal::ctrl_c() => return Ok(()),
-        }
-    }
-}
-
-fn warn_of_expiry(status: &proto::NodeStatus) {
-    let (Some(node), not_after) = (&status.node, status.certificate_not_after_unix_ms) else {
-        return;
-    };
-    if not_after != 0 {
-        let left = not_after.saturating_sub(jiff::Timestamp::now().as_millisecond());
-        server::warn_of_expiry(&node.name, left.div_euclid(server::DAY_MS));
-    }
-}
-
-/// Returns one row per node and group. A node that did not respond gets one row without a group.
-fn status_rows(status: &proto::GetStatusResponse) -> Vec<Row> {
-    let none = proto::GroupStatus::default();
-    status
-        .nodes
-        .iter()
-        .flat_map(|node| {
-            let groups = if node.groups.is_empty() {
-                std::slice::from_ref(&none)
-            } else {
-                node.groups.as_slice()
-            };
-            let row = |group: &proto::GroupStatus| {
-                let is_lacking = status.under_replicated.contains(&group.group);
-                let text = super::db::group::replication_text(is_lacking);
-                group_row(node, group).with("replication", (group.group_id != 0).then_some(text))
-            };
-            groups.iter().map(row).collect::<Vec<_>>()
-        })
-        .collect()
-}
-
-pub(super) fn group_row(status: &proto::NodeStatus, group: &proto::GroupStatus) -> Row {
-    let node = status.node.clone().unwrap_or_default();
-    Row::new()
-        .with("node", node.name)
-        .with("node_id", node.id)
-        .with("reachable", status.reachable)
-        .with("fresh", status.authorization_fresh)
-        .with("group", group.group.clone())
-        .with("group_id", group.group_id)
-        .with("role", group.role.clone())
-        .with("leader_id", group.leader_id)
-        .with("term", group.term)
-        .with("last_log_index", group.last_log_index)
-        .with("committed_index", group.committed_index)
-        .with("applied_index", group.applied_index)
-        .with("lag", group.last_log_index.saturating_sub(group.applied_index))
-        .with("snapshot_index", group.snapshot_index)
-        .with("voters", group.voters.clone())
-        .with("learners", group.learners.clone())
-        .with("registry_revision", status.registry_revision)
-        .with("resident_bytes", status.resident_bytes)
-        .with("disk_free_bytes", status.disk_free_bytes)
-        .with("disk_full", status.disk_full)
-        .with("disk_reserve_held", status.disk_reserve_held)
-        .with("certificate_expires", time(status.certificate_not_after_unix_ms))
-        .with("version", status.version.clone())
-        .with("state_hash", group.state_hash.clone())
 }

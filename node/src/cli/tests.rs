@@ -377,7 +377,7 @@ fn json_fields_are_never_renamed_or_removed() {
         "id name role client_address peer_address thumbprint",
     );
     check(
-        cluster::group_row(
+        cluster::status::group_row(
             &cluster_proto::NodeStatus::default(),
             &cluster_proto::GroupStatus::default(),
         ),

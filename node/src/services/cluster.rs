@@ -4,12 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use rookery_proto::{
     cluster::v1::{
-        CreateJoinTokenRequest, CreateJoinTokenResponse, DemoteNodeRequest, DemoteNodeResponse,
-        GetStatusRequest, GetStatusResponse, GetTopologyRequest, GetTopologyResponse, JoinRequest,
-        JoinResponse, JoinToken as JoinTokenMessage, ListJoinTokensRequest, ListJoinTokensResponse,
-        Node, PromoteNodeRequest, PromoteNodeResponse, RemoveNodeRequest, RemoveNodeResponse,
-        RevokeJoinTokenRequest, RevokeJoinTokenResponse, TransferLeaderRequest,
-        TransferLeaderResponse, TriggerSnapshotRequest, TriggerSnapshotResponse,
+        CreateJoinTokenRequest, CreateJoinTokenResponse, DatabasePlacement, DemoteNodeRequest,
+        DemoteNodeResponse, GetStatusRequest, GetStatusResponse, GetTopologyRequest,
+        GetTopologyResponse, JoinRequest, JoinResponse, JoinToken as JoinTokenMessage,
+        ListJoinTokensRequest, ListJoinTokensResponse, Node, PromoteNodeRequest,
+        PromoteNodeResponse, RemoveNodeRequest, RemoveNodeResponse, RevokeJoinTokenRequest,
+        RevokeJoinTokenResponse, TransferLeaderRequest, TransferLeaderResponse,
+        TriggerSnapshotRequest, TriggerSnapshotResponse,
     },
     log::v1::{self as log, cluster_command::Command},
     peer::v1::leader_call::Action,
@@ -69,7 +70,18 @@ impl Service {
         let lacking =
             context.registry.databases_by_name(None).filter(|it| it.is_under_replicated());
         let under_replicated = lacking.map(|record| record.name.clone()).collect();
-        Ok(GetStatusResponse { cluster_id, nodes, under_replicated })
+        let databases = context.registry.databases_by_name(None).map(|record| DatabasePlacement {
+            name: record.name.clone(),
+            group_id: record.id,
+            node_ids: record.node_ids.clone(),
+            replicas: record.policy().replicas,
+        });
+        Ok(GetStatusResponse {
+            cluster_id,
+            nodes,
+            under_replicated,
+            databases: databases.collect(),
+        })
     }
 
     pub async fn create_join_token(

@@ -1,0 +1,50 @@
+//! `rookery cluster status` on a healthy and on a degraded cluster.
+
+use anyhow::{Result, ensure};
+use cluster_tests::{
+    cluster::{Cluster, START_LIMIT},
+    wait::eventually,
+};
+
+#[tokio::test]
+async fn status_reports_a_dead_node_and_missing_replicas() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    for line in [
+        "db create sales",
+        "db create solo --nodes n3",
+        "cluster transfer-leader n1",
+        "cluster transfer-leader n2 --group sales",
+    ] {
+        let output = cluster.run(0, line).await?;
+        ensure!(output.code == 0, "{line}: {output:?}");
+    }
+    check(&cluster, 0, &["n3 ok 2 1", "cluster ok n1 3/3", "sales ok n2 3/3", "solo ok n3 1/1"])
+        .await?;
+    cluster.nodes[2].kill()?;
+    let degraded = [
+        "n3 unreachable",
+        "sales under-replicated n2 2/3",
+        "solo no leader 0/1",
+        "node n3 does not respond",
+        "database sales has only 2 of 3 replicas running",
+        "database solo has no leader",
+    ];
+    check(&cluster, 8, &degraded).await?;
+    let json = cluster.run(0, "cluster status -o jsonl").await?;
+    let row = r#""replication":"under-replicated","leader":"n2""#;
+    ensure!(json.code == 8 && json.stdout.contains(row), "{json:?}");
+    ensure!(cluster.run(0, "cluster status --local").await?.code == 0);
+    cluster.finish().await
+}
+
+/// Waits until the command has this exit code and prints these texts. Ignores the alignment of columns.
+async fn check(cluster: &Cluster, code: i32, texts: &[&str]) -> Result<()> {
+    eventually("the status", START_LIMIT, async || {
+        let output = cluster.run(0, "cluster status").await?;
+        let words = output.stdout.split_whitespace().chain(output.stderr.split_whitespace());
+        let printed = words.collect::<Vec<_>>().join(" ");
+        ensure!(output.code == code && texts.iter().all(|it| printed.contains(it)), "{output:?}");
+        Ok(())
+    })
+    .await
+}
