@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use rookery_client::Failure;
 use serde_json::json;
 
 use super::output::Format;
@@ -39,6 +40,8 @@ pub(super) struct CommandError {
     kind: &'static str,
     reason: String,
     request_id: Option<String>,
+    /// The error as a node or the client library reported it.
+    failure: Option<Box<Failure>>,
     broken_pipe: bool,
 }
 
@@ -50,6 +53,7 @@ impl CommandError {
             kind,
             reason: String::new(),
             request_id: None,
+            failure: None,
             broken_pipe: false,
         }
     }
@@ -141,6 +145,12 @@ impl CommandError {
 
     /// Returns the message in the requested output format.
     pub(super) fn render(&self, format: Format) -> String {
+        let failure = self.failure.as_deref();
+        let metadata = failure.map(|it| it.metadata.clone()).unwrap_or_default();
+        let violations = failure.iter().flat_map(|it| &it.violations);
+        let fields: Vec<&str> = violations.map(|it| it.field.as_str()).collect();
+        let retry_after = failure.and_then(|it| it.retry_after);
+        let retry_after_ms = retry_after.and_then(|it| u64::try_from(it.as_millis()).ok());
         match format {
             Format::Json | Format::Jsonl => json!({
                 "error": {
@@ -149,6 +159,9 @@ impl CommandError {
                     "message": self.message,
                     "request_id": self.request_id,
                     "exit_code": self.exit as u8,
+                    "metadata": metadata,
+                    "fields": fields,
+                    "retry_after_ms": retry_after_ms,
                 }
             })
             .to_string(),
@@ -210,6 +223,7 @@ impl From<rookery_client::Error> for CommandError {
         Self {
             reason: error.reason().to_owned(),
             request_id,
+            failure: error.failure().cloned().map(Box::new),
             ..Self::new(exit, error.kind(), message)
         }
     }

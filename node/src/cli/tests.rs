@@ -319,6 +319,18 @@ fn errors_have_their_exit_codes() {
 }
 
 #[test]
+fn json_errors_keep_their_details() {
+    let answer = crate::edge::convert::Answer::new(tonic::Code::Aborted, "CONCURRENCY", "Changed.");
+    let status =
+        answer.with("etag", "7").field("writes[2]").retry_after(Duration::from_millis(40)).status();
+    let failed = CommandError::from(rookery_client::Error::from_status(&status)).context("line 3");
+    let json: serde_json::Value = serde_json::from_str(&failed.render(Format::Json)).unwrap();
+    assert_eq!(json["error"]["metadata"]["etag"], "7");
+    assert_eq!(json["error"]["fields"], serde_json::json!(["writes[2]"]));
+    assert_eq!(json["error"]["retry_after_ms"], 40);
+}
+
+#[test]
 fn invalid_field_is_reported_once() {
     let status = crate::edge::convert::invalid("name", "must not be empty");
     let failed = CommandError::from(rookery_client::Error::from_status(&status));
