@@ -14,6 +14,7 @@
 //! updates the golden files.
 
 mod commands;
+mod dev;
 mod documents;
 mod queries;
 

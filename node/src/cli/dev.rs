@@ -4,8 +4,8 @@
 //! 2. Start the nodes as child processes, each in its own process group.
 //! 3. Wait until every node is ready.
 //! 4. Import the administrator's context and print example commands.
-//! 5. On Ctrl-C, on SIGTERM, or if a node exits: stop all nodes. Then delete the context and the temporary folder,
-//!    unless `--keep` is set.
+//! 5. Report nodes that exit, and restart them on SIGUSR1.
+//! 6. On Ctrl-C or SIGTERM, stop all nodes. Then delete the context and the temporary folder, unless `--keep` is set.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use clap::Args;
 use rookery_client::admin;
 use tokio::{
     process::{Child, Command},
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
 };
 
 use super::{
@@ -60,6 +60,8 @@ struct NodeProcess {
     name: String,
     folder: PathBuf,
     process: Child,
+    /// Whether the exit of the process has been reported.
+    is_down: bool,
 }
 
 impl Dev {
@@ -79,8 +81,13 @@ impl Dev {
         let listen = |kind| signal(kind).map_err(|e| CommandError::unexpected(e.to_string()));
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
+        let restart = listen(SignalKind::user_defined1())?;
+        let play = async {
+            self.start(session, &folder, &store, &mut running, &mut imported).await?;
+            supervise(&mut running, restart).await
+        };
         let ended = tokio::select! {
-            ended = self.play(session, &folder, &store, &mut running, &mut imported) => ended,
+            ended = play => ended,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
         };
@@ -97,7 +104,7 @@ impl Dev {
         ended
     }
 
-    async fn play(
+    async fn start(
         &self,
         session: &mut Session,
         folder: &Path,
@@ -117,8 +124,7 @@ impl Dev {
         store.import(&bytes, Some(CONTEXT), true)?;
         *imported = true;
         store.set_current(CONTEXT)?;
-        print(session, running, folder)?;
-        Err(first_exit(running).await)
+        print(session, running, folder)
     }
 }
 
@@ -190,7 +196,7 @@ fn spawn(name: &str, folder: &Path) -> Result<NodeProcess> {
         .kill_on_drop(true)
         .spawn()
         .map_err(|e| CommandError::unexpected(format!("cannot start node {name}: {e}")))?;
-    Ok(NodeProcess { name: name.to_owned(), folder: folder.to_owned(), process })
+    Ok(NodeProcess { name: name.to_owned(), folder: folder.to_owned(), process, is_down: false })
 }
 
 /// Waits until a node is ready.
@@ -230,10 +236,11 @@ impl NodeProcess {
 }
 
 fn print(session: &mut Session, running: &[NodeProcess], folder: &Path) -> Result<()> {
-    let mut rows = Vec::new();
+    let (mut rows, mut studio) = (Vec::new(), None);
     for node in running {
         let path = node.folder.join("rookery.toml");
         let config = config::load(&path, &Overrides::default())?.config;
+        studio.get_or_insert_with(|| format!("https://{}/studio", config.advertise.client));
         rows.push(
             Row::new()
                 .with("name", node.name.clone())
@@ -251,7 +258,8 @@ fn print(session: &mut Session, running: &[NodeProcess], folder: &Path) -> Resul
         super::output::wide("folder"),
     ];
     session.out.list(&columns, "name", &rows)?;
-    let name = program_name();
+    let (name, studio) = (program_name(), studio.unwrap_or_default());
+    let (folder, restart) = (folder.display(), restart_command());
     super::message(&format!(
         "\nThe cluster is ready, and the current context is `{CONTEXT}`. In another terminal try:\n\n  \
          {name} whoami\n  {name} cluster status\n  {name} db create sales\n  \
@@ -259,8 +267,10 @@ fn print(session: &mut Session, running: &[NodeProcess], folder: &Path) -> Resul
          {name} doc get sales orders/1\n  \
          {name} cert generate alice --clearance user --db sales:r --out alice.zip\n  \
          {name} --context-file alice.zip doc get sales orders/1\n\n\
-         Keys, data and logs are in {}. Ctrl-C stops everything.",
-        folder.display()
+         The Studio is at {studio}. To log in, import {folder}/admin/admin.pfx into your browser; its password is \
+         in password.txt beside it.\n\
+         To try a failover, kill a node by its PID. `{restart}` restarts it.\n\
+         Keys, data and logs are in {folder}. Ctrl-C stops everything."
     ));
     Ok(())
 }
@@ -270,13 +280,28 @@ fn program_name() -> String {
     program.map_or_else(|| "rookery".to_owned(), |program| program.display().to_string())
 }
 
-/// Waits for any node to exit and returns an error describing the exit.
-async fn first_exit(running: &mut [NodeProcess]) -> CommandError {
+fn restart_command() -> String {
+    format!("kill -USR1 {}", std::process::id())
+}
+
+/// Reports nodes that exit, and starts them again on request. Returns only if a process cannot be started.
+async fn supervise(running: &mut [NodeProcess], mut restart: Signal) -> Result<()> {
     loop {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        let restarts = tokio::time::timeout(POLL, restart.recv()).await.is_ok();
         for node in running.iter_mut() {
-            if let Ok(Some(exit)) = node.process.try_wait() {
-                return node.failed(&format!("exited ({exit})"));
+            let Ok(Some(exit)) = node.process.try_wait() else { continue };
+            if !std::mem::replace(&mut node.is_down, true) {
+                super::message(&format!(
+                    "Node {} exited ({exit}); its log is {}. Restart it with `{}`.",
+                    node.name,
+                    node.folder.join("log.txt").display(),
+                    restart_command()
+                ));
+            }
+            if restarts {
+                *node = spawn(&node.name, &node.folder)?;
+                let pid = node.process.id().unwrap_or_default();
+                super::message(&format!("Restarted node {} with PID {pid}.", node.name));
             }
         }
     }
@@ -302,8 +327,8 @@ async fn stop(running: &mut [NodeProcess]) {
 
 /// Sends SIGTERM to a child process. The PID cannot have been reused, because the child has not been reaped yet.
 fn terminate(pid: u32) {
-    use rustix::process::{Pid, Signal, kill_process};
+    use rustix::process::{self, Pid, kill_process};
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        let _ = kill_process(pid, Signal::TERM); // It may have exited in the meantime.
+        let _ = kill_process(pid, process::Signal::TERM); // It may have exited in the meantime.
     }
 }
