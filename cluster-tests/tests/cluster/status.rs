@@ -48,3 +48,21 @@ async fn check(cluster: &Cluster, code: i32, texts: &[&str]) -> Result<()> {
     })
     .await
 }
+
+#[tokio::test]
+async fn health_names_the_node_that_a_new_cluster_is_waiting_for() -> Result<()> {
+    let mut cluster = Cluster::prepare(2, &[]).await?;
+    cluster.nodes[0].start()?;
+    eventually("the reason", START_LIMIT, async || {
+        let health = cluster.nodes[0].run(&["health"]).await?;
+        ensure!(
+            health.code == 8 && health.stderr.contains("no response yet from n2"),
+            "{health:?}"
+        );
+        Ok(())
+    })
+    .await?;
+    let status = cluster.run(0, "cluster status").await?;
+    ensure!(status.stderr.contains("when all of its nodes are running"), "{status:?}");
+    cluster.finish().await
+}

@@ -220,15 +220,19 @@ impl Health {
             .with("address", address)
             .with("serving", serving)
             .with("status", status.clone())
+            .with("reason", (!serving).then_some(state.reason.as_str()))
             .with("certificate_days_left", days_left);
         session.out.one("status", &row)?;
         if serving {
             Ok(())
         } else {
+            let is_explained =
+                status == ServingStatus::NotServing.as_str_name() && !state.reason.is_empty();
+            let reason = if is_explained { &state.reason } else { &status };
             Err(CommandError::new(
                 Exit::Unavailable,
                 "unavailable",
-                format!("not serving: {status}"),
+                format!("not serving: {reason}"),
             ))
         }
     }

@@ -253,13 +253,15 @@ pub fn internal(what: &str, cause: impl Display) -> Status {
 pub fn not_serving(state: &consensus::State) -> Status {
     match state {
         // Only the admin socket reveals why the node is passive.
-        consensus::State::Passive(_) | consensus::State::Joining => Answer::new(
+        consensus::State::Passive(_) => Answer::new(
             Code::FailedPrecondition,
             "NOT_FORMED",
-            "This node does not belong to a cluster yet. Run `rookery bootstrap` or `rookery join` on its machine, as \
-             the owner of the data folder.",
+            "This node does not belong to a cluster yet. A new cluster forms when all of its nodes are running; other \
+             nodes need `rookery bootstrap` or `rookery join`. Run `rookery health` on this node's machine to see \
+             what it is waiting for.",
         )
         .status(),
+        consensus::State::Joining => stale("it is still loading the state of its cluster"),
         consensus::State::Removed => Answer::new(
             Code::Unavailable,
             "NODE_REMOVED",
@@ -315,7 +317,7 @@ pub fn status(error: consensus::Error) -> Status {
         consensus::Error::Timeout => deadline_exceeded(),
         consensus::Error::Stale => stale("it cannot reach a leader"),
         consensus::Error::StaleOnFullDisk => stale("its disk is full"),
-        consensus::Error::NotMember(_) => not_serving(&consensus::State::Joining),
+        consensus::Error::NotMember(why) => not_serving(&consensus::State::Passive(why)),
         consensus::Error::Storage(storage::Error::Corrupt { .. }) => {
             tracing::error!(cause = %error, "call failed: a stored record cannot be authenticated");
             Answer::new(
@@ -486,7 +488,7 @@ mod tests {
     fn node_without_a_cluster_explains_why_it_refuses_calls() {
         for (state, reason) in [
             (State::Passive("waiting for n2".into()), "NOT_FORMED"),
-            (State::Joining, "NOT_FORMED"),
+            (State::Joining, "AUTHORIZATION_STALE"),
             (State::Removed, "NODE_REMOVED"),
             (State::Member, "AUTHORIZATION_STALE"),
         ] {
