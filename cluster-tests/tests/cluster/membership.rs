@@ -48,6 +48,27 @@ pub(super) async fn start_passive(cluster: &mut Cluster, name: &str) -> Result<u
 }
 
 #[tokio::test]
+async fn join_and_removal_can_be_retried() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let node = start_passive(&mut cluster, "n4").await?;
+    let token = cluster.join_token(600).await?;
+    let interrupted = cluster.nodes[node].run(&["join", "127.0.0.1:1", &token]).await?;
+    anyhow::ensure!(interrupted.code == 8, "{interrupted:?}");
+    let joined = cluster.join(node, 0, &token).await?;
+    anyhow::ensure!(joined.code == 0, "{joined:?}");
+    cluster.status(node).await.context("the first call after the join")?;
+
+    let mut admin = cluster.admin(0)?.cluster();
+    let request = cluster::RemoveNodeRequest { node_id: 4, request_id: request_id() };
+    cluster.nodes[node].kill()?;
+    admin.remove_node(request.clone()).await?;
+    admin.remove_node(request.clone()).await.context("the retry")?;
+    let other = cluster::RemoveNodeRequest { request_id: request_id(), ..request };
+    anyhow::ensure!(admin.remove_node(other).await.is_err_and(|it| it.code() == Code::NotFound));
+    cluster.finish().await
+}
+
+#[tokio::test]
 async fn node_that_joins_by_snapshot_has_the_same_decisions_and_state() -> Result<()> {
     let mut cluster = Cluster::start_with(3, SNAPSHOT_SOON).await?;
     let admin = cluster.admin(0)?;

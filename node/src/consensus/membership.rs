@@ -262,7 +262,7 @@ impl Consensus {
     /// Joins a running cluster. This node must be passive.
     ///
     /// # Errors
-    /// `ALREADY_FORMED` if this node already belongs to a cluster; `JOIN_REFUSED` if the address cannot be reached; a
+    /// `ALREADY_FORMED` if this node already belongs to a cluster; `JOIN_INTERRUPTED` if the connection fails; a
     /// refusal such as `JOIN_TOKEN_REFUSED` if the cluster rejects the request; [`Error::NoLeader`] if the cluster is
     /// unavailable; [`Error::Timeout`] if the deadline expires.
     pub async fn join(
@@ -292,10 +292,8 @@ impl Consensus {
             command_version: crate::results::COMMAND_VERSION,
         };
         let asked = async {
-            let connection =
-                channel::connect(address, self.tls.load(), pins).await.map_err(|error| {
-                    Error::refused("JOIN_REFUSED", format!("{address} cannot be reached: {error}"))
-                })?;
+            let connection = channel::connect(address, self.tls.load(), pins).await;
+            let connection = connection.map_err(|error| not_connected(address, &error))?;
             let answer = ClusterServiceClient::new(connection).join(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| join_refused(&status))
         };
@@ -308,6 +306,11 @@ impl Consensus {
             .collect();
         let id = NodeId(response.node_id);
         self.become_member(response.cluster_id.clone(), id, peers).await?;
+        // The join is durable, so it has succeeded even if the cluster state takes longer to arrive.
+        let mut state = self.state();
+        let serves = state.wait_for(|state| *state != State::Joining);
+        let until = deadline.min(Instant::now() + CHANGE_TIMEOUT);
+        drop(tokio::time::timeout_at(until.into(), serves).await);
         Ok((response.cluster_id, id))
     }
 
@@ -374,6 +377,21 @@ pub(super) fn join_request_id(token: &str, incarnation: Incarnation) -> String {
     uuid::Builder::from_custom_bytes(id).into_uuid().to_string()
 }
 
+fn not_connected(address: &str, error: &std::io::Error) -> Error {
+    // This is how rustls reports a failed handshake, for example with a certificate that the token does not list.
+    if error.kind() == std::io::ErrorKind::InvalidData {
+        let message =
+            format!("{address} is not a member of the cluster that issued this token: {error}");
+        return Error::refused("JOIN_REFUSED", message);
+    }
+    join_interrupted(&format!("{address} cannot be reached: {error}"))
+}
+
+fn join_interrupted(why: &str) -> Error {
+    let message = format!("{why}; repeat the command with the same token, through any member");
+    Error::refused("JOIN_INTERRUPTED", message)
+}
+
 pub(super) fn join_refused(status: &tonic::Status) -> Error {
     if status.code() == tonic::Code::Unavailable {
         return Error::NoLeader;
@@ -381,9 +399,11 @@ pub(super) fn join_refused(status: &tonic::Status) -> Error {
     if status.code() == tonic::Code::DeadlineExceeded {
         return Error::Timeout;
     }
-    let info = tonic_types::StatusExt::get_details_error_info(status);
-    let reason = info.map_or_else(|| "JOIN_REFUSED".to_owned(), |info| info.reason);
-    Error::refused(&reason, status.message())
+    // Nodes always give a reason, so a status without one comes from the transport.
+    match tonic_types::StatusExt::get_details_error_info(status) {
+        Some(info) => Error::refused(&info.reason, status.message()),
+        None => join_interrupted(&format!("the connection was lost: {}", status.message())),
+    }
 }
 
 pub(super) async fn within<T>(work: impl Future<Output = T>) -> Result<T, Error> {

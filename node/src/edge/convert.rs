@@ -177,6 +177,7 @@ fn code_of(reason: &str) -> Code {
         | "SETUP_OVER" => Code::PermissionDenied,
         "DEADLINE_EXCEEDED" => Code::DeadlineExceeded,
         "EXPORT_INTERRUPTED"
+        | "JOIN_INTERRUPTED"
         | "QUERY_INTERRUPTED"
         | "SUBSCRIPTION_INTERRUPTED"
         | "TIME_UNCONFIRMED" => Code::Unavailable,

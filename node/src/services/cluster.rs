@@ -159,8 +159,11 @@ impl Service {
     ) -> Result<RemoveNodeResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
-        let node = member(asked.node_id, &context)?;
-        let remove = log::RemoveNode { node_id: node.0 };
+        // If the node is already removed, this may be a retry, whose result the state machine has kept.
+        if !context.registry.is_removed(NodeId(asked.node_id)) {
+            member(asked.node_id, &context)?;
+        }
+        let remove = log::RemoveNode { node_id: asked.node_id };
         propose(&self.0, permit, &context, id, Command::RemoveNode(remove)).await?;
         Ok(RemoveNodeResponse {})
     }

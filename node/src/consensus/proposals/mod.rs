@@ -442,7 +442,9 @@ impl Consensus {
         if let Some(Command::JoinNode(join)) = &command.command {
             self.check_token(group, join, deadline).await?;
         }
-        if let Some(Command::RemoveNode(remove)) = &command.command {
+        if let Some(Command::RemoveNode(remove)) = &command.command
+            && !self.registry().is_removed(NodeId(remove.node_id))
+        {
             self.check_removal(NodeId(remove.node_id)).await?;
         }
         Ok(())
