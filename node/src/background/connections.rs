@@ -11,7 +11,7 @@ use crate::{cluster, limits};
 /// Interval between checks for expired sessions. A stream may continue for up to this long after its session expires.
 const SESSIONS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Closes the connections of certificates that lost permissions, as soon as the registry changes.
+/// Closes the connections of certificates that lost more than access to databases, as soon as the registry changes.
 pub async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
     let (consensus, live) = (&node.consensus, &node.edge.live);
     let connections = [&live.client, &live.peer];
@@ -19,7 +19,7 @@ pub async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
     let mut before = consensus.registry();
     while changes.changed().await.is_ok() {
         let after = consensus.registry();
-        let lost = cluster::lost_rights(&before, &after);
+        let lost = cluster::to_disconnect(&before, &after);
         if !lost.is_empty() {
             tracing::info!(certificates = ?lost, revision = after.revision, "permissions were revoked");
             connections.iter().for_each(|connections| connections.revoke(&lost));

@@ -76,7 +76,7 @@ pub use self::{
         placement::{Layout, Placement, change_operation},
         plan::NodeHealth,
     },
-    registry::{Registry, lost_rights},
+    registry::{Registry, lost_rights, to_disconnect},
     second_factor::{lock_left_ms, locked, may_manage, recovery_codes_left, used},
     server_certificates::{is_running, swap_reason},
     trust::{

@@ -505,8 +505,7 @@ fn facts(record: &SecondFactorRecord) -> Result<Option<SecondFactor>, Error> {
     Ok(Some(SecondFactor { session: session.transpose()? }))
 }
 
-/// Returns the certificates that have fewer permissions in `after` than in `before`. Their connections and streams must
-/// be closed.
+/// Returns the certificates that have fewer permissions in `after` than in `before`.
 ///
 /// The cost depends on the number of changes, not on the number of registrations. Expired certificates are not detected
 /// here.
@@ -517,13 +516,28 @@ pub fn lost_rights(before: &Registry, after: &Registry) -> Vec<Thumbprint> {
         after.database_by_id(id).is_none()
             && before.database_by_id(id).is_some_and(|record| record.deletion.is_some())
     };
+    narrowed(before, after, is_obsolete)
+}
+
+/// Returns the certificates whose connections must be closed: those of [`lost_rights`], unless they lost only access to
+/// databases. The streams of a database end by themselves in that case, and those of other databases continue.
+#[must_use]
+pub fn to_disconnect(before: &Registry, after: &Registry) -> Vec<Thumbprint> {
+    narrowed(before, after, |_| true)
+}
+
+fn narrowed(
+    before: &Registry,
+    after: &Registry,
+    ignores_grant: impl Fn(DatabaseId) -> bool,
+) -> Vec<Thumbprint> {
     let lost = before.certificates.diff(&after.certificates).filter_map(|item| match item {
         DiffItem::Add(..) => None,
         DiffItem::Remove(thumbprint, _) => Some(*thumbprint),
         DiffItem::Update { old: (thumbprint, old), new: (_, new) } => {
             let (old, new) = (&old.registration, &new.registration);
             let bare = after.lacks_second_factor(new) && !before.lacks_second_factor(old);
-            (bare || is_narrower(old, new, is_obsolete)).then_some(*thumbprint)
+            (bare || is_narrower(old, new, &ignores_grant)).then_some(*thumbprint)
         }
     });
     let lost: BTreeSet<Thumbprint> =
@@ -547,11 +561,11 @@ fn newly_bare<'a>(
         .map(|certificate| certificate.registration.thumbprint)
 }
 
-/// Returns whether a registration lost any permission between `old` and `new`. Ignores grants on obsolete databases.
+/// Returns whether a registration lost any permission between `old` and `new`.
 fn is_narrower(
     old: &Registration,
     new: &Registration,
-    is_obsolete: impl Fn(DatabaseId) -> bool,
+    ignores_grant: impl Fn(DatabaseId) -> bool,
 ) -> bool {
     // If several nodes share a certificate, it stays a node certificate when one of them is removed. The removed node's
     // channels are then closed by node ID.
@@ -562,7 +576,7 @@ fn is_narrower(
     let weaker = !new.clearance.covers(old.clearance);
     let closed = !new.clearance.covers(Clearance::Operator)
         && old.grants.iter().any(|(id, access)| {
-            new.grants.get(id).is_none_or(|now| now < access) && !is_obsolete(*id)
+            new.grants.get(id).is_none_or(|now| now < access) && !ignores_grant(*id)
         });
     let shut = shuts(old.second_factor.as_ref(), new.second_factor.as_ref());
     left_the_cluster || no_node_any_more || disabled || weaker || closed || shut

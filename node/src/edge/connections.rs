@@ -5,7 +5,7 @@
 //! limit, in total and per address. [`evictable`](crate::edge::evictable) selects the connection to evict. A registered
 //! client is therefore refused only if registered clients occupy all slots.
 //!
-//! When a certificate loses permissions, [`Connections::revoke`] terminates its streams immediately and closes its
+//! When a certificate is revoked or demoted, [`Connections::revoke`] terminates its streams immediately and closes its
 //! connections two seconds later. [`Connections::expire`] does the same for expired certificates. During this delay,
 //! the next call gets an error message that explains the reason, instead of a connection reset. All calls are
 //! authorized with the updated registry, on old and on new connections.

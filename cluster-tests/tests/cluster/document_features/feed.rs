@@ -125,17 +125,18 @@ pub async fn stream_ends_when_access_is_withdrawn(db: &Database) -> Result<()> {
     ended.map(drop)
 }
 
-pub async fn client_resumes_if_read_access_remains(db: &Database) -> Result<()> {
+pub async fn stream_continues_if_read_access_remains(db: &Database) -> Result<()> {
+    let other = format!("{}-2", db.name);
+    db.callers[0].create_database(&other, 1).await?;
     let user = db.as_user(Access::ReadWrite).await?;
-    let mut feed = user.client.watch_changes(request!(db.name, WatchChangesRequest {}));
-    feed.next().await?;
-    db.callers[0].set_grants(&user.identity.thumbprint(), &[(&db.name, Access::Read)]).await?;
-    // The node ends the original stream within this time.
+    let (thumbprint, grant) = (user.identity.thumbprint(), (db.name.as_str(), Access::Read));
+    let mut feeds = Feed::open_everywhere(&user).await?;
+    db.callers[0].set_grants(&thumbprint, &[grant, (&other, Access::Read)]).await?;
+    db.expect_exit(0, &format!("db delete {other} --yes")).await?;
+    // A node would have ended the streams within this time.
     sleep(END_LIMIT).await;
     db.write(writes::put("a", "{}")).await?;
-    let message = feed.next().await?.context("the feed has ended")?;
-    ensure!(message.changes.len() == 1, "{message:?}");
-    Ok(())
+    try_join_all(feeds.iter_mut().map(|feed| feed.expect(ChangeKind::Put, "a"))).await.map(drop)
 }
 
 pub async fn stream_ends_when_the_database_is_disabled(db: &Database) -> Result<()> {

@@ -54,7 +54,7 @@ async fn document_features_work_on_every_node() -> Result<()> {
                 feed::collection_filter_reports_departures,
                 feed::node_without_a_replica_serves_the_feed,
                 feed::stream_ends_when_access_is_withdrawn,
-                feed::client_resumes_if_read_access_remains,
+                feed::stream_continues_if_read_access_remains,
                 feed::stream_ends_when_the_database_is_disabled,
                 feed::cursor_of_a_deleted_database_is_refused,
                 revisions::revert_restores_the_original_bytes,

@@ -23,7 +23,7 @@ use tokio::{
 use crate::{
     authz::{Author, Clearance, DatabasePermit, Permit},
     clock::{Clock as _, SystemClock},
-    cluster::{self, Cluster, Registry, lost_rights},
+    cluster::{self, Cluster, Registry, to_disconnect},
     consensus::{
         Denial, Error, ExportMessages, Fresh, QueryMessages, State,
         audit::{AuditView, PeerHead},
@@ -185,7 +185,7 @@ impl Fake {
         let after = self.cluster.publish();
         self.registry_changes.send_replace(after.revision);
         self.applied.send_modify(|applied| applied.index = index);
-        self.connections.revoke(&lost_rights(&before, &after));
+        self.connections.revoke(&to_disconnect(&before, &after));
         applied
     }
 }
