@@ -107,6 +107,18 @@ fn ended_early() -> Attempt {
     Attempt::of(&Status::unavailable("the node closed the stream before the end of the file"))
 }
 
+/// Explains a stream that ended without a reason. A node cannot send one to a client that has stopped reading.
+fn export_failed(status: &Status) -> Error {
+    let error = Error::from(status);
+    if !error.reason().is_empty() {
+        return error;
+    }
+    Error::from(&Status::unavailable(format!(
+        "the export is incomplete: the connection was lost, or the output was not read for 15 minutes. An export \
+         cannot be resumed; start it again ({error})"
+    )))
+}
+
 /// A running export.
 #[derive(Debug)]
 pub struct Export {
@@ -123,7 +135,7 @@ impl Export {
         if self.summary.is_some() {
             return Ok(None);
         }
-        let message = self.messages.message().await.map_err(|status| Error::from(&status))?;
+        let message = self.messages.message().await.map_err(|status| export_failed(&status))?;
         let message = message.ok_or_else(|| ended_early().into_error())?;
         self.summary = message.summary;
         Ok(Some(message.data))

@@ -29,11 +29,13 @@ use crate::{
         convert,
         metrics::Metrics,
         rpcs,
-        unread::MeteredBody,
+        unread::{MeteredBody, NotResumable},
     },
     limits, second_factor,
     studio::UploadState,
 };
+
+const EXPORT_PATH: &str = "/rookery.exchange.v1.ExchangeService/ExportDatabase";
 
 /// The call deadline, attached to every request as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +61,7 @@ pub async fn call(
     let deadline = began + time_allowed(request.headers());
     let label = rpcs::label(request.uri().path());
     let is_grpc = is_grpc(request.headers());
+    let is_export = request.uri().path() == EXPORT_PATH;
     let open_call = request.extensions().get::<Arc<Connection>>().map(Connection::open_call);
     request.extensions_mut().insert(Deadline(deadline));
     let token = request.headers_mut().remove(second_factor::SESSION_HEADER);
@@ -78,7 +81,10 @@ pub async fn call(
     };
     let code = code(&response, is_grpc);
     metrics.answered(label, code, began.elapsed());
-    let response = with_security_headers(response);
+    let mut response = with_security_headers(response);
+    if is_export {
+        response.extensions_mut().insert(NotResumable);
+    }
     let Some(open_call) = open_call else { return response };
     if response.body().is_end_stream() {
         return response;

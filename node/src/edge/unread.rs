@@ -7,7 +7,8 @@
 //!    node. If one is exhausted, document reads wait ([`Room`]), and other calls fail with `UNREAD_RESPONSES`.
 //! 2. **Time.** The client must read a response before the deadline of its call, and each further message of a stream
 //!    within [`limits::DEADLINE_DEFAULT`]. While more than half of the node's budget is used, the limit is
-//!    [`limits::UNREAD_TIME_SHORT`]. If the limit is exceeded, the stream is reset ([`until_overdue`]).
+//!    [`limits::UNREAD_TIME_SHORT`]. If the limit is exceeded, the stream is reset ([`until_overdue`]). A stream that
+//!    cannot be resumed gets more time ([`NotResumable`]).
 //! 3. **Buffers.** The HTTP/2 layer receives the response as copied chunks of at most [`limits::RESPONSE_PIECE_BYTES`].
 //!    Once the response is dropped, only a few of these chunks can remain buffered.
 
@@ -226,6 +227,11 @@ impl ReservedBody {
     }
 }
 
+/// A response extension for an export. Its reader may pause for [`limits::UNREAD_TIME_LONG`], even if the node's budget
+/// is low. Only Operators can export, so other clients cannot hold memory in this way.
+#[derive(Clone, Copy)]
+pub(super) struct NotResumable;
+
 /// A response body that sends large messages in chunks and counts them against the budget until the client has read
 /// them.
 pub struct MeteredBody {
@@ -237,6 +243,7 @@ pub struct MeteredBody {
     budget: Option<Arc<Budget>>,
     /// Deadline for reading the first message. `None` for all further messages.
     deadline: Option<Instant>,
+    is_resumable: bool,
     is_grpc: bool,
     ended: bool,
 }
@@ -254,10 +261,20 @@ impl MeteredBody {
         let reserved = response.extensions_mut().remove::<ReservedBody>();
         let reserved = reserved.and_then(|body| body.0.lock().take());
         let budget = reserved.is_none().then_some(budget);
+        let is_resumable = response.extensions().get::<NotResumable>().is_none();
         response.map(|body| {
             let body = reserved.unwrap_or(body);
             let (rest, deadline) = (Bytes::new(), Some(deadline));
-            Body::new(Self { body, rest, reservation, budget, deadline, is_grpc, ended: false })
+            Body::new(Self {
+                body,
+                rest,
+                reservation,
+                budget,
+                deadline,
+                is_resumable,
+                is_grpc,
+                ended: false,
+            })
         })
     }
 
@@ -292,7 +309,7 @@ impl HttpBody for MeteredBody {
             };
             let since = Instant::now();
             let deadline = self.deadline.take().unwrap_or(since + limits::DEADLINE_DEFAULT);
-            set_unread(Some(UnreadMessage { since, deadline }));
+            set_unread(Some(UnreadMessage { since, deadline, is_resumable: self.is_resumable }));
             if data.len() <= limits::RESPONSE_PIECE_BYTES {
                 self.reservation = None;
                 return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -334,11 +351,15 @@ impl Drop for MeteredBody {
 struct UnreadMessage {
     since: Instant,
     deadline: Instant,
+    is_resumable: bool,
 }
 
 impl UnreadMessage {
     /// Returns the deadline for reading this message, after which the stream is reset.
     fn ends(&self, node: &NodeBudget) -> Instant {
+        if !self.is_resumable {
+            return self.since + limits::UNREAD_TIME_LONG;
+        }
         if node.is_low() {
             return self.since + limits::UNREAD_TIME_SHORT;
         }

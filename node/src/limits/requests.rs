@@ -45,6 +45,8 @@ pub const RESPONSE_BUFFER_BYTES: usize = 256 * 1024;
 pub const UNREAD_TIME_MIN: Duration = Duration::from_secs(10);
 /// Time allowed for a client to read a response once half of [`UNREAD_BYTES_MAX`] is in use.
 pub const UNREAD_TIME_SHORT: Duration = Duration::from_secs(5);
+/// Time allowed for a client to read the next message of an export.
+pub const UNREAD_TIME_LONG: Duration = Duration::from_secs(15 * 60);
 /// Default page size for list requests.
 pub const PAGE_SIZE_DEFAULT: usize = 100;
 /// Maximum page size for list requests.

@@ -7,6 +7,9 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use cluster_tests::cluster::Cluster;
+use rookery_proto::exchange::v1::{
+    ExportDatabaseRequest, exchange_service_client::ExchangeServiceClient,
+};
 use serde_json::Value;
 
 use crate::document_features::fixture::Database;
@@ -38,6 +41,30 @@ async fn databases_are_exported_and_imported() -> Result<()> {
         .collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     cluster.same_state().await?;
+    cluster.finish().await
+}
+
+#[tokio::test]
+async fn export_waits_for_a_reader_that_pauses() -> Result<()> {
+    /// Longer than the reader of any other stream may pause.
+    const PAUSE: std::time::Duration = std::time::Duration::from_secs(34);
+    let cluster = Cluster::start(1).await?;
+    let admin = cluster.admin(0)?;
+    admin.create_database("large", 1).await?;
+    // More than the buffers of the connection hold.
+    let json = format!("{{\"text\":\"{}\"}}", "x".repeat(1 << 20));
+    for number in 0..12 {
+        admin.put("large", &format!("d/{number}"), &json).await?;
+    }
+    let request = ExportDatabaseRequest { database: "large".into(), ..Default::default() };
+    let mut client = ExchangeServiceClient::new(admin.channel.clone());
+    let mut export = client.export_database(request).await?.into_inner();
+    tokio::time::sleep(PAUSE).await;
+    let mut summary = None;
+    while let Some(message) = export.message().await? {
+        summary = message.summary;
+    }
+    ensure!(summary.is_some());
     cluster.finish().await
 }
 
