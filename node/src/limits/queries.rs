@@ -30,6 +30,8 @@ pub const QUERY_OFFSET_MAX: usize = 10_000;
 pub const QUERY_QUOTE_CHARS_MAX: usize = 60;
 /// Maximum number of paths, and of documents, that are checked for a forgotten `[]`.
 pub const QUERY_HINT_SAMPLES_MAX: usize = 32;
+/// Maximum number of paths in a condition that are checked for a spelling mistake.
+pub const QUERY_HINT_PATHS_MAX: usize = 4;
 
 /// Maximum page size of a query.
 pub const QUERY_PAGE_SIZE_MAX: usize = 10_000;

@@ -8,6 +8,7 @@ use super::{
     groups::Aggregator,
     meter::{Budget, Host, Meter},
     output::Output,
+    parser::quote,
     plan::{Access, Plan},
     request::Bookmark,
     sorting::Sorter,
@@ -43,6 +44,13 @@ impl Execution {
         };
         let full_scan = Access::Scan(None);
         let access = if source.has_abandoned_index.get() { &full_scan } else { &plan.access };
+        let mut notes = [plan.notes.clone(), source.notes()?].concat();
+        let mut suggestion = plan.suggestion.clone();
+        if let Some(path) = source.unknown_path()? {
+            let path = quote(&path.to_string());
+            notes.push(format!("no document has the field {path}; names are case-sensitive"));
+            suggestion = None;
+        }
         Ok(page.output.finish(QuerySummary {
             next_page_token: next
                 .map_or_else(String::new, |bookmark| request.encode_token(&bookmark)),
@@ -52,8 +60,8 @@ impl Execution {
             entries_read: meter.entries_read.get(),
             documents_read: meter.documents_read.get(),
             memory_bytes: meter.peak_memory_bytes.get() as u64,
-            suggested_index: plan.suggestion.clone().unwrap_or_default(),
-            notes: [plan.notes.clone(), source.notes()?].concat(),
+            suggested_index: suggestion.unwrap_or_default(),
+            notes,
             micros: u64::try_from(budget.started.elapsed().as_micros()).unwrap_or(u64::MAX),
             ..QuerySummary::default()
         }))

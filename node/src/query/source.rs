@@ -1,7 +1,7 @@
 //! Reads the candidate documents of a plan.
 
 use std::{
-    cell::{Cell, OnceCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::BTreeSet,
     ops::{Bound, ControlFlow, Range},
 };
@@ -15,13 +15,13 @@ use super::{
     parser::quote,
     plan::{Access, IndexScan, Ranges, intersect, under, with_prefix},
     request::Bookmark,
-    syntax::Query,
+    syntax::{Condition, Query},
 };
 use crate::{
     database::{
         self, Size,
         indexes::{self, Group, Index, keys, terms},
-        paths::Kind,
+        paths::{Kind, Path},
     },
     limits,
 };
@@ -47,6 +47,10 @@ pub(super) struct Source<'a> {
     /// Whether the index yielded too many IDs, so that the collection was scanned instead.
     pub has_abandoned_index: Cell<bool>,
     array_note: OnceCell<String>,
+    /// The paths of the condition that no document has had so far. Tracked only in a scan of the whole collection.
+    unseen_paths: RefCell<Vec<&'a Path>>,
+    /// The number of documents that were searched for these paths.
+    examined: Cell<u64>,
 }
 
 impl<'a> Source<'a> {
@@ -58,6 +62,10 @@ impl<'a> Source<'a> {
     ) -> Self {
         let query = &request.query;
         let streams = access.streams(query);
+        let mut paths = Vec::new();
+        if let (Access::Scan(None), Some(filter), None) = (access, &query.filter, &request.resume) {
+            compared_paths(filter, &mut paths);
+        }
         Self {
             snapshot,
             meter,
@@ -67,6 +75,8 @@ impl<'a> Source<'a> {
             descending: streams && query.order.ties_descending,
             has_abandoned_index: Cell::new(false),
             array_note: OnceCell::new(),
+            unseen_paths: RefCell::new(paths),
+            examined: Cell::new(0),
         }
     }
 
@@ -75,6 +85,7 @@ impl<'a> Source<'a> {
     pub fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
         let visit: &mut Visitor<'_> = &mut |document: Document| {
             self.check_for_arrays(&document)?;
+            self.note_paths(&document)?;
             visit(document)
         };
         match self.access {
@@ -152,6 +163,16 @@ impl<'a> Source<'a> {
             ));
         }
         Ok(notes)
+    }
+
+    /// Returns a path of the condition that no document has, if this page has examined all of them.
+    pub fn unknown_path(&self) -> Result<Option<&'a Path>> {
+        let Some(path) = self.unseen_paths.borrow().first().copied() else { return Ok(None) };
+        let examined = self.examined.get();
+        // A forgotten `[]` has a more helpful note.
+        let is_unknown =
+            examined > 0 && self.array_note.get().is_none() && examined == self.size()?.documents;
+        Ok(is_unknown.then_some(path))
     }
 
     /// Looks for a collection whose name differs only in case. It reads at most one page of names.
@@ -329,6 +350,19 @@ impl<'a> Source<'a> {
         Ok(database::decode_document(self.snapshot.space, id, record)?)
     }
 
+    /// Forgets the unseen paths that the document has.
+    fn note_paths(&self, document: &Document) -> Result<()> {
+        let (scope, mut unseen) =
+            (Scope::document(self.meter, document), self.unseen_paths.borrow_mut());
+        for index in (0..unseen.len()).rev() {
+            if scope.any_at(unseen[index], |value| Ok(!value.is_missing()))? {
+                unseen.remove(index);
+            }
+        }
+        self.examined.update(|count| count + 1);
+        Ok(())
+    }
+
     /// Checks the first documents for an array where the query expects an object.
     fn check_for_arrays(&self, document: &Document) -> Result<()> {
         if self.meter.documents_read.get() > limits::QUERY_HINT_SAMPLES_MAX as u64 {
@@ -345,5 +379,25 @@ impl<'a> Source<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// Collects the first paths whose values must pass a test.
+fn compared_paths<'q>(condition: &'q Condition, paths: &mut Vec<&'q Path>) {
+    let path = match condition {
+        Condition::And(parts) | Condition::Or(parts) => {
+            return parts.iter().for_each(|part| compared_paths(part, paths));
+        }
+        Condition::Test(operand, _)
+        | Condition::AllIn(operand, _)
+        | Condition::Pair(operand, ..) => operand.field().map(|field| &field.path),
+        Condition::Any(path, _) => Some(path),
+        Condition::Search(search) => Some(&search.path),
+        Condition::Not(_) => None,
+    };
+    if let Some(path) = path.filter(|path| !paths.contains(path))
+        && paths.len() < limits::QUERY_HINT_PATHS_MAX
+    {
+        paths.push(path);
     }
 }

@@ -72,11 +72,13 @@ fn plans_read_only_what_they_need() {
 
 #[test]
 fn only_better_indexes_are_suggested() {
-    let database = Database::sample();
+    let mut database = Database::sample();
+    database.put("C", "7", r#"{"x":[1],"y":[1]}"#);
     for (clauses, expected) in [
         ("", ""),
         ("where a = 1 order by b", ""),
         ("where x != 1", ""),
+        ("where misspelt > 1", ""),
         (
             "where x > 1 and a = 1",
             r#"{"name":"C/ByAAndX","collection":"C","fields":[{"path":"a"},{"path":"x"}]}"#,
@@ -114,10 +116,15 @@ fn notes_explain_surprises() {
         ("from c select count()", "did you mean `C`?"),
         ("from C where L.p = 'x'", "write `L[]`"),
         ("from C where y = 1", "no index fits"),
+        ("from C where o.a = 1 or A > 1", "no document has the field `A`"),
         ("from C where x = 1", "the index `x` would fit, but it is not ready"),
     ] {
         let notes = summary(&database, message(query)).notes;
         assert!(notes.iter().any(|note| note.contains(expected)), "{query}: {notes:?}");
+    }
+    for query in ["from C where o.a = 1", "from C where b = -1 or o.a = 1 limit 1"] {
+        let notes = summary(&database, message(query)).notes;
+        assert!(!notes.iter().any(|note| note.contains("no document")), "{query}: {notes:?}");
     }
     assert!(summary(&database, message("from C where a = 1 select o.a, L[].p")).notes.is_empty());
 }
