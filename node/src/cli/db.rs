@@ -120,6 +120,8 @@ impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         let client = session.client()?;
         let request_id = String::new();
+        let is_summary =
+            session.out.format == super::Format::Table && !matches!(self, Self::Record { .. });
         let record = match self {
             Self::List { deleted: false } => return list(session).await,
             Self::List { deleted: true } => return deleted::list(session).await,
@@ -168,7 +170,11 @@ impl Verb {
                     .record
             }
         };
-        session.out.one("name", &record_row(record.unwrap_or_default()))
+        let record = record.unwrap_or_default();
+        if is_summary {
+            return session.out.one("name", &summary_row(record));
+        }
+        session.out.one("name", &record_row(record))
     }
 }
 
@@ -302,6 +308,23 @@ pub(super) fn row(database: proto::Database) -> Row {
         .with("replication", group::replication_text(database.under_replicated))
         .with("size_max", limit(database.size_bytes_max))
         .with("created", time(database.created_unix_ms))
+}
+
+/// Returns the fields of a record that a person wants to see after a change.
+fn summary_row(record: proto::DatabaseRecord) -> Row {
+    let size_max = size_text(record.size_bytes_max);
+    record_row(record).only(&["name", "state", "nodes", "replicas"]).with("size_max", size_max)
+}
+
+/// Formats a size limit in the notation that [`size`] accepts.
+fn size_text(bytes: u64) -> String {
+    if bytes == 0 {
+        return "none".to_owned();
+    }
+    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let (shift, unit) =
+        units.find(|(shift, _)| bytes.trailing_zeros() >= *shift).unwrap_or((0, "B"));
+    format!("{}{unit}", bytes >> shift)
 }
 
 pub(super) fn record_row(record: proto::DatabaseRecord) -> Row {
