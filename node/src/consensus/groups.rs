@@ -3,6 +3,7 @@
 pub mod applied;
 pub mod committer;
 pub mod fence;
+mod first_leader;
 pub(super) mod idle;
 mod lag;
 pub(super) mod log_compaction;
@@ -94,6 +95,8 @@ pub struct Group {
     missed_index: AtomicU64,
     /// The followers that are receiving a snapshot from this node.
     transfers: log_compaction::SnapshotTransfers,
+    /// Whether this node may still pass on the leadership of a new database (see [`first_leader`]).
+    is_founding: AtomicBool,
 }
 
 impl Group {
@@ -391,6 +394,7 @@ impl Consensus {
             fence,
             missed_index: AtomicU64::new(0),
             transfers,
+            is_founding: AtomicBool::new(false),
         });
         self.groups.insert(group.clone());
         Ok(group)
@@ -506,8 +510,12 @@ impl Consensus {
             .iter()
             .filter_map(|id| Some((*id, member(registry.node_or_removed(NodeId(*id))?))))
             .collect();
-        match group.raft.initialize(members).await {
-            Ok(()) => tracing::info!(database = %id, "starting database group"),
+        let initialized = group.raft.initialize(members).await;
+        match initialized {
+            Ok(()) => {
+                tracing::info!(database = %id, "starting database group");
+                self.spread_leader(group, &record.founding_node_ids);
+            }
             Err(openraft::errors::RaftError::APIError(_)) => {}
             Err(openraft::errors::RaftError::Fatal(e)) => {
                 return Err(Error::Stopped(e.to_string()));
@@ -633,6 +641,9 @@ impl Consensus {
     /// Returns the read index of a group that this node leads, confirmed by a quorum.
     pub(super) async fn lead_read_index(&self, group: &Group) -> Result<u64, Error> {
         use openraft::errors::{LinearizableReadError, RaftError};
+        if group.is_founding.load(Ordering::Relaxed) {
+            return Err(Error::NotLeader);
+        }
         let asked = group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         let timeout = self.config.raft.leader_lease();
         match tokio::time::timeout(timeout, asked).await {
