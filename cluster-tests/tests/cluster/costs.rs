@@ -24,7 +24,7 @@ const COSTS: [(&str, &str, f64, f64); 5] = [
     ("syncs of the sentinel", "storage_operations_total{operation=\"sentinel-sync\"}", 1.5, 0.3),
     // Each node writes the log entry and the state.
     ("writes", "storage_operations_total{operation=\"write\"}", 6.6, 0.3),
-    // Each node reads the settings, the document and the stored result for the request ID.
+    // Each node reads the document and the stored result for the request ID.
     ("reads", "storage_operations_total{operation=\"read\"}", 9.6, 1.3),
     // A put needs two appends and two commit notifications. For a get, the leader contacts two followers to confirm its
     // read index.

@@ -62,3 +62,5 @@ pub const UNCLAIMED_WRITE_BYTES_MAX: usize = 4 * 1024;
 pub const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The disk space that one automatic compaction may need, in bytes.
 pub const AUTOMATIC_COMPACTION_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Maximum size of the records that a group keeps cached from one run of entries to the next, in bytes.
+pub const CARRIED_CACHE_BYTES_MAX: usize = 4 * 1024;

@@ -26,7 +26,7 @@ mod sentinel;
 use std::{ops::Bound, sync::Arc};
 
 pub use counts::operation_counts;
-pub use overlay::{Overlay, StateHash, Usage};
+pub use overlay::{Cache, Overlay, StateHash, Usage};
 pub use rocks::{
     Failure, FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Verification, Walk, verify,
 };

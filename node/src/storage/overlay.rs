@@ -48,6 +48,10 @@ pub struct Usage {
     pub replaced_bytes: usize,
 }
 
+/// Small records that one overlay passes to the next, so that not every run of entries reads them again.
+#[derive(Default)]
+pub struct Cache(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
+
 /// The data that [`Overlay::undo`] needs to restore the marked state.
 struct Savepoint {
     hash: StateHash,
@@ -132,6 +136,29 @@ impl<'a> Overlay<'a> {
             marked: None,
             cached: BTreeMap::new(),
             usage: Cell::default(),
+        }
+    }
+
+    /// Starts with the cache of the previous overlay, whose batch must be the last change to the keyspace.
+    #[must_use]
+    pub fn with_cache(self, cache: Cache) -> Self {
+        Self { cached: cache.0, ..self }
+    }
+
+    /// Returns the records that [`Overlay::get_cached`] has read, with the pending changes, unless they are too large.
+    pub fn take_cache(&mut self) -> Cache {
+        let mut cache = std::mem::take(&mut self.cached);
+        let mut bytes = 0;
+        for (key, value) in &mut cache {
+            if let Some(changed) = self.pending.get(key) {
+                value.clone_from(changed);
+            }
+            bytes += key.len() + value.as_ref().map_or(0, Vec::len);
+        }
+        if bytes <= crate::limits::CARRIED_CACHE_BYTES_MAX {
+            Cache(cache)
+        } else {
+            Cache::default()
         }
     }
 
@@ -378,6 +405,18 @@ mod tests {
     };
 
     const SPACE: Space = Space { table: Table::State, group: GroupId(1), generation: 0 };
+
+    #[test]
+    fn a_carried_cache_includes_the_changes_of_its_overlay() {
+        let (base, empty) = (Base::of(&[("a", "old"), ("b", "old"), ("c", "old")]), Base::of(&[]));
+        let mut first = Overlay::new(&base, SPACE, StateHash::default());
+        [b"a", b"b", b"c"].into_iter().for_each(|key| drop(first.get_cached(key).unwrap()));
+        first.put(b"a", b"new".to_vec()).unwrap();
+        first.delete(b"b").unwrap();
+        let mut next = Overlay::new(&empty, SPACE, first.hash()).with_cache(first.take_cache());
+        let values = [b"a", b"b", b"c"].map(|key| next.get_cached(key).unwrap());
+        assert_eq!(values, [Some(b"new".to_vec()), None, Some(b"old".to_vec())]);
+    }
 
     /// A store with a single keyspace.
     struct Base(BTreeMap<Vec<u8>, Vec<u8>>);

@@ -121,6 +121,7 @@ pub struct StateMachine {
     account: Option<Arc<Account>>,
     /// The changes of the last run, if they did not fit on the disk.
     postponed: Option<Batch>,
+    cache: storage::Cache,
 }
 
 impl StateMachine {
@@ -133,7 +134,15 @@ impl StateMachine {
         let applied = state.record()?;
         let log_sizes = Arc::new(Mutex::new(LogSizes::new(applied.state().index)));
         let account = state.group().database().map(|id| Account::of(Owner::Database(id)));
-        Ok(Self { machine, state, applied, log_sizes, account, postponed: None })
+        Ok(Self {
+            machine,
+            state,
+            applied,
+            log_sizes,
+            account,
+            postponed: None,
+            cache: storage::Cache::default(),
+        })
     }
 
     /// Returns the sizes of the applied entries, for log compaction.
@@ -154,7 +163,8 @@ impl StateMachine {
         }
         fault_point!("apply-before").map_err(storage::Error::file)?;
         let store = Arc::clone(self.state.store());
-        let mut overlay = Overlay::new(&*store, self.state.space(), self.applied.hash);
+        let mut overlay = Overlay::new(&*store, self.state.space(), self.applied.hash)
+            .with_cache(std::mem::take(&mut self.cache));
         let mut membership = None;
         let mut log_id = self.applied.log_id;
         let mut replies = Vec::with_capacity(run.len());
@@ -198,6 +208,7 @@ impl StateMachine {
         if self.state.group() != GroupId::CLUSTER {
             answer(std::mem::take(&mut replies));
         }
+        self.cache = overlay.take_cache();
         let changes = overlay.into_batch();
         let Some(_claim) = self.state.claim_space(&changes)? else {
             self.postponed = Some(changes);
@@ -298,6 +309,7 @@ impl StateMachine {
             SnapshotData::Incoming(staged) => staged,
             SnapshotData::Outgoing(source) => snapshot::copy(source, &self.state)?,
         };
+        self.cache = storage::Cache::default();
         self.applied = staged.install(&self.state)?;
         Ok(())
     }
