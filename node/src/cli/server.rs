@@ -210,8 +210,8 @@ impl Health {
         let state = admin.node_state().await?;
         let days_left = days_left(&state);
         let (serving, status) = match serving(&address, &state, session.global.timeout).await? {
-            // The node responds but rejects every caller, because its own certificate has expired.
-            (true, _) if days_left < 0 => (false, "SERVER_CERTIFICATE_EXPIRED".to_owned()),
+            // Either the handshake fails, or the node rejects every caller.
+            _ if days_left < 0 => (false, "SERVER_CERTIFICATE_EXPIRED".to_owned()),
             told => told,
         };
         warn_of_expiry(&state.node_name, days_left);
