@@ -309,7 +309,13 @@ impl Consensus {
         let asked = CheckpointAudit { checkpoint, time_only: new == 0 };
         let command =
             ClusterCommand { command: Some(cluster_command::Command::CheckpointAudit(asked)) };
-        self.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await?;
+        match self.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await {
+            // The head was read before the previous checkpoint was stored.
+            Err(Error::Refused(refusal)) if refusal.reason == "AUDIT_CHECKPOINT_STALE" => {
+                return Ok(());
+            }
+            proposed => proposed?,
+        };
         if has_expiry {
             tracing::info!("recorded the cluster time, because a certificate has expired");
         }

@@ -352,6 +352,8 @@ impl Consensus {
             Ok(_) => None,
             // Keep the batch until disk space is available. New denials are still collected in the meantime.
             Err(Error::Refused(refusal)) if refusal.reason == DISK_FULL => Some(batch),
+            // An earlier attempt was applied, and this node has changed its certificate since then.
+            Err(Error::Refused(refusal)) if refusal.reason == "REQUEST_ID_REUSED" => None,
             Err(error) if is_of_removed_node(&error) => {
                 tracing::info!(
                     denials = batch.denials.len(),
