@@ -37,7 +37,7 @@ mod client_configuration;
 pub mod codec;
 
 /// Version of the peer protocol. Peers with a different version are refused.
-pub const PROTOCOL_VERSION: u32 = 3;
+pub const PROTOCOL_VERSION: u32 = 4;
 
 macro_rules! sources {
     ($($path:literal)*) => { &[$(($path, include_str!(concat!("../", $path)))),*] };

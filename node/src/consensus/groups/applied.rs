@@ -6,7 +6,7 @@
 //!
 //! | `Table::Node`, the group, generation 0 | value |
 //! | --- | --- |
-//! | `applied` | 2 (version) ‖ generation (4, big endian) ‖ state hash (32) ‖ `SnapshotMeta` |
+//! | `applied` | 3 (version) ‖ generation (4, big endian) ‖ state hash (32) ‖ `SnapshotMeta` |
 //! | `staging` | generation (4, big endian) of a snapshot whose transfer is in progress or was interrupted |
 
 use std::sync::{
@@ -35,8 +35,8 @@ use crate::{
 
 const APPLIED: &[u8] = b"applied";
 const STAGING: &[u8] = b"staging";
-/// Also identifies the format of the replicated state. Version 1 had no change list.
-const VERSION: u8 = 2;
+/// Also identifies the format of the replicated state.
+const VERSION: u8 = 3;
 const HASH_BYTES: usize = 32;
 
 /// The applied position of a group, for its status and for tasks that wait for an index.
