@@ -66,6 +66,15 @@ use crate::{
 /// The Raft handle of one group.
 pub type Raft = openraft::Raft<Types, StateMachine>;
 
+/// Stops a group. The shutdown continues if this future is dropped: after a cancelled `Raft::shutdown`, every other call
+/// to the group would panic.
+pub(super) async fn shut_down(group: GroupId, raft: Raft) {
+    let result = tokio::spawn(async move { raft.shutdown().await }).await;
+    if let Err(error) = result.flatten() {
+        tracing::warn!(%group, %error, "a group did not shut down cleanly");
+    }
+}
+
 /// Key prefix of the markers for databases whose data this node holds.
 const MARKER: &[u8] = b"group/";
 /// The value of a marker while its replica is being destroyed.
@@ -535,9 +544,7 @@ impl Consensus {
             groups.remove(&GroupId::from(id))
         };
         if let Some(running) = running {
-            if let Err(e) = running.raft.shutdown().await {
-                tracing::warn!(database = %id, error = %e, "database group did not shut down cleanly");
-            }
+            shut_down(running.id, running.raft.clone()).await;
             running.state.retire();
             // openraft does not wait for its state machine, which would fail without the group's key. It skips its
             // backlog now, but the current run can take long on a busy node.

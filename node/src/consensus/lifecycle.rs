@@ -139,9 +139,7 @@ impl Consensus {
         drop(tokio::time::timeout(HAND_OVER, futures::future::join_all(handed)).await);
         self.jobs.end(Duration::from_secs(1)).await;
         for group in groups {
-            if let Err(error) = group.raft.shutdown().await {
-                tracing::warn!(group = %group.id, %error, "a group did not shut down cleanly");
-            }
+            super::groups::shut_down(group.id, group.raft.clone()).await;
         }
     }
 }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     consensus::{
-        groups::Raft,
+        groups::{Raft, shut_down},
         types::{CommandBytes, Member, Types, Vote},
     },
     storage::Store,
@@ -157,6 +157,17 @@ async fn write(raft: &Raft, count: u64) {
         };
         assert_eq!(answer.data.0.unwrap().index, answer.log_id.index);
     }
+}
+
+#[tokio::test]
+async fn calls_after_a_cancelled_shutdown_fail_without_a_panic() {
+    let (nodes, data) = (Nodes::default(), Data::new());
+    let raft = start(&nodes, 1, &data).await;
+    assert!(futures::poll!(Box::pin(shut_down(GROUP, raft.clone()))).is_pending());
+    while raft.trigger().heartbeat().await.is_ok() {
+        tokio::task::yield_now().await;
+    }
+    stop(&nodes, 1, raft, &data).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
