@@ -30,6 +30,7 @@ pub(super) fn exceeded() -> Refusal {
 /// Returns the cost of store accesses.
 pub(super) fn of_storage(usage: Usage) -> usize {
     usage.lookups * limits::COST_LOOKUP
+        + usage.lookup_bytes * limits::COST_LOOKUP_BYTE
         + usage.scans * limits::COST_SCAN
         + usage.read_records * limits::COST_READ_RECORD
         + usage.read_bytes * limits::COST_READ_BYTE

@@ -214,6 +214,7 @@ impl<'a> History<'a> {
     }
 
     fn push(&mut self, context: &mut Context<'_, '_>, entry: VersionRecord) {
+        context.count(limits::COST_HISTORY_ENTRY);
         context.state.replace(
             &key(self.id, self.head.next, METADATA),
             None,

@@ -87,6 +87,7 @@ impl Path {
 fn any<'a>(steps: &[Step], mut value: Value<'a>, test: &mut dyn FnMut(Value<'a>) -> bool) -> bool {
     for (index, step) in steps.iter().enumerate() {
         match step {
+            Step::Member(_) if value.is_missing() => {}
             Step::Member(name) => value = value.member(name),
             Step::Elements => {
                 return value.elements().any(|element| any(&steps[index + 1..], element, test));

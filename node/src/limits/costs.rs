@@ -20,17 +20,19 @@ pub const DOCUMENT_BUILD_UNCHECKED_COST_MAX: usize = 400_000;
 pub const INDEX_DOCUMENT_COST_MAX: usize = 20_000_000;
 
 /// Cost of looking up a key.
-pub const COST_LOOKUP: usize = 1_000;
+pub const COST_LOOKUP: usize = 1_700;
+/// Cost of hashing and comparing one byte of a key that is looked up.
+pub const COST_LOOKUP_BYTE: usize = 4;
 /// Cost of starting a scan.
 pub const COST_SCAN: usize = 6_000;
 /// Cost of a record that a lookup or a scan finds.
-pub const COST_READ_RECORD: usize = 1_500;
+pub const COST_READ_RECORD: usize = 3_000;
 /// Cost of reading, decrypting and decoding one byte of a record.
 pub const COST_READ_BYTE: usize = 2;
 /// Cost of storing or deleting a record.
-pub const COST_WRITTEN_RECORD: usize = 2_000;
+pub const COST_WRITTEN_RECORD: usize = 2_300;
 /// Cost of hashing, encrypting and storing one byte of a key or value.
-pub const COST_WRITTEN_BYTE: usize = 4;
+pub const COST_WRITTEN_BYTE: usize = 5;
 /// Cost of removing one byte of an old value from the state hash.
 pub const COST_REPLACED_BYTE: usize = 1;
 
@@ -38,6 +40,8 @@ pub const COST_REPLACED_BYTE: usize = 1;
 pub const COST_WRITE: usize = 2_000;
 /// Cost of decoding, hashing and validating one byte of a command.
 pub const COST_INPUT_BYTE: usize = 4;
+/// Cost of adding a version or a deletion to a history, besides its records.
+pub const COST_HISTORY_ENTRY: usize = 8_000;
 /// Cost of validating or joining one part of a version vector.
 pub const COST_VECTOR_PART: usize = 1_000;
 /// Cost of decoding and encoding one counter of a document.

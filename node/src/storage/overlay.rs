@@ -34,9 +34,11 @@ pub struct Overlay<'a> {
 pub struct Usage {
     /// Number of keys that were looked up.
     pub lookups: usize,
+    /// Size of these keys.
+    pub lookup_bytes: usize,
     /// Number of scans.
     pub scans: usize,
-    /// Number of records that lookups and scans have found.
+    /// Number of records that lookups and scans have found, except those of [`Overlay::get_cached`].
     pub read_records: usize,
     /// Size of their keys and values.
     pub read_bytes: usize,
@@ -196,16 +198,26 @@ impl<'a> Overlay<'a> {
     /// # Errors
     /// Same as for [`Read::get`].
     pub fn get_cached(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        if let Some(value) = self.pending.get(key).or_else(|| self.cached.get(key)) {
-            return Ok(self.count_lookup(key, value.clone()));
-        }
-        let value = self.base.get(self.space, key)?;
-        self.cached.insert(key.to_vec(), value.clone());
-        Ok(self.count_lookup(key, value))
+        let value = match self.pending.get(key).or_else(|| self.cached.get(key)) {
+            Some(value) => value.clone(),
+            None => {
+                let value = self.base.get(self.space, key)?;
+                self.cached.insert(key.to_vec(), value.clone());
+                value
+            }
+        };
+        let value = self.count_lookup(key, value);
+        // Few such records exist, and each is read from the store at most once.
+        self.usage.get_mut().read_records -= usize::from(value.is_some());
+        Ok(value)
     }
 
     fn count_lookup(&self, key: &[u8], value: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        self.usage.update(|usage| Usage { lookups: usage.lookups + 1, ..usage });
+        self.usage.update(|usage| Usage {
+            lookups: usage.lookups + 1,
+            lookup_bytes: usage.lookup_bytes + key.len(),
+            ..usage
+        });
         value.inspect(|value| self.count_read(key, value))
     }
 
@@ -524,8 +536,9 @@ mod tests {
             overlay.put(b"b", b"333".to_vec()).unwrap();
             let expected = Usage {
                 lookups: 4,
+                lookup_bytes: 4,
                 scans: 1,
-                read_records: 5,
+                read_records: 3,
                 read_bytes: 12,
                 written_records: 1,
                 written_bytes: 4,

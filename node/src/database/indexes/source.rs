@@ -28,7 +28,8 @@ impl<'a> Source<'a> {
 
     /// Charges for reading all values of a path, and returns the member that it starts with.
     pub(super) fn start(&self, path: &Path, budget: &mut usize) -> Option<Value<'a>> {
-        spend(budget, limits::COST_INDEX_PATH + self.members.len() * limits::COST_INDEX_PATH_STEP)?;
+        let steps = self.members.len() + path.steps.len();
+        spend(budget, limits::COST_INDEX_PATH + steps * limits::COST_INDEX_PATH_STEP)?;
         let Some(Step::Member(first)) = path.steps.first() else { return Some(Value::MISSING) };
         let found = self.members.iter().find(|(name, ..)| **name == *first.as_bytes());
         let Some((_, value, extent)) = found else { return Some(Value::MISSING) };

@@ -117,11 +117,11 @@ impl Diff {
     }
 
     fn compare_objects(&mut self, old: &Container<'_>, new: &Container<'_>) -> Option<()> {
-        for item in old.in_text_order() {
-            self.descend(&item.name, Some(&item.value), new.member(&item.name))?;
+        for (item, new_value) in old.matched(new) {
+            self.descend(&item.name, Some(&item.value), new_value)?;
         }
-        let mut added = new.in_text_order().into_iter().filter(|it| old.find(&it.name).is_err());
-        added.try_for_each(|item| self.descend(&item.name, None, Some(&item.value)))
+        let mut added = new.matched(old).into_iter().filter(|(_, old_value)| old_value.is_none());
+        added.try_for_each(|(item, _)| self.descend(&item.name, None, Some(&item.value)))
     }
 
     fn descend(

@@ -18,7 +18,8 @@ pub(in crate::database) enum Value<'a> {
 /// The content of an array or object.
 #[derive(Clone, Default)]
 pub(in crate::database) struct Container<'a> {
-    /// Elements by index, or members sorted by name.
+    /// Elements by index, or members sorted by name. Look up many names in this order: in a wide object, random lookups
+    /// miss the processor's cache and take several times as long.
     #[allow(clippy::vec_box)] // An insertion shifts only pointers.
     pub items: Vec<Box<Item<'a>>>,
     /// Whitespace before the closing bracket.
@@ -64,18 +65,16 @@ impl<'a> Value<'a> {
 
     /// Appends the members that only `other` has, recursively. Does nothing unless both values are objects.
     pub fn add_missing(&mut self, other: Self) {
-        let (Self::Object(object), Self::Object(mut other)) = (self, other) else { return };
-        other.items.sort_by_key(|item| item.order);
+        let (Self::Object(object), Self::Object(other)) = (self, other) else { return };
         let mut added = Vec::new();
         for item in other.items {
-            let Item { name, value, .. } = *item;
+            let Item { name, value, order, .. } = *item;
             match object.find(&name) {
                 Ok(index) => object.items[index].value.add_missing(value),
-                Err(_) => added.push(Box::new(object.new_member(name, value))),
+                Err(_) => added.push(Item { order, ..Item::member(name, value) }),
             }
         }
-        object.items.append(&mut added);
-        object.sort_by_name();
+        object.add_members(added);
     }
 
     /// Measures the value by visiting all its members.
@@ -131,14 +130,21 @@ impl<'a> Container<'a> {
         items
     }
 
+    /// Returns the members in the order of the text, each with the value of the same name in `other`.
+    pub fn matched<'b, 'o>(
+        &'b self,
+        other: &'b Container<'o>,
+    ) -> Vec<(&'b Item<'a>, Option<&'b Value<'o>>)> {
+        let mut pairs = Vec::from_iter(self.items.iter().map(|it| (&**it, other.member(&it.name))));
+        pairs.sort_by_cached_key(|(item, _)| item.order);
+        pairs
+    }
+
     /// Creates a member that will be written after all existing ones. The caller inserts it.
     pub fn new_member(&mut self, name: Cow<'a, [u8]>, value: Value<'a>) -> Item<'a> {
-        let mut prefix = Vec::with_capacity(name.len() + 3);
-        write_string(&name, &mut prefix);
-        prefix.push(b':');
         let order = self.next_order;
         self.next_order += 1;
-        Item { name, value, prefix: prefix.into(), suffix: &[], order }
+        Item { order, ..Item::member(name, value) }
     }
 
     /// Merges the members of `patch` into this object (RFC 7396). Removes and adds members in bulk, because doing so
@@ -146,24 +152,30 @@ impl<'a> Container<'a> {
     pub fn merge(&mut self, mut patch: Self) {
         self.items.retain(|item| !patch.member(&item.name).is_some_and(Value::is_null));
         patch.items.retain(|item| !item.value.is_null());
-        patch.items.sort_by_key(|item| item.order);
         let mut added = Vec::new();
         for item in patch.items {
-            let Item { name, value, .. } = *item;
+            let Item { name, value, order, .. } = *item;
             let target = self.find(&name).ok().map(|index| &mut self.items[index].value);
             match (target, value) {
                 (Some(Value::Object(target)), Value::Object(patch)) => target.merge(patch),
                 (Some(target), value) => *target = without_null_members(value),
                 (None, value) => {
-                    added.push(Box::new(self.new_member(name, without_null_members(value))));
+                    added.push(Item { order, ..Item::member(name, without_null_members(value)) });
                 }
             }
         }
-        self.items.append(&mut added);
-        self.sort_by_name();
+        self.add_members(added);
     }
 
-    fn sort_by_name(&mut self) {
+    /// Adds members that are sorted by name. They will be written after the existing ones, by their `order`.
+    fn add_members(&mut self, members: Vec<Item<'a>>) {
+        let first_order = self.next_order;
+        for member in members {
+            let order = first_order + member.order;
+            self.next_order = self.next_order.max(order + 1);
+            self.items.push(Box::new(Item { order, ..member }));
+        }
+        // The stable sort merges two sorted runs in linear time.
         self.items.sort_by(|a, b| a.name.cmp(&b.name));
     }
 }
@@ -181,6 +193,13 @@ fn without_null_members(mut value: Value<'_>) -> Value<'_> {
 }
 
 impl<'a> Item<'a> {
+    fn member(name: Cow<'a, [u8]>, value: Value<'a>) -> Self {
+        let mut prefix = Vec::with_capacity(name.len() + 3);
+        write_string(&name, &mut prefix);
+        prefix.push(b':');
+        Self { name, value, prefix: prefix.into(), suffix: &[], order: 0 }
+    }
+
     pub fn element(value: Value<'a>) -> Self {
         Self { name: Cow::default(), value, prefix: Cow::default(), suffix: &[], order: 0 }
     }

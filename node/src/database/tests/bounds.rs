@@ -124,7 +124,7 @@ fn a_small_batch_cannot_read_or_copy_unlimited_data() {
     for n in 0..40 {
         session.set_record(&document_key(&format!("{n}/1")), record.clone());
     }
-    for (write, refused) in [("check %/1 if=exists", 35), ("put %/ {}", 35), ("delete %/1", 10)] {
+    for (write, refused) in [("check %/1 if=exists", 35), ("put %/ {}", 35), ("delete %/1", 8)] {
         session.check(&format!("{} => LIMIT_EXCEEDED writes[{refused}]", batch(40, write)));
     }
 }

@@ -49,7 +49,18 @@ fn a_batch_with_the_most_writes_is_accepted() {
     let put = format!(r#"put orders/% {{"a":"{}"}} in=c"#, "x".repeat(800));
     let mut session = check("index i in=c fields=n");
     session.check(&repeat(limits::BATCH_WRITES_MAX, &put, "; "));
+    session.check("index-delete i");
     session.check(&repeat(limits::BATCH_WRITES_MAX, "delete orders/%", "; "));
+}
+
+#[test]
+fn long_paths_are_charged_even_if_the_document_lacks_them() {
+    let puts = repeat(1_000, "put % {} in=c", "; ");
+    for (steps, is_accepted) in [(0, true), (126, false)] {
+        let fields = repeat(8, &format!("p%{}", ".a".repeat(steps)), ",");
+        let mut session = check(&repeat(32, &format!("index i% in=c fields={fields}"), "\n"));
+        assert_eq!(session.run(&puts).is_ok(), is_accepted, "{steps} steps");
+    }
 }
 
 #[test]
