@@ -67,6 +67,14 @@ impl BulkInsert<'_> {
         Self { in_flight_max: batches.clamp(1, BATCHES_IN_FLIGHT_MAX), ..self }
     }
 
+    /// Lets the node split batches that exceed a work limit, instead of refusing them. Such a batch is not atomic: if
+    /// it is refused, its first `written + skipped` writes are applied.
+    #[must_use]
+    pub fn with_split_batches(mut self) -> Self {
+        self.header.split_batches = true;
+        self
+    }
+
     /// Returns the response to the next batch, or `None` after the last one. Check its `reason`: a refused batch does
     /// not stop the others. This method is cancel safe.
     ///

@@ -7,7 +7,7 @@ use rookery_proto::{
     document::v1::OnExisting,
     log::v1::{
         BulkBatch, DatabaseCommand, DatabaseOutcome, DocumentWrite, Refusal, applied,
-        database_command::Command,
+        database_command::Command, document_write::Operation,
     },
 };
 use tokio::time::Instant;
@@ -18,15 +18,51 @@ use super::{Services, unexpected_outcome};
 use crate::{
     authz::DatabasePermit,
     consensus, database,
-    edge::{convert, database_streams::resumable, request_streams::HeldMemory},
+    edge::{
+        convert,
+        database_streams::{Authorizer, NameOnly, resumable},
+        request_streams::HeldMemory,
+    },
     limits,
     names::RequestId,
+    results,
 };
 
 /// The result of one batch.
-pub(super) struct Acknowledgement {
-    pub sequence: u64,
-    pub result: Result<DatabaseOutcome, Refusal>,
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub written: u32,
+    pub skipped: u32,
+    pub refusal: Option<Refusal>,
+}
+
+impl Outcome {
+    /// Adds the result of the next part of the batch.
+    fn add(&mut self, result: Result<DatabaseOutcome, Refusal>) {
+        match result {
+            Ok(part) => {
+                self.written += part.written;
+                self.skipped += part.skipped;
+            }
+            Err(refusal) => self.refusal = Some(shifted(refusal, self.written + self.skipped)),
+        }
+    }
+}
+
+/// Makes the field of a refusal relative to the whole batch. `offset` is the index of the part's first write.
+fn shifted(refusal: Refusal, offset: u32) -> Refusal {
+    let field = refusal.field.strip_prefix("writes[").and_then(|field| {
+        let (index, rest) = field.split_once(']')?;
+        Some(format!("writes[{}]{rest}", index.parse::<u32>().ok()?.checked_add(offset)?))
+    });
+    Refusal { field: field.unwrap_or(refusal.field), ..refusal }
+}
+
+/// Authorizes the further parts of batches that may be split.
+#[derive(Clone)]
+pub(super) struct Splitting {
+    pub authorizer: Authorizer,
+    pub database: String,
 }
 
 /// The batches of one stream that are in flight.
@@ -34,13 +70,14 @@ pub(super) struct Pipeline {
     services: Arc<Services>,
     session: RequestId,
     on_existing: OnExisting,
+    splitting: Option<Splitting>,
     batches: VecDeque<Batch>,
 }
 
 struct Batch {
     sequence: u64,
     bytes: usize,
-    task: AbortOnDropHandle<Result<Result<DatabaseOutcome, Refusal>, Status>>,
+    task: AbortOnDropHandle<Result<Outcome, Status>>,
 }
 
 impl Pipeline {
@@ -48,8 +85,15 @@ impl Pipeline {
         services: &Arc<Services>,
         session: RequestId,
         on_existing: OnExisting,
+        splitting: Option<Splitting>,
     ) -> Self {
-        Self { services: services.clone(), session, on_existing, batches: VecDeque::new() }
+        Self {
+            services: services.clone(),
+            session,
+            on_existing,
+            splitting,
+            batches: VecDeque::new(),
+        }
     }
 
     /// Returns whether a batch of any size may be added.
@@ -74,28 +118,113 @@ impl Pipeline {
         let batch = BulkBatch { writes, on_existing: self.on_existing.into() };
         let bytes = batch.encoded_len();
         let (services, id) = (self.services.clone(), request_id(self.session, sequence));
+        let splitting = self.splitting.clone();
         let task = tokio::spawn(crate::cpu::inherit(async move {
             let _memory = memory;
-            propose(&services, permit, id, Command::BulkBatch(batch)).await
+            if let Some(splitting) = splitting {
+                return splitting.propose(&services, permit, id, &batch).await;
+            }
+            let mut outcome = Outcome::default();
+            outcome.add(propose(&services, permit, id, Command::BulkBatch(batch)).await?);
+            Ok(outcome)
         }));
         self.batches.push_back(Batch { sequence, bytes, task: AbortOnDropHandle::new(task) });
     }
 
     /// Queues the result of a malformed batch.
     pub(super) fn refuse(&mut self, sequence: u64, refusal: Refusal) {
-        let task = AbortOnDropHandle::new(tokio::spawn(async { Ok(Err(refusal)) }));
+        let outcome = Outcome { refusal: Some(refusal), ..Outcome::default() };
+        let task = AbortOnDropHandle::new(tokio::spawn(async { Ok(outcome) }));
         self.batches.push_back(Batch { sequence, bytes: 0, task });
     }
 
-    /// Waits for the oldest batch. An error must end the stream. This method is cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Result<Acknowledgement, Status>> {
+    /// Waits for the oldest batch, and returns its sequence number and outcome. An error must end the stream. This
+    /// method is cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Result<(u64, Outcome), Status>> {
         let joined = (&mut self.batches.front_mut()?.task).await;
         let sequence = self.batches.pop_front()?.sequence;
         Some(match joined {
-            Ok(result) => result.map(|result| Acknowledgement { sequence, result }),
+            Ok(result) => result.map(|outcome| (sequence, outcome)),
             Err(error) => Err(convert::internal("Could not write a batch", error)),
         })
     }
+}
+
+impl Splitting {
+    async fn propose(
+        &self,
+        services: &Services,
+        permit: DatabasePermit,
+        id: RequestId,
+        batch: &BulkBatch,
+    ) -> Result<Outcome, Status> {
+        let mut parts = Parts::new(id, &batch.writes, batch.on_existing());
+        let (mut outcome, mut first_permit) = (Outcome::default(), Some(permit));
+        while let Some(part) = parts.pop().filter(|_| outcome.refusal.is_none()) {
+            let permit = match first_permit.take() {
+                Some(permit) => permit,
+                None => self.authorizer.authorize(NameOnly(self.database.clone())).await?.permit,
+            };
+            if let Some(result) = parts.propose(services, permit, part).await? {
+                outcome.add(result);
+            }
+        }
+        Ok(outcome)
+    }
+}
+
+/// The remaining parts of a batch. A part that exceeds a work limit is replaced by its halves. The cluster keeps that
+/// refusal, so a retry forms the same parts.
+pub(super) struct Parts<'a> {
+    /// The next part is last.
+    remaining: Vec<Part<'a>>,
+    on_existing: OnExisting,
+}
+
+/// Consecutive writes of a batch that are applied atomically.
+#[derive(Clone, Copy)]
+pub(super) struct Part<'a> {
+    id: RequestId,
+    pub writes: &'a [DocumentWrite],
+}
+
+impl<'a> Parts<'a> {
+    pub(super) fn new(id: RequestId, writes: &'a [DocumentWrite], on_existing: OnExisting) -> Self {
+        Self { remaining: vec![Part { id, writes }], on_existing }
+    }
+
+    /// Takes the next part.
+    pub(super) fn pop(&mut self) -> Option<Part<'a>> {
+        self.remaining.pop()
+    }
+
+    /// Proposes a part. Returns `None` if it was split.
+    pub(super) async fn propose(
+        &mut self,
+        services: &Services,
+        permit: DatabasePermit,
+        Part { id, writes }: Part<'a>,
+    ) -> Result<Option<Result<DatabaseOutcome, Refusal>>, Status> {
+        let batch = BulkBatch { writes: writes.to_vec(), on_existing: self.on_existing.into() };
+        let result = propose(services, permit, id, Command::BulkBatch(batch)).await?;
+        if result.as_ref().is_err_and(results::requires_split)
+            && let Some((first, second)) = split(writes)
+        {
+            self.remaining.push(Part { id: id.derive(&[1]), writes: second });
+            self.remaining.push(Part { id: id.derive(&[0]), writes: first });
+            return Ok(None);
+        }
+        Ok(Some(result))
+    }
+}
+
+/// Splits a batch in the middle, but never between a document and its counters. Returns `None` for a single item.
+fn split(writes: &[DocumentWrite]) -> Option<(&[DocumentWrite], &[DocumentWrite])> {
+    let starts = (1..writes.len()).filter(|&index| {
+        !matches!(writes[index].operation, Some(Operation::SetCounter(_)))
+            || writes[index].id != writes[index - 1].id
+    });
+    starts.min_by_key(|index| index.abs_diff(writes.len() / 2)).map(|index| writes.split_at(index))
 }
 
 /// Returns the request ID of a batch. Changing the formula would apply batches twice after an upgrade.
@@ -111,6 +240,9 @@ pub(super) async fn propose(
     command: Command,
 ) -> Result<Result<DatabaseOutcome, Refusal>, Status> {
     let command = DatabaseCommand { writes: Vec::new(), command: Some(command) };
+    if command.encoded_len() > limits::LIGHT_MESSAGE_BYTES_MAX {
+        crate::cpu::heavy_step().await;
+    }
     if let Err(refusal) = database::check(&command) {
         return Ok(Err(refusal));
     }
@@ -132,6 +264,8 @@ pub(super) async fn propose(
 
 #[cfg(test)]
 mod tests {
+    use rookery_proto::log::v1::{PutDocument, SetCounter};
+
     use super::*;
 
     #[test]
@@ -141,5 +275,24 @@ mod tests {
             hex::encode(request_id(session, 7).as_bytes()),
             "a9fb6afdf78b84c890a480012eac251a"
         );
+    }
+
+    #[test]
+    fn split_keeps_counters_with_their_document() {
+        // An upper-case letter is a document, and a lower-case letter is one of its counters.
+        let write = |letter: char| DocumentWrite {
+            id: letter.to_ascii_lowercase().to_string(),
+            condition: None,
+            operation: Some(if letter.is_ascii_uppercase() {
+                Operation::Put(PutDocument::default())
+            } else {
+                Operation::SetCounter(SetCounter::default())
+            }),
+        };
+        let cases = [("Aaa", None), ("ABCD", Some(2)), ("AaaaB", Some(4)), ("abbb", Some(1))];
+        for (batch, expected) in cases {
+            let writes: Vec<_> = batch.chars().map(write).collect();
+            assert_eq!(split(&writes).map(|(first, _)| first.len()), expected, "{batch}");
+        }
     }
 }

@@ -24,6 +24,7 @@ async fn attachments_and_bulk_inserts_survive_failures() -> Result<()> {
     bulk::batches_are_answered_in_order_and_applied_once(&loads).await.context("batches")?;
     bulk::load_resumes_after_the_limit_is_raised(&loads).await.context("full database")?;
     bulk::only_unsent_lines_may_be_edited(&loads).await.context("edited file")?;
+    bulk::expensive_batches_are_split_and_applied_once(&loads).await.context("split batches")?;
     bulk::lost_access_ends_the_stream(&loads).await.context("lost access")?;
     attachments::killed_upload_is_invisible(&mut cluster, &files).await.context("killed upload")?;
     bulk::killed_load_resumes_exactly(&mut cluster, &loads).await.context("killed load")?;

@@ -41,7 +41,7 @@ pub(in crate::cli) struct Bulk {
     /// Keep existing documents instead of overwriting them
     #[arg(long)]
     skip_existing: bool,
-    /// Documents per batch; each batch is written atomically
+    /// Documents per batch; a batch is written atomically unless it exceeds a limit
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     batch: u16,
     /// Number of concurrent batches; use 1 to write them in the order of the file
@@ -72,7 +72,8 @@ impl Bulk {
         let on_existing = if self.skip_existing { OnExisting::Skip } else { OnExisting::Overwrite };
         let insert = client
             .bulk_insert(&self.database, load.id, on_existing, writes)
-            .with_parallelism(self.parallel.into());
+            .with_parallelism(self.parallel.into())
+            .with_split_batches();
         let started = Instant::now();
         let result = tokio::select! {
             result = self.follow(insert, sent, &mut report, &mut session.out) => result,
@@ -206,19 +207,23 @@ struct Report {
 impl Report {
     fn add(&mut self, batch: &Batch, response: BulkWriteResponse) {
         let last_line = batch.lines.last().copied().unwrap_or_default();
+        self.documents += u64::from(response.written);
+        self.skipped_documents += u64::from(response.skipped);
         if !response.reason.is_empty() {
-            self.failed_documents += batch.lines.len() as u64;
+            // The node may have split the batch, and stored its first parts.
+            let stored = response.written.saturating_add(response.skipped) as usize;
+            let refused = batch.lines.get(stored..).unwrap_or_default();
+            self.failed_documents += refused.len() as u64;
             let mut error = CommandError::refused_batch(response.reason, &response.message);
             let index = response.field.split(['[', ']']).nth(1);
             if let Some(line) = index.and_then(|it| batch.lines.get(it.parse::<usize>().ok()?)) {
                 error = error.context(&format!("line {line}"));
             }
-            let lines = format!("lines {} to {last_line} were not stored", response.sequence);
+            let first_line = refused.first().unwrap_or(&last_line);
+            let lines = format!("lines {first_line} to {last_line} were not stored");
             return self.fail(error.context(&lines));
         }
         self.batches += 1;
-        self.documents += u64::from(response.written);
-        self.skipped_documents += u64::from(response.skipped);
         self.bytes += batch.bytes as u64;
         if self.first_failure.is_none() {
             self.resume_line = last_line + 1;

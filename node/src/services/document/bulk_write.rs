@@ -11,11 +11,11 @@ use super::{Service, batch_element};
 use crate::{
     edge::{
         convert,
-        database_streams::Messages,
+        database_streams::{Authorizer, Messages},
         decision::{Call, DatabaseCall},
         request_streams::{HeldMemory, Requests},
     },
-    services::bulk::{Acknowledgement, Pipeline},
+    services::bulk::{Outcome, Pipeline, Splitting},
 };
 
 impl Service {
@@ -33,7 +33,11 @@ impl Service {
             let why = "must be empty in the first message; send batches in the following ones";
             return Err(convert::invalid("writes", why));
         }
-        let pipeline = Pipeline::new(&self.0, session, on_existing);
+        let splitting = call.message.split_batches.then(|| Splitting {
+            authorizer: Authorizer::new(&self.0.edge, &call),
+            database: call.message.database.clone(),
+        });
+        let pipeline = Pipeline::new(&self.0, session, on_existing, splitting);
         let load = Load { requests, pipeline, end: None };
         let responses = stream::try_unfold(load, |mut load| async move {
             Ok::<_, Status>(load.next().await?.map(|it| (Response::new(response(it)), load)))
@@ -50,7 +54,7 @@ struct Load {
 }
 
 impl Load {
-    async fn next(&mut self) -> Result<Option<Acknowledgement>, Status> {
+    async fn next(&mut self) -> Result<Option<(u64, Outcome)>, Status> {
         loop {
             let may_read = self.end.is_none() && self.pipeline.has_room();
             let may_acknowledge = !self.pipeline.is_empty();
@@ -84,8 +88,9 @@ impl Load {
     }
 }
 
-fn response(Acknowledgement { sequence, result }: Acknowledgement) -> BulkWriteResponse {
-    let (written, skipped) = result.as_ref().map_or((0, 0), |it| (it.written, it.skipped));
-    let Refusal { reason, message, field, .. } = result.err().unwrap_or_default();
+fn response(
+    (sequence, Outcome { written, skipped, refusal }): (u64, Outcome),
+) -> BulkWriteResponse {
+    let Refusal { reason, message, field, .. } = refusal.unwrap_or_default();
     BulkWriteResponse { sequence, written, skipped, reason, message, field }
 }

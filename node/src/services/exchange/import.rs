@@ -11,10 +11,7 @@ use futures::StreamExt as _;
 use rookery_proto::{
     document::v1::OnExisting,
     exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMode},
-    log::v1::{
-        BulkBatch, DocumentWrite, Refusal, StartOperation, database_command::Command,
-        document_write::Operation,
-    },
+    log::v1::{DocumentWrite, Refusal, StartOperation, document_write::Operation},
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,7 +27,6 @@ use crate::{
     },
     exchange::{self, Options, Sink, Step},
     names::RequestId,
-    results,
     services::{
         Services, bulk,
         operation::LocalOperation,
@@ -191,25 +187,20 @@ impl Import {
         Ok(())
     }
 
-    /// Commits a batch, in halves if it exceeds a work limit. The cluster keeps that refusal, so a resumed import forms
-    /// the same parts.
+    /// Commits a batch, in parts if it exceeds a work limit.
     async fn commit(
         &self,
         writes: &[DocumentWrite],
         totals: &mut ImportDatabaseResponse,
     ) -> Result<(), Status> {
-        let mut parts = vec![(bulk::request_id(self.session, totals.batches), writes)];
-        while let Some((id, writes)) = parts.pop() {
+        let id = bulk::request_id(self.session, totals.batches);
+        let mut parts = bulk::Parts::new(id, writes, self.on_existing);
+        while let Some(part) = parts.pop() {
             self.operation.check().await?;
             let permit = self.authorizer.authorize(NameOnly(self.database.clone())).await?.permit;
-            let batch = BulkBatch { writes: writes.to_vec(), on_existing: self.on_existing.into() };
-            match bulk::propose(&self.services, permit, id, Command::BulkBatch(batch)).await? {
-                Ok(outcome) => add_to_totals(totals, writes, &outcome.skipped_bits),
-                Err(refusal) => {
-                    let halves = split(writes).filter(|_| results::requires_split(&refusal));
-                    let (first, second) = halves.ok_or_else(|| explain(refusal, writes))?;
-                    parts.extend([(id.derive(&[1]), second), (id.derive(&[0]), first)]);
-                }
+            if let Some(result) = parts.propose(&self.services, permit, part).await? {
+                let outcome = result.map_err(|refusal| explain(refusal, part.writes))?;
+                add_to_totals(totals, part.writes, &outcome.skipped_bits);
             }
         }
         totals.batches += 1;
@@ -233,15 +224,6 @@ impl Import {
                 .collect();
         });
     }
-}
-
-/// Splits a batch in the middle, but never between a document and its counters. Returns `None` for a single item.
-fn split(writes: &[DocumentWrite]) -> Option<(&[DocumentWrite], &[DocumentWrite])> {
-    let starts = (1..writes.len()).filter(|&index| {
-        !matches!(writes[index].operation, Some(Operation::SetCounter(_)))
-            || writes[index].id != writes[index - 1].id
-    });
-    starts.min_by_key(|index| index.abs_diff(writes.len() / 2)).map(|index| writes.split_at(index))
 }
 
 fn add_to_totals(
@@ -354,31 +336,5 @@ impl Sink for StepSender {
 
     fn send(&mut self, step: Step) -> Result<(), exchange::Error> {
         self.steps.blocking_send(step).map_err(|_| exchange::Error::Stopped)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rookery_proto::log::v1::{PutDocument, SetCounter};
-
-    use super::*;
-
-    #[test]
-    fn split_keeps_counters_with_their_document() {
-        // An upper-case letter is a document, and a lower-case letter is one of its counters.
-        let write = |letter: char| DocumentWrite {
-            id: letter.to_ascii_lowercase().to_string(),
-            condition: None,
-            operation: Some(if letter.is_ascii_uppercase() {
-                Operation::Put(PutDocument::default())
-            } else {
-                Operation::SetCounter(SetCounter::default())
-            }),
-        };
-        let cases = [("Aaa", None), ("ABCD", Some(2)), ("AaaaB", Some(4)), ("abbb", Some(1))];
-        for (batch, expected) in cases {
-            let writes: Vec<_> = batch.chars().map(write).collect();
-            assert_eq!(split(&writes).map(|(first, _)| first.len()), expected, "{batch}");
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::{fs::File, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
     cluster::{Cluster, START_LIMIT},
-    request, scaled,
+    indexes, request, scaled,
     wait::eventually,
     writes::put,
 };
@@ -82,6 +82,29 @@ pub async fn only_unsent_lines_may_be_edited(db: &Database) -> Result<()> {
     std::fs::write(&path, lines(4, 0))?;
     db.expect_exit(0, resume).await?;
     ensure!(statistics(db).await?.documents == before + 4);
+    Ok(())
+}
+
+pub async fn expensive_batches_are_split_and_applied_once(db: &Database) -> Result<()> {
+    // Each document costs over a quarter of the budget with 320 indexed paths. The real scans are short.
+    let paths = ["a.a", "a.b", "a.c", "a.d", "a.e", "a.f", "a.g", "a.h"];
+    for number in 0..40 {
+        let index = indexes::definition(&format!("i{number}"), "C", &paths);
+        db.callers[0].put_index(&db.name, &index).await?;
+    }
+    db.expect_exit(0, "index create DB unique --collection C --field u --unique").await?;
+    let line = |u| {
+        let document = format!(r#"{{"u":{u},"a":["{}"]}}"#, "x".repeat(250_000));
+        format!(r#"{{"id":"split/","collection":"C","document":{document}}}"#) + "\n"
+    };
+    std::fs::write(db.folder.join("split.jsonl"), [1, 2, 3, 3].map(line).concat())?;
+    let before = statistics(db).await?.documents;
+    let first = db.cli(0, "doc bulk DB -f split.jsonl").await?;
+    let resumed = db.cli(0, printed_command(&first.stderr)?).await?;
+    for output in [first, resumed] {
+        ensure!(output.stderr.contains("lines 3 to 4 were not stored"), "{output:?}");
+    }
+    ensure!(statistics(db).await?.documents == before + 2);
     Ok(())
 }
 
