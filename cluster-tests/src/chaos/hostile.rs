@@ -27,6 +27,11 @@ const MEMBERS: usize = 99_000;
 const WIDE_DOCUMENTS: usize = 12;
 /// Concurrent copies of each kind of read on each node.
 const READERS: usize = 6;
+/// Connections to each node that send bursts of short queries, and the queries in one burst of a connection.
+const BURST_CONNECTIONS: usize = 8;
+const BURST_QUERIES: usize = 250;
+const BURST_PAUSE: Duration = Duration::from_secs(5);
+const TINY_DOCUMENTS: usize = 6_000;
 /// Keeps a refused request from spinning.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAGE: &str =
@@ -38,6 +43,7 @@ pub struct Tenant {
     pub identity: Identity,
     /// Batches that are rolled back at their last write, so that they can be sent again and again.
     batches: Vec<Vec<Write>>,
+    burst_queries: usize,
     /// Describes the largest accepted request of each kind.
     pub accepted: Vec<String>,
 }
@@ -64,10 +70,14 @@ impl Tenant {
             let page = put_in(&format!("pages/{number}"), "Pages", &wide(20_000));
             admin.batch(DATABASES[0], vec![page]).await?;
         }
+        let tiny = (0..TINY_DOCUMENTS / scale).map(|n| put_in(&format!("tiny/{n}"), "Tiny", "{}"));
+        admin.batch(DATABASES[0], tiny.collect()).await?;
         let grants = DATABASES.map(|database| (database, Access::ReadWrite));
         let identity = cluster.register("hostile", Clearance::User, &grants).await?;
         let caller = cluster.nodes[0].caller(Some(&identity))?;
-        let mut tenant = Self { identity, batches: Vec::new(), accepted: Vec::new() };
+        let burst_queries = BURST_QUERIES / scale;
+        let mut tenant =
+            Self { identity, batches: Vec::new(), burst_queries, accepted: Vec::new() };
         tenant
             .add(
                 &caller,
@@ -138,6 +148,10 @@ impl Tenant {
                 });
                 repeat(&mut tasks, caller, read);
             }
+            for _ in 0..BURST_CONNECTIONS {
+                let count = self.burst_queries;
+                repeat(&mut tasks, &node.caller(Some(&self.identity))?, move |it| burst(it, count));
+            }
         }
         Ok(tasks)
     }
@@ -178,6 +192,18 @@ async fn read(caller: Caller) {
         caller.query(query),
         caller.get(DATABASES[0], "wide/0"),
     ));
+}
+
+/// Sends many queries at once. Each is too short to be announced as heavy work.
+async fn burst(caller: Caller, count: usize) {
+    let query = QueryDocumentsRequest {
+        database: DATABASES[0].to_owned(),
+        query: "from Tiny where a = 1".to_owned(),
+        stale_ok: true,
+        ..Default::default()
+    };
+    futures::future::join_all((0..count).map(|_| caller.query(query.clone()))).await;
+    tokio::time::sleep(BURST_PAUSE).await;
 }
 
 fn wide(members: usize) -> String {

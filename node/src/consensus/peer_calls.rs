@@ -18,15 +18,13 @@ use super::{
         peer_service::{PeerHandler, PeerRefusal},
         snapshot::SnapshotSink,
     },
-    peers::{lane::Lane, members::Members},
+    peers::members::Members,
     queries::QueryKey,
     types::Member,
 };
 use crate::{
     authz::{self, Author, DatabaseOperation, DeniedReason, RpcRule, ServerOperation},
-    cluster,
-    cpu::{self, Account},
-    database, limits,
+    cluster, database, limits,
     names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp},
     storage::Level,
 };
@@ -130,13 +128,7 @@ impl PeerHandler for Peers {
             };
         }
         let author = Thumbprint::from_bytes(&request.author).ok();
-        let is_control = Lane::of_forward(&request) == Lane::Control;
-        let serving = std::pin::pin!(self.0.serve_forward(from, request));
-        let served = match is_control {
-            true => serving.await,
-            false => cpu::metered(cpu::begin_call(Account::of(author.into()), serving)).await,
-        };
-        let answer = match served {
+        let answer = match self.0.serve_forward(from, request).await {
             Ok(answer) => answer,
             Err(Error::Refused(refusal)) => Answer::Refused(*refusal),
             Err(Error::Denied(denied)) => {

@@ -5,6 +5,9 @@
 //! 2. the certificate's light calls would together fill the runtime's queue: their number times their average step
 //!    exceeds [`limits::LIGHT_BACKLOG_MAX`] for each core. This also covers work that was not announced.
 //!
+//! A call counts from before its task is queued until the task ends. Otherwise a burst of calls that each end in their
+//! first step would never be seen.
+//!
 //! A heavy step waits for a [`Turn`](super::Turn) of the certificate.
 
 use std::{
@@ -32,18 +35,21 @@ struct Call {
     account: Option<Arc<Account>>,
     is_heavy: bool,
     is_next_step_heavy: bool,
-    /// Whether the call is included in [`Account::light_calls`].
-    is_counted: bool,
 }
 
 impl Call {
+    fn new(account: Arc<Account>) -> Self {
+        account.light_calls.fetch_add(1, Relaxed);
+        Self { account: Some(account), is_heavy: false, is_next_step_heavy: false }
+    }
+
     /// Returns the account if the next step needs a turn.
     fn next_step(&mut self) -> Option<Arc<Account>> {
         let account = self.account.as_ref()?;
         let backlog_ns =
             account.step_ns.load(Relaxed).saturating_mul(account.light_calls.load(Relaxed) as u64);
         let backlog = Duration::from_nanos(backlog_ns / super::cores() as u64);
-        if self.is_counted && backlog > limits::LIGHT_BACKLOG_MAX {
+        if backlog > limits::LIGHT_BACKLOG_MAX {
             self.make_heavy();
         }
         let is_heavy = std::mem::take(&mut self.is_next_step_heavy) || self.is_heavy;
@@ -58,14 +64,10 @@ impl Call {
         account.step_ns.store((average * (AVERAGED_STEPS - 1) + step_ns) / AVERAGED_STEPS, Relaxed);
     }
 
+    /// Also removes the call from [`Account::light_calls`].
     fn make_heavy(&mut self) {
-        self.is_heavy = true;
-        self.uncount();
-    }
-
-    fn uncount(&mut self) {
-        if let Some(account) = &self.account
-            && std::mem::take(&mut self.is_counted)
+        if !std::mem::replace(&mut self.is_heavy, true)
+            && let Some(account) = &self.account
         {
             account.light_calls.fetch_sub(1, Relaxed);
         }
@@ -74,7 +76,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.uncount();
+        self.make_heavy();
     }
 }
 
@@ -103,29 +105,25 @@ pub async fn metered<F: Future>(task: F) -> F::Output {
     CALL.scope(RefCell::default(), steps).await
 }
 
-/// Charges the current [`metered`] task to `account`, and runs `handler` as one of its calls. The task may continue
-/// afterwards, for example to send a stream.
-pub async fn begin_call<F: Future>(account: Arc<Account>, handler: F) -> F::Output {
-    with_call(|call| {
-        account.light_calls.fetch_add(1, Relaxed);
-        let account = Some(account);
-        *call = Call { account, is_heavy: false, is_next_step_heavy: false, is_counted: true };
-    });
-    if with_call(Call::next_step).flatten().is_some() {
-        end_step().await;
+/// Counts a call of `account` at once. The result runs `handler` in a [`metered`] task, and charges the rest of that
+/// task to the account, for example the sending of a stream. Work without an account is not limited.
+pub fn begin_call<F: Future>(
+    account: Option<Arc<Account>>,
+    handler: F,
+) -> impl Future<Output = F::Output> {
+    let call = account.map(Call::new).unwrap_or_default();
+    async move {
+        with_call(|current| *current = call);
+        if with_call(Call::next_step).flatten().is_some() {
+            end_step().await;
+        }
+        handler.await
     }
-    let output = handler.await;
-    with_call(Call::uncount);
-    output
 }
 
 /// Prepares a part of the current call to run as a task of its own.
 pub fn inherit<F: Future>(task: F) -> impl Future<Output = F::Output> {
-    let account = with_call(|call| call.account.clone()).flatten();
-    metered(async move {
-        with_call(|call| call.account = account);
-        task.await
-    })
+    metered(begin_call(with_call(|call| call.account.clone()).flatten(), task))
 }
 
 /// Makes the code from here to the next wait a heavy step. Only yields outside of a [`metered`] task.
@@ -156,6 +154,7 @@ async fn end_step() {
 mod tests {
     use std::sync::mpsc;
 
+    use futures::FutureExt as _;
     use tokio::{sync::Semaphore, time::timeout};
 
     use super::*;
@@ -166,7 +165,7 @@ mod tests {
     async fn heavy_steps_leave_the_only_worker_free() {
         for is_whole_call in [false, true] {
             let (release, released) = mpsc::channel();
-            let call = tokio::spawn(metered(begin_call(Account::new(1), async move {
+            let call = tokio::spawn(metered(begin_call(Some(Account::new(1)), async move {
                 if is_whole_call {
                     heavy_call().await;
                     tokio::task::yield_now().await;
@@ -180,6 +179,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn burst_of_calls_that_end_in_their_first_step_leaves_the_runtime() {
+        let account = Account::new(0); // It never gets a turn.
+        let call = || {
+            let step = async { std::thread::sleep(Duration::from_millis(2)) };
+            Box::pin(metered(begin_call(Some(account.clone()), step)))
+        };
+        let mut calls = Vec::from_iter((0..500 * crate::cpu::cores()).map(|_| call()));
+        let light = calls.iter_mut().filter_map(|call| call.now_or_never()).count();
+        assert!(light < calls.len() / 4, "{light} calls ran on the runtime");
+    }
+
     #[tokio::test]
     async fn calls_beyond_the_backlog_of_a_certificate_wait_for_turns() {
         let account = Account::new(0); // It never gets a turn.
@@ -190,7 +201,7 @@ mod tests {
         for _ in 0..3 * light_max {
             account.step_ns.store(step_ns, Relaxed);
             let (started, end) = (started.clone(), end.clone());
-            let mut call = Box::pin(metered(begin_call(account.clone(), async move {
+            let mut call = Box::pin(metered(begin_call(Some(account.clone()), async move {
                 started.add_permits(1);
                 drop(end.acquire().await);
             })));
@@ -198,7 +209,7 @@ mod tests {
             calls.push(call);
         }
         assert_eq!(started.available_permits(), light_max);
-        let other = metered(begin_call(Account::new(0), async {}));
+        let other = metered(begin_call(Some(Account::new(0)), async {}));
         assert!(timeout(SOON, other).await.is_ok(), "other certificates are not affected");
         drop(calls);
         assert_eq!(account.light_calls.load(Relaxed), 0);

@@ -380,7 +380,7 @@ async fn http_connection(
             if let Some(certificate) = &connection.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }
-            answer(router.clone(), request, account.clone())
+            cpu::begin_call(account.clone(), answer(router.clone(), request))
         })
     };
     let idle_timeout = slot.connections().bounds().stranger_idle_timeout;
@@ -436,12 +436,7 @@ async fn lingered(connection: &Connection) {
 async fn answer(
     mut router: Router,
     request: http::Request<Incoming>,
-    account: Option<Arc<Account>>,
 ) -> Result<axum::response::Response, Infallible> {
     // A router is always ready, so `poll_ready` is not needed.
-    let response = router.call(request);
-    match account {
-        Some(account) => cpu::begin_call(account, response).await,
-        None => response.await,
-    }
+    router.call(request).await
 }

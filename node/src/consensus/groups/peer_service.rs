@@ -53,12 +53,14 @@ use crate::{
         peers::{
             channel::SEEN_FOLDER,
             folder_age::{Ages, KnownFolder},
+            lane::Lane,
         },
         types::{
             Entry, Malformed, PROTOCOL_VERSION, SnapshotMeta, Types, Vote, append_from,
             log_id_from, log_id_to, snapshot_meta_from, vote_from, vote_to,
         },
     },
+    cpu::{self, Account},
     limits,
     names::{GroupId, NodeId, Thumbprint},
     tls::PeerCertificate,
@@ -433,10 +435,13 @@ impl<H: PeerHandler> Session<H> {
             Some(Body::Forward(forward)) => {
                 let (handler, node) = (self.handler.clone(), self.node);
                 let bound = self.forwards.clone();
-                self.spawn(call, bound, async move {
+                let author = Thumbprint::from_bytes(&forward.author).ok();
+                let account = (Lane::of_forward(&forward) != Lane::Control)
+                    .then(|| Account::of(author.into()));
+                let serving = cpu::begin_call(account, async move {
                     Ok(channel_response::Body::Forward(handler.forward(node, forward).await))
-                })
-                .await;
+                });
+                self.spawn(call, bound, cpu::metered(serving)).await;
             }
             Some(body) => {
                 let (handler, node) = (self.handler.clone(), self.node);

@@ -3,7 +3,10 @@
 //! A message waits behind all earlier messages of its TCP connection. On a slow link, one large entry would otherwise
 //! delay heartbeats, revocations and the writes of other databases for seconds.
 
-use rookery_proto::peer::v1::{self as peer, channel_request::Body, forward_request::Call};
+use rookery_proto::{
+    log::v1::{Proposal, cluster_command::Command, proposal},
+    peer::v1::{self as peer, channel_request::Body, forward_request::Call},
+};
 
 use crate::names::GroupId;
 
@@ -40,6 +43,7 @@ impl Lane {
     #[must_use]
     pub fn of_forward(request: &peer::ForwardRequest) -> Self {
         match &request.call {
+            Some(Call::Propose(proposal)) if is_open_to_users(proposal) => Self::Data,
             Some(Call::Propose(proposal)) => Self::Data.in_group(proposal.group),
             Some(Call::Read(_) | Call::Query(_) | Call::Export(_) | Call::Replica(_)) => Self::Bulk,
             Some(Call::Lead(_) | Call::Local(_)) | None => Self::Data,
@@ -51,6 +55,22 @@ impl Lane {
     pub fn in_group(self, group: u64) -> Self {
         if GroupId(group) == GroupId::CLUSTER { Self::Control } else { self }
     }
+}
+
+/// Returns whether any User can cause this cluster command. Such commands must not occupy the control lane.
+fn is_open_to_users(proposal: &Proposal) -> bool {
+    let Some(proposal::Command::Cluster(cluster)) = &proposal.command else { return false };
+    matches!(
+        cluster.command,
+        Some(
+            Command::RecordAction(_)
+                | Command::Owner(_)
+                | Command::RenewCertificate(_)
+                | Command::EnrolSecondFactor(_)
+                | Command::OpenSession(_)
+                | Command::NoteWrongCode(_)
+        )
+    )
 }
 
 impl From<Lane> for peer::Lane {

@@ -124,8 +124,7 @@ impl Link {
         }
         if let Some(author) = author_of(&request).filter(|_| lane == Lane::Data) {
             let waiting = self.streams[lane as usize].waiting.lock();
-            if waiting.author_bytes.get(&author).unwrap_or(&0) + bytes > limits::PEER_DATA_BYTES_MAX
-            {
+            if waiting.share_of(author).bytes + bytes > limits::PEER_DATA_BYTES_MAX {
                 lane = Lane::Bulk;
             }
         }
@@ -203,12 +202,22 @@ struct Waiters {
     appends: BTreeSet<u64>,
     /// The author and size of in-flight forwarded calls, including those whose callers have stopped waiting.
     forwards: BTreeMap<u64, (Thumbprint, usize)>,
-    /// The total size of these calls for each author.
-    author_bytes: BTreeMap<Thumbprint, usize>,
+    shares: BTreeMap<Thumbprint, Share>,
     closed: bool,
 }
 
+/// The in-flight forwarded calls of one author.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    calls: usize,
+    bytes: usize,
+}
+
 impl Waiters {
+    fn share_of(&self, author: Thumbprint) -> Share {
+        self.shares.get(&author).copied().unwrap_or_default()
+    }
+
     fn register(
         &mut self,
         request: &ChannelRequest,
@@ -220,6 +229,13 @@ impl Waiters {
         if self.calls.len().max(self.forwards.len()) >= limits::PEER_CALLS_MAX {
             return Err(unreachable("too many pending calls to this peer"));
         }
+        let author = author_of(request);
+        if let Some(author) = author {
+            let (own, used) = (self.share_of(author).calls + 1, self.forwards.len() + 1);
+            if !limits::is_fair_share(own, used, limits::PEER_FORWARDS_SERVED_MAX) {
+                return Err(unreachable("too many pending calls of this certificate to this peer"));
+            }
+        }
         let (sender, answer) = oneshot::channel();
         self.last_call += 1;
         let call = self.last_call;
@@ -227,9 +243,10 @@ impl Waiters {
         if matches!(request.body, Some(channel_request::Body::Append(_))) {
             self.appends.insert(call);
         }
-        if let Some(author) = author_of(request) {
+        if let Some(author) = author {
             self.forwards.insert(call, (author, bytes));
-            *self.author_bytes.entry(author).or_default() += bytes;
+            let share = self.shares.entry(author).or_default();
+            *share = Share { calls: share.calls + 1, bytes: share.bytes + bytes };
         }
         Ok((call, answer))
     }
@@ -237,9 +254,10 @@ impl Waiters {
     fn complete(&mut self, call: u64, answer: Answer) {
         self.appends.remove(&call);
         if let Some((author, bytes)) = self.forwards.remove(&call)
-            && let Some(total) = self.author_bytes.remove(&author).filter(|total| *total > bytes)
+            && let Some(share) = self.shares.remove(&author).filter(|share| share.calls > 1)
         {
-            self.author_bytes.insert(author, total - bytes);
+            self.shares
+                .insert(author, Share { calls: share.calls - 1, bytes: share.bytes - bytes });
         }
         // If the caller gave up, it has removed its call number and the response is dropped.
         if let Some(caller) = self.calls.remove(&call) {
@@ -411,5 +429,27 @@ impl Future for Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         self.stream.waiting.lock().calls.remove(&self.call);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_certificate_cannot_take_all_forwarding_slots() {
+        let mut waiters = Waiters::default();
+        let fill = |waiters: &mut Waiters, author: u8| {
+            let forward = peer::ForwardRequest { author: vec![author; 32], ..Default::default() };
+            let body = Some(channel_request::Body::Forward(forward));
+            let request = ChannelRequest { call: 0, body };
+            std::iter::from_fn(|| waiters.register(&request, 100).ok()).count()
+        };
+        let slots = limits::PEER_FORWARDS_SERVED_MAX;
+        assert_eq!([1, 2].map(|author| fill(&mut waiters, author)), [slots / 2, slots / 4]);
+        for call in 1..=waiters.last_call {
+            waiters.complete(call, Err(peer::PeerError::default()));
+        }
+        assert!(waiters.shares.is_empty());
     }
 }
