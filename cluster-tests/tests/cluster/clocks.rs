@@ -82,21 +82,21 @@ async fn one_wrong_clock_deletes_nothing_while_another_node_is_down() -> Result<
     cluster.expect_in_logs(DISAGREEMENT);
     let db = Database::create(&cluster, "sessions").await?;
     db.write(writes::put_expiring("kept", now_unix_ms() + 5 * DAY_SECONDS * 1000)).await?;
-    let wrong = cluster.leader("cluster").await?;
-    let (right, down) = ((wrong + 1) % 3, (wrong + 2) % 3);
+    let skewed = cluster.leader("cluster").await?;
+    let (right, down) = ((skewed + 1) % 3, (skewed + 2) % 3);
 
-    clocks.set(&wrong.to_string(), 2_595_000)?; // 30 days
-    wait_for_log(&cluster, wrong, WRONG_CLOCK).await?;
-    wait_for_metric(&cluster, wrong, "rookery_clock_offset_seconds 259").await?;
+    clocks.set(&skewed.to_string(), 2_595_000)?; // 30 days
+    wait_for_log(&cluster, skewed, WRONG_CLOCK).await?;
+    wait_for_metric(&cluster, skewed, "rookery_clock_offset_seconds 259").await?;
     ensure!(!cluster.nodes[right].logged(WRONG_CLOCK));
     cluster.nodes[down].kill()?;
     // The leader forgets the third clock after 10 seconds.
     only_the_due_document_expires(&db, right, 13).await?;
 
     // After a restart of both nodes, nothing shows which clock is right.
-    cluster.nodes[wrong].kill()?;
+    cluster.nodes[skewed].kill()?;
     cluster.nodes[right].kill()?;
-    cluster.nodes[wrong].start()?;
+    cluster.nodes[skewed].start()?;
     cluster.nodes[right].start()?;
     wait_for_log(&cluster, right, DISAGREEMENT).await?;
     wait_for_metric(&cluster, right, "rookery_time_confirmed 0").await?;
@@ -111,7 +111,7 @@ async fn one_wrong_clock_deletes_nothing_while_another_node_is_down() -> Result<
     })
     .await?;
 
-    clocks.set(&wrong.to_string(), 0)?;
+    clocks.set(&skewed.to_string(), 0)?;
     wait_for_metric(&cluster, right, "rookery_time_confirmed 1").await?;
     only_the_due_document_expires(&db, right, 0).await?;
     cluster.finish().await
@@ -121,6 +121,7 @@ async fn one_wrong_clock_deletes_nothing_while_another_node_is_down() -> Result<
 async fn expired_certificate_stays_expired_when_all_clocks_go_back() -> Result<()> {
     let Some((mut cluster, clocks)) = start(1).await? else { return Ok(()) };
     cluster.expect_in_logs("the cluster time has jumped");
+    cluster.expect_in_logs(DISAGREEMENT);
     let admin = cluster.admin(0)?;
     let mut users = Vec::new();
     for (name, seconds) in [("first", 3600), ("second", 7200)] {
@@ -144,5 +145,8 @@ async fn expired_certificate_stays_expired_when_all_clocks_go_back() -> Result<(
         let is_expired = refusal.as_ref().is_some_and(|it| reason(it) == "CERTIFICATE_EXPIRED");
         ensure!(is_expired, "{refusal:?}");
     }
+    // With the time of the log, documents would expire four hours early.
+    wait_for_metric(&cluster, 0, "rookery_time_confirmed 0").await?;
+    wait_for_log(&cluster, 0, "log_time_floor").await?;
     cluster.finish().await
 }

@@ -306,9 +306,9 @@ impl Consensus {
             return Ok(());
         }
         let checkpoint = (new > 0).then(|| self.signed_checkpoint(&head)).transpose()?;
-        let asked = CheckpointAudit { checkpoint, time_only: new == 0 };
+        let request = CheckpointAudit { checkpoint, time_only: new == 0 };
         let command =
-            ClusterCommand { command: Some(cluster_command::Command::CheckpointAudit(asked)) };
+            ClusterCommand { command: Some(cluster_command::Command::CheckpointAudit(request)) };
         match self.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await {
             // The head was read before the previous checkpoint was stored.
             Err(Error::Refused(refusal)) if refusal.reason == "AUDIT_CHECKPOINT_STALE" => {

@@ -20,7 +20,8 @@
 //!
 //! If all clocks were set back, for example because their batteries died, expired certificates would be accepted again.
 //! Therefore the time is never earlier than the last audit log checkpoint (`authorization.log_time_floor`), and the
-//! leader writes a checkpoint whenever a certificate expires.
+//! leader writes a checkpoint whenever a certificate expires. If the clocks agree on a much earlier time, either they
+//! or the checkpoint are wrong, so no time is confirmed.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +42,7 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::consensus) struct ClusterTime {
     heard: Mutex<BTreeMap<NodeId, ClockSample>>,
-    /// The last confirmed time. Once set, it is only ever replaced.
+    /// The last confirmed time.
     confirmed: Mutex<Option<ClockSample>>,
     floor: AtomicI64,
     /// The last state that was logged.
@@ -130,11 +131,10 @@ impl ClusterTime {
         self.confirmed.lock().get_or_insert(ClockSample::now(confirmed, boot));
     }
 
-    /// Records the time announced by the leader while this node is a follower.
+    /// Records the time announced by the leader while this node is a follower. The leader has adopted any confirmed time
+    /// of this node, so an unconfirmed one means that it has discarded that time.
     pub(in crate::consensus) fn follow(&self, moment: Moment, boot: Duration) {
-        if moment.is_confirmed {
-            *self.confirmed.lock() = Some(ClockSample::now(moment.time, boot));
-        }
+        *self.confirmed.lock() = moment.is_confirmed.then(|| ClockSample::now(moment.time, boot));
         *self.telling.lock() = Announcement::No;
     }
 
@@ -188,6 +188,10 @@ impl ClusterTime {
         let is_agreed = agreeing >= voters.min(2) && agreeing * 2 > clocks.len();
         let time = if is_agreed { median } else { carried.unwrap_or(median) };
         let time = Timestamp(time.max(self.floor.load(Ordering::Relaxed)));
+        if is_agreed && !agree(median, time.0) {
+            *confirmed = None;
+            return Moment { time, is_confirmed: false };
+        }
         if is_agreed {
             *confirmed = Some(ClockSample::now(time, boot));
         }
@@ -205,10 +209,10 @@ impl ClusterTime {
     /// Logs when this node's clock becomes wrong or right. `own` is its reading at the time of `moment`.
     pub(in crate::consensus) fn report(&self, moment: Moment, own: Timestamp, is_leader: bool) {
         let offset_ms = own.0.saturating_sub(moment.time.0);
+        let is_off = Duration::from_millis(offset_ms.unsigned_abs()) > limits::CLOCK_OFFSET_WARNING;
         let health = if moment.is_confirmed {
-            let offset = Duration::from_millis(offset_ms.unsigned_abs());
-            if offset > limits::CLOCK_OFFSET_WARNING { Health::Wrong } else { Health::Good }
-        } else if is_leader && self.heard.lock().is_empty() {
+            if is_off { Health::Wrong } else { Health::Good }
+        } else if is_leader && !is_off && self.heard.lock().is_empty() {
             return; // No other member has reported its clock yet.
         } else {
             Health::Unconfirmed
@@ -227,8 +231,9 @@ impl ClusterTime {
     }
 }
 
-const UNCONFIRMED: &str = "the clocks of the nodes disagree, so writes are refused to protect data that expires; \
-                           correct the wrong clock, or start the nodes that are down";
+const UNCONFIRMED: &str = "the clocks of the nodes disagree with each other or with the log, so writes are refused to \
+                           protect data that expires; correct the wrong clock, or start the nodes that are down. If \
+                           the clocks were ahead and are right now, set `authorization.log_time_floor = false`";
 
 fn agree(first_ms: i64, second_ms: i64) -> bool {
     Duration::from_millis(first_ms.abs_diff(second_ms)) <= limits::CLOCKS_AGREE
@@ -249,6 +254,17 @@ impl Consensus {
     pub(in crate::consensus) fn clock_offset_ms(&self) -> i64 {
         let time = self.confirmed_time().or_else(|| self.is_fresh().then(|| self.leader_time()));
         time.map_or(0, |time| self.clock.wall().0.saturating_sub(time.0))
+    }
+
+    /// Returns the timestamp of a new entry: the confirmed time. It does not follow small steps back, but it does follow
+    /// the correction of a wrong time. Without a confirmed time, only the commands that [`Self::check_time`] allows use
+    /// the result.
+    pub(in crate::consensus) fn entry_time(&self) -> i64 {
+        let Some(Timestamp(now)) = self.confirmed_time() else {
+            return if self.is_fresh() { self.leader_time().0 } else { self.clock.wall().0 };
+        };
+        let next = |last: i64| if agree(last, now) { last.max(now) } else { now };
+        next(self.last_stamp.update(Ordering::Relaxed, Ordering::Relaxed, next))
     }
 
     /// Refuses a command that needs a confirmed time, unless this node has one.
@@ -366,6 +382,18 @@ mod tests {
         let time = ClusterTime::default();
         time.not_before(Timestamp(RIGHT));
         time.not_before(Timestamp(RIGHT - YEAR));
-        assert_eq!(look(&time, Duration::ZERO, 1, &[-YEAR]), (0, true));
+        assert_eq!(look(&time, Duration::ZERO, 1, &[-1_000]), (0, true));
+        assert_eq!(look(&time, Duration::ZERO, 1, &[-YEAR]), (0, false));
+    }
+
+    #[test]
+    fn future_checkpoint_confirms_no_time_after_the_clocks_are_corrected() {
+        let (leader, follower) = (ClusterTime::default(), ClusterTime::default());
+        for (error, is_confirmed) in [(YEAR, true), (0, false)] {
+            assert_eq!(look(&leader, Duration::ZERO, 3, &[error; 3]), (YEAR, is_confirmed));
+            leader.not_before(Timestamp(RIGHT + YEAR));
+            follower.follow(Moment { time: Timestamp(RIGHT + YEAR), is_confirmed }, Duration::ZERO);
+            assert_eq!(follower.confirmed(Duration::ZERO).is_some(), is_confirmed);
+        }
     }
 }

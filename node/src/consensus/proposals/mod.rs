@@ -13,7 +13,7 @@ mod repeated;
 use std::{
     collections::BTreeSet,
     pin::pin,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -519,16 +519,6 @@ impl Consensus {
             }
         }
         Ok(())
-    }
-
-    /// Returns the timestamp of a new entry: the confirmed time, but never earlier than the previous confirmed timestamp.
-    /// Without a confirmed time, only the commands that [`Self::check_time`] allows use the result.
-    fn entry_time(&self) -> i64 {
-        match self.confirmed_time() {
-            Some(Timestamp(now)) => self.last_stamp.fetch_max(now, Ordering::Relaxed).max(now),
-            None if self.is_fresh() => self.leader_time().0,
-            None => self.clock.wall().0,
-        }
     }
 
     /// Waits until no node can authorize calls with a registry older than `index` (step 5 of `freshness`).
