@@ -89,12 +89,27 @@ fn revert(
         Some(document) => (&document.collection, history::stored_unix_ms(document)),
         None => (&head.collection, head.deleted_unix_ms.unwrap_or_default()),
     };
-    let is_selected = (task.collection.is_empty() || task.collection == *collection)
-        && step.context.settings.revision_rule(collection).is_some();
-    if !is_selected || changed_unix_ms <= task.to_unix_ms {
+    if changed_unix_ms <= task.to_unix_ms {
         return Ok(Ok(()));
     }
-    let operation = match past(step.context, id, current.as_ref(), &head, task.to_unix_ms)? {
+    let has_rule = |collection: &str| step.context.settings.revision_rule(collection).is_some();
+    let is_selected = |collection: &str| {
+        (task.collection.is_empty() || task.collection == collection) && has_rule(collection)
+    };
+    // A writer must not be able to hide a change by moving the document to another collection.
+    let (newest, following) = entries_around(state, id, &head, task.to_unix_ms)?;
+    let version = newest.filter(|it| !it.deleted && it.replaced_unix_ms > task.to_unix_ms);
+    let oldest = version.as_ref().or(following.as_ref());
+    if !is_selected(collection) && !oldest.is_some_and(|it| is_selected(&it.collection)) {
+        return Ok(Ok(()));
+    }
+    if current.is_some() && !has_rule(collection) {
+        let why = "the document was moved to a collection without revisions, so a revert would lose its current \
+                   version; it was left unchanged. Revert it singly with `rookery doc revert`";
+        return Ok(Err(refusal("CONCURRENCY", why)));
+    }
+    let operation = match past(step.context, current.as_ref(), version, following, task.to_unix_ms)
+    {
         Past::Version(position) => {
             Operation::Revert(RevertDocument { etag: step.context.etag(position) })
         }
@@ -108,22 +123,18 @@ fn revert(
     step.write(DocumentWrite { id: id.to_owned(), condition: None, operation: Some(operation) })
 }
 
-/// Finds the state at `time` of a document that has changed since.
+/// Returns the state at `time` of a document that has changed since. `version` is the one that was current then, and
+/// `following` is the first history entry after that time.
 fn past(
     context: &Context<'_, '_>,
-    id: &str,
     current: Option<&DocumentRecord>,
-    head: &HistoryRecord,
+    version: Option<VersionRecord>,
+    following: Option<VersionRecord>,
     time: i64,
-) -> Result<Past, Error> {
-    let (newest, following) = entries_around(&*context.state, id, head, time)?;
-    if let Some(version) = newest.filter(|it| !it.deleted && it.replaced_unix_ms > time) {
+) -> Past {
+    if let Some(version) = version {
         let has_expired = documents::has_expired(context, version.expires_unix_ms);
-        return Ok(if has_expired {
-            Past::Absent
-        } else {
-            Past::Version(Position::from(&version))
-        });
+        return if has_expired { Past::Absent } else { Past::Version(Position::from(&version)) };
     }
     // A missing record proves nothing. The document was absent only if a later version says so.
     let gaps = [
@@ -132,7 +143,7 @@ fn past(
     ];
     let mut gaps = gaps.into_iter().flatten();
     let was_absent = gaps.any(|(from, to)| from.is_some_and(|from| (from..to).contains(&time)));
-    Ok(if was_absent { Past::Absent } else { Past::Unknown })
+    if was_absent { Past::Absent } else { Past::Unknown }
 }
 
 /// Finds the newest history entry that was written at or before `time` and the one after it, by binary search.

@@ -267,6 +267,23 @@ fn a_revert_returns_each_document_to_its_state_at_that_time() {
 }
 
 #[test]
+fn a_revert_finds_documents_that_were_moved_to_another_collection() {
+    let mut session = check(
+        r#"
+        at 10
+        rule in=accounts versions=9; rule in=other versions=9
+        put a {"n":1} in=accounts; put b {"n":1} in=accounts; put left {} in=accounts
+        put left {} in=plain
+        at 30
+        put a {"n":2} in=other; put b {"n":2} in=plain; put left {"n":2}
+        "#,
+    );
+    let id = start(&mut session, revert(20, "accounts"));
+    assert_eq!(step(&mut session, id, ""), "Done 1 b CONCURRENCY");
+    session.check(r#"show documents a b => {"n":1} in=accounts, {"n":2} in=plain"#);
+}
+
+#[test]
 fn a_revert_does_not_guess_across_a_gap_in_the_history() {
     let script = "rule versions=9\nput a {}\nput a {}\nrule off\nat 9\nput a {}\nrule versions=9";
     let mut session = check(script);
