@@ -68,6 +68,8 @@ pub const DENIALS_ACTOR_REFILL: Duration = Duration::from_secs(60);
 pub const DENIALS_ACTOR_ITEMISED_WITHIN: Duration = Duration::from_secs(3600);
 /// Per-certificate burst size for commands that are refused or affect only the caller.
 pub const INEFFECTIVE_COMMANDS_BURST: u32 = 512;
+/// The audit record of a User takes one more token of that budget for each of this many bytes.
+pub const INEFFECTIVE_COMMANDS_TOKEN_BYTES: usize = 1024;
 /// Time to refill one token in the [`INEFFECTIVE_COMMANDS_BURST`] budget.
 pub const INEFFECTIVE_COMMANDS_REFILL: Duration = Duration::from_secs(1);
 /// Maximum number of certificates for which a leader tracks the [`INEFFECTIVE_COMMANDS_BURST`] rate limit.

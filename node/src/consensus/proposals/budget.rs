@@ -39,9 +39,12 @@ impl Budget {
 
     /// Takes a token; returns false if the budget is exhausted.
     pub(in crate::consensus) fn take(&mut self, now: Duration) -> bool {
-        let left = self.left(now);
-        self.left = left.saturating_sub(1);
-        left > 0
+        self.take_many(1, now)
+    }
+
+    /// Takes all of these tokens, or none and returns false.
+    pub(in crate::consensus) fn take_many(&mut self, tokens: u32, now: Duration) -> bool {
+        self.left(now).checked_sub(tokens).map(|left| self.left = left).is_some()
     }
 
     /// Returns a token to the bucket.

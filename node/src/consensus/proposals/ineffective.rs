@@ -17,8 +17,10 @@ use std::{
 
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
+use prost::Message as _;
 use rookery_proto::log::v1::{
-    Applied, ClusterCommand, ClusterOutcome, DatabaseCommand, Proposal, Refusal, applied, proposal,
+    Applied, ClusterCommand, ClusterOutcome, DatabaseCommand, Proposal, Refusal, applied,
+    cluster_command, proposal,
 };
 
 use super::budget::{Budget, Rate};
@@ -41,8 +43,8 @@ pub(in crate::consensus) struct IneffectiveCommands {
 }
 
 impl IneffectiveCommands {
-    /// Takes a token before the outcome of the command is known. Returns false if the budget is exhausted.
-    fn take(&self, author: Thumbprint, now: Duration) -> bool {
+    /// Takes tokens before the outcome of the command is known. Returns false if the budget is exhausted.
+    fn take(&self, author: Thumbprint, tokens: u32, now: Duration) -> bool {
         let mut budgets = self.budgets.lock();
         if budgets.len() >= limits::INEFFECTIVE_COMMANDS_ACTORS_MAX
             && !budgets.contains_key(&author)
@@ -55,7 +57,7 @@ impl IneffectiveCommands {
                 }
             }
         }
-        budgets.entry(author).or_insert_with(|| Budget::new(RATE)).take(now)
+        budgets.entry(author).or_insert_with(|| Budget::new(RATE)).take_many(tokens, now)
     }
 
     fn give_back(&self, author: &Thumbprint) {
@@ -108,8 +110,9 @@ impl Consensus {
         if let Some(answer) = self.idle_answer(group, &author, proposal, command, deadline).await? {
             return Ok(Gate::Answered(Box::new(answer)));
         }
-        if self.ineffective.take(author, self.clock.boot()) {
-            let is_unprivileged = cluster::is_unprivileged(&self.registry(), &author, command);
+        let is_unprivileged = cluster::is_unprivileged(&self.registry(), &author, command);
+        let tokens = if is_unprivileged { tokens_for(command) } else { 1 };
+        if self.ineffective.take(author, tokens, self.clock.boot()) {
             return Ok(Gate::Open(Some(Token { author, is_unprivileged })));
         }
         Err(Error::Refused(Box::new(too_many(command))))
@@ -217,6 +220,13 @@ impl Consensus {
     }
 }
 
+/// Returns the tokens of an unprivileged command. A large audit record displaces many others, so it takes more.
+fn tokens_for(command: &ClusterCommand) -> u32 {
+    let Some(cluster_command::Command::RecordAction(action)) = &command.command else { return 1 };
+    let tokens = 1 + action.encoded_len() / limits::INEFFECTIVE_COMMANDS_TOKEN_BYTES;
+    u32::try_from(tokens).unwrap_or(u32::MAX).min(RATE.burst)
+}
+
 fn too_many(command: &ClusterCommand) -> Refusal {
     let message = if cluster::database_operation(command).is_some() {
         "This certificate is temporarily rate-limited because it has performed too many audited database actions. \
@@ -231,6 +241,8 @@ fn too_many(command: &ClusterCommand) -> Refusal {
 
 #[cfg(test)]
 mod tests {
+    use rookery_proto::log::v1::RecordAction;
+
     use super::*;
 
     #[test]
@@ -238,12 +250,26 @@ mod tests {
         let commands = IneffectiveCommands::default();
         let second = Duration::from_secs;
         let (one, other) = (Thumbprint::of(b"one"), Thumbprint::of(b"other"));
-        let taken = (0..10_000).filter(|_| commands.take(one, second(9))).count();
+        let taken = (0..10_000).filter(|_| commands.take(one, 1, second(9))).count();
         assert_eq!(taken, limits::INEFFECTIVE_COMMANDS_BURST as usize);
-        assert!(commands.take(other, second(9)));
+        assert!(commands.take(other, 1, second(9)));
         commands.give_back(&one);
-        assert!(commands.take(one, second(9)) && !commands.take(one, second(9)));
-        assert!(commands.take(one, second(9) + limits::INEFFECTIVE_COMMANDS_REFILL));
+        assert!(commands.take(one, 1, second(9)) && !commands.take(one, 1, second(9)));
+        assert!(commands.take(one, 1, second(9) + limits::INEFFECTIVE_COMMANDS_REFILL));
+    }
+
+    #[test]
+    fn large_audit_records_exhaust_the_budget_sooner() {
+        let accepted = |bytes| {
+            let action = RecordAction { details: "x".repeat(bytes), ..RecordAction::default() };
+            let command = Some(cluster_command::Command::RecordAction(action));
+            let (tokens, commands) =
+                (tokens_for(&ClusterCommand { command }), IneffectiveCommands::default());
+            (0..1_000)
+                .filter(|_| commands.take(Thumbprint::of(b"one"), tokens, Duration::ZERO))
+                .count()
+        };
+        assert_eq!([100, 16_000].map(accepted), [512, 32]);
     }
 
     #[test]
@@ -251,11 +277,11 @@ mod tests {
         let commands = IneffectiveCommands::default();
         let now = Duration::from_secs(9);
         let spender = Thumbprint::of(b"spender");
-        while commands.take(spender, now) {}
+        while commands.take(spender, 1, now) {}
         for other in 0..limits::INEFFECTIVE_COMMANDS_ACTORS_MAX + 20 {
-            commands.take(Thumbprint::of(&other.to_be_bytes()), now);
+            commands.take(Thumbprint::of(&other.to_be_bytes()), 1, now);
         }
         assert_eq!(commands.budgets.lock().len(), limits::INEFFECTIVE_COMMANDS_ACTORS_MAX);
-        assert!(!commands.take(spender, now));
+        assert!(!commands.take(spender, 1, now));
     }
 }
