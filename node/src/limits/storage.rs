@@ -48,6 +48,8 @@ pub const GROUP_DISK_SHARES_MAX: u32 = DISK_SHARES / 2;
 pub const RECLAIMED_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// How long the store waits for further deletions before it reclaims the space of a database.
 pub const RECLAIM_DELAY: Duration = Duration::from_secs(5);
+/// A warning is logged if readers delay the compaction of a cleared group for this long.
+pub const RECLAIM_DELAY_WARNING: Duration = Duration::from_secs(60);
 /// The same for deleted ranges, such as purged log entries. Also the delay after an attempt that found too little room.
 pub const RECLAIM_RANGE_DELAY: Duration = Duration::from_secs(30);
 /// How often a manual compaction checks the free space.

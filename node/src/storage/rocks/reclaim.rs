@@ -38,6 +38,7 @@ struct Request {
     due: Instant,
     /// The first reader that cannot see the deleted data. A compaction would keep it for earlier ones.
     reader: u64,
+    is_delay_logged: bool,
 }
 
 /// The compactions that are waiting.
@@ -50,11 +51,8 @@ pub(super) fn request(inner: &Inner, subject: Subject, ranges: Vec<KeyRange>) {
         Subject::Cleared(_) | Subject::Shrunk(_) => limits::RECLAIM_DELAY,
         Subject::Ranges(..) | Subject::Table(_) => limits::RECLAIM_RANGE_DELAY,
     };
-    schedule(
-        inner,
-        subject,
-        Request { ranges, due: Instant::now() + delay, reader: inner.readers.next() },
-    );
+    let (due, reader) = (Instant::now() + delay, inner.readers.next());
+    schedule(inner, subject, Request { ranges, due, reader, is_delay_logged: false });
 }
 
 fn schedule(inner: &Inner, subject: Subject, mut request: Request) {
@@ -150,7 +148,10 @@ fn all_tables(group: GroupId) -> Vec<KeyRange> {
 pub(super) fn run_next(inner: &Inner, now: Instant) -> bool {
     let is_due = |it: &Request| it.due <= now && inner.readers.before(it.reader) == 0;
     let next = inner.reclaims.0.lock().extract_if(.., |_, request| is_due(request)).next();
-    let Some((subject, request)) = next else { return false };
+    let Some((subject, request)) = next else {
+        warn_of_delays(inner, now);
+        return false;
+    };
     let is_done = run(inner, subject, &request.ranges).unwrap_or_else(|error| {
         tracing::warn!(?subject, %error, "failed to reclaim disk space; will retry");
         false
@@ -160,6 +161,23 @@ pub(super) fn run_next(inner: &Inner, now: Instant) -> bool {
         schedule(inner, subject, Request { due, ..request });
     }
     true
+}
+
+/// Logs once for each cleared group that old readers keep on the disk.
+fn warn_of_delays(inner: &Inner, now: Instant) {
+    for (subject, request) in inner.reclaims.0.lock().iter_mut() {
+        if let Subject::Cleared(group) = subject
+            && request.due + limits::RECLAIM_DELAY_WARNING <= now
+            && !std::mem::replace(&mut request.is_delay_logged, true)
+        {
+            tracing::warn!(
+                %group,
+                reads = inner.readers.before(request.reader),
+                "the disk space of a deleted database is held by older reads, such as exports; \
+                 `rookery db transactions` shows the oldest read of each database"
+            );
+        }
+    }
 }
 
 /// Returns false if the compaction must be repeated later.
