@@ -14,8 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Background;
 use crate::{
+    certificates,
     cluster::{self, COMMAND_VERSION},
-    config::Advertise,
+    config::{Advertise, host_and_port},
 };
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,6 +27,7 @@ pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     let key = node.edge.node.sealing.public();
     let mut changes = consensus.registry_changes();
+    warn_of_uncovered_host(&node);
     loop {
         let record = consensus.registry().node(consensus.node_id()).cloned();
         if let Some((what, command)) =
@@ -48,6 +50,21 @@ pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
         if changes.changed().await.is_err() {
             return;
         }
+    }
+}
+
+/// Logs a warning if the node has moved to a host that its certificate does not name.
+fn warn_of_uncovered_host(node: &Background) {
+    let (registry, address) = (node.consensus.registry(), &node.advertise.client);
+    if registry.node(node.consensus.node_id()).is_some_and(|it| it.client_address != *address)
+        && let Ok((host, _)) = host_and_port(address)
+        && !certificates::covers_host(node.edge.node.identity.load().certificate_der(), host)
+    {
+        tracing::warn!(
+            host,
+            "this node's certificate does not contain the host of advertise.client, so clients cannot connect to it; \
+             correct the address, or run `rookery cert server replace`"
+        );
     }
 }
 

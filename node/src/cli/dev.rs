@@ -81,6 +81,7 @@ impl Dev {
         let listen = |kind| signal(kind).map_err(|e| CommandError::unexpected(e.to_string()));
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
+        let mut hangup = listen(SignalKind::hangup())?;
         let restart = listen(SignalKind::user_defined1())?;
         let play = async {
             self.start(session, &folder, &store, &mut running, &mut imported).await?;
@@ -90,6 +91,7 @@ impl Dev {
             ended = play => ended,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
+            _ = hangup.recv() => Ok(()),
         };
         stop(&mut running).await;
         if !self.keep {

@@ -119,6 +119,11 @@ impl CommandError {
         Self { reason, ..Self::new(exit, kind, message) }
     }
 
+    /// Sets the reason code, for an error that the command line has found itself.
+    pub(super) fn with_reason(self, reason: &str) -> Self {
+        Self { reason: reason.to_owned(), ..self }
+    }
+
     pub(super) fn is_broken_pipe(&self) -> bool {
         self.broken_pipe
     }

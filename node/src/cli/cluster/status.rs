@@ -19,6 +19,9 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of problems that are listed below the tables.
 const PROBLEMS_SHOWN_MAX: usize = 10;
 
+const NO_MAJORITY: &str =
+    "Most nodes may be down. Run `rookery health` on the machine of each node.";
+
 const NODES: &[Column] =
     &[column("node"), column("state"), column("replicas"), column("leads"), column("version")];
 const GROUPS: &[Column] =
@@ -90,7 +93,11 @@ async fn fetch(
 ) -> Result<(proto::GetStatusResponse, Vec<String>)> {
     let until = Instant::now() + patience;
     loop {
-        let status = client.get_status(proto::GetStatusRequest { local_only }).await?;
+        let status = client.get_status(proto::GetStatusRequest { local_only }).await;
+        let status = status.map_err(|error| match CommandError::from(error) {
+            error if error.exit == Exit::Unavailable => error.hint(NO_MAJORITY),
+            error => error,
+        })?;
         let problems = if local_only { Vec::new() } else { problems(&status) };
         if problems.is_empty() || Instant::now() >= until {
             return Ok((status, problems));
@@ -117,7 +124,8 @@ fn verdict(mut problems: Vec<String>) -> Result<()> {
     let hidden = problems.len().saturating_sub(PROBLEMS_SHOWN_MAX);
     problems.truncate(PROBLEMS_SHOWN_MAX);
     problems.extend((hidden > 0).then(|| format!("and {hidden} more")));
-    let error = CommandError::new(Exit::Unavailable, "unavailable", "the cluster is degraded");
+    let error = CommandError::new(Exit::Unavailable, "unavailable", "the cluster is degraded")
+        .with_reason("CLUSTER_DEGRADED");
     Err(problems.iter().fold(error, |error, problem| error.hint(&printable(problem))))
 }
 
