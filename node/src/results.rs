@@ -187,12 +187,13 @@ pub(crate) struct Entry<'a> {
 /// 7. Old results are pruned.
 ///
 /// `revision` is the registry revision to report if the command is refused. On success, `apply` returns the new
-/// revision.
+/// revision. `results_bytes_max` is the size limit of the results; 0 means no limit.
 pub(crate) fn once(
     index: u64,
     command: &Command,
     state: &mut Overlay<'_>,
     revision: u64,
+    results_bytes_max: u64,
     apply: impl FnOnce(&Entry<'_>, &mut Overlay<'_>) -> Result<(applied::Outcome, u64), Stop>,
 ) -> Result<Applied, Error> {
     if !is_supported(command.version) {
@@ -219,7 +220,7 @@ pub(crate) fn once(
             return Ok(answer(applied::Outcome::Refusal(refusal), revision));
         }
     }
-    if !make_room(state, entry.at, bytes_max(command.size_bytes_max))?
+    if !make_room(state, entry.at, results_bytes_max)?
         && matches!(entry.author, Author::Certificate(_))
     {
         return Ok(answer(applied::Outcome::Refusal(too_many_results()), revision));

@@ -53,6 +53,9 @@ pub(super) enum Verb {
         /// How long to keep tombstones of deleted documents, from 60s to 365d
         #[arg(long, value_parser = super::seconds, value_name = "DURATION")]
         tombstones_kept: Option<u64>,
+        /// Prune the oldest tombstones at their limit, even if the database merges with others
+        #[arg(long, value_name = "BOOL")]
+        prune_early: Option<bool>,
     },
     /// Show a database
     Show {
@@ -140,8 +143,9 @@ impl Verb {
                 let request = proto::SetDatabaseLimitRequest { name, size_bytes_max, request_id };
                 client.set_database_limit(request).await?.record
             }
-            Self::Settings { name, tombstones_kept } => {
-                return session.out.one("name", &settings(&client, name, tombstones_kept).await?);
+            Self::Settings { name, tombstones_kept, prune_early } => {
+                let row = settings(&client, name, tombstones_kept, prune_early).await?;
+                return session.out.one("name", &row);
             }
             Self::Show { name } => {
                 let answer = client.get_database(proto::GetDatabaseRequest { name }).await?;
@@ -178,21 +182,31 @@ impl Verb {
     }
 }
 
-/// Sets the tombstone retention if one is given, and returns the settings.
-async fn settings(client: &Client, name: String, tombstones_kept: Option<u64>) -> Result<Row> {
+/// Changes the settings that are given, and returns all of them.
+async fn settings(
+    client: &Client,
+    name: String,
+    tombstones_kept: Option<u64>,
+    prune_early: Option<bool>,
+) -> Result<Row> {
     let request = proto::GetDatabaseSettingsRequest { database: name.clone() };
     let stored = client.get_database_settings(request).await?;
     let seconds = tombstones_kept.unwrap_or(stored.tombstones_kept_seconds);
-    if seconds != stored.tombstones_kept_seconds {
+    let prune_early = prune_early.unwrap_or(stored.prune_early);
+    if (seconds, prune_early) != (stored.tombstones_kept_seconds, stored.prune_early) {
         let request = proto::SetDatabaseSettingsRequest {
             database: name.clone(),
             tombstones_kept_seconds: seconds,
+            prune_early: Some(prune_early),
             expected_etag: stored.etag,
             request_id: String::new(),
         };
         client.set_database_settings(request).await?;
     }
-    Ok(Row::new().with("name", name).with("tombstones_kept", period(seconds)))
+    Ok(Row::new()
+        .with("name", name)
+        .with("tombstones_kept", period(seconds))
+        .with("prune_early", prune_early))
 }
 
 const COLLECTION_COLUMNS: &[Column] = &[column("collection"), column("documents"), column("bytes")];

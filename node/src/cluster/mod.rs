@@ -189,7 +189,7 @@ impl Cluster {
         let revision = registry.revision;
         let retention = self.retention;
         let mut witness = Some(audit::Witness::of(index, command, cluster, &registry));
-        let applied = results::once(index, command, state, revision, |entry, state| {
+        let applied = results::once(index, command, state, revision, 0, |entry, state| {
             state.watch();
             let mut applying = ApplyContext {
                 entry,

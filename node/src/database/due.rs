@@ -266,7 +266,7 @@ pub fn next_due(read: &dyn Read, space: Space) -> Result<Option<Timestamp>, Erro
 /// its sizes.
 pub(super) fn prune_excess(context: &mut Context<'_, '_>, new_deletions: i64) -> Result<(), Stop> {
     let max = sizes::deletions_max(context.size_bytes_max);
-    if max == 0 || context.settings.merges() {
+    if max == 0 || !context.settings.may_prune_early() {
         return Ok(());
     }
     let excess = sizes::deletions(context.state)?.saturating_sub(max);

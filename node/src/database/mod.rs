@@ -71,7 +71,7 @@ pub use sizes::{Size, state_bytes};
 
 use self::{commands::typed, context::Context};
 use crate::{
-    authz::DatabaseOperation,
+    authz::{Access, DatabaseOperation},
     limits,
     names::Timestamp,
     results::{self, Author, Entry, Stop},
@@ -130,16 +130,27 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
     for write in &body.writes {
         writes::known(index, write)?;
     }
-    results::once(index, command, state, command.registry_revision, |entry, state| {
-        let input_cost = validate(body)?;
-        // This replaces the caller's savepoint for panic recovery. So far, the entry has at most evicted old results.
-        state.mark();
-        let outcome = run(entry, body, input_cost, command.size_bytes_max, state);
-        if outcome.is_err() {
-            state.undo();
-        }
-        Ok((applied::Outcome::Database(outcome?), command.registry_revision))
-    })
+    // A writer who keeps the results at their limit must not lock out the Admin.
+    let is_administrative = operation(body).is_some_and(|it| it.required() == Access::Admin);
+    let results_bytes_max = results::bytes_max(command.size_bytes_max)
+        .saturating_mul(if is_administrative { 2 } else { 1 });
+    results::once(
+        index,
+        command,
+        state,
+        command.registry_revision,
+        results_bytes_max,
+        |entry, state| {
+            let input_cost = validate(body)?;
+            // This replaces the caller's savepoint for panic recovery. So far, the entry has at most evicted old results.
+            state.mark();
+            let outcome = run(entry, body, input_cost, command.size_bytes_max, state);
+            if outcome.is_err() {
+                state.undo();
+            }
+            Ok((applied::Outcome::Database(outcome?), command.registry_revision))
+        },
+    )
 }
 
 /// Returns the outcome of a valid command if it would change nothing as the entry at `index`. Writes nothing.

@@ -70,6 +70,11 @@ impl Settings {
         !self.0.source.is_empty()
     }
 
+    /// Returns whether tombstones may be pruned before their retention is over.
+    pub(super) fn may_prune_early(&self) -> bool {
+        self.0.prune_early || !self.merges()
+    }
+
     pub(super) fn documents_expire(&self) -> bool {
         self.0.expiration.as_ref().is_none_or(|expiration| !expiration.disabled)
     }
@@ -191,7 +196,8 @@ impl Command for SetTombstoneRetention {
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         update(context, &self.expected_etag, |settings| {
-            settings.tombstones_kept_seconds = self.seconds
+            settings.tombstones_kept_seconds = self.seconds;
+            settings.prune_early = self.prune_early.unwrap_or(settings.prune_early);
         })
     }
 }

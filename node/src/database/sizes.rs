@@ -193,7 +193,7 @@ impl Recount {
             return Ok(());
         }
         let others = Others::decode(state.get(OTHERS)?.as_deref())?;
-        if self.grows_change_list && Settings::load_cached(state)?.merges() {
+        if self.grows_change_list && !Settings::load_cached(state)?.may_prune_early() {
             check_deletions(others.deletions, bytes_max)?;
         }
         if replaces_versions || growth > 0 {
@@ -268,8 +268,8 @@ fn check_deletions(deletions: u64, bytes_max: u64) -> Result<(), Stop> {
     }
     let message = format!(
         "the database is full: its size limit allows the change feed to remember {max} deletions and collection \
-         changes, and a database that merges with others must not forget them early; shorten their retention \
-         (`rookery db settings --tombstones-kept`), or ask an Operator to raise the limit"
+         changes, and a database that merges with others must not forget them early; change that with `rookery \
+         db settings --tombstones-kept` or `--prune-early`, or ask an Operator to raise the limit"
     );
     Err(refusal("DATABASE_FULL", message).into())
 }

@@ -38,7 +38,7 @@ impl Group {
         self.index += 1;
         let mut has_run = false;
         let applied = self.memory.batch(1, |state| {
-            once(self.index, &command, state, 0, |_, _| {
+            once(self.index, &command, state, 0, bytes_max(command.size_bytes_max), |_, _| {
                 has_run = true;
                 let skipped_bits = vec![1; self.outcome_bytes];
                 let outcome = DatabaseOutcome { skipped_bits, ..DatabaseOutcome::default() };

@@ -160,13 +160,19 @@ impl Service {
         &self,
         call: DatabaseCall<SetDatabaseSettingsRequest>,
     ) -> Result<SetDatabaseSettingsResponse, Status> {
-        let SetDatabaseSettingsRequest { tombstones_kept_seconds: seconds, expected_etag, .. } =
-            call.message.clone();
-        let details = format!("tombstones kept for {seconds} s");
+        let SetDatabaseSettingsRequest {
+            tombstones_kept_seconds: seconds,
+            prune_early,
+            expected_etag,
+            ..
+        } = call.message.clone();
+        let pruning = prune_early.map(|it| format!(", prune early: {it}")).unwrap_or_default();
+        let details = format!("tombstones kept for {seconds} s{pruning}");
         let command =
             log::database_command::Command::SetTombstoneRetention(log::SetTombstoneRetention {
                 seconds,
                 expected_etag,
+                prune_early,
             });
         let (outcome, _) = self.0.administer_database(call, command, details).await?;
         Ok(SetDatabaseSettingsResponse { etag: outcome.settings_etag })

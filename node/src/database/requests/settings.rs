@@ -32,6 +32,7 @@ impl ReadRequest for GetDatabaseSettingsRequest {
         Ok(GetDatabaseSettingsResponse {
             etag: settings.etag(reader.database),
             tombstones_kept_seconds: settings.tombstones_kept_seconds(),
+            prune_early: settings.0.prune_early,
         })
     }
 }

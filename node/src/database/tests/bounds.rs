@@ -191,6 +191,14 @@ fn a_session_store_at_its_limit_of_deletions_prunes_the_oldest_and_keeps_running
 }
 
 #[test]
+fn an_admin_can_still_act_while_the_results_are_at_their_limit() {
+    let mut session = check("limit 10000");
+    let bytes = (limits::RESULTS_BYTES_ALLOWED_MIN + 1).to_be_bytes();
+    session.set_record(&[0x73], [bytes.as_slice(), &[0x72]].concat());
+    session.check("put a {} => DATABASE_FULL\nretention 60");
+}
+
+#[test]
 fn in_a_database_that_merges_too_many_deletions_stop_only_new_ids_and_collection_changes() {
     let mut session = check("limit 10000");
     let settings = SettingsRecord { source: "a".repeat(32), ..SettingsRecord::default() };
@@ -210,7 +218,10 @@ fn in_a_database_that_merges_too_many_deletions_stop_only_new_ids_and_collection
         limit 100000000
         patch a in=d
         limit 10000
-        retention 60
+        retention 60 prune-early=true
+        put early {}
+        retention 60 prune-early=false
+        put new {} => DATABASE_FULL
         at 60001
         due
         put new {}

@@ -192,7 +192,12 @@ impl Session {
             }
             "retention" => {
                 let seconds = line.word(1).parse().unwrap();
-                Kind::SetTombstoneRetention(log::SetTombstoneRetention { seconds, expected_etag })
+                let prune_early = line.option("prune-early");
+                Kind::SetTombstoneRetention(log::SetTombstoneRetention {
+                    seconds,
+                    expected_etag,
+                    prune_early,
+                })
             }
             "index" => Kind::PutIndex(log::PutIndex {
                 definition: Some(line.definition()),

@@ -56,6 +56,7 @@ impl Settings for ChangeFeed {
         let request = SetDatabaseSettingsRequest {
             database: form.db.clone(),
             tombstones_kept_seconds: self.retention_seconds,
+            prune_early: None,
             expected_etag: form.etag.clone(),
             request_id: form.request_id.clone(),
         };
