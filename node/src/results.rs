@@ -35,9 +35,12 @@ mod pruning;
 use std::time::Duration;
 
 use prost::Message as _;
-use rookery_proto::log::v1::{
-    Applied, Command, DatabaseCommand, DocumentResult, DocumentWrite, KeptResult, Refusal, applied,
-    command, database_command,
+use rookery_proto::{
+    log::v1::{
+        Applied, Command, DatabaseCommand, DocumentResult, DocumentWrite, KeptResult, Refusal,
+        applied, command, database_command,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -131,26 +134,6 @@ impl<E: Into<Error>> From<E> for Stop {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
-}
-
-/// Returns a refusal with a stable reason code and a human-readable message.
-pub(crate) fn refusal(reason: &str, message: impl Into<String>) -> Refusal {
-    Refusal { reason: reason.to_owned(), message: message.into(), ..Refusal::default() }
-}
-
-/// Returns a refusal that names the invalid field.
-pub(crate) fn refusal_at(
-    reason: &str,
-    field: impl Into<String>,
-    message: impl Into<String>,
-) -> Refusal {
-    Refusal { field: field.into(), ..refusal(reason, message) }
-}
-
-/// Adds metadata to a refusal.
-pub(crate) fn with(mut refusal: Refusal, key: &str, value: impl ToString) -> Refusal {
-    refusal.metadata.insert(key.to_owned(), value.to_string());
-    refusal
 }
 
 /// The author of an entry.

@@ -35,6 +35,7 @@ area!(security);
 
 mod client_configuration;
 pub mod codec;
+pub mod refusal;
 
 /// Version of the peer protocol. Peers with a different version are refused.
 pub const PROTOCOL_VERSION: u32 = 4;

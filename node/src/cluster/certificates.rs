@@ -6,9 +6,12 @@
 
 use std::sync::Arc;
 
-use rookery_proto::log::v1::{
-    CertificateRecord, DeleteCertificate, EditCertificate, GrantByName, GrantRecord,
-    PutCertificate, Refusal, SecondaryRecord, SetCertificateState, cluster_outcome,
+use rookery_proto::{
+    log::v1::{
+        CertificateRecord, DeleteCertificate, EditCertificate, GrantByName, GrantRecord,
+        PutCertificate, Refusal, SecondaryRecord, SetCertificateState, cluster_outcome,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 
 use crate::{
@@ -22,7 +25,6 @@ use crate::{
         records,
     },
     names::{CertificateName, Thumbprint},
-    results::{refusal, refusal_at, with},
 };
 
 impl Command for PutCertificate {

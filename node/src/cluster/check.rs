@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use rookery_proto::log::v1::{GrantByName, NodeRecord, PutCertificate, Refusal};
+use rookery_proto::{
+    log::v1::{GrantByName, NodeRecord, PutCertificate, Refusal},
+    refusal::refusal_at,
+};
 
 use crate::{
     authz::{Access, Clearance},
     certificates::{self, ParsedCertificate},
     limits,
     names::{self, CertificateName, DatabaseName, Incarnation, NodeName, Thumbprint},
-    results::refusal_at,
 };
 
 pub(super) fn invalid(field: impl Into<String>, message: impl ToString) -> Refusal {

@@ -3,6 +3,7 @@
 use rookery_proto::{
     config::v1::{ClientConfiguration, ReadBalance},
     log::v1::{DatabaseRecord, Refusal, SetClientConfiguration},
+    refusal::{refusal_at, with},
 };
 
 use super::{
@@ -14,7 +15,7 @@ use crate::{
     authz::{DatabaseOperation, ServerOperation},
     limits,
     names::DatabaseId,
-    results::{OPERATIONS_COMMAND_VERSION, refusal_at, with},
+    results::OPERATIONS_COMMAND_VERSION,
 };
 
 impl Registry {

@@ -5,9 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use rookery_proto::log::v1::{
-    CertificateRecord, CreateDatabase, DatabaseRecord, DeleteDatabase, Refusal, Replication,
-    SetDatabaseLimit, SetDatabaseState, cluster_outcome,
+use rookery_proto::{
+    log::v1::{
+        CertificateRecord, CreateDatabase, DatabaseRecord, DeleteDatabase, Refusal, Replication,
+        SetDatabaseLimit, SetDatabaseState, cluster_outcome,
+    },
+    refusal::{refusal, refusal_at},
 };
 
 use crate::{
@@ -15,7 +18,7 @@ use crate::{
     cluster::{ApplyContext, Error, Outcome, Registry, check, command::Command, records},
     limits,
     names::{DatabaseId, DatabaseName, NodeName},
-    results::{FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION, refusal, refusal_at},
+    results::{FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION},
 };
 
 /// Default replica count for a database.

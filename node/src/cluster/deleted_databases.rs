@@ -5,17 +5,17 @@
 
 use std::sync::Arc;
 
-use rookery_proto::log::v1::{
-    DatabaseDeletion, DatabaseRecord, DestroyDeletedDatabase, Refusal, RestoreDeletedDatabase,
-    cluster_outcome,
+use rookery_proto::{
+    log::v1::{
+        DatabaseDeletion, DatabaseRecord, DestroyDeletedDatabase, Refusal, RestoreDeletedDatabase,
+        cluster_outcome,
+    },
+    refusal::{refusal, refusal_at},
 };
 
 use super::{ApplyContext, Outcome, Registry, check, command::Command, done};
 use crate::{
-    authz::ServerOperation,
-    limits,
-    names::DatabaseId,
-    results::{OPERATIONS_COMMAND_VERSION, refusal, refusal_at},
+    authz::ServerOperation, limits, names::DatabaseId, results::OPERATIONS_COMMAND_VERSION,
 };
 
 /// Validates the keep time of a deletion. 0 means that the database is not kept.

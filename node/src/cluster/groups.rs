@@ -10,11 +10,14 @@
 pub(super) mod placement;
 pub(super) mod plan;
 
-use rookery_proto::log::v1::{
-    CancelDatabaseChange, ChangeDatabaseGroup, DatabaseRecord, GroupChange, MaintainDatabase,
-    OrderDatabaseNodes, Refusal, Replication, SetDatabaseReplicas, cluster_outcome,
-    group_change::{Kind, State},
-    maintain_database::Decision,
+use rookery_proto::{
+    log::v1::{
+        CancelDatabaseChange, ChangeDatabaseGroup, DatabaseRecord, GroupChange, MaintainDatabase,
+        OrderDatabaseNodes, Refusal, Replication, SetDatabaseReplicas, cluster_outcome,
+        group_change::{Kind, State},
+        maintain_database::Decision,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 
 use self::placement::{Placement as _, change_operation};
@@ -23,7 +26,7 @@ use crate::{
     cluster::{ApplyContext, Outcome, Registry, check, command::Command},
     limits,
     names::{DatabaseId, NodeId, NodeName},
-    results::{OPERATIONS_COMMAND_VERSION, Stop, refusal, refusal_at, with},
+    results::{OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 impl Command for ChangeDatabaseGroup {

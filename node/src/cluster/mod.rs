@@ -56,11 +56,14 @@ use std::sync::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rookery_proto::log::v1::{
-    Applied, AuditHead, CertificateRecord, CertificateReplacement, ClusterCommand, ClusterOutcome,
-    ClusterSecretRecord, ClusterSettings, Command as Envelope, DatabaseRecord, Done,
-    JoinTokenRecord, NodeRecord, Refusal, SecondFactorRecord, applied, cluster_outcome,
-    command as envelope,
+use rookery_proto::{
+    log::v1::{
+        Applied, AuditHead, CertificateRecord, CertificateReplacement, ClusterCommand,
+        ClusterOutcome, ClusterSecretRecord, ClusterSettings, Command as Envelope, DatabaseRecord,
+        Done, JoinTokenRecord, NodeRecord, Refusal, SecondFactorRecord, applied, cluster_outcome,
+        command as envelope,
+    },
+    refusal::{refusal, with},
 };
 
 use self::command::{Authority, Command, typed};
@@ -90,7 +93,7 @@ pub use crate::results::{COMMAND_VERSION, Error};
 use crate::{
     authz::{self, Caller, DatabaseOperation, Denied, Registration, ServerOperation},
     names::{DatabaseId, DatabaseName, NodeId, Thumbprint},
-    results::{self, Author, Entry, Stop, refusal, with},
+    results::{self, Author, Entry, Stop},
     storage::{Overlay, Read, Space},
 };
 

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use rookery_proto::log::v1::{
-    CertificateRecord, ClusterSettings, CreateJoinToken, FormCluster, FormedCluster, JoinNode,
-    JoinTokenRecord, NodeRecord, PutCertificate, Refusal, RemoveNode, RevokeJoinToken,
-    cluster_outcome,
+use rookery_proto::{
+    log::v1::{
+        CertificateRecord, ClusterSettings, CreateJoinToken, FormCluster, FormedCluster, JoinNode,
+        JoinTokenRecord, NodeRecord, PutCertificate, Refusal, RemoveNode, RevokeJoinToken,
+        cluster_outcome,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 use subtle::ConstantTimeEq as _;
 
@@ -19,7 +22,7 @@ use crate::{
     },
     limits,
     names::{Incarnation, NodeId, NodeName, Thumbprint},
-    results::{Author, Stop, refusal, refusal_at, with},
+    results::{Author, Stop},
 };
 
 impl Command for FormCluster {

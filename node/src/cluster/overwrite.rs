@@ -5,7 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use rookery_proto::log::v1::{CertificateRecord, PutCertificate, Refusal};
+use rookery_proto::{
+    log::v1::{CertificateRecord, PutCertificate, Refusal},
+    refusal::refusal_at,
+};
 
 use crate::{
     authz::{
@@ -19,7 +22,6 @@ use crate::{
         registry::administrator_until,
     },
     names::Thumbprint,
-    results::refusal_at,
 };
 
 impl ApplyContext<'_, '_> {

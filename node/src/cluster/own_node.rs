@@ -1,14 +1,15 @@
 //! Commands that a member proposes to update its own node record, authorized by its own certificate.
 
-use rookery_proto::log::v1::{
-    NodeRecord, Refusal, RegisterSealingKey, SetNodeAddresses, cluster_outcome,
+use rookery_proto::{
+    log::v1::{NodeRecord, Refusal, RegisterSealingKey, SetNodeAddresses, cluster_outcome},
+    refusal::refusal_at,
 };
 
 use crate::{
     authz::ServerOperation,
     cluster::{ApplyContext, Outcome, Registry, check, command::Command},
     names::NodeId,
-    results::{Author, Stop, refusal_at},
+    results::{Author, Stop},
 };
 
 impl Command for RegisterSealingKey {

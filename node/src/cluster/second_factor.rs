@@ -15,11 +15,14 @@
 //!
 //! **Invariant:** commands and records contain secrets only in sealed form, and tokens only as digests.
 
-use rookery_proto::log::v1::{
-    ClusterSecretRecord, EndSession, EnrolSecondFactor, ForgetClusterSecret, NodeRecord,
-    NoteWrongCode, NotedWrongCode, OpenSession, OpenedSession, PutClusterSecret, Refusal,
-    RemoveSecondFactor, ResealSecondFactor, SealClusterSecret, SealedFor, SecondFactorRecord,
-    SessionRecord, cluster_outcome, open_session,
+use rookery_proto::{
+    log::v1::{
+        ClusterSecretRecord, EndSession, EnrolSecondFactor, ForgetClusterSecret, NodeRecord,
+        NoteWrongCode, NotedWrongCode, OpenSession, OpenedSession, PutClusterSecret, Refusal,
+        RemoveSecondFactor, ResealSecondFactor, SealClusterSecret, SealedFor, SecondFactorRecord,
+        SessionRecord, cluster_outcome, open_session,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 
 use crate::{
@@ -35,7 +38,7 @@ use crate::{
     },
     limits,
     names::{NodeId, Thumbprint, Timestamp},
-    results::{Stop, refusal, refusal_at, with},
+    results::Stop,
 };
 
 /// Length of a time step in milliseconds (RFC 6238, X).

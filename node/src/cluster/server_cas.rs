@@ -1,13 +1,16 @@
 //! The list of CAs with which clients verify the nodes. Nodes do not use it to verify each other or their clients.
 
-use rookery_proto::log::v1::{ChangeServerCas, ClusterSettings, Refusal};
+use rookery_proto::{
+    log::v1::{ChangeServerCas, ClusterSettings, Refusal},
+    refusal::refusal_at,
+};
 
 use crate::{
     authz::ServerOperation,
     cluster::{ApplyContext, Outcome, Registry, check, command::Command, done, records},
     limits,
     names::Thumbprint,
-    results::{Error, Stop, refusal_at},
+    results::{Error, Stop},
 };
 
 impl Command for ChangeServerCas {

@@ -16,12 +16,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rookery_proto::log::v1::{
-    AbortCertificateReplacement, ActivateCertificateReplacement, CertificateRecord,
-    CertificateReplacement, NodeRecord, Refusal, RenewNodeCertificate, ReplacementNode,
-    ReportCertificateReplacement, RetireNodeCertificates, RevokeNodeCertificate,
-    StartCertificateReplacement, certificate_replacement::Phase,
-    report_certificate_replacement::Report,
+use rookery_proto::{
+    log::v1::{
+        AbortCertificateReplacement, ActivateCertificateReplacement, CertificateRecord,
+        CertificateReplacement, NodeRecord, Refusal, RenewNodeCertificate, ReplacementNode,
+        ReportCertificateReplacement, RetireNodeCertificates, RevokeNodeCertificate,
+        StartCertificateReplacement, certificate_replacement::Phase,
+        report_certificate_replacement::Report,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 
 use crate::{
@@ -33,7 +36,7 @@ use crate::{
     },
     limits,
     names::{NodeId, Thumbprint, Timestamp},
-    results::{Stop, refusal, refusal_at, with},
+    results::Stop,
 };
 
 /// Once a current certificate is this close to expiry, the replacement stops waiting for members to confirm.

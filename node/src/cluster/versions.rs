@@ -6,13 +6,13 @@
 //! **Invariant:** the cluster version never decreases. A node cannot declare, or join with, a version below the cluster
 //! version.
 
-use rookery_proto::log::v1::{DeclareCommandVersion, NodeRecord, Refusal};
+use rookery_proto::{
+    log::v1::{DeclareCommandVersion, NodeRecord, Refusal},
+    refusal::{refusal, refusal_at, with},
+};
 
 use super::{ApplyContext, Outcome, Registry, command::Command, done};
-use crate::{
-    authz::ServerOperation,
-    results::{FIRST_COMMAND_VERSION, refusal, refusal_at, with},
-};
+use crate::{authz::ServerOperation, results::FIRST_COMMAND_VERSION};
 
 /// Returns the highest command version that a node supports.
 #[must_use]

@@ -16,6 +16,7 @@ use rookery_proto::{
         StepOperation, database_command::Command, proposal, start_operation::Task,
     },
     operation::v1::OperationState,
+    refusal::refusal,
 };
 use tokio::time::sleep;
 
@@ -26,7 +27,6 @@ use crate::{
     jobs::ShutdownPolicy,
     limits,
     names::{DatabaseId, GroupId, RequestId, Thumbprint},
-    results::refusal,
 };
 
 const LEADER: Author = Author::Internal("operation");

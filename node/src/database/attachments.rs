@@ -19,6 +19,7 @@ use rookery_proto::{
         AttachmentRecord, ContentRecord, DatabaseOutcome, DiscardUpload, LinkAttachment, Refusal,
         StoreChunk,
     },
+    refusal::{refusal, refusal_at},
 };
 
 pub(super) use self::writes::check_name;
@@ -33,7 +34,7 @@ use super::{
 use crate::{
     authz::DatabaseOperation,
     limits,
-    results::{Error, OPERATIONS_COMMAND_VERSION, Stop, refusal, refusal_at},
+    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 /// The key prefix of `ContentRecord`s. They are stored apart from the chunks, so that counting files reads no content.

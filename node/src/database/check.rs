@@ -1,12 +1,14 @@
 //! Field validation and refusals that commands and reads share.
 
-use rookery_proto::log::v1::Refusal;
+use rookery_proto::{
+    log::v1::Refusal,
+    refusal::{refusal, refusal_at},
+};
 
 use super::json::{self, InvalidJson};
 use crate::{
     limits,
     names::{CollectionName, DocumentId},
-    results::{refusal, refusal_at},
 };
 
 pub(super) fn invalid(field: &str, why: impl ToString) -> Refusal {

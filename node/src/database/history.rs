@@ -10,8 +10,11 @@
 use std::{cmp::Ordering, ops::ControlFlow};
 
 use prost::Message as _;
-use rookery_proto::log::v1::{
-    DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord, Refusal, VersionRecord,
+use rookery_proto::{
+    log::v1::{
+        DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord, Refusal, VersionRecord,
+    },
+    refusal::refusal,
 };
 
 use super::{
@@ -26,7 +29,7 @@ use super::{
 use crate::{
     authz::DatabaseOperation,
     limits,
-    results::{Error, Stop, refusal},
+    results::{Error, Stop},
 };
 
 const METADATA: u8 = 0;

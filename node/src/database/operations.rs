@@ -15,6 +15,7 @@ use rookery_proto::{
         database_command, start_operation::Task,
     },
     operation::v1::{ItemFailure, OperationState},
+    refusal::refusal,
 };
 
 use super::{
@@ -28,7 +29,7 @@ use super::{
 use crate::{
     authz::{Access, DatabaseOperation, TaskRight},
     limits,
-    results::{Error, OPERATIONS_COMMAND_VERSION, Stop, refusal},
+    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
     storage::{Read, Space},
 };
 

@@ -13,7 +13,11 @@ mod operation;
 mod tests;
 pub(super) mod tree;
 
-use rookery_proto::{document::v1::patch::Change, log::v1::Refusal};
+use rookery_proto::{
+    document::v1::patch::Change,
+    log::v1::Refusal,
+    refusal::{refusal, refusal_at, with},
+};
 
 use self::{
     editor::{Editor, Failure},
@@ -24,10 +28,7 @@ use super::{
     cost,
     json::{self, InvalidJson},
 };
-use crate::{
-    limits,
-    results::{refusal, refusal_at, with},
-};
+use crate::limits;
 
 /// Checks the syntax and the limits of a patch.
 ///

@@ -23,6 +23,7 @@ use rookery_proto::{
     },
     log::v1::Refusal,
     operation::v1::Operation,
+    refusal::refusal,
 };
 
 use crate::{
@@ -35,7 +36,7 @@ use crate::{
         sizes,
     },
     names::{CollectionName, DatabaseId, DocumentId, Thumbprint},
-    results::{self, Stop, refusal},
+    results::{self, Stop},
     storage::{Read, Space},
 };
 

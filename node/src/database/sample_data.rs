@@ -11,16 +11,14 @@ use rookery_proto::{
         document_write::{Condition, Operation},
     },
     operation::v1::OperationState,
+    refusal::refusal,
 };
 
 use super::{
     check::invalid,
     records::{Records, document_key},
 };
-use crate::{
-    limits,
-    results::{Stop, refusal},
-};
+use crate::{limits, results::Stop};
 
 // Documents per unit of scale.
 const PRODUCTS: u64 = 100;

@@ -10,6 +10,7 @@ use rookery_proto::{
         DatabaseOutcome, Refusal, SetExpiration, SetRevisionRules, SetTombstoneRetention,
         SettingsRecord,
     },
+    refusal::{refusal_at, with},
 };
 
 use super::{
@@ -24,7 +25,7 @@ use crate::{
     authz::DatabaseOperation,
     limits,
     names::DatabaseId,
-    results::{Error, FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION, Stop, refusal_at, with},
+    results::{Error, FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION, Stop},
     storage::Overlay,
 };
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use rookery_proto::document::v1::VectorPart;
+use rookery_proto::{document::v1::VectorPart, refusal::refusal};
 
 use super::{
     records::{self, Prefix},
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     limits,
-    results::{self, Error, Stop, refusal},
+    results::{self, Error, Stop},
     storage::{Overlay, Read, Space},
 };
 

@@ -16,6 +16,7 @@ use rookery_proto::{
         RenewHold, SubscriptionCommand, SubscriptionRecord, UpdateSubscription,
         subscription_command::Action,
     },
+    refusal::{refusal, refusal_at},
 };
 use uuid::Uuid;
 
@@ -31,7 +32,7 @@ use crate::{
     authz::DatabaseOperation,
     limits,
     names::Thumbprint,
-    results::{Error, OPERATIONS_COMMAND_VERSION, Stop, refusal, refusal_at},
+    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 impl Command for SubscriptionCommand {

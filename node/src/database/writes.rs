@@ -11,9 +11,12 @@ pub(super) mod documents;
 
 use std::collections::BTreeSet;
 
-use rookery_proto::log::v1::{
-    DatabaseOutcome, DocumentResult, DocumentWrite, Refusal,
-    document_write::{Condition, Operation},
+use rookery_proto::{
+    log::v1::{
+        DatabaseOutcome, DocumentResult, DocumentWrite, Refusal,
+        document_write::{Condition, Operation},
+    },
+    refusal::{refusal_at, with},
 };
 
 use super::{
@@ -28,7 +31,7 @@ use super::{
 use crate::{
     authz::DatabaseOperation,
     limits,
-    results::{Error, FIRST_COMMAND_VERSION, Stop, refusal_at, with},
+    results::{Error, FIRST_COMMAND_VERSION, Stop},
 };
 
 /// What the ID of a write refers to.

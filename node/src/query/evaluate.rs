@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
-use rookery_proto::document::v1::Document;
+use rookery_proto::{document::v1::Document, refusal::refusal};
 
 use super::{
     Result,
@@ -18,7 +18,6 @@ use crate::{
         paths::{Path, Value, write_string},
     },
     limits,
-    results::refusal,
 };
 
 /// The context in which operands are evaluated.

@@ -5,10 +5,10 @@
 
 use std::{cell::Cell, time::Instant};
 
-use rookery_proto::document::v1::QueryDocumentsResponse;
+use rookery_proto::{document::v1::QueryDocumentsResponse, refusal::refusal};
 
 use super::{Error, Result, deadline_exceeded};
-use crate::{limits, results::refusal};
+use crate::limits;
 
 /// The fixed cost of any step, expressed as the equivalent number of JSON bytes scanned.
 const STEP_BYTES: usize = 32;

@@ -37,7 +37,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use rookery_proto::{document::v1::Position, log::v1::Refusal};
+use rookery_proto::{document::v1::Position, log::v1::Refusal, refusal::refusal};
 
 pub use self::{
     filter::{Filter, FilterPage},
@@ -46,7 +46,7 @@ pub use self::{
     scheduler::{Scheduler, busy},
 };
 use crate::{
-    results::{self, Stop, refusal},
+    results::{self, Stop},
     storage::{self, Read, Space},
 };
 

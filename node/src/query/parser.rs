@@ -8,7 +8,10 @@ mod values;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use rookery_proto::log::v1::Refusal;
+use rookery_proto::{
+    log::v1::Refusal,
+    refusal::{refusal_at, with},
+};
 
 use self::values::{Expression, Located};
 use super::{
@@ -19,7 +22,6 @@ use crate::{
     database::paths::{Value, is_reserved},
     limits,
     names::CollectionName,
-    results::{refusal_at, with},
 };
 
 type Result<T> = std::result::Result<T, Refusal>;

@@ -5,7 +5,7 @@ mod suggestion;
 
 use std::{cmp::Reverse, ops::Range};
 
-use rookery_proto::index::v1::IndexState;
+use rookery_proto::{index::v1::IndexState, refusal::refusal_at};
 
 use self::bounds::Bounds;
 pub(super) use self::bounds::{intersect, under};
@@ -14,12 +14,9 @@ use super::{
     parser::quote,
     syntax::{GroupValue, Grouping, Query},
 };
-use crate::{
-    database::{
-        indexes::{self, Index, IndexedField, Layout},
-        paths::Field,
-    },
-    results::refusal_at,
+use crate::database::{
+    indexes::{self, Index, IndexedField, Layout},
+    paths::Field,
 };
 
 /// Key ranges that are sorted, disjoint and not empty.

@@ -1,7 +1,7 @@
 //! Validates query requests, and reads and writes their page tokens.
 
 use prost::Message;
-use rookery_proto::{document::v1::QueryDocumentsRequest, log::v1::Refusal};
+use rookery_proto::{document::v1::QueryDocumentsRequest, log::v1::Refusal, refusal::refusal_at};
 
 use super::{parser, syntax::Query};
 use crate::{
@@ -12,7 +12,6 @@ use crate::{
         requests::Reader,
     },
     limits,
-    results::refusal_at,
 };
 
 /// A validated query request.

@@ -23,7 +23,11 @@ use futures::{
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
-use rookery_proto::{document::v1::QueryDocumentsResponse, log::v1::Refusal};
+use rookery_proto::{
+    document::v1::QueryDocumentsResponse,
+    log::v1::Refusal,
+    refusal::{refusal, with},
+};
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -40,7 +44,7 @@ use crate::{
     cpu::{Account, Turn},
     limits,
     names::Thumbprint,
-    results::{Stop, refusal, with},
+    results::Stop,
 };
 
 /// A request for the next message.

@@ -22,10 +22,13 @@ mod read;
 mod tests;
 
 use prost::Message as _;
-use rookery_proto::log::v1::{
-    AuditChange, AuditCheckpoint, AuditField, AuditHead, AuditLink, AuditOutcome, AuditRecord,
-    AuditSigner, CheckpointAudit, ClusterCommand, Command as Envelope, Denial, RecordAction,
-    RecordDenials, Refusal, cluster_command,
+use rookery_proto::{
+    log::v1::{
+        AuditChange, AuditCheckpoint, AuditField, AuditHead, AuditLink, AuditOutcome, AuditRecord,
+        AuditSigner, CheckpointAudit, ClusterCommand, Command as Envelope, Denial, RecordAction,
+        RecordDenials, Refusal, cluster_command,
+    },
+    refusal::refusal,
 };
 
 pub use self::read::{
@@ -44,7 +47,7 @@ use crate::{
     },
     limits,
     names::{DatabaseId, NodeId, Thumbprint},
-    results::{Author, Error, refusal},
+    results::{Author, Error},
     storage::Overlay,
 };
 

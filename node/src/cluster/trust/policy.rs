@@ -1,8 +1,11 @@
 //! Commands: set the security policy, and declare the well-known admins from a node's configuration.
 
-use rookery_proto::log::v1::{
-    DeclareWellKnownAdmins, Refusal, SecurityPolicyRecord, SetSecurityPolicy, TrustRecord,
-    WellKnownAdmins, cluster_outcome, trust_record,
+use rookery_proto::{
+    log::v1::{
+        DeclareWellKnownAdmins, Refusal, SecurityPolicyRecord, SetSecurityPolicy, TrustRecord,
+        WellKnownAdmins, cluster_outcome, trust_record,
+    },
+    refusal::{refusal, refusal_at, with},
 };
 
 use crate::{
@@ -13,7 +16,6 @@ use crate::{
     },
     limits,
     names::{NodeId, Thumbprint},
-    results::{refusal, refusal_at, with},
 };
 
 impl Command for SetSecurityPolicy {

@@ -23,7 +23,10 @@
 
 use std::sync::Arc;
 
-use rookery_proto::log::v1::{CertificateRecord, Refusal, RenewCertificate, TombstoneRecord};
+use rookery_proto::{
+    log::v1::{CertificateRecord, Refusal, RenewCertificate, TombstoneRecord},
+    refusal::refusal,
+};
 
 use super::{Renewal, hands_on};
 use crate::{
@@ -38,7 +41,6 @@ use crate::{
     },
     limits,
     names::{Thumbprint, Timestamp},
-    results::refusal,
 };
 
 /// A certificate that may be registered without an administrator, and the registered one that it renews.

@@ -235,8 +235,12 @@ fn too_many(command: &ClusterCommand) -> Refusal {
         "This certificate is temporarily rate-limited because too many of its commands were refused or \
          changed nothing. Wait a few seconds, and check for a client that keeps retrying them."
     };
-    let refused = results::refusal("TOO_MANY_REFUSED", message);
-    results::with(refused, "retry_after_ms", limits::INEFFECTIVE_COMMANDS_REFILL.as_millis())
+    let refused = rookery_proto::refusal::refusal("TOO_MANY_REFUSED", message);
+    rookery_proto::refusal::with(
+        refused,
+        "retry_after_ms",
+        limits::INEFFECTIVE_COMMANDS_REFILL.as_millis(),
+    )
 }
 
 #[cfg(test)]

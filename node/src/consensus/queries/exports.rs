@@ -8,6 +8,7 @@ use rookery_proto::{
     exchange::v1::{ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat},
     log::v1::Refusal,
     peer::v1::{QueryStep, forward_request::Call, query_step::Action},
+    refusal::refusal,
 };
 
 use super::{Messages, QueryKey, Streamed, refused, snapshot};
@@ -16,7 +17,6 @@ use crate::{
     consensus::{Consensus, Error, Group},
     exchange::Exporter,
     limits,
-    results::refusal,
 };
 
 /// The messages of a running export. Dropping the stream releases its snapshot.

@@ -3,6 +3,7 @@
 use rookery_proto::{
     document::v1::{ConflictRule, ConflictStrategy, ForeignVersion, conflict_resolution::Choice},
     log::v1::{DatabaseOutcome, Refusal, ResolveConflict, SetConflictRules},
+    refusal::{refusal_at, with},
 };
 
 use super::{
@@ -19,7 +20,7 @@ use crate::{
         documents::{self, Content, StoredDocument},
         indexes, settings,
     },
-    results::{OPERATIONS_COMMAND_VERSION, Stop, refusal_at, with},
+    results::{OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 impl Command for ResolveConflict {

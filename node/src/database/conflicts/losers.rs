@@ -1,7 +1,10 @@
 //! Keeps the losing versions of conflicts until they expire or the conflict is resolved.
 
 use prost::Message as _;
-use rookery_proto::log::v1::{ConflictRecord, LosingVersionRecord, Refusal};
+use rookery_proto::{
+    log::v1::{ConflictRecord, LosingVersionRecord, Refusal},
+    refusal::{refusal, refusal_at},
+};
 
 use crate::{
     database::{
@@ -12,7 +15,7 @@ use crate::{
         records::{self, Prefix, Records},
     },
     limits,
-    results::{Error, Stop, refusal, refusal_at},
+    results::{Error, Stop},
 };
 
 /// The losing versions of one document while they are being changed.

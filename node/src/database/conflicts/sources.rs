@@ -4,7 +4,10 @@
 //! real source would then be ignored.
 
 use prost::Message as _;
-use rookery_proto::log::v1::{AcceptSource, DatabaseOutcome, Refusal, SourceRecord};
+use rookery_proto::{
+    log::v1::{AcceptSource, DatabaseOutcome, Refusal, SourceRecord},
+    refusal::{refusal, with},
+};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -18,7 +21,7 @@ use crate::{
     },
     limits,
     names::DatabaseId,
-    results::{Error, OPERATIONS_COMMAND_VERSION, Stop, refusal, with},
+    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 /// Returns the ID of a database in version vectors.

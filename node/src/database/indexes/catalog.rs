@@ -10,6 +10,7 @@ use prost::Message as _;
 use rookery_proto::{
     index::v1::{IndexDefinition, IndexState},
     log::v1::{IndexRecord, IndexRemovalRecord, IndexesRecord, Refusal},
+    refusal::refusal_at,
 };
 
 use super::Index;
@@ -19,7 +20,7 @@ use crate::{
         records::{self, Prefix, Records},
         sizes,
     },
-    results::{Error, refusal_at},
+    results::Error,
     storage::Overlay,
 };
 

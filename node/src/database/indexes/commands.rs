@@ -5,6 +5,7 @@ use rookery_proto::{
     log::v1::{
         DatabaseOutcome, DeleteIndex, IndexRecord, PutIndex, Refusal, ResetIndex, SetIndexState,
     },
+    refusal::{refusal_at, with},
 };
 
 use super::{
@@ -20,7 +21,7 @@ use crate::{
         context::Context,
     },
     limits,
-    results::{Stop, refusal_at, with},
+    results::Stop,
 };
 
 /// The command version that introduced indexes.

@@ -6,7 +6,10 @@ use std::{
     rc::Rc,
 };
 
-use rookery_proto::log::v1::{DocumentRecord, Refusal};
+use rookery_proto::{
+    log::v1::{DocumentRecord, Refusal},
+    refusal::{refusal, with},
+};
 
 use super::{
     Group, Index, accounting::SizeChange, catalog, entries::Entries, keys, source::Source,
@@ -19,7 +22,7 @@ use crate::{
         records::{self, Prefix},
     },
     limits,
-    results::{Error, Stop, refusal, with},
+    results::{Error, Stop},
     storage::Overlay,
 };
 

@@ -11,13 +11,14 @@ use rookery_proto::{
         document_write::{Condition, Operation},
     },
     operation::v1::OperationState,
+    refusal::refusal,
 };
 
 use super::{set_state, steps::Step};
 use crate::{
     database::{check::invalid, writes::Write as _},
     limits,
-    results::{Error, refusal},
+    results::Error,
 };
 
 pub(super) fn check(task: &ChangeByQuery) -> Result<(), Refusal> {

@@ -2,9 +2,12 @@
 //!
 //! A step walks the IDs of documents and histories within `apply`, so concurrent writes cannot conflict with it.
 
-use rookery_proto::log::v1::{
-    DeleteDocument, DocumentRecord, DocumentWrite, HistoryRecord, Refusal, RevertDatabase,
-    RevertDocument, VersionRecord, document_write::Operation,
+use rookery_proto::{
+    log::v1::{
+        DeleteDocument, DocumentRecord, DocumentWrite, HistoryRecord, Refusal, RevertDatabase,
+        RevertDocument, VersionRecord, document_write::Operation,
+    },
+    refusal::refusal,
 };
 
 use super::steps::Step;
@@ -18,7 +21,7 @@ use crate::{
         sizes,
     },
     limits,
-    results::{Error, refusal},
+    results::Error,
 };
 
 /// The state of a document at the target time.

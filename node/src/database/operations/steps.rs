@@ -11,6 +11,7 @@ use rookery_proto::{
         StartOperation, StepOperation, start_operation::Task,
     },
     operation::v1::OperationState,
+    refusal::refusal,
 };
 
 use super::{
@@ -27,7 +28,7 @@ use crate::{
         records::{Prefix, Records as _},
     },
     limits,
-    results::{Error, OPERATIONS_COMMAND_VERSION, Stop, refusal},
+    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
 };
 
 impl Command for StepOperation {

@@ -1,9 +1,9 @@
 //! Parses the operations of a JSON Patch (RFC 6902) and their pointers (RFC 6901).
 
-use rookery_proto::log::v1::Refusal;
+use rookery_proto::{log::v1::Refusal, refusal::refusal_at};
 
 use super::tree::Value;
-use crate::{limits, results::refusal_at};
+use crate::limits;
 
 /// One operation. It borrows from the tree of the patch (`'t`), which borrows from the text (`'a`).
 pub(super) struct Operation<'t, 'a> {

@@ -3,6 +3,7 @@
 use rookery_proto::{
     document::v1::{ReadAttachmentRequest, ReadAttachmentResponse},
     log::v1::{AttachmentRecord, DocumentRecord, Refusal},
+    refusal::{refusal, refusal_at, with},
 };
 
 use super::{ReadRequest, Reader, View};
@@ -15,7 +16,7 @@ use crate::{
         records::{self, Records},
     },
     limits,
-    results::{Stop, refusal, refusal_at, with},
+    results::Stop,
 };
 
 impl ReadRequest for ReadAttachmentRequest {

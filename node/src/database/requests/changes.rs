@@ -6,6 +6,7 @@ use prost::Message as _;
 use rookery_proto::{
     document::v1::{Change, ChangeKind, ReadChangesRequest, ReadChangesResponse},
     log::v1::{ChangeRecord, Refusal},
+    refusal::refusal,
 };
 
 use super::{ReadRequest, Reader, View};
@@ -18,7 +19,7 @@ use crate::{
         records::{self, Prefix, Records},
     },
     limits,
-    results::{Error, Stop, refusal},
+    results::{Error, Stop},
 };
 
 /// A validated request for changes.

@@ -7,6 +7,7 @@ use rookery_proto::{
         GetValueRequest, GetValueResponse, ListValuesRequest, ListValuesResponse, Value,
     },
     log::v1::{Refusal, ValueRecord},
+    refusal::refusal,
 };
 
 use super::{Paging, ReadRequest, Reader, View};
@@ -18,7 +19,7 @@ use crate::{
     },
     limits,
     names::DatabaseId,
-    results::{Stop, refusal},
+    results::Stop,
 };
 
 impl ReadRequest for GetValueRequest {
