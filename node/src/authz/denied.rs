@@ -1,5 +1,7 @@
 //! Describes why a call was denied: the rule, the required and actual permissions, and how to get access.
 
+use rookery_proto::log::v1::Refusal;
+
 use crate::names::Timestamp;
 
 /// The reason for a denial. Each one has a stable code on the wire.
@@ -145,6 +147,23 @@ pub(super) fn moment(at: Timestamp) -> String {
         |_| format!("{at} ms after 1970"),
         |at| at.strftime("%Y-%m-%d %H:%M UTC").to_string(),
     )
+}
+
+impl From<&Denied> for Refusal {
+    fn from(denied: &Denied) -> Self {
+        let metadata = [
+            ("required", denied.required.clone()),
+            ("have", denied.have.clone()),
+            ("rule", denied.rule.to_owned()),
+            ("operation", denied.operation.to_owned()),
+        ];
+        Self {
+            reason: denied.reason.code().to_owned(),
+            message: denied.message.clone(),
+            metadata: metadata.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+            field: String::new(),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -127,23 +127,6 @@ impl From<Denied> for Error {
     }
 }
 
-impl From<&Denied> for Refusal {
-    fn from(denied: &Denied) -> Self {
-        let metadata = [
-            ("required", denied.required.clone()),
-            ("have", denied.have.clone()),
-            ("rule", denied.rule.to_owned()),
-            ("operation", denied.operation.to_owned()),
-        ];
-        Self {
-            reason: denied.reason.code().to_owned(),
-            message: denied.message.clone(),
-            metadata: metadata.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
-            field: String::new(),
-        }
-    }
-}
-
 impl From<peer::PeerError> for Error {
     fn from(error: peer::PeerError) -> Self {
         use peer::peer_error::Kind;

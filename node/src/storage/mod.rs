@@ -16,23 +16,31 @@
 
 mod counts;
 mod env;
+mod errors;
 mod failure_latch;
 mod overlay;
 mod rocks;
 mod room;
 mod rotation;
 mod sentinel;
+mod verification;
 
-use std::{ops::Bound, sync::Arc};
+use std::{
+    io,
+    ops::Bound,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 pub use counts::operation_counts;
 pub use overlay::{Cache, Overlay, StateHash, Usage};
-pub use rocks::{
-    Failure, FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Verification, Walk, verify,
-};
-pub use room::{Claim, Level, RESERVE_FILE, Room};
+pub use rocks::{FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Walk, verify};
+pub use room::{Level, RESERVE_FILE, Room};
 pub use rotation::{Phase, Progress, Rotation, Subject};
 pub use sentinel::Sentinel;
+pub use verification::{Failure, Verification};
 
 use crate::names::GroupId;
 
@@ -45,6 +53,28 @@ pub enum Table {
     Raft,
     /// Replicated state.
     State,
+}
+
+impl Table {
+    /// Returns the name of the table's column family.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Raft => "raft",
+            Self::State => "state",
+        }
+    }
+
+    /// Returns the table number used in the associated data of sealed values. Never change these numbers.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        match self {
+            Self::Node => 1,
+            Self::Raft => 2,
+            Self::State => 3,
+        }
+    }
 }
 
 /// A keyspace: one table, one group, one generation of its state.
@@ -85,8 +115,18 @@ pub enum Error {
 impl Error {
     /// Wraps the error from a failed file operation.
     #[must_use]
-    pub fn file(error: std::io::Error) -> Self {
+    pub fn file(error: io::Error) -> Self {
         Self::Engine(error.to_string())
+    }
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match &error {
+            Error::Corrupt { .. } => io::ErrorKind::InvalidData,
+            Error::Engine(_) | Error::NoKey(_) | Error::Folder(_) => io::ErrorKind::Other,
+        };
+        Self::new(kind, error)
     }
 }
 
@@ -206,6 +246,26 @@ pub struct Compacted {
     pub bytes_before: u64,
     /// The size after.
     pub bytes_after: u64,
+}
+
+/// Disk space that is set aside for a write until this value is dropped.
+#[derive(Debug, Default)]
+pub struct Claim(Option<(Arc<AtomicU64>, u64)>);
+
+impl Claim {
+    /// Creates a claim for `bytes` that were added to `total`. Dropping the claim subtracts them again.
+    #[must_use]
+    pub fn new(total: Arc<AtomicU64>, bytes: u64) -> Self {
+        Self(Some((total, bytes)))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if let Some((total, bytes)) = &self.0 {
+            total.fetch_sub(*bytes, Ordering::Relaxed);
+        }
+    }
 }
 
 /// The encrypted store of a node.

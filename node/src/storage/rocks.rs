@@ -40,10 +40,11 @@ use rocksdb::{
 };
 
 use super::{
-    Batch, Change, Durability, Error, Lookup, Read, Result, Space, Store, Table, counts,
+    Batch, Change, Claim, Durability, Error, Lookup, Read, Result, Space, Store, Table, counts,
     env::{self, OwnedSnapshot},
+    errors::from_crypto,
     failure_latch::FailureLatch,
-    room::{Claim, Level, Room},
+    room::{Level, Room},
     sentinel,
 };
 use crate::{
@@ -68,7 +69,7 @@ mod verify;
 pub use files::FilesByKey;
 use readers::{ReaderGuard, Readers};
 pub use reseal::{OldKeyUsage, Step, UnusedKeys, Walk};
-pub use verify::{Failure, Verification, verify};
+pub use verify::verify;
 
 /// Length of the key prefix: group and generation.
 const PREFIX_BYTES: usize = 8 + 4;
@@ -85,25 +86,6 @@ const MANIFEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 const TABLES: [Table; 3] = [Table::Node, Table::Raft, Table::State];
-
-impl Table {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Node => "node",
-            Self::Raft => "raft",
-            Self::State => "state",
-        }
-    }
-
-    /// Returns the table number used in the associated data of sealed values. Never change these numbers.
-    fn number(self) -> u8 {
-        match self {
-            Self::Node => 1,
-            Self::Raft => 2,
-            Self::State => 3,
-        }
-    }
-}
 
 /// The encrypted store of a node's data folder.
 pub struct Rocks {
@@ -149,13 +131,13 @@ impl Rocks {
         room: Arc<Room>,
         cache_bytes: usize,
     ) -> Result<Arc<Self>> {
-        make_private_folder(folder)?;
+        make_private_folder(folder).map_err(from_crypto)?;
         let store = folder.join(STORE_FOLDER);
         let env = env::encrypting(FileCipher::new(Arc::clone(&keyring)));
         if !exists(&store)? {
             create(folder, &store, &keyring, &env)?;
         }
-        make_private_folder(&store)?;
+        make_private_folder(&store).map_err(from_crypto)?;
         empty_unwritten_log(&store)?;
         files::drop_remade(&store, keyring.keys().file_versions().last().unwrap_or_default())?;
         let database = Arc::new(open_database(&store, &env, false, cache_bytes)?);
@@ -243,11 +225,11 @@ fn create(folder: &Path, store: &Path, keyring: &Keyring, env: &rocksdb::Env) ->
         fs::remove_dir_all(&aside)
             .map_err(|error| file_error("cannot be removed", &aside, &error))?;
     }
-    make_private_folder(&aside)?;
+    make_private_folder(&aside).map_err(from_crypto)?;
     drop(open_database(&aside, env, true, SMALL_CACHE_BYTES)?);
-    sync_folder(&aside)?;
+    sync_folder(&aside).map_err(from_crypto)?;
     fs::rename(&aside, store).map_err(|error| file_error("cannot be renamed", &aside, &error))?;
-    sync_folder(folder)?;
+    sync_folder(folder).map_err(from_crypto)?;
     Ok(())
 }
 
@@ -505,30 +487,13 @@ fn engine(error: &rocksdb::Error) -> Error {
     Error::Engine(error.to_string())
 }
 
-impl From<crypto::Error> for Error {
-    fn from(error: crypto::Error) -> Self {
-        match error {
-            crypto::Error::NoKey(group) => Self::NoKey(group),
-            crypto::Error::Random(why) => Self::Engine(why),
-            crypto::Error::MasterKey(_)
-            | crypto::Error::WrongMasterKey { .. }
-            | crypto::Error::KeyringMissing { .. }
-            | crypto::Error::Keyring { .. }
-            | crypto::Error::Folder(_)
-            | crypto::Error::Io { .. }
-            | crypto::Error::NotAuthentic(_)
-            | crypto::Error::OtherFileKey { .. } => Self::Folder(error.to_string()),
-        }
-    }
-}
-
 impl Inner {
     fn open(&self, space: Space, full_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>> {
         self.keyring.keys().open(&place(space, full_key), sealed).map_err(|error| {
             if let crypto::Error::NotAuthentic(why) = error {
                 return Error::Corrupt { space, why };
             }
-            error.into()
+            from_crypto(error)
         })
     }
 
@@ -550,7 +515,7 @@ impl Inner {
             if let crypto::Error::Io { source, .. } = &error {
                 return self.fail_with(&self.path.with_file_name(KEYRING_FILE), source);
             }
-            error.into()
+            from_crypto(error)
         })
     }
 
@@ -628,7 +593,7 @@ impl Inner {
 
     fn engine_batch(&self, batch: &Batch) -> Result<WriteBatch> {
         let keys = self.keyring.keys();
-        let mut nonces = Nonces::draw(batch.changes.len())?;
+        let mut nonces = Nonces::draw(batch.changes.len()).map_err(from_crypto)?;
         let mut out = WriteBatch::with_capacity_bytes(batch.changes.iter().map(engine_bytes).sum());
         let [node, raft, state] = TABLES.map(|table| column_family(&self.database, table.name()));
         let (node, raft, state) = (node?, raft?, state?);
@@ -642,7 +607,8 @@ impl Inner {
                 Change::Put(space, key, value) => {
                     let full_key = full_key(*space, key);
                     let place = place(*space, &full_key);
-                    let sealed = keys.seal_in_batch(&mut nonces, &place, value)?;
+                    let sealed =
+                        keys.seal_in_batch(&mut nonces, &place, value).map_err(from_crypto)?;
                     out.put_cf(family(space), &full_key, sealed);
                 }
                 Change::Delete(space, key) => {

@@ -30,7 +30,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{Error, Result};
+use super::{Claim, Error, Result};
 use crate::{crypto::sync_folder, limits};
 
 /// Name of the file that reserves disk space for revocations.
@@ -66,18 +66,6 @@ pub struct Look {
     pub free_bytes: u64,
     /// True if the reserve file is allocated.
     pub reserve_held: bool,
-}
-
-/// Disk space that is set aside for a write until this value is dropped.
-#[derive(Debug, Default)]
-pub struct Claim(Option<(Arc<AtomicU64>, u64)>);
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        if let Some((total, bytes)) = &self.0 {
-            total.fetch_sub(*bytes, Ordering::Relaxed);
-        }
-    }
 }
 
 /// The free space monitor for one data folder.
@@ -253,7 +241,7 @@ impl Room {
     pub(super) fn claim(&self, bytes: usize) -> Result<Option<Claim>> {
         let bytes = (bytes as u64).saturating_mul(2);
         let others = self.claimed_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let claim = Claim(Some((self.claimed_bytes.clone(), bytes)));
+        let claim = Claim::new(self.claimed_bytes.clone(), bytes);
         Ok(self.borrow(others.saturating_add(bytes))?.then_some(claim))
     }
 

@@ -40,7 +40,7 @@ use rookery_proto::log::v1::{
     self as proto, AuditCheckpoint, FolderAge, LogId, SentinelGroup, Vote,
 };
 
-use super::{Error, Result, counts, rocks::write_failure};
+use super::{Error, Result, counts, errors::from_crypto, rocks::write_failure};
 use crate::{
     crypto::{
         self, Keyring, Place, Purpose, SENTINEL_FOLDER, STORE_FOLDER, make_private_folder,
@@ -154,7 +154,7 @@ impl Sentinel {
         });
         // Writes by the previous process may not have reached the disk yet.
         shared.sync_newest()?;
-        crypto::sync_folder(&folder.join(SENTINEL_FOLDER))?;
+        crypto::sync_folder(&folder.join(SENTINEL_FOLDER)).map_err(from_crypto)?;
         let syncer = thread::Builder::new()
             .name("sentinel".to_owned())
             .spawn({
@@ -476,9 +476,9 @@ impl Shared {
 
 /// Creates the first slot of a new data folder.
 pub(super) fn create(folder: &Path, keyring: &Keyring) -> Result<()> {
-    make_private_folder(&folder.join(SENTINEL_FOLDER))?;
+    make_private_folder(&folder.join(SENTINEL_FOLDER)).map_err(from_crypto)?;
     let first = proto::Sentinel { sequence: FIRST_SEQUENCE, ..proto::Sentinel::default() };
-    Ok(replace_file(&slot_path(folder, 0), &seal_slot(&first, 0, keyring)?)?)
+    replace_file(&slot_path(folder, 0), &seal_slot(&first, 0, keyring)?).map_err(from_crypto)
 }
 
 /// Returns the newest record of a data folder's sentinel, or `None` if there is no sentinel.
@@ -540,7 +540,10 @@ fn slot_name(slot: usize) -> [u8; 1] {
 }
 
 fn seal_slot(record: &proto::Sentinel, slot: usize, keyring: &Keyring) -> Result<Vec<u8>> {
-    let sealed = keyring.keys().seal(&place(&slot_name(slot)), &record.encode_to_vec())?;
+    let sealed = keyring
+        .keys()
+        .seal(&place(&slot_name(slot)), &record.encode_to_vec())
+        .map_err(from_crypto)?;
     let len = u32::try_from(sealed.len())
         .ok()
         .filter(|_| sealed.len() <= limits::SENTINEL_BYTES_MAX)
@@ -569,7 +572,7 @@ fn read_slot(file: &File, slot: usize, keyring: &Keyring) -> Result<Option<proto
     let opened = match keyring.keys().open(&place(&slot_name(slot)), sealed) {
         Ok(opened) => opened,
         Err(crypto::Error::NotAuthentic(_)) => return Ok(None),
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(from_crypto(error)),
     };
     Ok(proto::Sentinel::decode(opened.as_slice()).ok())
 }

@@ -38,7 +38,7 @@ use crate::{
     fault::fault_point,
     limits,
     names::GroupId,
-    storage::{self, Batch, Change, Durability, Read, Space, Store, Table},
+    storage::{Batch, Change, Durability, Read, Space, Store, Table},
 };
 
 const VOTE: &[u8] = &[1];
@@ -47,18 +47,6 @@ const ENTRY: u8 = 16;
 
 /// Maximum number of attempts for a read that races with a log truncation.
 const READ_ATTEMPTS_MAX: usize = 16;
-
-impl From<storage::Error> for io::Error {
-    fn from(error: storage::Error) -> Self {
-        let kind = match &error {
-            storage::Error::Corrupt { .. } => io::ErrorKind::InvalidData,
-            storage::Error::Engine(_) | storage::Error::NoKey(_) | storage::Error::Folder(_) => {
-                io::ErrorKind::Other
-            }
-        };
-        Self::new(kind, error)
-    }
-}
 
 /// openraft's write handle for one group's log.
 #[derive(Clone)]

@@ -22,6 +22,7 @@ use crate::{
     crypto::sealed_key_version,
     limits,
     names::GroupId,
+    storage::errors::from_crypto,
     storage::{Error, Result, Space, Table},
 };
 
@@ -190,7 +191,8 @@ impl Inner {
             let space = Space { table, group, generation };
             if version_of(space, sealed)? != newest {
                 let content = zeroize::Zeroizing::new(self.open(space, key, sealed)?);
-                let new = self.keyring.keys().seal(&place(space, key), &content)?;
+                let new =
+                    self.keyring.keys().seal(&place(space, key), &content).map_err(from_crypto)?;
                 bytes += new.len();
                 found.push(ResealedRecord { key: key.to_vec(), old: sealed.to_vec(), new });
             }

@@ -6,7 +6,6 @@
 //! value.
 
 use std::{
-    collections::BTreeMap,
     fs::{self, File},
     io::Read as _,
     path::Path,
@@ -21,42 +20,9 @@ use super::{
 };
 use crate::{
     crypto::{FILE_HEADER_BYTES, FileCipher, Keyring, STORE_FOLDER},
-    limits,
     names::GroupId,
-    storage::{Error, Result, Space, Table, sentinel},
+    storage::{Error, Result, Space, Table, Verification, sentinel},
 };
-
-/// A failed check.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    /// The location: a file, or a table with group and generation.
-    pub place: String,
-    /// The reason. Never includes record content.
-    pub why: String,
-}
-
-/// The result of a verification.
-#[derive(Debug, Clone, Default)]
-pub struct Verification {
-    /// Number of store files whose headers were checked.
-    pub files: u64,
-    /// Number of records that could be opened, by table and group.
-    pub records: BTreeMap<(&'static str, GroupId), u64>,
-    /// Number of failures.
-    pub failures: u64,
-    /// The first failures, at most [`limits::VERIFY_FAILURES_MAX`].
-    pub listed: Vec<Failure>,
-}
-
-impl Verification {
-    /// Adds a failure.
-    pub fn fail(&mut self, place: impl Into<String>, why: impl Into<String>) {
-        self.failures += 1;
-        if self.listed.len() < limits::VERIFY_FAILURES_MAX {
-            self.listed.push(Failure { place: place.into(), why: why.into() });
-        }
-    }
-}
 
 /// Authenticates a data folder's entire store and its sentinel, using the folder's keyring. Changes nothing.
 ///
@@ -298,7 +264,7 @@ mod tests {
         let data = filled();
         data.keyring().destroy(A).unwrap();
         let found = verified(&data);
-        assert_eq!((found.failures, found.listed.len()), (500, limits::VERIFY_FAILURES_MAX));
+        assert_eq!((found.failures, found.listed.len()), (500, crate::limits::VERIFY_FAILURES_MAX));
         for slot in 0..4 {
             let path: PathBuf = data.folder.join("sentinel").join(format!("slot{slot}"));
             fs::write(path, [7; 100]).unwrap();
