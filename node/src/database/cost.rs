@@ -7,18 +7,8 @@
 
 use rookery_proto::log::v1::Refusal;
 
-use super::{
-    check::over_limit,
-    paths::{Extent, Value},
-};
+use super::check::over_limit;
 use crate::{limits, storage::Usage};
-
-/// Subtracts a cost from a budget. Returns `None`, and leaves the budget unchanged, if it is too small.
-#[must_use]
-pub(super) fn spend(budget: &mut usize, cost: usize) -> Option<()> {
-    *budget = budget.checked_sub(cost)?;
-    Some(())
-}
 
 /// Returns the refusal for a command that exceeds its budget.
 pub(super) fn exceeded() -> Refusal {
@@ -48,29 +38,4 @@ pub(super) fn of_rewrite(bytes: usize) -> usize {
         written_bytes: bytes,
         ..Usage::default()
     })
-}
-
-/// Returns the cost of one pass over a value.
-pub(super) fn of_pass(extent: Extent) -> usize {
-    extent.bytes + extent.items * limits::COST_JSON_ITEM
-}
-
-/// Returns the cost of building, writing and freeing the syntax tree of a value.
-pub(super) fn of_tree(extent: Extent) -> usize {
-    extent.bytes * limits::COST_TREE_BYTE
-        + extent.items * limits::COST_TREE_ITEM
-        + extent.comparisons * limits::COST_TREE_COMPARISON
-}
-
-/// Returns the cost of receiving and validating JSON, which may be malformed.
-pub(super) fn of_validation(json: &[u8]) -> usize {
-    let Extent { bytes, items, names, .. } = measure(json);
-    bytes * limits::COST_INPUT_BYTE
-        + items * limits::COST_JSON_ITEM
-        + names.min(items) * limits::COST_JSON_NAME
-}
-
-/// Measures a whole text, which may be malformed.
-pub(super) fn measure(json: &[u8]) -> Extent {
-    Extent { bytes: json.len(), ..Value::new(json).extent() }
 }

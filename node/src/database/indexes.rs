@@ -15,7 +15,6 @@
 
 mod accounting;
 mod catalog;
-mod characters;
 mod commands;
 mod definition;
 mod entries;

@@ -19,6 +19,7 @@
 mod attachments;
 mod bulk;
 mod changes;
+pub mod characters;
 mod check;
 mod commands;
 mod conflicts;
@@ -33,6 +34,7 @@ mod history;
 mod identifiers;
 pub mod indexes;
 pub mod json;
+mod json_cost;
 pub mod operations;
 pub mod page_token;
 pub mod patch;

@@ -24,10 +24,8 @@ use self::{
     operation::Operation,
     tree::Item,
 };
-use super::{
-    cost,
-    json::{self, InvalidJson},
-};
+use super::json::{self, InvalidJson};
+use crate::database::json_cost;
 use crate::limits;
 
 /// Checks the syntax and the limits of a patch.
@@ -45,7 +43,7 @@ pub fn check(change: &Change) -> Result<(), Refusal> {
 /// Returns the cost of parsing a patch, which may be invalid.
 pub(super) fn parse_cost(change: &Change) -> usize {
     let (Change::JsonPatch(text) | Change::MergePatch(text)) = change;
-    cost::of_tree(cost::measure(text))
+    json_cost::of_tree(json_cost::measure(text))
 }
 
 /// Returns the patched document, and subtracts the cost from `budget`.
@@ -60,8 +58,8 @@ pub fn apply(change: &Change, json: &[u8], budget: &mut usize) -> Result<Vec<u8>
         let message = format!("the patch cannot be applied: {failure}");
         refusal_at(failure.reason(), field(change), message)
     };
-    let parse_cost = parse_cost(change) + cost::of_tree(cost::measure(json));
-    cost::spend(budget, parse_cost).ok_or_else(|| refuse(Failure::Budget))?;
+    let parse_cost = parse_cost(change) + json_cost::of_tree(json_cost::measure(json));
+    json_cost::spend(budget, parse_cost).ok_or_else(|| refuse(Failure::Budget))?;
     let patch = tree::parse(validate_patch(change)?).value;
     let mut editor = Editor::new(parse_document(json)?, budget);
     match change {

@@ -14,7 +14,7 @@ pub use self::{
     syntax::{InvalidPath, is_name_part, is_name_start, is_reserved},
     value::{Extent, Kind, Value, write_string},
 };
-use super::indexes::terms;
+use crate::database::characters;
 
 /// One step of a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,7 +123,7 @@ impl Field {
             && let Some(text) = value.as_str()
         {
             let mut json = Vec::with_capacity(text.len() + 2);
-            write_string(&mut json, terms::lower(&text).as_bytes());
+            write_string(&mut json, characters::lower(&text).as_bytes());
             return read(Value::new(&json));
         }
         read(value)

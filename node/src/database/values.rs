@@ -9,7 +9,7 @@ use rookery_proto::{
 use super::{
     Size, check,
     context::Context,
-    due, json,
+    due, json, json_cost,
     position::Position,
     records::{self, Prefix},
     writes::{self, Target, Write},
@@ -34,7 +34,7 @@ impl Write for PutValue {
     }
 
     fn input_cost(&self) -> usize {
-        super::cost::of_validation(&self.json)
+        json_cost::of_validation(&self.json)
     }
 
     fn check(&self, _: &DocumentWrite) -> Result<(), Refusal> {

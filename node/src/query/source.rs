@@ -17,10 +17,11 @@ use super::{
     request::Bookmark,
     syntax::{Condition, Query},
 };
+use crate::database::characters;
 use crate::{
     database::{
         self, Size,
-        indexes::{self, Group, Index, keys, terms},
+        indexes::{self, Group, Index, keys},
         paths::{Kind, Path},
     },
     limits,
@@ -178,12 +179,12 @@ impl<'a> Source<'a> {
     /// Looks for a collection whose name differs only in case. It reads at most one page of names.
     fn find_similar_collection(&self, name: &str) -> Result<Option<String>> {
         let prefix = database::collection_size_key("");
-        let lower = terms::lower(name);
+        let lower = characters::lower(name);
         let (mut similar, mut count) = (None, 0);
         self.scan(&[under(prefix.clone())], |key, _| {
             let other = str::from_utf8(&key[prefix.len()..])
                 .map_err(|why| database::Error::corrupt("key", why))?;
-            if terms::lower(other) == lower {
+            if characters::lower(other) == lower {
                 similar = Some(other.to_owned());
                 return BREAK;
             }

@@ -13,13 +13,13 @@ use super::{
     rules::{self, Decision},
     sources, vector,
 };
+use crate::database::json_cost;
 use crate::{
     authz::DatabaseOperation,
     database::{
         check::{self, invalid, over_limit},
         commands::Command,
         context::Context,
-        cost,
         documents::{self, Content, StoredDocument},
         indexes,
     },
@@ -40,7 +40,7 @@ impl Command for MergeDocuments {
         let cost = |version: &ForeignVersion| {
             limits::COST_WRITE
                 + version.vector.len() * limits::COST_VECTOR_PART
-                + cost::of_validation(&version.json)
+                + json_cost::of_validation(&version.json)
         };
         self.versions.iter().take(limits::MERGE_VERSIONS_MAX).map(cost).sum()
     }

@@ -4,10 +4,8 @@ use rookery_proto::document::v1::{ConflictRule, ConflictStrategy, ForeignVersion
 use sha2::{Digest as _, Sha256};
 
 use super::vector;
-use crate::{
-    database::{cost, patch},
-    limits,
-};
+use crate::database::json_cost;
+use crate::{database::patch, limits};
 
 /// The combination of two versions.
 pub(super) struct Decision {
@@ -52,7 +50,8 @@ pub(super) fn cost(
         && vector != foreign.vector
         && [local, foreign].iter().any(|it| strategy(rules, it) == ConflictStrategy::Merge);
     let cost = |version: &ForeignVersion| {
-        let union = if may_unite { cost::of_tree(cost::measure(&version.json)) } else { 0 };
+        let union =
+            if may_unite { json_cost::of_tree(json_cost::measure(&version.json)) } else { 0 };
         union
             + version.json.len() * limits::COST_MERGED_BYTE
             + version.vector.len() * limits::COST_VECTOR_PART

@@ -10,7 +10,7 @@ use super::{
     terms,
 };
 use crate::{
-    database::{cost::spend, paths::Value},
+    database::{json_cost::spend, paths::Value},
     limits,
 };
 

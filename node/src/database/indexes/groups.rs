@@ -9,9 +9,11 @@ use super::{
     Grouping, keys,
     source::{Source, component_cost},
 };
+use crate::database::json_cost;
 use crate::{
     database::{
-        cost::{self, spend},
+        cost,
+        json_cost::spend,
         paths::{Field, Number, Path, Sum, Value},
         records,
     },
@@ -191,7 +193,7 @@ impl Origins {
 fn read_key(field: &Field, value: Value<'_>, budget: &mut usize) -> Option<Key> {
     let extent = value.extent();
     // The canonical form takes a pass for each level of nesting.
-    let passes = extent.depth * cost::of_pass(extent);
+    let passes = extent.depth * json_cost::of_pass(extent);
     spend(budget, 2 * component_cost(field, value.kind(), extent) + passes)?;
     field.convert(value, |value| {
         let component = keys::component(value);

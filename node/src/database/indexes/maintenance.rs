@@ -14,6 +14,7 @@ use rookery_proto::{
 use super::{
     Group, Index, accounting::SizeChange, catalog, entries::Entries, keys, source::Source,
 };
+use crate::database::json_cost;
 use crate::{
     database::{
         check::over_limit,
@@ -153,7 +154,7 @@ pub(super) fn entries_within(
 ) -> Result<Option<Entries>, Refusal> {
     let is_budget_smaller = context.budget() < *allowance;
     match context.metered(*allowance, |budget| Entries::new(index, id, source, budget)) {
-        Some(entries) => Ok(cost::spend(allowance, entries.cost).map(|()| entries)),
+        Some(entries) => Ok(json_cost::spend(allowance, entries.cost).map(|()| entries)),
         None if is_budget_smaller => Err(cost::exceeded()),
         None => Ok(None),
     }

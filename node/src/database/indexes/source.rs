@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
+use crate::database::json_cost;
 use crate::{
     database::{
-        cost::{self, spend},
+        json_cost::spend,
         paths::{Extent, Field, Kind, Path, Step, Value},
     },
     limits,
@@ -22,7 +23,7 @@ impl<'a> Source<'a> {
     pub(super) fn new(json: &'a [u8]) -> Self {
         let members: Vec<_> = Value::new(json).measured_members().collect();
         let items: usize = members.iter().map(|(_, _, extent)| extent.items).sum();
-        let pass = cost::of_pass(Extent { bytes: json.len(), items, ..Extent::default() });
+        let pass = json_cost::of_pass(Extent { bytes: json.len(), items, ..Extent::default() });
         Self { cost: pass + members.len() * limits::COST_JSON_NAME, members }
     }
 
@@ -36,7 +37,7 @@ impl<'a> Source<'a> {
         // Each `[]` skips its elements once more after they have been read.
         let arrays = path.steps.iter().filter(|step| **step == Step::Elements).count();
         let steps = if arrays == 0 { 0 } else { extent.items * path.steps.len() };
-        let passes = (1 + arrays) * cost::of_pass(*extent);
+        let passes = (1 + arrays) * json_cost::of_pass(*extent);
         spend(budget, passes + steps * limits::COST_INDEX_PATH_STEP).map(|()| *value)
     }
 
@@ -55,7 +56,7 @@ impl<'a> Source<'a> {
 /// Returns the cost of encoding a value of a field as a key component.
 pub(super) fn component_cost(field: &Field, kind: Kind, extent: Extent) -> usize {
     let conversion = match kind {
-        Kind::Array | Kind::Object => cost::of_tree(extent),
+        Kind::Array | Kind::Object => json_cost::of_tree(extent),
         Kind::String if field.lower => extent.bytes * limits::COST_LOWER_BYTE,
         Kind::Null | Kind::String | Kind::Number | Kind::False | Kind::True => 0,
     };

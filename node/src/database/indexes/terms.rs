@@ -1,4 +1,4 @@
-//! Full-text analysis and lowercasing. Queries use the same code whether or not they use an index.
+//! Full-text analysis. Queries use the same code whether or not they use an index.
 //!
 //! Text is decomposed (NFKD), stripped of accents, composed (NFC) and converted to lower case. A term is then a run of
 //! letters, marks and digits. In scripts without spaces, each character is a term.
@@ -8,8 +8,10 @@
 
 use unicode_normalization::{UnicodeNormalization as _, char::decompose_compatible};
 
-use super::characters::{is_unspaced, is_word};
-use crate::limits;
+use crate::{
+    database::characters::{is_unspaced, is_word, lower_char},
+    limits,
+};
 
 /// A term of a search text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,24 +45,6 @@ pub fn search_terms(text: &str) -> Vec<SearchTerm> {
         false
     });
     terms
-}
-
-/// Converts each character to lower case, independent of language and context.
-#[must_use]
-pub fn lower(text: &str) -> String {
-    if text.is_ascii() {
-        text.to_ascii_lowercase()
-    } else {
-        text.chars().flat_map(lower_char).collect()
-    }
-}
-
-fn lower_char(character: char) -> impl Iterator<Item = char> {
-    // A later version of Unicode can give an existing letter a new lower-case mapping.
-    let lower = (is_word(character) && !is_unspaced(character)).then(|| character.to_lowercase());
-    let lower = lower.filter(|lower| lower.clone().all(is_word));
-    let unchanged = lower.is_none().then_some(character);
-    lower.into_iter().flatten().chain(unchanged)
 }
 
 /// Receives a term and whether `*` follows it. Returns true to stop.

@@ -7,8 +7,8 @@ use rookery_proto::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Index, characters, entries::Entries, keys, source::Source, terms};
-use crate::database::paths::Value;
+use super::{Index, entries::Entries, keys, source::Source, terms};
+use crate::database::{characters, paths::Value};
 
 fn value(json: &str) -> Value<'_> {
     Value::new(json.as_bytes())
@@ -101,7 +101,7 @@ fn text_is_split_into_normalised_terms() {
         assert_eq!(analyse(text), expected);
     }
     assert_eq!(analyse(&format!("{}* b", "Ж".repeat(60))), format!(" {}* b", "ж".repeat(50)));
-    assert_eq!(terms::lower("ΟΔΟΣ Ⓐ"), "οδοσ Ⓐ");
+    assert_eq!(characters::lower("ΟΔΟΣ Ⓐ"), "οδοσ Ⓐ");
 }
 
 /// If this test fails, a new toolchain or library has changed the index entries, and replicas would diverge. The hash was
@@ -111,7 +111,7 @@ fn analyser_output_is_fixed_for_all_characters() {
     let mut hash = Sha256::new();
     for character in ('\0'..=char::MAX).filter(|character| characters::is_word(*character)) {
         let text = format!("a{character}");
-        hash.update(terms::lower(&text[1..]) + &analyse(&text) + "\n");
+        hash.update(characters::lower(&text[1..]) + &analyse(&text) + "\n");
     }
     let expected = "5a3b00a2a1dcbfb945820a7e7f7b453ceedf212846cc220ae031b31d40f63328";
     assert_eq!(hex::encode(hash.finalize()), expected);

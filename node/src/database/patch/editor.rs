@@ -7,10 +7,8 @@ use super::{
     operation::{Action, Operation, Pointer},
     tree::{Container, Item, Size, Value},
 };
-use crate::{
-    database::{cost, json::Rule},
-    limits,
-};
+use crate::database::json_cost;
+use crate::{database::json::Rule, limits};
 
 /// Why a valid patch cannot be applied to a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -54,7 +52,7 @@ struct Budget<'b>(&'b mut usize);
 
 impl Budget<'_> {
     fn charge(&mut self, cost: usize) -> Result<(), Failure> {
-        cost::spend(self.0, cost).ok_or(Failure::Budget)
+        json_cost::spend(self.0, cost).ok_or(Failure::Budget)
     }
 
     /// Measures a value, and charges for visiting its members.

@@ -9,12 +9,12 @@ use rookery_proto::{
 };
 
 use super::{Target, Write, deleted, stored, test_document, test_precondition};
+use crate::database::json_cost;
 use crate::{
     authz::DatabaseOperation,
     database::{
         check::{self, invalid},
         context::Context,
-        cost,
         documents::{self, Content, StoredDocument},
         history, identifiers, patch,
         position::Position,
@@ -36,7 +36,7 @@ impl Write for PutDocument {
     }
 
     fn input_cost(&self) -> usize {
-        cost::of_validation(&self.json)
+        json_cost::of_validation(&self.json)
     }
 
     fn check(&self, write: &DocumentWrite) -> Result<(), Refusal> {
@@ -137,7 +137,8 @@ impl Write for Patch {
     }
 
     fn input_cost(&self) -> usize {
-        self.change.as_ref().map_or(0, patch::parse_cost) + cost::of_validation(&self.if_missing)
+        self.change.as_ref().map_or(0, patch::parse_cost)
+            + json_cost::of_validation(&self.if_missing)
     }
 
     fn check(&self, _: &DocumentWrite) -> Result<(), Refusal> {

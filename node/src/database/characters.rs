@@ -1,7 +1,29 @@
-//! The character classes of the analyser, fixed at Unicode 14.0. Changing them requires a new command version.
+//! Character classes and lower case for indexes and queries, fixed at Unicode 14.0.
+//!
+//! Changing them requires a new command version.
+
+/// Converts each character to lower case, independent of language and context.
+#[must_use]
+pub fn lower(text: &str) -> String {
+    if text.is_ascii() {
+        text.to_ascii_lowercase()
+    } else {
+        text.chars().flat_map(lower_char).collect()
+    }
+}
+
+/// Converts one character to lower case.
+pub fn lower_char(character: char) -> impl Iterator<Item = char> {
+    // A later version of Unicode can give an existing letter a new lower-case mapping.
+    let lower = (is_word(character) && !is_unspaced(character)).then(|| character.to_lowercase());
+    let lower = lower.filter(|lower| lower.clone().all(is_word));
+    let unchanged = lower.is_none().then_some(character);
+    lower.into_iter().flatten().chain(unchanged)
+}
 
 /// Returns whether a character is a letter, a mark or a digit (general categories L, M and N).
-pub(super) fn is_word(character: char) -> bool {
+#[must_use]
+pub fn is_word(character: char) -> bool {
     let code = u32::from(character);
     match WORD_BITS.get(code as usize / 64) {
         Some(bits) => (bits >> (code % 64)) & 1 == 1,
@@ -25,7 +47,8 @@ static WORD_BITS: [u64; 1024] = {
 };
 
 /// Returns whether a word character belongs to a script that is written without spaces.
-pub(super) fn is_unspaced(character: char) -> bool {
+#[must_use]
+pub fn is_unspaced(character: char) -> bool {
     matches!(
         u32::from(character),
         0xe00..=0xeff // Thai, Lao
