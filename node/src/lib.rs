@@ -31,4 +31,6 @@ mod services;
 pub mod storage;
 pub mod studio;
 pub mod telemetry;
+pub mod text;
 pub mod tls;
+pub mod upload;

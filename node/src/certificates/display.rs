@@ -1,5 +1,7 @@
 //! Escapes text from certificates, so that terminals, logs and pages can display it safely.
 
+use crate::text::is_dangerous;
+
 /// Maximum number of characters to display; longer text is truncated.
 const SHOWN_CHARS_MAX: usize = 512;
 
@@ -28,34 +30,4 @@ pub(super) fn push_escaped(shown: &mut String, c: char) {
     } else {
         shown.push(c);
     }
-}
-
-/// Returns whether a string contains an invisible character, or one that changes how its neighbours are displayed.
-#[must_use]
-pub fn is_misleading(text: &str) -> bool {
-    text.chars().any(is_dangerous)
-}
-
-/// Returns whether a character is a control character, invisible, or changes how its neighbours are displayed.
-fn is_dangerous(c: char) -> bool {
-    c.is_control()
-        || matches!(c,
-            '\u{ad}'                    // soft hyphen
-            | '\u{34f}'                 // combining grapheme joiner
-            | '\u{61c}'                 // Arabic letter mark
-            | '\u{115f}'..='\u{1160}'   // Hangul fillers
-            | '\u{17b4}'..='\u{17b5}'   // Khmer inherent vowels
-            | '\u{180b}'..='\u{180f}'   // Mongolian selectors
-            | '\u{200b}'..='\u{200f}'   // zero width, direction marks
-            | '\u{2028}'..='\u{202e}'   // line and paragraph separators, bidi embeddings
-            | '\u{2060}'..='\u{206f}'   // invisible operators, bidi isolates
-            | '\u{3164}' | '\u{ffa0}'   // Hangul fillers
-            | '\u{e000}'..='\u{f8ff}'   // private use
-            | '\u{fe00}'..='\u{fe0f}'   // variation selectors
-            | '\u{feff}'                // byte order mark
-            | '\u{fff0}'..='\u{fffb}'   // specials
-            | '\u{1bca0}'..='\u{1bca3}' // shorthand format controls
-            | '\u{1d173}'..='\u{1d17a}' // musical format controls
-            | '\u{e0000}'..='\u{10ffff}' // tags, selectors, private use
-        )
 }

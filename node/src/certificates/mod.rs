@@ -37,7 +37,7 @@ mod server;
 mod upload;
 
 pub use authority::{authorities, is_trusted};
-pub use display::{escape, is_misleading};
+pub use display::escape;
 pub use issue::{
     IssueRequest, IssuedCertificate, issue_ca, issue_client, issue_for_request, issue_node,
 };

@@ -155,7 +155,7 @@ fn cell(value: &Value) -> String {
 
 /// Replaces terminal control characters, because text from the cluster is untrusted.
 pub(super) fn printable(text: &str) -> String {
-    let harmless = |c: char| !crate::certificates::is_misleading(c.encode_utf8(&mut [0; 4]));
+    let harmless = |c: char| !crate::text::is_misleading(c.encode_utf8(&mut [0; 4]));
     text.chars().map(|c| if harmless(c) { c } else { '\u{fffd}' }).collect()
 }
 

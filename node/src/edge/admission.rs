@@ -26,7 +26,7 @@ use crate::{
     authz::{self, Clearance, Denied, Registration, RpcRule},
     consensus,
     edge::{
-        Edge,
+        Edge, Pages,
         allowance::Limit,
         decision::{CallContext, RequestExtensions, arrived},
         grpc,
@@ -183,10 +183,14 @@ fn bytes_max(caller: Option<&Registration>, rule: RpcRule, rpc: &Rpc) -> usize {
 }
 
 /// Middleware for Studio pages. Makes them heavy work, and limits the number of large forms that are read concurrently.
-pub async fn admit_form(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
+pub async fn admit_form(
+    State((edge, pages)): State<(Arc<Edge>, Pages)>,
+    request: Request,
+    next: Next,
+) -> Response {
     crate::cpu::heavy_call().await;
     let reads_nothing = matches!(*request.method(), Method::GET | Method::HEAD);
-    let is_streamed = crate::studio::is_upload(&request);
+    let is_streamed = (pages.is_upload)(&request);
     if reads_nothing || is_streamed || form_bytes(request.body()) <= limits::REQUEST_BYTES_MAX {
         return next.run(request).await;
     }

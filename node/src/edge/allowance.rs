@@ -317,4 +317,16 @@ mod tests {
             assert!(held.0.iter().all(|held| held.load(Relaxed) == 0), "all memory is released");
         }
     }
+
+    #[test]
+    fn detached_memory_counts_until_it_is_released() {
+        let budget = Budget::new(&config::Clients { calls_per_second: 0, mib_per_second: 0 });
+        let (allowance, all) = (Allowance::default(), limits::REQUESTS_BYTES_MAX / 2);
+        let mut memory = budget.request(&allowance);
+        memory.take(all).unwrap();
+        let charge = memory.detach();
+        assert!(budget.request(&allowance).take(all).is_err());
+        budget.release(&allowance, charge);
+        assert!(budget.request(&allowance).take(all).is_ok());
+    }
 }

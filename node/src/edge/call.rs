@@ -25,6 +25,7 @@ use tonic::{Code, Status};
 
 use crate::{
     edge::{
+        Pages,
         connections::{Connection, Ending, OpenCall, Reason},
         convert,
         metrics::Metrics,
@@ -32,7 +33,7 @@ use crate::{
         unread::{MeteredBody, NotResumable},
     },
     limits, second_factor,
-    studio::UploadState,
+    upload::UploadState,
 };
 
 const EXPORT_PATH: &str = "/rookery.exchange.v1.ExchangeService/ExportDatabase";
@@ -53,13 +54,13 @@ pub(super) struct Reauthorizes;
 
 /// Middleware for the client listener's router.
 pub async fn call(
-    State(metrics): State<Arc<Metrics>>,
+    State((metrics, pages)): State<(Arc<Metrics>, Pages)>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let began = Instant::now();
     let deadline = began + time_allowed(request.headers());
-    let label = rpcs::label(request.uri().path());
+    let label = rpcs::label(request.uri().path(), pages);
     let is_grpc = is_grpc(request.headers());
     let is_export = request.uri().path() == EXPORT_PATH;
     let open_call = request.extensions().get::<Arc<Connection>>().map(Connection::open_call);
@@ -70,7 +71,10 @@ pub async fn call(
         request.extensions_mut().insert(SessionDigest(digest));
     }
 
-    let upload = UploadState::attach(&mut request);
+    let upload = (pages.is_upload)(&request).then(UploadState::default);
+    if let Some(upload) = &upload {
+        request.extensions_mut().insert(upload.clone());
+    }
     let end = deadline + limits::DEADLINE_SLACK;
     let outcome = run_until(end, upload.as_ref(), pin!(next.run(request))).await;
     let response = match outcome {

@@ -84,6 +84,15 @@ pub struct Node {
     pub sealing: Arc<SealingKey>,
 }
 
+/// What the edge must know about the web pages that it serves.
+#[derive(Debug, Clone, Copy)]
+pub struct Pages {
+    /// Returns the metrics label of a path, or `None` if no page has this path.
+    pub label: fn(&str) -> Option<&'static str>,
+    /// Returns whether a request is a streamed upload.
+    pub is_upload: fn(&axum::extract::Request) -> bool,
+}
+
 /// State shared by all handlers.
 pub struct Edge {
     /// The layers below.

@@ -354,3 +354,29 @@ impl HttpBody for Message {
         SizeHint::with_exact(self.pieces.iter().map(|piece| piece.len() as u64).sum())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn messages_do_not_depend_on_frame_boundaries() {
+        use crate::edge::allowance::{Allowance, Budget};
+
+        let messages: [&[u8]; 3] = [b"first", b"", b"third"];
+        let framed = |message: &[u8]| [&[0, 0, 0, 0, message.len() as u8], message].concat();
+        let bytes = messages.map(framed).concat();
+        let (budget, allowance) = (Budget::default(), Allowance::default());
+        for size in 1..=bytes.len() {
+            let frames =
+                Vec::from_iter(bytes.chunks(size).map(|it| std::io::Result::Ok(it.to_vec())));
+            let body = Body::from_stream(futures::stream::iter(frames));
+            let mut body = StreamBody::new(body, Bounds { bytes_max: 5, shape: None, gzip: false });
+            let mut received = Vec::new();
+            while let Some(header) = body.header().await.unwrap() {
+                received.push(body.message(header, &mut budget.request(&allowance)).await.unwrap());
+            }
+            assert_eq!(received, messages, "frames of {size} bytes");
+        }
+    }
+}

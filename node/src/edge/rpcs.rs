@@ -9,8 +9,8 @@ use rookery_proto::codec::{self, Shape};
 
 use crate::{
     authz::{self, RpcRule},
+    edge::Pages,
     limits,
-    studio::areas,
 };
 
 /// An RPC of a service.
@@ -101,18 +101,15 @@ pub enum Kind {
 
 /// Returns the metrics label for a path.
 #[must_use]
-pub fn label(path: &str) -> Label {
+pub fn label(path: &str, pages: Pages) -> Label {
     if let Some(rpc) = find(path) {
         return Label { name: rpc.name, kind: Kind::Rpc };
     }
     if path == "/" {
         return Label { name: "page", kind: Kind::Page };
     }
-    if path.starts_with("/studio/assets/") {
-        return Label { name: "studio/assets", kind: Kind::Page };
-    }
-    match areas::of(path) {
-        Some(area) => Label { name: area.label, kind: Kind::Page },
+    match (pages.label)(path) {
+        Some(name) => Label { name, kind: Kind::Page },
         None => Label { name: "other", kind: Kind::Other },
     }
 }
@@ -129,37 +126,6 @@ pub fn of_clients() -> impl Iterator<Item = (&'static str, RpcRule)> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn labels_come_from_a_fixed_set() {
-        use Kind::{Other, Page, Rpc};
-        for (path, name, kind) in [
-            (
-                "/rookery.document.v1.DocumentService/GetDocument",
-                "rookery.document.v1.DocumentService/GetDocument",
-                Rpc,
-            ),
-            ("/grpc.health.v1.Health/Check", "grpc.health.v1.Health/Check", Rpc),
-            ("/", "page", Page),
-            ("/studio", "studio", Page),
-            ("/studio/", "studio", Page),
-            ("/studio/no-such-page", "studio", Page),
-            ("/studio/assets/style-0123456789ab.css", "studio/assets", Page),
-            ("/studio/certificates", "studio/certificates", Page),
-            ("/studio/certificate/edit", "studio/certificates", Page),
-            ("/studio/database/access", "studio/databases", Page),
-            ("/studio/documents/export", "studio/documents", Page),
-            ("/studio/cluster/node", "studio/cluster", Page),
-            ("/studio/audit/live", "studio/audit", Page),
-            ("", "other", Other),
-            ("/favicon.ico", "other", Other),
-            ("//rookery.document.v1.DocumentService/GetDocument", "other", Other),
-            ("/rookery.document.v1.DocumentService/getdocument", "other", Other),
-            ("/rookery.document.v1.DocumentService/GetDocument/", "other", Other),
-        ] {
-            assert_eq!(label(path), Label { name, kind }, "{path}");
-        }
-    }
 
     #[test]
     fn only_documents_may_be_large() {

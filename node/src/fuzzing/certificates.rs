@@ -15,10 +15,11 @@ use super::input::{Input, push_piece};
 use crate::{
     certificates::{
         self, IssueRequest, SigningRequest, Usage, check_registrable, covers_host, from_upload,
-        is_misleading, key_digest, same_issuer, server_identity,
+        key_digest, same_issuer, server_identity,
     },
     limits,
     names::{Thumbprint, Timestamp},
+    text::is_misleading,
 };
 
 /// Maximum time for reading one upload. Key derivation takes up to a second in an optimized build; slow and busy

@@ -5,7 +5,6 @@ use tonic::Status;
 
 use crate::{
     authz::{Access, Clearance},
-    certificates,
     edge::convert,
     limits,
     names::{self, CertificateName, DatabaseName, Thumbprint},
@@ -28,7 +27,7 @@ pub(in crate::services) fn remarks(note: &str, owner: &str) -> Result<(), Status
 
 /// Rejects misleading characters, so that two names cannot differ only by invisible characters.
 fn readable(field: &str, text: &str) -> Result<(), Status> {
-    if !certificates::is_misleading(text) {
+    if !crate::text::is_misleading(text) {
         return Ok(());
     }
     let why = "must not contain invisible or bidirectional control characters";

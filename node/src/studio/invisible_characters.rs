@@ -6,7 +6,7 @@
 //! a template marks. The only exception is the document editor, which must contain the original text. The page lists
 //! the hidden characters below it.
 
-use crate::certificates::is_misleading;
+use crate::text::is_misleading;
 
 /// A text segment.
 #[derive(Debug, Clone, PartialEq, Eq)]

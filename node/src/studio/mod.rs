@@ -79,7 +79,7 @@ use axum::{
 };
 
 use self::contract::Contract;
-pub use self::upload::{UploadState, is_upload};
+pub use self::upload::is_upload;
 use crate::limits;
 
 /// Returns the Studio routes. `contract` is the gRPC service router, including the middleware that applies to every
@@ -95,6 +95,15 @@ pub fn router(contract: Router) -> Router {
         .layer(middleware::from_fn_with_state(contract.clone(), guard::guard))
         .layer(DefaultBodyLimit::max(limits::STUDIO_FORM_BYTES_MAX))
         .with_state(contract)
+}
+
+/// Returns the metrics label of a page or an asset, or `None` for a path outside the Studio.
+#[must_use]
+pub fn label(path: &str) -> Option<&'static str> {
+    if path.starts_with("/studio/assets/") {
+        return Some("studio/assets");
+    }
+    areas::of(path).map(|area| area.label)
 }
 
 /// Handles unknown paths.

@@ -8,7 +8,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
@@ -29,7 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::slots::Slots;
-use crate::limits;
+use crate::{limits, upload::UploadState};
 
 pub const ATTACHMENTS_PATH: &str = "/studio/document/attachments";
 pub const IMPORT_PATH: &str = "/studio/database/import";
@@ -45,30 +45,6 @@ static UPLOADS: Slots =
 pub fn is_upload(request: &Request) -> bool {
     request.method() == Method::POST
         && [ATTACHMENTS_PATH, IMPORT_PATH].contains(&request.uri().path())
-}
-
-/// A request extension that tells the listener to extend the deadline of an upload.
-#[derive(Debug, Clone, Default)]
-pub struct UploadState(Arc<AtomicBool>);
-
-impl UploadState {
-    /// Adds a state to the request if it is an upload.
-    pub fn attach(request: &mut Request) -> Option<Self> {
-        let state = is_upload(request).then(Self::default)?;
-        request.extensions_mut().insert(state.clone());
-        Some(state)
-    }
-
-    /// Records that the user has the permission and an upload slot, and that the file has begun.
-    pub fn start(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether [`Self::start`] was called.
-    #[must_use]
-    pub fn has_started(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
 }
 
 /// A form whose file is still arriving.
@@ -238,7 +214,9 @@ mod tests {
     async fn upload_starts_only_with_its_file() {
         for head in [FIELD, FILE] {
             let (mut request, _) = request(head, 1, END);
-            let state = UploadState::attach(&mut request).unwrap();
+            assert!(is_upload(&request));
+            let state = UploadState::default();
+            request.extensions_mut().insert(state.clone());
             assert_eq!(receive("c", request, |_| async {}).await.is_ok(), head == FILE);
             assert_eq!(state.has_started(), head == FILE);
         }

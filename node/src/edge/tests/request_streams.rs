@@ -16,14 +16,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use super::{Client, Fixture, reason};
-use crate::{
-    config::Clients,
-    edge::{
-        allowance::{Allowance, Budget},
-        request_body::{Bounds, StreamBody},
-    },
-    limits,
-};
+use crate::{ config::Clients, limits};
 
 /// Creates a subscription. Also returns a valid acknowledgement.
 async fn start(rates: Clients) -> (Fixture, Client, Vec<u8>) {
@@ -101,33 +94,4 @@ async fn idle_stream_ends_at_shutdown() {
     fixture.stop.cancel();
     let end = timeout(Duration::from_secs(5), responses.message()).await.unwrap();
     assert_eq!(reason(&end.unwrap_err()), "NODE_STOPPED");
-}
-
-#[tokio::test]
-async fn messages_do_not_depend_on_frame_boundaries() {
-    let messages: [&[u8]; 3] = [b"first", b"", b"third"];
-    let bytes = messages.map(|message| framed(0, message)).concat();
-    let (budget, allowance) = (Budget::default(), Allowance::default());
-    for size in 1..=bytes.len() {
-        let frames = Vec::from_iter(bytes.chunks(size).map(|it| std::io::Result::Ok(it.to_vec())));
-        let body = axum::body::Body::from_stream(stream::iter(frames));
-        let mut body = StreamBody::new(body, Bounds { bytes_max: 5, shape: None, gzip: false });
-        let mut received = Vec::new();
-        while let Some(header) = body.header().await.unwrap() {
-            received.push(body.message(header, &mut budget.request(&allowance)).await.unwrap());
-        }
-        assert_eq!(received, messages, "frames of {size} bytes");
-    }
-}
-
-#[test]
-fn detached_memory_counts_until_it_is_released() {
-    let budget = Budget::new(&Clients { calls_per_second: 0, mib_per_second: 0 });
-    let (allowance, all) = (Allowance::default(), limits::REQUESTS_BYTES_MAX / 2);
-    let mut memory = budget.request(&allowance);
-    memory.take(all).unwrap();
-    let charge = memory.detach();
-    assert!(budget.request(&allowance).take(all).is_err());
-    budget.release(&allowance, charge);
-    assert!(budget.request(&allowance).take(all).is_ok());
 }
