@@ -6,5 +6,5 @@ use rookery::os::allocator::WipingAllocator;
 static ALLOCATOR: WipingAllocator = WipingAllocator(std::alloc::System);
 
 fn main() -> std::process::ExitCode {
-    rookery::cli::main()
+    rookery::cli::main(rookery::server::commands::NODE)
 }

@@ -13,6 +13,7 @@
 //! | `examples` | one example for each command |
 //! | `certificate_ref` | certificates by thumbprint, prefix or name |
 //! | `server` | start, join, bootstrap, health, config |
+//! | [`Node`] | the functions of the server, which the binary passes in |
 //! | `init`, `dev` | PKI and configuration for a new cluster; a playground |
 //! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc`, `index` | commands that call the cluster's services |
 //! | `value`, `counter`, `revisions`, `expiration` | compare-exchange values, counters, and database settings |
@@ -51,6 +52,7 @@ mod init;
 mod keys;
 mod listing;
 mod monitoring;
+mod node;
 mod operation;
 mod output;
 mod recover;
@@ -73,17 +75,21 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rookery_client::{Client, Context, Options, proto::security::v1 as security, retry::Policy};
 
 use error::{CommandError, Exit, Result};
+pub use node::Node;
 use output::{Column, Format, Out, Row};
 
 /// A document database cluster built for strict security
 #[derive(Debug, Parser)]
-#[command(name = "rookery", version, about, long_about = LONG_ABOUT, max_term_width = 110)]
+#[command(name = "rookery", version, about = ABOUT, long_about = LONG_ABOUT, max_term_width = 110)]
 struct Cli {
     #[command(flatten)]
     global: Global,
     #[command(subcommand)]
     command: Command,
 }
+
+const ABOUT: &str = "A document database cluster built for strict security: server, administration and client in \
+one binary.";
 
 const LONG_ABOUT: &str = "A document database cluster built for strict security: server, administration and client in \
 one program.\n\n`rookery dev` starts a secure playground on this machine.\n\nExit codes: 0 success, 1 unexpected error, \
@@ -211,7 +217,7 @@ enum Command {
 
 /// Runs the program with the command-line arguments.
 #[must_use]
-pub fn main() -> ExitCode {
+pub fn main(node: Node) -> ExitCode {
     crate::os::return_freed_memory();
     let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
@@ -232,7 +238,7 @@ pub fn main() -> ExitCode {
             );
         }
     };
-    let ended = runtime.block_on(run(cli));
+    let ended = runtime.block_on(run(cli, node));
     // Silence panics from tasks that set a timer while the runtime shuts down. They are harmless, because the command
     // has finished.
     std::panic::set_hook(Box::new(|_| {}));
@@ -265,16 +271,16 @@ fn message(text: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{text}"); // There is nowhere else to report it.
 }
 
-async fn run(cli: Cli) -> Result<()> {
+async fn run(cli: Cli, node: Node) -> Result<()> {
     let mut session = Session { out: Out::stdout(cli.global.output), global: cli.global };
     match cli.command {
         Command::Dev(dev) => dev.run(&mut session).await,
         Command::Init(init) => init.run(&mut session),
-        Command::Start(start) => start.run().await,
+        Command::Start(start) => start.run(node).await,
         Command::Bootstrap(bootstrap) => bootstrap.run(&mut session).await,
         Command::Join(join) => join.run(&mut session).await,
         Command::Health(health) => health.run(&mut session).await,
-        Command::Config(verb) => verb.run(&mut session),
+        Command::Config(verb) => verb.run(&mut session, node),
         Command::Context(verb) => verb.run(&mut session).await,
         Command::Whoami => whoami(&mut session).await,
         Command::Cluster(verb) => verb.run(&mut session).await,
@@ -297,7 +303,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Metrics(metrics) => metrics.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
-        Command::Recover(verb) => verb.run(&mut session),
+        Command::Recover(verb) => verb.run(&mut session, node),
         Command::Bench(bench) => bench.run(&mut session).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();

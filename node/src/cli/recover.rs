@@ -7,15 +7,13 @@ use std::{
 
 use clap::{Args, Subcommand};
 
-use super::{Column, CommandError, Result, Row, Session, output::column};
+use super::{Column, CommandError, Node, Result, Row, Session, output::column};
 use crate::{
     crypto::{
         self, KeyId, Keyring, MasterKey, MasterKeySource, PassphraseSource, RecoveryExport,
-        RecoveryKey, SEALING_KEY_FILE, SealingKey,
+        RecoveryKey,
     },
     limits, os,
-    own_certificate::IdentityStore,
-    storage::{self, Verification},
 };
 
 #[derive(Debug, Subcommand)]
@@ -93,21 +91,25 @@ const RECOVERY_KEY_BYTES_MAX: usize = 256;
 const RECORDS: &[Column] = &[column("table"), column("group"), column("records")];
 
 impl Verb {
-    pub(super) fn run(self, session: &mut Session) -> Result<()> {
+    pub(super) fn run(self, session: &mut Session, node: Node) -> Result<()> {
         if let Err(error) = crypto::memory::harden() {
             super::message(&format!("cannot disable core dumps: {error}"));
         }
         match self {
-            Self::VerifyStore { data, with } => verify_store(session, &data, &with),
+            Self::VerifyStore { data, with } => verify_store(session, node, &data, &with),
             Self::Reseal { data, with, new } => reseal(session, &data, &with, &new),
         }
     }
 }
 
-fn verify_store(session: &mut Session, data: &Path, with: &CurrentKeyArgs) -> Result<()> {
+fn verify_store(
+    session: &mut Session,
+    node: Node,
+    data: &Path,
+    with: &CurrentKeyArgs,
+) -> Result<()> {
     let keyring = with.open(data)?;
-    let mut found = storage::verify(data, &keyring).map_err(|e| check(&e))?;
-    verify_files(data, &keyring, &mut found);
+    let found = (node.verify)(data, &keyring).map_err(|e| check(&e))?;
     let rows: Vec<Row> = found
         .records
         .iter()
@@ -131,20 +133,6 @@ fn verify_store(session: &mut Session, data: &Path, with: &CurrentKeyArgs) -> Re
         found.failures
     );
     Err(CommandError::check(message))
-}
-
-/// Verifies the files that are encrypted with the keyring, except the store and the sentinel.
-fn verify_files(data: &Path, keyring: &Arc<Keyring>, found: &mut Verification) {
-    if data.join(SEALING_KEY_FILE).exists() {
-        found.files += 1;
-        if let Err(error) = SealingKey::open_or_make(data, keyring) {
-            found.fail(SEALING_KEY_FILE, error.to_string());
-        }
-    }
-    found.files += 1;
-    if let Err(error) = IdentityStore::open(data, keyring.clone()) {
-        found.fail("certificates", error.to_string());
-    }
 }
 
 fn reseal(session: &mut Session, data: &Path, with: &CurrentKeyArgs, new: &New) -> Result<()> {

@@ -17,14 +17,14 @@ use tonic_health::pb::{
 };
 
 use super::{
-    Column, CommandError, Out, Result, Row, Session, contexts::Place, error::Exit, init::pki,
+    Column, CommandError, Node, Out, Result, Row, Session, contexts::Place, error::Exit, init::pki,
     output::column,
 };
 use crate::{
     certificates,
     config::{self, Config, LoadedConfig, Overrides},
     names::CertificateName,
-    server, telemetry,
+    telemetry,
 };
 
 /// Milliseconds per day.
@@ -57,15 +57,13 @@ pub(super) struct Start {
 }
 
 impl Start {
-    pub(super) async fn run(self) -> Result<()> {
+    pub(super) async fn run(self, node: Node) -> Result<()> {
         let config = self.file.load()?.config;
         config.check_files(&self.file.config)?;
         telemetry::init(&config.log).map_err(|e| CommandError::unexpected(e.to_string()))?;
-        let failed = |e: anyhow::Error| CommandError::unexpected(format!("{e:#}"));
-        let told = server::told_to_stop().map_err(|e| failed(e.into()))?;
-        let ended = server::run(config, told).await;
+        let ended = (node.run)(config).await;
         telemetry::flush();
-        ended.map_err(failed)
+        ended.map_err(|e| CommandError::unexpected(format!("{e:#}")))
     }
 }
 
@@ -338,9 +336,9 @@ const VALUES: &[Column] = &[column("key"), column("value")];
 const VALUES_AND_ORIGINS: &[Column] = &[column("key"), column("value"), column("origin")];
 
 impl ConfigVerb {
-    pub(super) fn run(self, session: &mut Session) -> Result<()> {
+    pub(super) fn run(self, session: &mut Session, node: Node) -> Result<()> {
         match self {
-            Self::Check { file } => check(&file, &mut session.out),
+            Self::Check { file } => check(&file, &mut session.out, node),
             Self::Show { file, origin } => {
                 let rows: Vec<Row> = file.load()?.values().into_iter().map(value_row).collect();
                 let columns = if origin { VALUES_AND_ORIGINS } else { VALUES };
@@ -354,11 +352,11 @@ fn value_row((key, value, origin): (String, String, config::Origin)) -> Row {
     Row::new().with("key", key).with("value", value).with("origin", origin.to_string())
 }
 
-fn check(file: &ConfigFile, out: &mut Out) -> Result<()> {
+fn check(file: &ConfigFile, out: &mut Out, node: Node) -> Result<()> {
     let checked = config::load(&file.config, &Overrides::from_process(&file.set))
         .and_then(|loaded| loaded.config.check_files(&file.config).map(|()| loaded))
         .map_err(|e| CommandError::check(e.to_string()))?;
-    server::check(&checked.config).map_err(|e| CommandError::check(format!("{e:#}")))?;
+    (node.check)(&checked.config).map_err(|e| CommandError::check(format!("{e:#}")))?;
     let row = Row::new()
         .with("file", file.config.display().to_string())
         .with("node", checked.config.node.name)

@@ -1,6 +1,8 @@
 //! Tests for the command tree and the argument parsers.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+use tonic_types::{ErrorDetails, StatusExt as _};
+
 use super::*;
 
 #[test]
@@ -320,9 +322,15 @@ fn errors_have_their_exit_codes() {
 
 #[test]
 fn json_errors_keep_their_details() {
-    let answer = crate::edge::convert::Answer::new(tonic::Code::Aborted, "CONCURRENCY", "Changed.");
-    let status =
-        answer.with("etag", "7").field("writes[2]").retry_after(Duration::from_millis(40)).status();
+    let mut details = ErrorDetails::with_error_info(
+        "CONCURRENCY",
+        "rookery",
+        [("etag".to_owned(), "7".to_owned())],
+    );
+    details
+        .add_bad_request_violation("writes[2]", "Changed.")
+        .set_retry_info(Some(Duration::from_millis(40)));
+    let status = tonic::Status::with_error_details(tonic::Code::Aborted, "Changed.", details);
     let failed = CommandError::from(rookery_client::Error::from_status(&status)).context("line 3");
     let json: serde_json::Value = serde_json::from_str(&failed.render(Format::Json)).unwrap();
     assert_eq!(json["error"]["metadata"]["etag"], "7");
@@ -332,7 +340,14 @@ fn json_errors_keep_their_details() {
 
 #[test]
 fn invalid_field_is_reported_once() {
-    let status = crate::edge::convert::invalid("name", "must not be empty");
+    // A node repeats the explanation in the message and in the violation.
+    let mut details = ErrorDetails::with_error_info("INVALID_ARGUMENT", "rookery", []);
+    details.add_bad_request_violation("name", "must not be empty.");
+    let status = tonic::Status::with_error_details(
+        tonic::Code::InvalidArgument,
+        "name: must not be empty.",
+        details,
+    );
     let failed = CommandError::from(rookery_client::Error::from_status(&status));
     for format in [Format::Table, Format::Json] {
         let printed = failed.render(format);

@@ -10,6 +10,7 @@
 //! transferred, the groups stop, and then the peer listener stops. After a storage failure, the process logs the reason
 //! and exits immediately, because further work could depend on data that was never written.
 
+pub mod commands;
 pub mod engine;
 pub mod router;
 
