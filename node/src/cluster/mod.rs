@@ -27,6 +27,7 @@
 //! **Invariant:** the rules in [`check`] are part of the log format: they may change only with a new `Command` version.
 
 mod audit;
+pub mod audit_view;
 mod certificate;
 mod certificates;
 mod check;

@@ -12,12 +12,10 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     authz::{DatabasePermit, Permit},
-    cluster::Registry,
+    cluster::{Registry, audit_view::AuditView},
     consensus::{
-        Denial, Error, ExportMessages, Fresh, QueryMessages, State,
-        audit::{AuditView, PeerHead},
-        groups::applied::AppliedState,
-        peers::node_calls::Silence,
+        Denial, Error, ExportMessages, Fresh, QueryMessages, State, audit::PeerHead,
+        groups::applied::AppliedState, peers::node_calls::Silence,
     },
     database::requests::AnyRead,
     edge::join_token_text::JoinToken,

@@ -15,12 +15,10 @@ use tokio::{
 
 use crate::{
     authz::{DatabasePermit, Permit},
-    cluster::Registry,
+    cluster::{Registry, audit_view::AuditView},
     consensus::{
-        Consensus, Denial, Error, ExportMessages, Fresh, QueryMessages, State,
-        audit::{AuditView, PeerHead},
-        groups::applied::AppliedState,
-        peers::node_calls::Silence,
+        Consensus, Denial, Error, ExportMessages, Fresh, QueryMessages, State, audit::PeerHead,
+        groups::applied::AppliedState, peers::node_calls::Silence,
     },
     database::requests::AnyRead,
     edge::{

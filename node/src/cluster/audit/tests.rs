@@ -14,8 +14,10 @@ use rookery_proto::log::v1::{
 use super::*;
 use crate::{
     audit::chain::ChainError,
-    cluster::Cluster,
-    consensus::audit::{AuditView, AuditWalk},
+    cluster::{
+        Cluster,
+        audit_view::{AuditView, AuditWalk},
+    },
     names::{RequestId, Timestamp},
     results::testing::{Memory, space},
     tls::{TlsIdentity, testing::identity},

@@ -23,15 +23,15 @@ use tokio::{
 use crate::{
     authz::{Author, Clearance, DatabasePermit, Permit},
     clock::{Clock as _, SystemClock},
-    cluster::{self, Cluster, Registry, to_disconnect},
+    cluster::{self, Cluster, Registry, audit_view::AuditView, to_disconnect},
     consensus::{
-        Denial, Error, ExportMessages, Fresh, QueryMessages, State,
-        audit::{AuditView, PeerHead},
-        groups::applied::AppliedState,
-        peers::node_calls::Silence,
+        Denial, Error, ExportMessages, Fresh, QueryMessages, State, audit::PeerHead,
+        groups::applied::AppliedState, peers::node_calls::Silence,
     },
-    database::requests::{AnyRead, View},
-    database::{self},
+    database::{
+        self,
+        requests::{AnyRead, View},
+    },
     edge::{
         connections::Connections,
         engine::{Engine, Membership},

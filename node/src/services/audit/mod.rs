@@ -27,7 +27,8 @@ use tonic::{Code, Status};
 use self::filter::Filter;
 use crate::{
     authz::ServerOperation,
-    consensus::{self, audit::AuditView},
+    cluster::audit_view::AuditView,
+    consensus,
     database::page_token::Binding,
     edge::{Edge, call::Deadline, convert, decision::Call},
     limits,
@@ -287,7 +288,7 @@ impl Tail {
     async fn pass_on(&mut self, view: AuditView) -> Result<bool, Status> {
         let after = self.after;
         let read = spawn_blocking(move || view.after(after)).await;
-        let read = read.map_err(lost)?.map_err(convert::status)?;
+        let read = read.map_err(lost)?.map_err(|error| convert::status(error.into()))?;
         let Some(last) = read.last() else { return Ok(false) };
         self.after = last.sequence;
         let records: Vec<_> = read.into_iter().filter(|it| self.filter.fits(it)).collect();
