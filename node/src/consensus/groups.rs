@@ -4,6 +4,7 @@ pub mod applied;
 pub mod committer;
 pub mod fence;
 mod first_leader;
+pub mod handle;
 pub(super) mod idle;
 mod lag;
 pub(super) mod log_compaction;
@@ -42,6 +43,7 @@ use tokio::sync::watch;
 use self::{
     applied::{AppliedState, GroupState},
     fence::Fence,
+    handle::Raft,
     idle::Rest,
     log_store::LogStore,
     network::{CommitNotices, GroupNetwork},
@@ -53,7 +55,7 @@ use crate::{
     cluster::{Layout, Placement as _, Registry},
     consensus::{
         peers::members::member,
-        types::{Member, Metrics, Types},
+        types::{Member, Metrics},
     },
     database,
     fault::fault_point,
@@ -62,18 +64,6 @@ use crate::{
     results,
     storage::{Batch, ControlFlow, Durability, Overlay, Read, Space},
 };
-
-/// The Raft handle of one group.
-pub type Raft = openraft::Raft<Types, StateMachine>;
-
-/// Stops a group. The shutdown continues if this future is dropped: after a cancelled `Raft::shutdown`, every other call
-/// to the group would panic.
-pub(super) async fn shut_down(group: GroupId, raft: Raft) {
-    let result = tokio::spawn(async move { raft.shutdown().await }).await;
-    if let Err(error) = result.flatten() {
-        tracing::warn!(%group, %error, "a group did not shut down cleanly");
-    }
-}
 
 /// Key prefix of the markers for databases whose data this node holds.
 const MARKER: &[u8] = b"group/";
@@ -103,7 +93,7 @@ pub struct Group {
     /// The highest index that this replica did not apply in time for a read (see [`lag`]).
     missed_index: AtomicU64,
     /// The followers that are receiving a snapshot from this node.
-    transfers: log_compaction::SnapshotTransfers,
+    pub(super) transfers: log_compaction::SnapshotTransfers,
     /// Whether this node may still pass on the leadership of a new database (see [`first_leader`]).
     is_founding: AtomicBool,
 }
@@ -366,8 +356,7 @@ impl Consensus {
         let notices = network.notices();
         let may_campaign = fence.is_reached(position.last_log_id.as_ref().map(|last| last.index));
         let config = self.raft_config(id, may_campaign).map_err(|e| stopped(&e))?;
-        // openraft runs all tasks of a group on the runtime that created it.
-        let raft = runtime.spawn(Raft::new(self.node_id().0, config, network, log, state_machine));
+        let raft = handle::spawn(&runtime, self.node_id(), config, network, log, state_machine);
         let raft = raft.await.map_err(|e| stopped(&e))?.map_err(|e| stopped(&e))?;
         let times = &self.config.raft;
         let policy = log_compaction::Policy {
@@ -375,7 +364,8 @@ impl Consensus {
             snapshot_after_mib: times.snapshot_after_mib,
             hold: Duration::from_millis(times.hold_entries_ms),
         };
-        let (size, transfers) = (state_size::StateSize::of(&state), sent.clone());
+        let size = state_size::StateSize::of(&state, database::state_bytes);
+        let transfers = sent.clone();
         let purging =
             log_compaction::keep_purged(raft.clone(), policy, size, sizes, sent, self.room.clone());
         self.jobs.spawn("log compaction", ShutdownPolicy::Drop, purging);
@@ -544,7 +534,7 @@ impl Consensus {
             groups.remove(&GroupId::from(id))
         };
         if let Some(running) = running {
-            shut_down(running.id, running.raft.clone()).await;
+            handle::shut_down(running.id, running.raft.clone()).await;
             running.state.retire();
             // openraft does not wait for its state machine, which would fail without the group's key. It skips its
             // backlog now, but the current run can take long on a busy node.

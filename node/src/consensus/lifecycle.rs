@@ -139,7 +139,7 @@ impl Consensus {
         drop(tokio::time::timeout(HAND_OVER, futures::future::join_all(handed)).await);
         self.jobs.end(Duration::from_secs(1)).await;
         for group in groups {
-            super::groups::shut_down(group.id, group.raft.clone()).await;
+            crate::consensus::groups::handle::shut_down(group.id, group.raft.clone()).await;
         }
     }
 }

@@ -13,7 +13,6 @@ use rookery_proto::{
 use super::{
     Consensus, Denial, Error, Fresh,
     groups::{
-        Raft,
         fence::Fence,
         peer_service::{PeerHandler, PeerRefusal},
         snapshot::SnapshotSink,
@@ -24,7 +23,9 @@ use super::{
 };
 use crate::{
     authz::{self, Author, DatabaseOperation, DeniedReason, RpcRule, ServerOperation},
-    cluster, database, limits,
+    cluster,
+    consensus::groups::handle::Raft,
+    database, limits,
     names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp},
     storage::Level,
 };

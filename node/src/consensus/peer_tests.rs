@@ -46,7 +46,6 @@ use tower::ServiceExt as _;
 
 use super::{
     groups::{
-        Raft,
         applied::GroupState,
         log_compaction::SnapshotTransfers,
         network::{GroupNetwork, Network},
@@ -60,6 +59,7 @@ use super::{
     types::{Entry, LogId, Member, PROTOCOL_VERSION, Types, Vote},
 };
 use crate::{
+    consensus::groups::handle::Raft,
     names::{GroupId, Incarnation, NodeId, Thumbprint},
     tls::{CurrentIdentity, PeerCertificate, TlsIdentity, peer_port_config, testing::identity},
 };

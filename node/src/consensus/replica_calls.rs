@@ -138,7 +138,10 @@ impl Consensus {
                 let (replica, committer) = (group.clone(), self.committer.clone());
                 // The log still contains the deleted documents. If it cannot be purged, the state is compacted anyway.
                 let purge = async move {
-                    let purging = log_compaction::purge_now(&replica, operation, hold);
+                    let (raft, state, transfers) =
+                        (&replica.raft, &replica.state, &replica.transfers);
+                    let purging =
+                        log_compaction::purge_now(raft, state, transfers, operation, hold);
                     let _purged = timeout(limits::PURGE_TIMEOUT, purging).await;
                     drop(committer.drained().await);
                 };

@@ -17,7 +17,6 @@ use tonic::Code;
 
 use super::{
     groups::{
-        Raft,
         applied::GroupState,
         committer::{Committer, Watermarks},
         log_compaction::{self, SnapshotTransfers},
@@ -33,6 +32,7 @@ use super::{
     types::{CommandBytes, Member, snapshot_meta_to, vote_to},
 };
 use crate::{
+    consensus::groups::handle::Raft,
     crypto::{Keyring, MasterKey},
     names::{GroupId, NodeId},
     results::COMMAND_VERSION,

@@ -35,8 +35,8 @@ use parking_lot::Mutex;
 
 use crate::{
     consensus::{
-        groups::{Group, Raft, log_sizes::LogSizes, state_size::StateSize},
-        types::{self},
+        groups::{applied::GroupState, handle::Raft, log_sizes::LogSizes, state_size::StateSize},
+        types,
     },
     limits,
     storage::Room,
@@ -223,22 +223,25 @@ pub(in crate::consensus) async fn keep_purged(
 
 /// Purges all entries up to `index` that no responsive follower needs, for a manual compaction.
 pub(in crate::consensus) async fn purge_now(
-    group: &Group,
+    raft: &Raft,
+    state: &GroupState,
+    transfers: &SnapshotTransfers,
     index: u64,
     hold: Duration,
 ) -> Option<()> {
-    let mut applied = group.state.subscribe();
+    let mut applied = state.subscribe();
     applied.wait_for(|state| state.index >= index).await.ok()?;
-    let (raft, wait) = (&group.raft, group.raft.wait(None));
+    let wait = raft.wait(None);
+    let metrics = || raft.metrics().borrow_watched().clone();
     // A trigger is ignored while an earlier snapshot is being built.
-    while group.metrics().snapshot.is_none_or(|last| last.index < index) {
+    while metrics().snapshot.is_none_or(|last| last.index < index) {
         raft.trigger().snapshot().await.ok()?;
         tokio::time::sleep(LOOK).await;
     }
-    let metrics = group.metrics();
+    let metrics = metrics();
     let followers = metrics.replication.iter().flatten().filter(|(node, _)| {
         types::answered_within(&metrics, **node, hold)
-            || group.transfers.needs_entries(**node, Instant::now())
+            || transfers.needs_entries(**node, Instant::now())
     });
     let upto = followers.map(|(_, at)| at.as_ref().map_or(0, |at| at.index)).fold(index, u64::min);
     raft.trigger().purge_log(upto).await.ok()?;

@@ -49,7 +49,7 @@ use super::{
 };
 use crate::{
     consensus::{
-        groups::Raft,
+        groups::handle::Raft,
         peers::{
             channel::SEEN_FOLDER,
             folder_age::{Ages, KnownFolder},

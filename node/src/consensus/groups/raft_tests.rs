@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     consensus::{
-        groups::{Raft, shut_down},
+        groups::handle::{Raft, shut_down},
         types::{CommandBytes, Member, Types, Vote},
     },
     storage::Store,

@@ -102,12 +102,22 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::{
-        consensus::groups::{
-            applied::AppliedRecord,
-            storage_tests::{Data, GROUP},
-        },
-        storage::{Batch, Durability, Overlay, Store},
+        consensus::groups::applied::AppliedRecord,
+        crypto::{Keyring, MasterKey},
+        names::GroupId,
+        storage::{Batch, Durability, Overlay, Rocks, Store},
     };
+
+    const GROUP: GroupId = GroupId(7);
+
+    /// Opens a new store that has a data key for [`GROUP`].
+    fn open_store(parent: &tempfile::TempDir) -> Arc<dyn Store> {
+        let folder = parent.path().join("data");
+        let keyring = Keyring::open(&folder, &MasterKey::random().unwrap()).unwrap();
+        let store = Rocks::open(&folder, keyring).unwrap();
+        store.create_key(GROUP).unwrap();
+        store
+    }
 
     /// Writes a record and the resulting hash, like the state machine.
     fn apply(state: &GroupState, applied: &mut AppliedRecord, key: &[u8], value: &[u8]) {
@@ -120,8 +130,8 @@ mod tests {
 
     #[test]
     fn undecryptable_record_is_fatal() {
-        let data = Data::new();
-        let store: Arc<dyn Store> = data.open();
+        let parent = tempfile::tempdir().unwrap();
+        let store = open_store(&parent);
         let state = GroupState::open(store.clone(), GROUP).unwrap();
         let mut applied = AppliedRecord::default();
         apply(&state, &mut applied, b"key", b"value");
@@ -134,8 +144,8 @@ mod tests {
 
     #[test]
     fn rolled_back_value_is_detected() {
-        let data = Data::new();
-        let store: Arc<dyn Store> = data.open();
+        let parent = tempfile::tempdir().unwrap();
+        let store = open_store(&parent);
         let state = GroupState::open(store.clone(), GROUP).unwrap();
         let mut applied = AppliedRecord::default();
         assert_eq!(look(&state).unwrap(), Finding::Whole(0));

@@ -6,12 +6,19 @@ use std::{
 };
 
 use super::applied::GroupState;
-use crate::{database, limits};
+use crate::{
+    limits, results,
+    storage::{Read, Space},
+};
+
+/// Returns the size of a database in bytes.
+pub type ReadSize = fn(&dyn Read, Space) -> Result<u64, results::Error>;
 
 /// The size of a database as of a recent reading. The default value has no database, and its size is unlimited.
 #[derive(Default)]
 pub(in crate::consensus) struct StateSize {
     state: Weak<GroupState>,
+    read_size: Option<ReadSize>,
     last: Option<Reading>,
     /// The largest size since space was last reclaimed.
     peak_bytes: u64,
@@ -24,9 +31,10 @@ struct Reading {
 }
 
 impl StateSize {
-    pub(super) fn of(state: &Arc<GroupState>) -> Self {
+    /// Follows the size of a group. The size of the cluster group is unlimited.
+    pub(super) fn of(state: &Arc<GroupState>, read_size: ReadSize) -> Self {
         let state = state.group().database().map(|_| Arc::downgrade(state)).unwrap_or_default();
-        Self { state, ..Self::default() }
+        Self { state, read_size: Some(read_size), ..Self::default() }
     }
 
     /// Returns whether entries were applied since the last reading.
@@ -47,10 +55,10 @@ impl StateSize {
     }
 
     fn read(&mut self) {
-        let Some(state) = self.state.upgrade() else { return };
+        let Some((state, read_size)) = self.state.upgrade().zip(self.read_size) else { return };
         let (index, _) = state.applied();
         // The state machine reports a store that cannot be read.
-        let Ok(bytes) = state.read(database::state_bytes) else { return };
+        let Ok(bytes) = state.read(read_size) else { return };
         self.last = Some(Reading { at: Instant::now(), index, bytes });
         self.peak_bytes = self.peak_bytes.max(bytes);
         // Rewriting the rest then costs at most three times what was deleted.
