@@ -524,7 +524,6 @@ pub(crate) mod testing {
         }
 
         /// Computes the hash of the records from scratch.
-        #[cfg(test)]
         pub(crate) fn rehash(&self) -> StateHash {
             let mut hash = StateHash::default();
             for (key, value) in &self.records {

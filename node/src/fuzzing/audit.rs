@@ -59,5 +59,5 @@ fn valid() -> Vec<u8> {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    super::sealed::script_seeds().into_iter().chain([valid()]).collect()
+    crate::fuzzing::input::script_seeds().into_iter().chain([valid()]).collect()
 }

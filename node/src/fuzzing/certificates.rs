@@ -99,7 +99,7 @@ static AUTHORITY: LazyLock<certificates::IssuedCertificate> = LazyLock::new(|| {
 });
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let ed25519 = super::cluster::certificate("seed");
+    let ed25519 = certificate("seed");
     let request = IssueRequest {
         common_name: "Zoë \"x\"".to_owned(),
         not_before: Timestamp(1_700_000_000_000),
@@ -150,4 +150,19 @@ fn container(
     store.add_entry("a", KeyStoreEntry::PrivateKeyChain(chain));
     let writer = store.writer("p").encryption_algorithm(encryption).encryption_iterations(3);
     writer.mac_algorithm(mac).mac_iterations(3).write().unwrap()
+}
+
+/// Returns a self-signed certificate that depends only on its name.
+pub(super) fn certificate(name: &str) -> Vec<u8> {
+    let prefix = hex::decode("302e020100300506032b657004220420").unwrap();
+    let pkcs8 = [prefix.as_slice(), Thumbprint::of(name.as_bytes()).as_bytes()].concat();
+    let pkcs8 = rustls_pki_types::PrivatePkcs8KeyDer::from(pkcs8);
+    let key = rcgen::KeyPair::try_from(&pkcs8).unwrap();
+    let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    params.serial_number = Some(rcgen::SerialNumber::from(1));
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2090, 1, 1);
+    params.self_signed(&key).unwrap().der().to_vec()
 }

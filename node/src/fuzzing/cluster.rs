@@ -18,13 +18,14 @@ use rookery_proto::log::v1::{
 };
 
 use super::{
-    database::stops,
+    certificates::certificate,
     input::{Input, push_piece},
     store::{Records, Replica},
 };
 use crate::{
     authz::Clearance,
     cluster::{self, Cluster, Registry},
+    fuzzing::store::stops,
     names::{Thumbprint, Timestamp},
     storage::StateHash,
 };
@@ -42,20 +43,6 @@ const HOLDERS: [&str; 10] =
 /// signatures are deterministic.
 static DERS: LazyLock<BTreeMap<&str, Vec<u8>>> =
     LazyLock::new(|| HOLDERS.iter().map(|name| (*name, certificate(name))).collect());
-
-pub(super) fn certificate(name: &str) -> Vec<u8> {
-    let prefix = hex::decode("302e020100300506032b657004220420").unwrap();
-    let pkcs8 = [prefix.as_slice(), Thumbprint::of(name.as_bytes()).as_bytes()].concat();
-    let pkcs8 = rustls_pki_types::PrivatePkcs8KeyDer::from(pkcs8);
-    let key = rcgen::KeyPair::try_from(&pkcs8).unwrap();
-    let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(rcgen::DnType::CommonName, name);
-    params.serial_number = Some(rcgen::SerialNumber::from(1));
-    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
-    params.not_after = rcgen::date_time_ymd(2090, 1, 1);
-    params.self_signed(&key).unwrap().der().to_vec()
-}
 
 fn thumb(name: &str) -> Thumbprint {
     Thumbprint::of(&DERS[name])
@@ -214,7 +201,6 @@ pub(super) fn commands(bytes: &[u8]) -> bool {
 }
 
 /// Returns the replies to the entries, and the hash of the resulting state.
-#[cfg(test)]
 pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
     let (entries, hash) = run(bytes);
     (entries.into_iter().map(|(_, _, applied)| applied).collect(), hash)

@@ -23,7 +23,7 @@ use rookery_proto::{
 
 use super::{
     input::{Input, push_piece},
-    store::Replica,
+    store::{Replica, stops},
 };
 use crate::{
     database::{
@@ -126,15 +126,6 @@ pub(super) fn replies(bytes: &[u8]) -> (Vec<Applied>, StateHash) {
     assert!(replies.iter().eq(entries.iter().map(|(_, applied)| applied)), "replies differ");
     assert_eq!(at_once.hash, step_by_step.hash, "replicas differ");
     (entries.into_iter().map(|(_, applied)| applied).collect(), step_by_step.hash)
-}
-
-/// Returns whether it is acceptable for this error to stop the node. That is true only for commands from a newer
-/// version.
-pub(super) fn stops(error: &Error) -> bool {
-    match error {
-        Error::UnknownVersion { .. } | Error::UnknownCommand { .. } => true,
-        Error::Storage(_) | Error::Corrupt { .. } => false,
-    }
 }
 
 /// Builds one entry from a command, or from the bytes of a whole log entry.

@@ -12,8 +12,8 @@ use prost::{
 use rookery_proto::log::v1::{Applied, applied};
 use sha2::{Digest as _, Sha256};
 
-use super::{cluster, database, input::push_piece, mutate};
-use crate::storage::StateHash;
+use super::{cluster, database, input::push_piece};
+use crate::{fuzzing::input::mutate, storage::StateHash};
 
 /// Number of mutated inputs for each state machine.
 const MUTATED: u64 = 1_000;

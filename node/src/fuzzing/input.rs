@@ -92,3 +92,8 @@ fn step(bytes: &mut Vec<u8>, what: u8, one: usize, two: usize, value: u8) {
         _ => bytes.extend(std::iter::repeat_n(value, one % 64 + 1)),
     }
 }
+
+/// Returns seed scripts for [`mutate`], used by targets that generate their own valid input.
+pub(super) fn script_seeds() -> Vec<Vec<u8>> {
+    (0..8).map(|what| vec![what, 0, 0, 20, 0, 0, 30, 5]).chain([Vec::new()]).collect()
+}

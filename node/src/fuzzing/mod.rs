@@ -19,6 +19,7 @@
 mod audit;
 mod certificates;
 mod cluster;
+mod config;
 mod database;
 #[cfg(test)]
 mod golden;
@@ -34,8 +35,9 @@ mod snapshots;
 mod store;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
-pub use input::mutate;
+use self::input::script_seeds;
 
 /// A fuzz target and its seed inputs.
 pub struct Target {
@@ -103,37 +105,27 @@ pub const TARGETS: &[Target] = &[
         seeds: sealed::record_seeds,
         cases: 4 * USUAL,
     },
-    Target {
-        name: "file_header",
-        run: sealed::file_header,
-        seeds: sealed::script_seeds,
-        cases: USUAL,
-    },
-    Target { name: "keyring", run: sealed::keyring, seeds: sealed::script_seeds, cases: USUAL },
+    Target { name: "file_header", run: sealed::file_header, seeds: script_seeds, cases: USUAL },
+    Target { name: "keyring", run: sealed::keyring, seeds: script_seeds, cases: USUAL },
     Target { name: "backup", run: sealed::backup, seeds: sealed::backup_seeds, cases: USUAL },
-    Target {
-        name: "sealed_secret",
-        run: sealed::secret,
-        seeds: sealed::script_seeds,
-        cases: USUAL,
-    },
+    Target { name: "sealed_secret", run: sealed::secret, seeds: script_seeds, cases: USUAL },
     Target { name: "upload", run: certificates::upload, seeds: certificates::seeds, cases: USUAL },
     Target { name: "snapshot", run: snapshots::receive, seeds: snapshots::seeds, cases: USUAL },
     Target { name: "peer_messages", run: peers::messages, seeds: peers::seeds, cases: 2 * USUAL },
     Target { name: "names", run: names::names, seeds: names::name_seeds, cases: 4 * USUAL },
     Target {
         name: "join_token",
-        run: names::join_token,
-        seeds: names::token_seeds,
+        run: tokens::join_token,
+        seeds: tokens::token_seeds,
         cases: 2 * USUAL,
     },
     Target {
         name: "second_factor",
-        run: names::second_factor,
-        seeds: names::factor_seeds,
+        run: tokens::second_factor,
+        seeds: tokens::factor_seeds,
         cases: 2 * USUAL,
     },
-    Target { name: "config", run: names::config, seeds: names::config_seeds, cases: USUAL },
+    Target { name: "config", run: config::config, seeds: config::config_seeds, cases: USUAL },
     Target { name: "audit_export", run: audit::export, seeds: audit::seeds, cases: USUAL / 2 },
 ];
 

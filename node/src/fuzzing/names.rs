@@ -1,21 +1,15 @@
-//! Fuzzes text input from users and other programs: names, tokens, codes and configuration.
+//! Fuzzes the parsers of names, thumbprints, request IDs and addresses.
 
-use std::path::Path;
-
-use super::input::{Input, push_piece};
 use crate::{
-    config::{self, Formation, Overrides},
-    edge::join_token_text::JoinToken,
-    limits,
+    config, limits,
     names::{
         CertificateName, CollectionName, DatabaseName, DocumentId, NodeName, RequestId, Thumbprint,
-        ThumbprintPrefix, Timestamp,
+        ThumbprintPrefix,
     },
-    second_factor,
 };
 
 /// Checks that an error is short and safe to log, whatever the refused text contains.
-fn check_refusal(error: &impl std::fmt::Display) {
+pub(super) fn check_refusal(error: &impl std::fmt::Display) {
     let text = error.to_string();
     assert!(text.len() < 500 && !text.chars().any(char::is_control), "a refusal: {text:?}");
 }
@@ -106,168 +100,4 @@ pub(super) fn name_seeds() -> Vec<Vec<u8>> {
     ]
     .map(|text| text.as_bytes().to_vec())
     .to_vec()
-}
-
-/// Checks that an accepted join token formats back to exactly the input text, ignoring surrounding whitespace.
-pub(super) fn join_token(bytes: &[u8]) -> bool {
-    let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    match text.parse::<JoinToken>() {
-        Ok(token) => {
-            assert_eq!(*token.expose(), text.trim(), "two encodings of the same token");
-            assert!(token.expose().parse::<JoinToken>().unwrap() == token);
-            let digest = crate::edge::join_token_text::secret_digest(token.expose_secret());
-            assert_eq!(token.digest(), digest);
-            assert!(token.id.len() <= limits::JOIN_TOKEN_ID_BYTES_MAX);
-        }
-        Err(error) => check_refusal(&error),
-    }
-    text.parse::<JoinToken>().is_ok()
-}
-
-pub(super) fn token_seeds() -> Vec<Vec<u8>> {
-    let secret = "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc";
-    vec![
-        format!("rookery1.0f3c.{secret}.{secret}").into_bytes(),
-        format!(" rookery1.a-b.{secret}.{secret}\n").into_bytes(),
-        format!("rookery1..{secret}.{secret}").into_bytes(),
-    ]
-}
-
-/// Checks that codes have six digits, recovery codes ignore case, and tokens are hexadecimal and have a fixed length.
-pub(super) fn second_factor(bytes: &[u8]) -> bool {
-    let mut input = Input::new(bytes);
-    let (secret, at, text) = (input.piece(), input.piece(), input.rest());
-    let Ok(text) = std::str::from_utf8(text) else { return false };
-    let mut eight = [0; 8];
-    eight[..at.len().min(8)].copy_from_slice(&at[..at.len().min(8)]);
-    let at = Timestamp(i64::from_be_bytes(eight));
-    if let Some(code) = second_factor::Code::parse(text) {
-        let typed = text.chars().filter(|c| *c != ' ');
-        assert!(
-            text.is_ascii() && typed.clone().count() == 6 && { typed }.all(|c| c.is_ascii_digit())
-        );
-        if let Some(step) = second_factor::matching_step(secret, &code, at) {
-            assert!(second_factor::step(at).abs_diff(step) <= 1, "a code outside the time window");
-        }
-    }
-    let (digest, again) = (second_factor::recovery_digest(text), text.to_ascii_lowercase());
-    assert_eq!(digest, second_factor::recovery_digest(&again));
-    if let Some(digest) = digest {
-        let other = vec![0; 32];
-        let place =
-            second_factor::recovery_place(&digest, &[other.clone(), digest.to_vec(), other]);
-        assert_eq!(place, Some(1));
-    }
-    if let Some(digest) = second_factor::token_digest(text) {
-        assert!(text.len() == 2 * second_factor::TOKEN_BYTES && text.is_ascii());
-        assert!(!second_factor::same(&digest, text.as_bytes()));
-    }
-    let account: String = text.chars().take(128).collect();
-    let enrolment =
-        second_factor::Enrolment::new(&[3; second_factor::Enrolment::RANDOM_BYTES].into());
-    let uri = enrolment.uri(&account);
-    assert!(uri.is_ascii() && !uri.contains([' ', '"', '<', '\n']), "a malformed URI");
-    assert_eq!(uri.matches('?').count(), 1, "a name that adds parameters");
-    digest.is_some() || second_factor::Code::parse(text).is_some()
-}
-
-pub(super) fn factor_seeds() -> Vec<Vec<u8>> {
-    let seed = |at: i64, text: &str| {
-        let mut bytes = Vec::new();
-        push_piece(&mut bytes, b"12345678901234567890");
-        push_piece(&mut bytes, &at.to_be_bytes());
-        bytes.extend_from_slice(text.as_bytes());
-        bytes
-    };
-    vec![
-        seed(59_000, "287 082"),
-        seed(1_111_111_109_000, "081804"),
-        seed(i64::MAX, "AAAQ-EAYE-AUDA-OCAJ"),
-        seed(0, &"ab".repeat(32)),
-        seed(-1, "Zoë & co?secret=x"),
-    ]
-}
-
-/// Checks that an accepted configuration survives a write/parse round trip, and that errors have a bounded length. The
-/// first byte selects the kind of text: the file, a formation, or variables and flags on top of a valid file.
-pub(super) fn config(bytes: &[u8]) -> bool {
-    let mut input = Input::new(bytes);
-    let kind = input.byte();
-    let Ok(text) = std::str::from_utf8(input.rest()) else { return false };
-    let path = Path::new("/etc/rookery/rookery.toml");
-    match kind % 3 {
-        0 => check_config(text, path, &Overrides::default()),
-        1 => match Formation::parse(text, Path::new("/nowhere")) {
-            Ok(formation) => {
-                let again = Formation::parse(&formation.to_toml(), Path::new("/nowhere"));
-                assert_eq!(again.as_ref(), Ok(&formation), "the formation does not round-trip");
-                true
-            }
-            Err(why) => {
-                assert!(why.len() < 8 * text.len() + 64 * 1024);
-                false
-            }
-        },
-        _ => {
-            let set = text.lines().map(str::to_owned).collect();
-            let env = text.lines().filter_map(|line| line.split_once('='));
-            let env = env.map(|(name, value)| (format!("ROOKERY_{name}"), value.to_owned()));
-            check_config(FILE, path, &Overrides { env: env.collect(), set })
-        }
-    }
-}
-
-fn check_config(text: &str, path: &Path, overrides: &Overrides) -> bool {
-    match config::parse(text, path, overrides) {
-        Ok(loaded) => {
-            let written = toml::to_string(&loaded.config).unwrap();
-            let again = config::parse(&written, path, &Overrides::default()).unwrap();
-            assert_eq!(again.config, loaded.config, "the configuration does not round-trip");
-            assert!(!loaded.values().is_empty());
-            true
-        }
-        Err(error) => {
-            assert!(error.to_string().len() < 8 * text.len() + 64 * 1024);
-            false
-        }
-    }
-}
-
-const FILE: &str = "\
-[node]
-name = \"n1\"
-data = \"data\"
-[listen]
-client = \"0.0.0.0:7443\"
-[advertise]
-client = \"n1.example:7443\"
-peer = \"n1.example:7444\"
-[tls]
-certificate = \"n1.crt\"
-key = \"n1.key\"
-[encryption]
-master_key_file = \"master.key\"
-[peers.2]
-dial = \"127.0.0.1:21012\"
-[raft]
-heartbeat_ms = 100
-";
-
-pub(super) fn config_seeds() -> Vec<Vec<u8>> {
-    let mut text = String::new();
-    for name in ["n1", "n2"] {
-        let der = super::cluster::certificate(name);
-        let pem = crate::certificates::certificate_pem(&der);
-        let thumbprint = Thumbprint::of(&der);
-        text += &format!(
-            "[[nodes]]\nname = \"{name}\"\nclient_address = \"{name}.example:7443\"\npeer_address = \
-             \"{name}.example:7444\"\nthumbprint = \"{thumbprint}\"\ncertificate = '''\n{pem}'''\n"
-        );
-    }
-    let formation = format!("cluster_id = \"0f0e0d0c-0b0a-4908-8706-050403020100\"\n{text}");
-    let variables = "node.name=n1\nNODE__NAME=n1\nlisten.client=127.0.0.1:0\nraft.x=1";
-    let set = "node.name=n2";
-    [(0_u8, FILE), (1, formation.as_str()), (2, variables), (2, set), (0, "[node]\nname = 1")]
-        .map(|(kind, text)| [&[kind], text.as_bytes()].concat())
-        .to_vec()
 }

@@ -105,11 +105,6 @@ pub(super) fn record_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Returns seed scripts for [`mutate`], used by targets that generate their own valid input.
-pub(super) fn script_seeds() -> Vec<Vec<u8>> {
-    (0..8).map(|what| vec![what, 0, 0, 20, 0, 0, 30, 5]).chain([Vec::new()]).collect()
-}
-
 // ---- file headers ----
 
 /// Checks that a file's header and frame decrypt only if they are unchanged. The input is used both as a mutation

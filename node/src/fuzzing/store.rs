@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{
     names::GroupId,
+    results::Error,
     storage::{self, Batch, Change, Durability, Overlay, Read, Space, StateHash, Store, Table},
 };
 
@@ -181,5 +182,14 @@ impl Replica {
             assert!(key.len() <= crate::limits::STATE_KEY_BYTES_MAX, "a key is too long");
             assert!(value.len() <= crate::limits::STATE_VALUE_BYTES_MAX, "a record is too large");
         }
+    }
+}
+
+/// Returns whether it is acceptable for this error to stop the node. That is true only for commands from a newer
+/// version.
+pub(super) fn stops(error: &Error) -> bool {
+    match error {
+        Error::UnknownVersion { .. } | Error::UnknownCommand { .. } => true,
+        Error::Storage(_) | Error::Corrupt { .. } => false,
     }
 }

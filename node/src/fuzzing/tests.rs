@@ -9,7 +9,7 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
 };
 
-use super::*;
+use super::{TARGETS, input::mutate, target};
 
 /// Returns the seed of this run.
 fn seed() -> [u8; 32] {
