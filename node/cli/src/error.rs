@@ -1,0 +1,247 @@
+//! Command errors and their exit codes.
+
+use std::process::ExitCode;
+
+use rookery_client::Failure;
+use serde_json::json;
+
+use super::output::Format;
+
+/// The result of a command.
+pub(super) type Result<T> = std::result::Result<T, CommandError>;
+
+/// Exit codes. They are stable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Exit {
+    Unexpected = 1,
+    Usage = 2,
+    Refused = 3,
+    NotAllowed = 4,
+    NotFound = 5,
+    Conflict = 6,
+    TimedOut = 7,
+    Unavailable = 8,
+    CheckFailed = 9,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+/// A command error.
+#[derive(Debug)]
+pub(super) struct CommandError {
+    /// The exit code.
+    pub(super) exit: Exit,
+    message: String,
+    kind: &'static str,
+    reason: String,
+    request_id: Option<String>,
+    /// The error as a node or the client library reported it.
+    failure: Option<Box<Failure>>,
+    broken_pipe: bool,
+}
+
+impl CommandError {
+    pub(super) fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            exit,
+            message: message.into(),
+            kind,
+            reason: String::new(),
+            request_id: None,
+            failure: None,
+            broken_pipe: false,
+        }
+    }
+
+    pub(super) fn unexpected(message: impl Into<String>) -> Self {
+        Self::new(Exit::Unexpected, "unexpected", message)
+    }
+
+    pub(super) fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, "usage", message)
+    }
+
+    pub(super) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(Exit::NotFound, "not-found", message)
+    }
+
+    pub(super) fn conflict(message: impl Into<String>) -> Self {
+        Self::new(Exit::Conflict, "conflict", message)
+    }
+
+    /// Returns the error for a check that found a problem.
+    pub(super) fn check(message: impl Into<String>) -> Self {
+        Self::new(Exit::CheckFailed, "check-failed", message)
+    }
+
+    /// Returns the error for a declined confirmation.
+    pub(super) fn cancelled() -> Self {
+        Self::new(Exit::Usage, "cancelled", "Cancelled")
+    }
+
+    /// Returns the error for a file that could not be read or written.
+    pub(super) fn file(path: &std::path::Path, error: &std::io::Error) -> Self {
+        use std::io::ErrorKind::{AlreadyExists, NotFound};
+        let kind = error.kind();
+        let path = path.display();
+        let (exit, message) = if kind == NotFound {
+            (Exit::NotFound, format!("{path} does not exist"))
+        } else if kind == AlreadyExists {
+            (Exit::Conflict, format!("{path} already exists; choose another --out"))
+        } else {
+            (Exit::Unexpected, format!("{path}: {error}"))
+        };
+        Self::new(exit, "file", message)
+    }
+
+    /// Returns the error for a failed write to standard output. A broken pipe does not count as a failure.
+    pub(super) fn stdout(error: &std::io::Error) -> Self {
+        let broken_pipe = error.kind() == std::io::ErrorKind::BrokenPipe;
+        Self {
+            broken_pipe,
+            ..Self::unexpected(format!("cannot write to standard output: {error}"))
+        }
+    }
+
+    /// Returns the error for a batch that was refused within a stream.
+    pub(super) fn refused_batch(reason: String, message: &str) -> Self {
+        let (exit, kind) = match reason.as_str() {
+            "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" => (Exit::Usage, "invalid"),
+            "LIMIT_EXCEEDED" | "DATABASE_FULL" => (Exit::Unavailable, "exhausted"),
+            _ => (Exit::Conflict, "conflict"),
+        };
+        let message = format!("{message} ({reason})");
+        Self { reason, ..Self::new(exit, kind, message) }
+    }
+
+    /// Sets the reason code, for an error that the command line has found itself.
+    pub(super) fn with_reason(self, reason: &str) -> Self {
+        Self { reason: reason.to_owned(), ..self }
+    }
+
+    pub(super) fn is_broken_pipe(&self) -> bool {
+        self.broken_pipe
+    }
+
+    /// Prefixes the error with a description of the failed step.
+    pub(super) fn context(mut self, what: &str) -> Self {
+        self.message = format!("{what}: {}", self.message);
+        self
+    }
+
+    /// Appends a line that says what to do next.
+    pub(super) fn hint(mut self, hint: &str) -> Self {
+        self.message = format!("{}\n  {hint}", self.message);
+        self
+    }
+
+    /// Combines errors into one, with a line for each. The first determines the exit code and the reason.
+    pub(super) fn combine(errors: Vec<Self>) -> Option<Self> {
+        errors.into_iter().reduce(|mut all, next| {
+            all.message = format!("{}\n  {}", all.message, next.message);
+            all
+        })
+    }
+
+    /// Returns the message in the requested output format.
+    pub(super) fn render(&self, format: Format) -> String {
+        let failure = self.failure.as_deref();
+        let metadata = failure.map(|it| it.metadata.clone()).unwrap_or_default();
+        let violations = failure.iter().flat_map(|it| &it.violations);
+        let fields: Vec<&str> = violations.map(|it| it.field.as_str()).collect();
+        let retry_after = failure.and_then(|it| it.retry_after);
+        let retry_after_ms = retry_after.and_then(|it| u64::try_from(it.as_millis()).ok());
+        match format {
+            Format::Json | Format::Jsonl => json!({
+                "error": {
+                    "kind": self.kind,
+                    "reason": self.reason,
+                    "message": self.message,
+                    "request_id": self.request_id,
+                    "exit_code": self.exit as u8,
+                    "metadata": metadata,
+                    "fields": fields,
+                    "retry_after_ms": retry_after_ms,
+                }
+            })
+            .to_string(),
+            Format::Table | Format::Wide | Format::Yaml | Format::Name => match self.kind {
+                "cancelled" => self.message.clone(),
+                _ => format!("error: {}", self.message),
+            },
+        }
+    }
+}
+
+impl std::fmt::Display for CommandError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl From<rookery_client::Error> for CommandError {
+    fn from(error: rookery_client::Error) -> Self {
+        use rookery_client::Error;
+        let exit = match &error {
+            Error::Context(_) | Error::Tls(_) | Error::Unauthenticated(_) => Exit::Refused,
+            Error::Denied(_) => Exit::NotAllowed,
+            Error::Precondition(_) if error.reason().starts_with("SECOND_FACTOR_") => {
+                Exit::NotAllowed
+            }
+            Error::NotFound(_) => Exit::NotFound,
+            Error::AlreadyExists(_) | Error::Conflict(_) | Error::Precondition(_) => Exit::Conflict,
+            Error::Invalid(_) => Exit::Usage,
+            Error::Exhausted(_) | Error::Unavailable(_) => Exit::Unavailable,
+            Error::Timeout(_) | Error::Unknown { .. } => Exit::TimedOut,
+            Error::Server(_) | Error::Decode(_) => Exit::Unexpected,
+        };
+        let request_id = match &error {
+            Error::Unknown { request_id, .. } => Some(request_id.to_string()),
+            Error::Context(_)
+            | Error::Tls(_)
+            | Error::Unauthenticated(_)
+            | Error::Denied(_)
+            | Error::NotFound(_)
+            | Error::AlreadyExists(_)
+            | Error::Conflict(_)
+            | Error::Invalid(_)
+            | Error::Precondition(_)
+            | Error::Exhausted(_)
+            | Error::Unavailable(_)
+            | Error::Timeout(_)
+            | Error::Server(_)
+            | Error::Decode(_) => None,
+        };
+        let message = match &request_id {
+            Some(id) => {
+                format!(
+                    "{error}. Retry with --request-id {id}: the change will be applied only once"
+                )
+            }
+            None => error.to_string(),
+        };
+        Self {
+            reason: error.reason().to_owned(),
+            request_id,
+            failure: error.failure().cloned().map(Box::new),
+            ..Self::new(exit, error.kind(), message)
+        }
+    }
+}
+
+impl From<rookery_client::context::Error> for CommandError {
+    fn from(error: rookery_client::context::Error) -> Self {
+        rookery_client::Error::from(error).into()
+    }
+}
+
+impl From<rookery_base::config::Error> for CommandError {
+    fn from(error: rookery_base::config::Error) -> Self {
+        Self::new(Exit::Usage, "config", error.to_string())
+    }
+}

@@ -1,0 +1,78 @@
+//! The limits of this crate, and those that all crates share.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+pub(crate) use rookery_base::limits::*;
+
+// Limits on the audit log and on commands whose only effect is an audit record.
+
+/// Maximum number of records in the audit log. Older ones are pruned, up to a checkpoint.
+pub const AUDIT_RECORDS_MAX: u64 = 1_000_000;
+/// Maximum size of the records in the audit log, in bytes. Older ones are pruned, up to a checkpoint.
+pub const AUDIT_BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// Maximum number of older administrative records that are kept beyond [`AUDIT_RECORDS_MAX`] and [`AUDIT_BYTES_MAX`].
+pub const AUDIT_OLDER_RECORDS_MAX: u64 = 500_000;
+/// Maximum total size of the older administrative records (see [`AUDIT_OLDER_RECORDS_MAX`]), in bytes.
+pub const AUDIT_OLDER_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Maximum number of changed records that one audit record lists.
+pub const AUDIT_CHANGES_MAX: usize = 1_024;
+/// Maximum number of fields that an audit record lists per command or record.
+pub const AUDIT_FIELDS_MAX: usize = 32;
+/// Maximum number of records that are read at once when the audit log is scanned.
+pub const AUDIT_CHUNK_RECORDS: u64 = 500;
+
+// Limits on certificates, registration, renewal and the second factor.
+
+/// Maximum number of CAs with which clients verify the nodes.
+pub const SERVER_CAS_MAX: usize = 16;
+/// Maximum size of an encrypted private key, in bytes.
+pub const SEALED_KEY_BYTES_MAX: usize = 16 * 1024;
+/// Maximum number of entries that a list request sorts in memory. If more could match the filters, the request scans
+/// the index for the requested sort order instead.
+pub const LIST_SORTED_MAX: usize = 4_096;
+/// A Cluster Admin can be deleted only if another Cluster Admin's certificate remains valid for at least this long.
+pub const ADMINISTRATOR_LASTS: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of renewed certificates with the same key in one entry.
+pub const RENEWALS_PER_KEY_MAX: usize = 5;
+/// Maximum length of the reason given for an admin socket command, in bytes.
+pub const OWNER_REASON_BYTES_MAX: usize = 64;
+/// Number of wrong codes within [`WRONG_CODE_WINDOW`] after which a certificate's second factor is locked.
+pub const WRONG_CODES_MAX: usize = 5;
+/// How long a wrong code counts towards a lockout.
+pub const WRONG_CODE_WINDOW: Duration = Duration::from_secs(5 * 60);
+/// Maximum size of a second factor's encrypted data, in bytes.
+pub const SECOND_FACTOR_BYTES_MAX: usize = 2 * 1024;
+
+// Limits on Raft groups, nodes, and peer communication.
+
+/// Maximum number of outstanding join tokens.
+pub const JOIN_TOKENS_MAX: usize = 100;
+/// Maximum length of an advertised address, in bytes.
+pub const ADDRESS_BYTES_MAX: usize = 260;
+/// Maximum length of a join token ID, in bytes.
+pub const JOIN_TOKEN_ID_BYTES_MAX: usize = 64;
+/// Maximum size of an encrypted cluster secret, in bytes.
+pub const SEALED_SECRET_BYTES_MAX: usize = 256;
+
+// Limits on managing whole databases.
+
+/// How long a deleted database can be kept, in seconds.
+pub const DELETED_DATABASE_KEPT_SECONDS: RangeInclusive<u64> = 3_600..=90 * 24 * 3_600;
+
+// Limits for changing the nodes of a database.
+
+/// Maximum number of voters in a database. There is one more while a lost node is being replaced.
+pub const DATABASE_VOTERS_MAX: usize = 7;
+/// Number of group changes that a database record keeps.
+pub const GROUP_CHANGES_KEPT: usize = 16;
+/// Maximum length of the reason for an automatic decision.
+pub const GROUP_REASON_BYTES_MAX: usize = 256;
+/// Default time for which a node may be unreachable before its replicas are replaced.
+pub const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(15 * 60);
+/// How long a substitute may be unreachable before the cluster selects another one.
+pub const SUBSTITUTE_TIMEOUT: Duration = Duration::from_secs(30);
+
+// Limits on client requests and responses.
+
+/// Highest limit that the client configuration can set for the calls in a unit of work.
+pub const REQUESTS_PER_UNIT_MAX: u32 = 10_000;

@@ -1,0 +1,391 @@
+//! The cluster time, which determines the expiry of certificates and tokens, and the timestamps of log entries. It is
+//! the cluster leader's wall clock, clamped to the median of the members' clocks, and never earlier than the last audit
+//! log checkpoint.
+//!
+//! One clock may be wrong by years, and the leader's clock is no better than the others. Members send a clock reading
+//! with every freshness request, so the leader knows all clocks. It clamps its own clock to the range between the two
+//! middle clocks (with an odd number of clocks, both are the median). If a majority of the clocks is correct, the
+//! result always lies within the range of the correct ones (compare fault-tolerant midpoints: Lundelius Welch and Lynch
+//! 1988).
+//!
+//! The time is *confirmed* when at least two clocks, and most of those heard, agree with it. A single voter that hears
+//! no other clock confirms its own. Every node carries the last confirmed time forward on its boot clock. While the
+//! clocks disagree, that time is the cluster time, and it stays confirmed (ADR 40).
+//!
+//! After a full cluster restart, no node has a confirmed time. The leader waits for one for at most
+//! [`limits::CLOCKS_WAITED_FOR`], and then announces an unconfirmed time, so that calls can be authorized.
+//!
+//! **Invariant:** a command that bases something permanent on its timestamp enters a log only with a confirmed time
+//! ([`Consensus::check_time`]).
+//!
+//! If all clocks were set back, for example because their batteries died, expired certificates would be accepted again.
+//! Therefore the time is never earlier than the last audit log checkpoint (`authorization.log_time_floor`), and the
+//! leader writes a checkpoint whenever a certificate expires. If the clocks agree on a much earlier time, either they
+//! or the checkpoint are wrong, so no time is confirmed.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicI64, Ordering},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use rookery_base::names::{NodeId, Timestamp};
+use rookery_proto::log::v1::{Proposal, cluster_command::Command, proposal};
+
+use crate::{Consensus, Error, limits};
+
+/// The confirmed time, and the leader's view of the other members' clocks.
+#[derive(Debug)]
+pub(crate) struct ClusterTime {
+    heard: Mutex<BTreeMap<NodeId, ClockSample>>,
+    /// The last confirmed time.
+    confirmed: Mutex<Option<ClockSample>>,
+    floor: AtomicI64,
+    /// The last state that was logged.
+    health: Mutex<Health>,
+    telling: Mutex<Announcement>,
+}
+
+/// A cluster time computed from the members' clock readings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Moment {
+    /// The time.
+    pub(crate) time: Timestamp,
+    /// Whether enough clocks confirm the time, so that a single wrong clock cannot have determined it.
+    pub(crate) is_confirmed: bool,
+}
+
+/// The state of this node's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Good,
+    /// The clock differs from the confirmed time.
+    Wrong,
+    /// The clocks disagree, and there is no confirmed time to compare them with.
+    Unconfirmed,
+}
+
+/// Whether this node, as leader, announces the time.
+#[derive(Debug, Clone, Copy)]
+enum Announcement {
+    /// This node is not the leader, or no node has requested the time yet.
+    No,
+    /// The leader is waiting for more clock readings. Contains the start of the wait, on the boot clock.
+    Waits(Duration),
+    /// This node announces the time for as long as it remains the leader.
+    Yes,
+}
+
+impl Default for ClusterTime {
+    fn default() -> Self {
+        Self {
+            heard: Mutex::default(),
+            confirmed: Mutex::default(),
+            floor: AtomicI64::new(i64::MIN),
+            health: Mutex::new(Health::Good),
+            telling: Mutex::new(Announcement::No),
+        }
+    }
+}
+
+/// The last clock reading of a member.
+#[derive(Debug, Clone, Copy)]
+struct ClockSample {
+    /// The member's wall clock minus this node's boot clock, in milliseconds.
+    ahead: i64,
+    /// When the reading was received, on this node's boot clock.
+    at: Duration,
+}
+
+impl ClockSample {
+    fn now(wall: Timestamp, boot: Duration) -> Self {
+        Self { ahead: wall.0.saturating_sub(millis(boot)), at: boot }
+    }
+
+    /// Estimates the member's current clock reading.
+    fn at(&self, boot: Duration) -> i64 {
+        self.ahead.saturating_add(millis(boot))
+    }
+
+    fn is_recent(&self, boot: Duration) -> bool {
+        boot.saturating_sub(self.at) <= limits::CLOCK_HEARD_FOR
+    }
+}
+
+fn millis(boot: Duration) -> i64 {
+    i64::try_from(boot.as_millis()).unwrap_or(i64::MAX)
+}
+
+impl ClusterTime {
+    /// Records the wall clock that a member has just sent.
+    pub(crate) fn hear(&self, node: NodeId, wall: Timestamp, boot: Duration) {
+        self.heard.lock().insert(node, ClockSample::now(wall, boot));
+    }
+
+    /// Continues from the confirmed time of a member, unless this node has one.
+    pub(crate) fn adopt(&self, confirmed: Timestamp, boot: Duration) {
+        self.confirmed.lock().get_or_insert(ClockSample::now(confirmed, boot));
+    }
+
+    /// Records the time announced by the leader while this node is a follower. The leader has adopted any confirmed time
+    /// of this node, so an unconfirmed one means that it has discarded that time.
+    pub(crate) fn follow(&self, moment: Moment, boot: Duration) {
+        *self.confirmed.lock() = moment.is_confirmed.then(|| ClockSample::now(moment.time, boot));
+        *self.telling.lock() = Announcement::No;
+    }
+
+    /// Sets the earliest time that may be announced. It never decreases.
+    pub(crate) fn not_before(&self, seen: Timestamp) {
+        self.floor.fetch_max(seen.0, Ordering::Relaxed);
+    }
+
+    /// Returns the confirmed time, if this node has learned it since it started.
+    pub(crate) fn confirmed(&self, boot: Duration) -> Option<Timestamp> {
+        self.confirmed.lock().map(|sample| Timestamp(sample.at(boot)))
+    }
+
+    /// Returns whether the leader may announce this time to other nodes.
+    pub(crate) fn may_be_told(&self, moment: Moment, boot: Duration) -> bool {
+        let mut telling = self.telling.lock();
+        *telling = match *telling {
+            Announcement::Yes => Announcement::Yes,
+            Announcement::No | Announcement::Waits(_) if moment.is_confirmed => Announcement::Yes,
+            Announcement::Waits(since)
+                if boot.saturating_sub(since) >= limits::CLOCKS_WAITED_FOR =>
+            {
+                Announcement::Yes
+            }
+            Announcement::Waits(since) => Announcement::Waits(since),
+            Announcement::No => Announcement::Waits(boot),
+        };
+        matches!(*telling, Announcement::Yes)
+    }
+
+    /// Computes the time as the leader of `voters` voters. `own` is this node's wall clock.
+    pub(crate) fn now(&self, own: Timestamp, boot: Duration, voters: usize) -> Moment {
+        let mut heard = self.heard.lock();
+        heard.retain(|_, it| it.is_recent(boot));
+        let others = heard.values().map(|it| it.at(boot));
+        let mut clocks: Vec<i64> = others.chain([own.0]).collect();
+        drop(heard);
+        clocks.sort_unstable();
+        let middle = |at: usize| clocks.get(at).copied().unwrap_or(own.0);
+        let (low, high) = (middle((clocks.len() - 1) / 2), middle(clocks.len() / 2));
+
+        let mut confirmed = self.confirmed.lock();
+        let carried = confirmed.map(|sample| sample.at(boot));
+        let median = carried.unwrap_or(own.0).clamp(low, high);
+        let agreeing = clocks.iter().filter(|clock| agree(**clock, median)).count();
+        let is_agreed = agreeing >= voters.min(2) && agreeing * 2 > clocks.len();
+        let time = if is_agreed { median } else { carried.unwrap_or(median) };
+        let time = Timestamp(time.max(self.floor.load(Ordering::Relaxed)));
+        if is_agreed && !agree(median, time.0) {
+            *confirmed = None;
+            return Moment { time, is_confirmed: false };
+        }
+        if is_agreed {
+            *confirmed = Some(ClockSample::now(time, boot));
+        }
+        drop(confirmed);
+        if let Some(before) = carried.filter(|before| is_agreed && !agree(*before, time.0)) {
+            let seconds = time.0.saturating_sub(before) / 1000;
+            tracing::warn!(
+                seconds,
+                "the cluster time has jumped, because most clocks were changed"
+            );
+        }
+        Moment { time, is_confirmed: is_agreed || carried.is_some() }
+    }
+
+    /// Logs when this node's clock becomes wrong or right. `own` is its reading at the time of `moment`.
+    pub(crate) fn report(&self, moment: Moment, own: Timestamp, is_leader: bool) {
+        let offset_ms = own.0.saturating_sub(moment.time.0);
+        let is_off = Duration::from_millis(offset_ms.unsigned_abs()) > limits::CLOCK_OFFSET_WARNING;
+        let health = if moment.is_confirmed {
+            if is_off { Health::Wrong } else { Health::Good }
+        } else if is_leader && !is_off && self.heard.lock().is_empty() {
+            return; // No other member has reported its clock yet.
+        } else {
+            Health::Unconfirmed
+        };
+        if std::mem::replace(&mut *self.health.lock(), health) == health {
+            return;
+        }
+        match health {
+            Health::Good => tracing::info!("this node's clock agrees with the cluster time"),
+            Health::Wrong => tracing::warn!(
+                offset_seconds = offset_ms / 1000,
+                "this node's clock differs from the cluster time; check its time synchronization"
+            ),
+            Health::Unconfirmed => tracing::warn!("{UNCONFIRMED}"),
+        }
+    }
+}
+
+const UNCONFIRMED: &str = "the clocks of the nodes disagree with each other or with the log, so writes are refused to \
+                           protect data that expires; correct the wrong clock, or start the nodes that are down. If \
+                           the clocks were ahead and are right now, set `authorization.log_time_floor = false`";
+
+fn agree(first_ms: i64, second_ms: i64) -> bool {
+    Duration::from_millis(first_ms.abs_diff(second_ms)) <= limits::CLOCKS_AGREE
+}
+
+impl Consensus {
+    /// Returns whether this node knows a time that no single wrong clock can have determined.
+    #[must_use]
+    pub fn is_time_confirmed(&self) -> bool {
+        self.confirmed_time().is_some()
+    }
+
+    pub(crate) fn confirmed_time(&self) -> Option<Timestamp> {
+        self.cluster_time.confirmed(self.clock.boot())
+    }
+
+    /// Returns how far this node's clock is ahead of the cluster time, or 0 if that time is not known.
+    pub(crate) fn clock_offset_ms(&self) -> i64 {
+        let time = self.confirmed_time().or_else(|| self.is_fresh().then(|| self.leader_time()));
+        time.map_or(0, |time| self.clock.wall().0.saturating_sub(time.0))
+    }
+
+    /// Returns the timestamp of a new entry: the confirmed time. It does not follow small steps back, but it does follow
+    /// the correction of a wrong time. Without a confirmed time, only the commands that [`Self::check_time`] allows use
+    /// the result.
+    pub(crate) fn entry_time(&self) -> i64 {
+        let Some(Timestamp(now)) = self.confirmed_time() else {
+            return if self.is_fresh() { self.leader_time().0 } else { self.clock.wall().0 };
+        };
+        let next = |last: i64| if agree(last, now) { last.max(now) } else { now };
+        next(self.last_stamp.update(Ordering::Relaxed, Ordering::Relaxed, next))
+    }
+
+    /// Refuses a command that needs a confirmed time, unless this node has one.
+    pub(crate) fn check_time(&self, proposal: &Proposal) -> Result<(), Error> {
+        if needs_confirmed_time(proposal) && !self.is_time_confirmed() {
+            return Err(Error::refused("TIME_UNCONFIRMED", UNCONFIRMED));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a wrong timestamp could do lasting harm. Every database command can expire something or start a
+/// retention period. Revocations and repairs of the cluster must work with any clock.
+fn needs_confirmed_time(proposal: &Proposal) -> bool {
+    let Some(proposal::Command::Cluster(cluster)) = &proposal.command else { return true };
+    let Some(command) = &cluster.command else { return false };
+    matches!(command, Command::DeleteDatabase(delete) if delete.keep_seconds != 0)
+        || matches!(command, Command::DestroyDeletedDatabase(destroy) if destroy.expired)
+        || matches!(
+            command,
+            Command::PurgeCertificates(_)
+                | Command::CheckpointAudit(_)
+                | Command::NoteExpiry(_)
+                | Command::RecordUse(_)
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RIGHT: i64 = 1_800_000_000_000;
+    const YEAR: i64 = 365 * 24 * 3_600_000;
+
+    /// Returns the error of the cluster time at `boot`, and whether it is confirmed. `errors` are those of the clocks
+    /// that answer, starting with the leader's.
+    fn look(time: &ClusterTime, boot: Duration, voters: usize, errors: &[i64]) -> (i64, bool) {
+        let right = RIGHT + millis(boot);
+        for (node, error) in (2..).zip(&errors[1..]) {
+            time.hear(NodeId(node), Timestamp(right + error), boot);
+        }
+        let moment = time.now(Timestamp(right + errors[0]), boot, voters);
+        assert_eq!(time.confirmed(boot), moment.is_confirmed.then_some(moment.time));
+        (moment.time.0 - right, moment.is_confirmed)
+    }
+
+    #[test]
+    fn after_a_cold_start_two_clocks_and_most_of_those_heard_confirm_the_time() {
+        let cases: &[(usize, &[i64], (i64, bool))] = &[
+            (1, &[YEAR], (YEAR, true)),
+            (1, &[YEAR, 0], (YEAR, false)),
+            (2, &[0], (0, false)),
+            (2, &[0, 5], (0, true)),
+            (3, &[YEAR], (YEAR, false)),
+            (3, &[3, 5], (3, true)),
+            (3, &[0, YEAR], (0, false)),
+            (3, &[-YEAR, 0], (-YEAR, false)),
+            (3, &[0, 3, 5], (3, true)),
+            (3, &[YEAR, 3, 5], (5, true)),
+            (3, &[-YEAR, 3, 5], (3, true)),
+            (3, &[4, YEAR, 5], (5, true)),
+            (3, &[0, YEAR, 2 * YEAR], (YEAR, false)),
+            (5, &[YEAR, YEAR, 0, 0], (YEAR, false)),
+            (5, &[-YEAR, YEAR, 1, 2, 3], (2, true)),
+        ];
+        for (voters, errors, expected) in cases {
+            let actual = look(&ClusterTime::default(), Duration::ZERO, *voters, errors);
+            assert_eq!(actual, *expected, "{voters} voters with {errors:?}");
+        }
+    }
+
+    #[test]
+    fn confirmed_time_continues_while_the_clocks_disagree() {
+        let time = ClusterTime::default();
+        let rounds: &[(&[i64], i64)] = &[
+            (&[YEAR, 0, 0], 0),
+            (&[YEAR, 0], 0),
+            (&[YEAR], 0),
+            (&[0, -YEAR], 0),
+            (&[200_000, 0], 0),
+            (&[YEAR, YEAR], YEAR),
+        ];
+        for (round, (errors, expected)) in (0_u32..).zip(rounds) {
+            let boot = limits::CLOCK_HEARD_FOR * 2 * round;
+            assert_eq!(look(&time, boot, 3, errors), (*expected, true), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn new_leader_continues_only_a_confirmed_time() {
+        let (start, later) = (Duration::ZERO, Duration::from_secs(3600));
+        for (is_confirmed, expected) in [(true, (0, true)), (false, (YEAR, false))] {
+            let time = ClusterTime::default();
+            time.follow(Moment { time: Timestamp(RIGHT), is_confirmed }, start);
+            assert_eq!(look(&time, later, 3, &[YEAR, 0]), expected);
+        }
+        let restarted = ClusterTime::default();
+        restarted.adopt(Timestamp(RIGHT), start);
+        restarted.adopt(Timestamp(RIGHT + YEAR), start);
+        assert_eq!(look(&restarted, later, 3, &[YEAR, 0]), (0, true));
+    }
+
+    #[test]
+    fn unconfirmed_time_is_announced_only_after_a_wait() {
+        let time = ClusterTime::default();
+        let moment = |is_confirmed| Moment { time: Timestamp(RIGHT), is_confirmed };
+        assert!(!time.may_be_told(moment(false), Duration::ZERO));
+        assert!(!time.may_be_told(moment(false), limits::CLOCKS_WAITED_FOR / 2));
+        assert!(time.may_be_told(moment(false), limits::CLOCKS_WAITED_FOR));
+        assert!(ClusterTime::default().may_be_told(moment(true), Duration::ZERO));
+    }
+
+    #[test]
+    fn time_has_a_lower_bound() {
+        let time = ClusterTime::default();
+        time.not_before(Timestamp(RIGHT));
+        time.not_before(Timestamp(RIGHT - YEAR));
+        assert_eq!(look(&time, Duration::ZERO, 1, &[-1_000]), (0, true));
+        assert_eq!(look(&time, Duration::ZERO, 1, &[-YEAR]), (0, false));
+    }
+
+    #[test]
+    fn future_checkpoint_confirms_no_time_after_the_clocks_are_corrected() {
+        let (leader, follower) = (ClusterTime::default(), ClusterTime::default());
+        for (error, is_confirmed) in [(YEAR, true), (0, false)] {
+            assert_eq!(look(&leader, Duration::ZERO, 3, &[error; 3]), (YEAR, is_confirmed));
+            leader.not_before(Timestamp(RIGHT + YEAR));
+            follower.follow(Moment { time: Timestamp(RIGHT + YEAR), is_confirmed }, Duration::ZERO);
+            assert_eq!(follower.confirmed(Duration::ZERO).is_some(), is_confirmed);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Group membership changes: promotes learners, demotes voters, removes nodes, and transfers leadership.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use openraft::ChangeMembers;
+use rookery_base::names::{GroupId, NodeId};
+use rookery_cluster::Registry;
+use rookery_raft::types::{self, Member, Metrics};
+
+use crate::{
+    Consensus, Error, Group,
+    membership::{members_of, stopped, within},
+    peers::members::member_of,
+};
+
+impl Consensus {
+    /// Adds a registered node to the cluster group as a learner. It becomes a voter once it has caught up.
+    pub(crate) async fn take_in(
+        &self,
+        group: &Group,
+        registry: &Registry,
+        id: NodeId,
+    ) -> Result<(), Error> {
+        let Some(member) = member_of(registry, id) else { return Ok(()) };
+        tracing::info!(node = %id, "adding a new member");
+        let added = group.raft.add_learner(id.0, member, false);
+        within(added).await?.map_err(stopped)?;
+        self.taking_in.lock().insert(id);
+        Ok(())
+    }
+
+    /// Promotes the nodes that this leader added, once they have caught up.
+    pub(crate) async fn promote_caught_up(&self, group: &Group) -> Result<(), Error> {
+        let waiting: Vec<NodeId> = self.taking_in.lock().iter().copied().collect();
+        for id in waiting {
+            if matches!(self.keeps_up(group, id).await, Ok(true)) {
+                self.promote(id).await?;
+                self.taking_in.lock().remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Promotes a cluster group learner to voter.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`] if another node is the leader; a refusal if the change is not possible now.
+    pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
+        self.change(GroupId::CLUSTER, ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true)
+            .await
+    }
+
+    /// Demotes a cluster group voter to learner.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`] if another node is the leader; a refusal if the change is not possible now.
+    pub async fn demote(&self, id: NodeId) -> Result<(), Error> {
+        self.change(GroupId::CLUSTER, ChangeMembers::RemoveVoters(BTreeSet::from([id.0])), true)
+            .await
+    }
+
+    pub(crate) async fn change(
+        &self,
+        group: GroupId,
+        change: ChangeMembers<u64, Member>,
+        retain: bool,
+    ) -> Result<(), Error> {
+        use openraft::errors::{ClientWriteError, RaftError};
+        let group = self.group(group)?;
+        self.renew_lease(&group).await?;
+        match within(group.raft.change_membership(change, retain)).await? {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(Error::NotLeader),
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
+                Err(not_changed(&error))
+            }
+            Err(fatal) => Err(stopped(fatal)),
+        }
+    }
+
+    /// Transfers leadership of a group to a node.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`] if another node is the leader; a refusal if the node is not a voter; [`Error::Timeout`] if
+    /// it does not take over in time.
+    pub async fn transfer_leader(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let group = self.group(group)?;
+        if !group.is_leader() {
+            return Err(Error::NotLeader);
+        }
+        if to == self.node_id() {
+            return Ok(());
+        }
+        if !group.raft.voter_ids().any(|voter| voter == to.0) {
+            return Err(Error::refused(
+                "FAILED_PRECONDITION",
+                format!("node {to} is not a voter in this group, so it cannot become the leader"),
+            ));
+        }
+        group.raft.trigger().transfer_leader(to.0).await.map_err(stopped)?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let taken = |metrics: &Metrics| metrics.current_leader == Some(to.0);
+        group
+            .raft
+            .wait(Some(left))
+            .metrics(taken, "leadership")
+            .await
+            .map_err(|_| Error::Timeout)?;
+        Ok(())
+    }
+
+    /// Builds a snapshot of a group, so that its log can be purged. Returns the index that the snapshot covers.
+    ///
+    /// # Errors
+    /// [`Error::Timeout`] if the deadline expires; [`Error::Stopped`] if the group has stopped.
+    pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<u64, Error> {
+        let group = self.group(group)?;
+        let applied = group.state.applied().0;
+        group.raft.trigger().snapshot().await.map_err(stopped)?;
+        let covers = |metrics: &Metrics| {
+            metrics.snapshot.as_ref().is_some_and(|log_id| log_id.index >= applied)
+        };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let waited = group.raft.wait(Some(left)).metrics(covers, "snapshot").await;
+        let metrics = waited.map_err(|_| Error::Timeout)?;
+        Ok(metrics.snapshot.as_ref().map_or(0, |log_id| log_id.index))
+    }
+
+    /// Removes nodes that no longer belong to the cluster from a group that this node leads.
+    pub(crate) async fn let_go(&self, group: &Group, registry: &Registry) -> Result<(), Error> {
+        let gone: BTreeSet<u64> =
+            members_of(group).into_iter().filter(|id| registry.is_removed(NodeId(*id))).collect();
+        if gone.is_empty() {
+            return Ok(());
+        }
+        tracing::info!(group = %group.id, nodes = ?gone, "dropping removed nodes from the group");
+        let voters: BTreeSet<u64> = group.raft.voter_ids().collect();
+        let leaving: BTreeSet<u64> = gone.intersection(&voters).copied().collect();
+        if leaving.len() == voters.len() {
+            tracing::warn!(group = %group.id, "all voters of a group were removed from the cluster; leaving the \
+                                               group unchanged");
+            return Ok(());
+        }
+        if leaving.is_empty() {
+            return self.change(group.id, ChangeMembers::RemoveNodes(gone), false).await;
+        }
+        self.change(group.id, ChangeMembers::RemoveVoters(leaving), false).await
+    }
+}
+
+/// Converts an openraft membership change error into a refusal that says what to do.
+fn not_changed(
+    error: &openraft::errors::ChangeMembershipError<
+        openraft::alias::CommittedLeaderIdOf<types::Types>,
+        u64,
+    >,
+) -> Error {
+    use openraft::errors::ChangeMembershipError;
+    match error {
+        // `UncommittedLeaderLog` means that the leader has only just been elected.
+        ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
+            Error::refused(
+                "CHANGE_UNDER_WAY",
+                "a membership change is already in progress, or the leader was just elected; try again in a moment",
+            )
+        }
+        ChangeMembershipError::EmptyMembership(_) => Error::refused(
+            "LAST_VOTER",
+            "cannot demote the only voter in the group; promote another node first",
+        ),
+        ChangeMembershipError::LearnerNotFound(missing) => Error::refused(
+            "NOT_A_FOLLOWER",
+            format!(
+                "node {} is not replicating the group yet; try again in a moment",
+                missing.node_id
+            ),
+        ),
+        ChangeMembershipError::UnsupportedMembershipTransition(_)
+        | ChangeMembershipError::NodeMetadataChanged(_) => Error::refused(
+            "CHANGE_REFUSED",
+            format!("the group rejected the membership change: {error}"),
+        ),
+    }
+}

@@ -1,0 +1,527 @@
+//! The server side of calls between nodes: which peers are admitted, and how each peer call is handled.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rookery_authz::{Author, DatabaseOperation, DeniedReason, RpcRule, ServerOperation};
+use rookery_base::names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp};
+use rookery_proto::{
+    log::v1::{DatabaseCommand, Proposal, Refusal, database_command::Command, proposal},
+    peer::v1::{self as peer, forward_request, forward_response},
+};
+use rookery_raft::{
+    fence::Fence,
+    handle::Raft,
+    peer_service::{PeerHandler, PeerRefusal},
+    snapshot::SnapshotSink,
+    types::Member,
+};
+use rookery_storage::Level;
+
+use super::{Consensus, Denial, Error, Fresh, peers::members::Members, queries::QueryKey};
+use crate::limits;
+
+/// The handler that the peer listener calls.
+#[derive(Clone)]
+pub struct Peers(pub Arc<Consensus>);
+
+#[tonic::async_trait]
+impl PeerHandler for Peers {
+    fn raft(&self, group: GroupId) -> Option<Raft> {
+        self.0.groups.find(group).map(|group| group.raft.clone())
+    }
+
+    fn fence(&self, group: GroupId) -> Option<Fence> {
+        self.0.groups.find(group).map(|group| group.fence)
+    }
+
+    fn is_member(&self, thumbprint: &Thumbprint) -> bool {
+        self.0.is_any_member(thumbprint)
+    }
+
+    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefusal> {
+        self.0.admit(thumbprint, hello)
+    }
+
+    fn still_member(&self, node: NodeId, thumbprint: &Thumbprint) -> bool {
+        self.0.still_member(node, thumbprint)
+    }
+
+    fn hello(&self) -> peer::Hello {
+        self.0.identity().hello(self.0.ages.own())
+    }
+
+    async fn read_index(&self, group: GroupId) -> Result<u64, peer::PeerError> {
+        let group = self.0.group(group).map_err(|e| e.to_peer())?;
+        let index = self.0.lead_read_index(&group).await.map_err(|e| e.to_peer())?;
+        group.notices.release();
+        Ok(index)
+    }
+
+    async fn freshness(
+        &self,
+        from: NodeId,
+        request: peer::FreshnessRequest,
+    ) -> Result<peer::FreshnessResponse, peer::PeerError> {
+        let boot = self.0.clock.boot();
+        let level = match (request.full, request.exhausted) {
+            (_, true) => Level::None,
+            (true, false) => Level::Low,
+            (false, false) => Level::Enough,
+        };
+        self.0.full_disks.report(from, level, boot);
+        let unanswered = Duration::from_millis(u64::from(request.unanswered_ms));
+        self.0.late_answers.report(from, unanswered, boot);
+        if let Some(confirmed) = request.confirmed_unix_ms {
+            self.0.cluster_time.adopt(Timestamp(confirmed), boot);
+        }
+        self.0.cluster_time.hear(from, Timestamp(request.wall_unix_ms), boot);
+        self.0.answer_freshness(from).await.map_err(|e| e.to_peer())
+    }
+
+    async fn confirm(
+        &self,
+        request: peer::ConfirmRequest,
+    ) -> Result<peer::ConfirmResponse, peer::PeerError> {
+        let group = self.0.group(GroupId(request.group)).map_err(|e| e.to_peer())?;
+        let wait = if request.brief { limits::APPLY_LAG_MAX } else { limits::PEER_ANSWER_TIMEOUT };
+        match group.wait_applied(request.index, Instant::now() + wait).await {
+            Err(Error::Timeout) if request.brief => {}
+            other => other.map_err(|e| e.to_peer())?,
+        }
+        Ok(peer::ConfirmResponse { applied_index: group.state.applied().0 })
+    }
+
+    fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefusal) {
+        tracing::debug!(%thumbprint, %why, "peer refused");
+        self.0.note_denial(Denial {
+            operation: ServerOperation::PeerCall.name().to_owned(),
+            reason: DeniedReason::NotAMember.code().to_owned(),
+            rule: ServerOperation::PeerCall.rule_id().to_owned(),
+            actor: Some(*thumbprint),
+            details: why.to_string(),
+            ..Denial::default()
+        });
+    }
+
+    async fn audit_hash(
+        &self,
+        request: peer::AuditHashRequest,
+    ) -> Result<peer::AuditHashResponse, peer::PeerError> {
+        let hash = self.0.audit_hash(request.sequence).map_err(|e| e.to_peer())?;
+        Ok(peer::AuditHashResponse { hash: hash.unwrap_or_default() })
+    }
+
+    async fn forward(&self, from: NodeId, request: peer::ForwardRequest) -> peer::ForwardResponse {
+        use forward_response::Result as Answer;
+        if self.0.registry().node(from).is_none() {
+            return peer::ForwardResponse {
+                result: Some(Answer::Error(Error::NotLeader.to_peer())),
+            };
+        }
+        let author = Thumbprint::from_bytes(&request.author).ok();
+        let answer = match self.0.serve_forward(from, request).await {
+            Ok(answer) => answer,
+            Err(Error::Refused(refusal)) => Answer::Refused(*refusal),
+            Err(Error::Denied(denied)) => {
+                self.0.note_denial(Denial {
+                    operation: denied.operation.to_owned(),
+                    reason: denied.reason.code().to_owned(),
+                    rule: denied.rule.to_owned(),
+                    actor: author,
+                    details: format!("forwarded by node {from}"),
+                    ..Denial::default()
+                });
+                Answer::Refused(Refusal::from(denied.as_ref()))
+            }
+            Err(error) => Answer::Error(error.to_peer()),
+        };
+        peer::ForwardResponse { result: Some(answer) }
+    }
+
+    async fn status(&self) -> peer::StatusResponse {
+        peer::StatusResponse { status: Some(self.0.status_local()), members: self.0.vouch() }
+    }
+
+    fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest) {
+        let Some(member) = self.0.known_member(from) else { return };
+        if let Err(seen) = self.0.ages.hear(from, &member.incarnation, request.age.as_ref()) {
+            // A slow channel can deliver an outdated folder age, so a mismatch here does not prove a rollback. The age
+            // in the next Hello is authoritative.
+            tracing::debug!(peer = %from, %seen, "a peer reported an outdated data folder age");
+        }
+    }
+
+    fn heard_leader(&self, node: NodeId) {
+        self.0.last_appends.note(node);
+    }
+
+    fn refuses_pre_vote(&self, group: GroupId, candidate: NodeId) -> bool {
+        self.0.refuses_pre_vote(group, candidate)
+    }
+
+    fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
+        self.0.takes_entries(group, commands)
+    }
+
+    fn snapshot_sink(&self, group: GroupId) -> Option<SnapshotSink> {
+        let running = self.0.groups.find(group)?;
+        if !self.0.takes_entries(group, true) {
+            return None;
+        }
+        match SnapshotSink::begin(&running.state) {
+            Ok(sink) => Some(sink),
+            Err(error) => {
+                tracing::error!(%group, %error, "failed to receive a snapshot");
+                None
+            }
+        }
+    }
+
+    fn probe(
+        &self,
+        thumbprint: &Thumbprint,
+        request: peer::ProbeRequest,
+    ) -> Result<peer::ProbeResponse, tonic::Status> {
+        self.0.answer_probe(thumbprint, &request)
+    }
+}
+
+impl Consensus {
+    /// Checks a peer's certificate and Hello, and returns its node ID.
+    ///
+    /// Refuses removed nodes, nodes from other clusters, and data folders that were wiped or rolled back.
+    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefusal> {
+        let identity = self.identity();
+        if !identity.is_member() {
+            return Err(PeerRefusal::NotFormed);
+        }
+        if hello.cluster_id != identity.cluster_id {
+            return Err(PeerRefusal::OtherCluster);
+        }
+        let id = NodeId(hello.node_id);
+        let member = self.known_member(id).ok_or(PeerRefusal::NotAMember)?;
+        if !member.has(thumbprint.as_bytes()) {
+            return Err(match self.is_any_member(thumbprint) {
+                true => PeerRefusal::OtherNode,
+                false => PeerRefusal::NotAMember,
+            });
+        }
+        if member.incarnation != hello.incarnation {
+            return Err(PeerRefusal::OtherIncarnation);
+        }
+        let heard = self.ages.hear(id, &hello.incarnation, hello.age.as_ref());
+        heard.map_err(PeerRefusal::RolledBack)?;
+        self.presence.note_process(id, hello.age.as_ref());
+        self.note_address(id, &member, &hello.peer_address);
+        Ok(id)
+    }
+
+    fn still_member(&self, node: NodeId, thumbprint: &Thumbprint) -> bool {
+        let (registry, identity) = (self.cluster.registry(), self.identity.load());
+        let members = Members::new(&registry, &identity);
+        if members.contains(node) {
+            return members.is_certificate_of(node, thumbprint);
+        }
+        let vouched = self.introductions.find(node).filter(|_| !registry.is_removed(node));
+        vouched.is_some_and(|member| member.has(thumbprint.as_bytes()))
+    }
+
+    /// Returns whether a certificate belongs to a current member, including members that were introduced by others
+    /// (`introductions`).
+    #[must_use]
+    pub fn is_any_member(&self, thumbprint: &Thumbprint) -> bool {
+        let (registry, identity) = (self.cluster.registry(), self.identity.load());
+        let members = Members::new(&registry, &identity);
+        let known =
+            members.is_certificate_of_any(thumbprint) || self.introductions.holds(thumbprint);
+        if !known {
+            self.introductions.wanted.notify_one();
+        }
+        known
+    }
+
+    /// Returns a current member with its certificates and data folder.
+    fn known_member(&self, id: NodeId) -> Option<Member> {
+        let (registry, identity) = (self.cluster.registry(), self.identity.load());
+        let member = Members::new(&registry, &identity).get(id);
+        member.or_else(|| self.introductions.find(id).filter(|_| !registry.is_removed(id)))
+    }
+
+    /// Records the lease, confirms leadership and returns the commit index (steps 2 and 3 of `freshness`).
+    async fn answer_freshness(&self, from: NodeId) -> Result<peer::FreshnessResponse, Error> {
+        let received = self.clock.boot();
+        let group = self.group(GroupId::CLUSTER)?;
+        if !group.is_leader() {
+            return Err(Error::NotLeader);
+        }
+        self.note_leadership(GroupId::CLUSTER);
+        self.time_to_tell()?;
+        self.promises.promise(from, received, self.lease());
+        // This node granted the lease above, so it must confirm the index itself. Another leader would not know about
+        // that lease.
+        let commit_index = self.lead_read_index(&group).await?;
+        let lease_ms = u32::try_from(self.lease().as_millis()).unwrap_or(u32::MAX);
+        let now = self.time_as_leader();
+        Ok(peer::FreshnessResponse {
+            commit_index,
+            leader_unix_ms: now.time.0,
+            time_confirmed: now.is_confirmed,
+            lease_ms,
+            full_node_ids: self.full_nodes().iter().map(|node| node.0).collect(),
+        })
+    }
+
+    /// Serves a client's call that another node forwarded. The client is authorized again on this node, by its
+    /// thumbprint.
+    async fn serve_forward(
+        &self,
+        from: NodeId,
+        request: peer::ForwardRequest,
+    ) -> Result<forward_response::Result, Error> {
+        let malformed = || Error::refused("INVALID_ARGUMENT", "the forwarded call is malformed");
+        let author = Thumbprint::from_bytes(&request.author).map_err(|_| malformed())?;
+        let left = Duration::from_millis(u64::from(request.deadline_ms)).min(limits::DEADLINE_MAX);
+        let deadline = Instant::now() + left;
+        let fresh = self.fresh(deadline).await?;
+        match request.call.ok_or_else(malformed)? {
+            forward_request::Call::Propose(mut proposal) => {
+                proposal.origin_node_id = from.0;
+                decide_proposal(&fresh, from, &author, &proposal)?.map_err(|()| malformed())?;
+                if needs_enabled_database(&proposal) {
+                    enabled(&fresh, GroupId(proposal.group))?;
+                }
+                let applied =
+                    self.propose_here(Author::Certificate(author), proposal, deadline).await?;
+                Ok(forward_response::Result::Applied(applied))
+            }
+            forward_request::Call::Read(read) => {
+                let database = GroupId(read.group).database().ok_or_else(malformed)?;
+                let RpcRule::Database(operation) =
+                    rookery_authz::rule_of(&read.rpc).ok_or_else(malformed)?
+                else {
+                    return Err(malformed());
+                };
+                let permit = decide_read(&fresh, author, operation, database)?;
+                let bytes = self.serve_forwarded_read(&permit, &read, deadline).await?;
+                Ok(forward_response::Result::Read(bytes))
+            }
+            forward_request::Call::Query(step) => {
+                let key = QueryKey { node: from, author, group: step.group, id: step.id };
+                // Cancelling needs no permission, because the client may have just lost access.
+                if matches!(step.action, Some(peer::query_step::Action::Cancel(_))) {
+                    self.queries.forwarded.close(key);
+                    return Ok(forward_response::Result::Read(Vec::new()));
+                }
+                let database = GroupId(step.group).database().ok_or_else(malformed)?;
+                let permit =
+                    decide_read(&fresh, author, DatabaseOperation::QueryDocuments, database)?;
+                let message = Box::pin(self.serve_forwarded_query(&permit, key, step, deadline));
+                message.await.map(forward_response::Result::Read)
+            }
+            forward_request::Call::Replica(call) => {
+                let database = GroupId(call.group).database().ok_or_else(malformed)?;
+                let action = call.action.ok_or_else(malformed)?;
+                enabled(&fresh, GroupId(call.group))?;
+                let answer =
+                    Box::pin(self.serve_replica(&fresh, author, database, action, deadline))
+                        .await?;
+                Ok(forward_response::Result::Read(prost::Message::encode_to_vec(&answer)))
+            }
+            forward_request::Call::Export(step) => {
+                let key = QueryKey { node: from, author, group: step.group, id: step.id };
+                let database = GroupId(step.group).database().ok_or_else(malformed)?;
+                let permit = decide_export(&fresh, author, database);
+                let message = Box::pin(self.serve_forwarded_export(permit, key, step, deadline));
+                message.await.map(forward_response::Result::Read)
+            }
+            forward_request::Call::Lead(call) => {
+                self.serve_leader(&fresh, from, author, &call, deadline).await?;
+                Ok(forward_response::Result::Led(peer::LeaderAnswer {}))
+            }
+            forward_request::Call::Local(call) => {
+                let call = call.call.ok_or_else(malformed)?;
+                self.serve_local(&fresh, author, call).map(forward_response::Result::Local)
+            }
+        }
+    }
+
+    /// Tells a node with an empty data folder whether the cluster is already formed. Before formation, every node in
+    /// the formation file gets a response. Afterwards only current members get one, because a node in the file may have
+    /// been removed.
+    fn answer_probe(
+        &self,
+        thumbprint: &Thumbprint,
+        request: &peer::ProbeRequest,
+    ) -> Result<peer::ProbeResponse, tonic::Status> {
+        let refused = || {
+            tonic::Status::permission_denied("this certificate does not belong to a cluster member")
+        };
+        let (identity, registry) = (self.identity(), self.cluster.registry());
+        let in_formation = self.formation.as_ref().is_some_and(|formation| {
+            !registry.is_formed()
+                && formation.cluster_id == request.cluster_id
+                && formation.nodes.iter().any(|node| node.thumbprint == *thumbprint)
+        });
+        let member =
+            identity.cluster_id == request.cluster_id && registry.member(thumbprint).is_some();
+        if !in_formation && !member {
+            return Err(refused());
+        }
+        let known =
+            identity.peers.iter().find(|(_, member)| member.has(thumbprint.as_bytes())).map(
+                |(id, member)| match self.known_member(*id) {
+                    Some(member) => member.incarnation,
+                    None => member.incarnation.clone(),
+                },
+            );
+        Ok(peer::ProbeResponse {
+            formed: identity.is_member(),
+            incarnation: identity.incarnation.as_bytes().to_vec(),
+            known_incarnation: known.unwrap_or_default(),
+        })
+    }
+}
+
+/// Authorizes a forwarded read or query as if its author had called this node.
+fn decide_read(
+    fresh: &Fresh,
+    author: Thumbprint,
+    operation: DatabaseOperation,
+    database: DatabaseId,
+) -> Result<rookery_authz::DatabasePermit, Error> {
+    let caller = fresh.registry.caller(Some(author));
+    let permit = rookery_authz::decide_database(
+        caller,
+        operation,
+        database,
+        fresh.at,
+        fresh.registry.revision,
+    )?;
+    if !operation.serves_while_disabled() {
+        enabled(fresh, GroupId::from(database))?;
+    }
+    Ok(permit)
+}
+
+fn needs_enabled_database(proposal: &Proposal) -> bool {
+    let Some(proposal::Command::Database(command)) = &proposal.command else { return false };
+    !matches!(command.command, Some(Command::CancelOperation(_) | Command::ReportOperation(_)))
+}
+
+fn decide_export(
+    fresh: &Fresh,
+    author: Thumbprint,
+    database: DatabaseId,
+) -> Result<rookery_authz::DatabasePermit, Error> {
+    let (caller, revision) = (fresh.registry.caller(Some(author)), fresh.registry.revision);
+    let _permit =
+        rookery_authz::decide_server(caller, ServerOperation::ExportDatabase, fresh.at, revision)?;
+    decide_read(fresh, author, DatabaseOperation::ListDocuments, database)
+}
+
+/// Refuses forwarded calls to a disabled or deleted database.
+fn enabled(fresh: &Fresh, group: GroupId) -> Result<(), Error> {
+    let Some(id) = group.database() else { return Ok(()) };
+    match fresh.registry.database_by_id(id) {
+        Some(record) if record.enabled => Ok(()),
+        Some(_) => Err(Error::refused("DATABASE_DISABLED", "the database is disabled")),
+        None if fresh.registry.was_deleted(id) => {
+            Err(Error::refused("NOT_FOUND", "the database was deleted"))
+        }
+        // The database is new, and this node has not applied its creation yet. The other node retries.
+        None => Err(Error::NotLeader),
+    }
+}
+
+/// Authorizes a forwarded proposal as if its author had called this node.
+///
+/// **Invariant:** a node cannot propose member-only commands on behalf of another node. The author of such a command
+/// must be a certificate of `from`, the node that sent the proposal.
+pub(super) fn decide_proposal(
+    fresh: &Fresh,
+    from: NodeId,
+    author: &Thumbprint,
+    proposal: &Proposal,
+) -> Result<Result<(), ()>, Error> {
+    let caller = fresh.registry.caller(Some(*author));
+    let revision = fresh.registry.revision;
+    match &proposal.command {
+        // If the command type is missing, the command comes from a newer version that this build cannot decode.
+        Some(proposal::Command::Cluster(command))
+            if proposal.group == GroupId::CLUSTER.0 && command.command.is_some() =>
+        {
+            if let Some((operation, id)) = rookery_cluster::database_operation(command) {
+                let _permit =
+                    rookery_authz::decide_database(caller, operation, id, fresh.at, revision)?;
+                return Ok(Ok(()));
+            }
+            let operation = rookery_cluster::operation(command);
+            decide_server_command(fresh, from, author, operation).map(Ok)
+        }
+        Some(proposal::Command::Database(command)) if proposal.group != GroupId::CLUSTER.0 => {
+            if matches!(command.command, Some(Command::ReportOperation(_))) {
+                return decide_server_command(fresh, from, author, ServerOperation::PeerCall)
+                    .map(Ok);
+            }
+            let operation = client_operation(command)?;
+            let id = DatabaseId(proposal.group);
+            let _permit =
+                rookery_authz::decide_database(caller, operation, id, fresh.at, revision)?;
+            if let Some(kind) = rookery_database::operations::kind(command) {
+                fresh.decide_task(*author, kind, id)?;
+            }
+            Ok(Ok(()))
+        }
+        Some(_) | None => Ok(Err(())),
+    }
+}
+
+fn decide_server_command(
+    fresh: &Fresh,
+    from: NodeId,
+    author: &Thumbprint,
+    operation: ServerOperation,
+) -> Result<(), Error> {
+    let caller = fresh.registry.caller(Some(*author));
+    let _permit =
+        rookery_authz::decide_server(caller, operation, fresh.at, fresh.registry.revision)?;
+    if operation == ServerOperation::PeerCall && !fresh.registry.is_certificate_of(from, author) {
+        return Err(Error::refused(
+            "NOT_A_MEMBER",
+            "a node cannot write on behalf of another node",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the operation that a client needs for a command. Refuses commands that only the leader may propose.
+pub(super) fn client_operation(command: &DatabaseCommand) -> Result<DatabaseOperation, Error> {
+    rookery_database::operation(command).ok_or_else(|| {
+        Error::refused(
+            "INVALID_ARGUMENT",
+            "only the leader of the database can propose this command",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rookery_proto::log::v1::{RunDue, database_command};
+
+    use super::*;
+
+    #[test]
+    fn leader_commands_cannot_be_forwarded() {
+        let command = Some(database_command::Command::RunDue(RunDue {}));
+        let command = proposal::Command::Database(DatabaseCommand { writes: Vec::new(), command });
+        let proposal = Proposal { group: 1, command: Some(command), ..Proposal::default() };
+        let fresh = Fresh { registry: Arc::default(), at: Timestamp(0) };
+        let decision = decide_proposal(&fresh, NodeId(2), &Thumbprint::of(b"n2"), &proposal);
+        assert!(
+            matches!(decision, Err(Error::Refused(it)) if it.message.contains("only the leader"))
+        );
+    }
+}

@@ -1,0 +1,113 @@
+//! Runs exports on a snapshot of this node's replica, or on a node that has a replica.
+
+use std::time::Instant;
+
+use futures::{StreamExt as _, stream};
+use prost::Message as _;
+use rookery_authz::DatabasePermit;
+use rookery_exchange::Exporter;
+use rookery_proto::{
+    exchange::v1::{ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat},
+    log::v1::Refusal,
+    peer::v1::{QueryStep, forward_request::Call, query_step::Action},
+    refusal::refusal,
+};
+
+use super::{Messages, QueryKey, Streamed, refused, snapshot};
+use crate::{Consensus, Error, Group, limits};
+
+/// The messages of a running export. Dropping the stream releases its snapshot.
+pub type ExportMessages = Messages<ExportDatabaseResponse>;
+
+impl Streamed for ExportDatabaseResponse {
+    fn call(step: QueryStep) -> Call {
+        Call::Export(step)
+    }
+
+    fn is_last(&self) -> bool {
+        self.summary.is_some()
+    }
+
+    fn interrupted() -> Refusal {
+        refusal(
+            "EXPORT_INTERRUPTED",
+            "the node that was running the export could not finish it; start the export again",
+        )
+    }
+}
+
+impl Consensus {
+    /// Starts an export that contains all acknowledged writes. The deadline applies only to the start.
+    ///
+    /// # Errors
+    /// Same as for [`Consensus::read`].
+    pub async fn export(
+        &self,
+        permit: &DatabasePermit,
+        format: ExportFormat,
+        deadline: Instant,
+    ) -> Result<ExportMessages, Error> {
+        let work = async {
+            let request = ExportDatabaseRequest { database: String::new(), format: format.into() };
+            let until = deadline + limits::STREAM_LIFE_MAX;
+            let forward = || self.query_there(permit, request.encode_to_vec(), until);
+            let Some(group) = self.readable_replica(permit.database(), false) else {
+                return forward().await;
+            };
+            match self.linearize_or(&group, deadline, forward).await? {
+                Some(messages) => Ok(messages),
+                None => export_here(&group, permit, format),
+            }
+        };
+        self.while_it_stands(permit.database(), std::pin::pin!(work)).await
+    }
+
+    /// Starts, continues or cancels an export for another node. Cancelling needs no permit.
+    pub(crate) async fn serve_forwarded_export(
+        &self,
+        permit: Result<DatabasePermit, Error>,
+        key: QueryKey,
+        step: QueryStep,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, Error> {
+        let exports = &self.queries.exports;
+        if matches!(step.action, Some(Action::Cancel(_))) {
+            exports.close(key);
+            return Ok(Vec::new());
+        }
+        let permit = permit?;
+        if let Some(Action::Start(bytes)) = step.action {
+            let request = ExportDatabaseRequest::decode(bytes.as_slice()).map_err(|_| {
+                Error::refused("INVALID_ARGUMENT", "the forwarded export is malformed")
+            })?;
+            let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
+            self.linearize_unless_behind(&group, deadline).await?;
+            let messages = export_here(&group, &permit, request.format())?;
+            exports.open(key, messages, deadline + limits::STREAM_LIFE_MAX)?;
+        }
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        exports.poll(key, limits::FORWARDED_QUERY_POLL.min(time_left / 2)).await
+    }
+}
+
+fn export_here(
+    group: &Group,
+    permit: &DatabasePermit,
+    format: ExportFormat,
+) -> Result<ExportMessages, Error> {
+    let view = snapshot(group, permit.revision())?;
+    let exporter = Exporter::new(view.read, view.space, view.position.index, format);
+    Ok(stream::try_unfold(Some(exporter), next_message).boxed())
+}
+
+async fn next_message(
+    exporter: Option<Exporter>,
+) -> Result<Option<(ExportDatabaseResponse, Option<Exporter>)>, Error> {
+    let Some(mut exporter) = exporter else { return Ok(None) };
+    let task = tokio::task::spawn_blocking(move || (exporter.next_message(), exporter));
+    let (message, exporter) =
+        task.await.map_err(|_| refused(ExportDatabaseResponse::interrupted()))?;
+    let message = message?;
+    let exporter = (!message.is_last()).then_some(exporter);
+    Ok(Some((message, exporter)))
+}

@@ -1,0 +1,105 @@
+//! The batches of bulk inserts and imports. They differ from other batches in how puts treat existing documents, and in
+//! their result, which is small enough to be kept for a day.
+
+use std::collections::BTreeSet;
+
+use rookery_authz::DatabaseOperation;
+use rookery_proto::{
+    document::v1::{CheckWrite, OnExisting},
+    log::v1::{
+        BulkBatch, DatabaseOutcome, DocumentWrite, Refusal,
+        document_write::{Condition, Operation},
+    },
+};
+use rookery_state::results::{OPERATIONS_COMMAND_VERSION, Stop};
+
+use super::{
+    check::invalid,
+    commands::Command,
+    context::Context,
+    documents, values,
+    writes::{self, Target},
+};
+
+impl Command for BulkBatch {
+    fn operation(&self) -> Option<DatabaseOperation> {
+        Some(DatabaseOperation::BatchWrite)
+    }
+
+    fn since(&self) -> u32 {
+        self.writes.since().max(OPERATIONS_COMMAND_VERSION)
+    }
+
+    fn input_cost(&self) -> usize {
+        self.writes.input_cost()
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        OnExisting::try_from(self.on_existing).map_err(|why| invalid("on_existing", why))?;
+        self.writes.check()
+    }
+
+    fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
+        let applied = match self.on_existing() {
+            OnExisting::Unspecified | OnExisting::Overwrite => self.writes.apply(context),
+            OnExisting::Skip => skip_existing(context, &self.writes)?.apply(context),
+            OnExisting::Fail => require_new(self.writes.clone()).apply(context),
+        }?;
+        let mut outcome = DatabaseOutcome::default();
+        for (index, result) in applied.results.iter().enumerate() {
+            if result.unchanged {
+                outcome.skipped_bits.resize(index / 8 + 1, 0);
+                outcome.skipped_bits[index / 8] |= 1 << (index % 8);
+            }
+            outcome.skipped += u32::from(result.unchanged);
+            outcome.written += u32::from(!result.unchanged);
+        }
+        Ok(outcome)
+    }
+}
+
+fn require_new(mut writes: Vec<DocumentWrite>) -> Vec<DocumentWrite> {
+    for write in writes.iter_mut().filter(|write| is_plain_put(write)) {
+        write.condition = Some(Condition::MustNotExist(true));
+    }
+    writes
+}
+
+/// Replaces the puts of existing documents and values, and the counter updates that follow them, with checks that always
+/// pass. Removing them would shift the indexes in refusals.
+fn skip_existing(
+    context: &mut Context<'_, '_>,
+    batch: &[DocumentWrite],
+) -> Result<Vec<DocumentWrite>, Stop> {
+    let mut skipped_ids = BTreeSet::new();
+    let mut remaining = Vec::with_capacity(batch.len());
+    for write in batch {
+        let id = write.id.as_str();
+        let target = writes::known(context.index, write)?.target(id);
+        let is_skipped = match target {
+            Target::Document if is_plain_put(write) => {
+                documents::current_position(context, id)?.is_some()
+            }
+            Target::Value if is_plain_put(write) => values::peek_position(context, id)?.is_some(),
+            Target::Counter(_) => write.condition.is_none() && skipped_ids.contains(id),
+            Target::Document | Target::Value | Target::NewDocument => false,
+        };
+        context.check_cost()?;
+        if is_skipped {
+            skipped_ids.extend((target == Target::Document).then_some(id));
+            let operation = Some(Operation::Check(CheckWrite {}));
+            remaining.push(DocumentWrite { id: id.to_owned(), condition: None, operation });
+        } else {
+            remaining.push(write.clone());
+        }
+    }
+    Ok(remaining)
+}
+
+fn is_plain_put(write: &DocumentWrite) -> bool {
+    write.condition.is_none()
+        && matches!(
+            write.operation,
+            Some(Operation::Put(_) | Operation::PutWithAttachments(_) | Operation::PutValue(_))
+        )
+}

@@ -1,0 +1,166 @@
+//! The file formats of export and import (docs/export-import.md). This module opens no files or connections.
+//!
+//! [`read`] turns a file into batches of writes, and [`Exporter`] turns a view of a database into a file. Their memory
+//! use does not depend on the size of the file.
+//!
+//! **Invariant:** the batches depend only on the bytes of the file and the options. Resuming an import relies on this.
+
+#![forbid(unsafe_code)]
+
+mod batches;
+mod export;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzzing;
+mod input;
+pub mod limits;
+mod lines;
+mod ravendb;
+#[cfg(test)]
+mod tests;
+mod time;
+
+use std::{collections::BTreeMap, fmt::Display, io::Read};
+
+use rookery_proto::log::v1::DocumentWrite;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+pub use self::export::Exporter;
+use self::{batches::Batcher, input::Input};
+
+/// The version in the header line of an export.
+const FORMAT_VERSION: u32 = 1;
+/// The number of bytes from which the format is detected.
+const DETECTION_BYTES: usize = 64;
+
+/// How to read a file.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Options {
+    /// Whether to accept a truncated file.
+    pub partial: bool,
+    /// Whether to leave out invalid documents instead of failing.
+    pub skip_invalid: bool,
+    /// Whether documents from RavenDB keep their `@metadata` member.
+    pub keep_metadata: bool,
+    /// Whether existing counters keep their values.
+    pub keep_counters: bool,
+}
+
+/// One step of an import. Steps must be performed in order.
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    /// Starts the upload of an attachment with this content ID.
+    BeginContent(Vec<u8>),
+    /// The next bytes of the attachment.
+    Content(Vec<u8>),
+    /// Completes the upload.
+    EndContent,
+    /// Valid writes, to be committed atomically.
+    Batch(Vec<DocumentWrite>),
+}
+
+/// The receiver of a file's content.
+pub trait Sink {
+    /// Returns the content ID for an attachment that the file identifies by `hash`.
+    fn content_id(&self, hash: &str) -> Vec<u8>;
+
+    /// Accepts the next step.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the import has ended.
+    fn send(&mut self, step: Step) -> Result<(), Error>;
+}
+
+/// What the reader left out.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The number of items of each kind.
+    pub skipped: BTreeMap<String, u64>,
+    /// Descriptions of the first invalid documents.
+    pub problems: Vec<String>,
+}
+
+/// Why a file cannot be imported. Byte positions refer to the decompressed file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The structure of the file is broken at this position.
+    #[error("the file is malformed at byte {0}: {1}")]
+    Malformed(u64, String),
+    /// The file ends too early, at this position.
+    #[error(
+        "the file is truncated at byte {0}; export it again, or use --partial to import what it contains"
+    )]
+    Truncated(u64),
+    /// One document is invalid.
+    #[error("{0}; correct it, or use --skip-invalid to leave it out")]
+    Invalid(String),
+    /// The sink accepts no more steps.
+    #[error("the import has stopped")]
+    Stopped,
+}
+
+/// Reads a file in any supported format and compression.
+///
+/// # Errors
+/// Fails at the first problem. The batch that was being filled is not sent, so a corrected file can resume the import.
+pub fn read(file: impl Read, options: Options, sink: &mut dyn Sink) -> Result<Report, Error> {
+    let mut batcher = Batcher::new(options, sink);
+    match read_items(&mut Input::decompressing(file)?, &mut batcher) {
+        Err(Error::Truncated(_)) if options.partial => {}
+        result => result?,
+    }
+    batcher.finish()
+}
+
+fn read_items(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> Result<(), Error> {
+    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+    if input.peek(BYTE_ORDER_MARK.len())? == BYTE_ORDER_MARK {
+        input.consume(BYTE_ORDER_MARK.len());
+    }
+    if input.skip_whitespace()?.is_none() {
+        return Err(input.malformed("the file is empty"));
+    }
+    match first_member(input.peek(DETECTION_BYTES)?) {
+        Some(b"BuildVersion" | b"DatabaseRecord" | b"Docs") => ravendb::read(input, batcher),
+        Some(b"@export") => lines::read_export(input, batcher),
+        Some(_) => lines::read_plain(input, batcher),
+        None => Err(input.malformed(
+            "expected gzip, zstd or a JSON object; if this is an encrypted RavenDB dump, export it again without encryption",
+        )),
+    }
+}
+
+/// Returns the name of the first member if the bytes start like a JSON object.
+fn first_member(start: &[u8]) -> Option<&[u8]> {
+    let name = start.strip_prefix(b"{")?.trim_ascii_start().strip_prefix(b"\"")?;
+    name.split(|byte| *byte == b'"').next()
+}
+
+/// Parses JSON into a type without lists or maps. Use [`parse_metadata`] for other types.
+fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, String> {
+    serde_json::from_slice(json).map_err(|error| {
+        // The line number is relative to this value and would mislead.
+        shorten(error).replace(" at line 1 column ", " at column ")
+    })
+}
+
+/// Parses optional metadata. Its size is limited first, because decoded lists and maps are larger than their JSON.
+fn parse_metadata<'a, T: Deserialize<'a> + Default>(
+    json: Option<&'a RawValue>,
+) -> Result<T, String> {
+    let Some(json) = json.map(RawValue::get) else { return Ok(T::default()) };
+    if json.len() > limits::IMPORT_METADATA_BYTES_MAX {
+        return Err(format!(
+            "the metadata is larger than {} bytes",
+            limits::IMPORT_METADATA_BYTES_MAX
+        ));
+    }
+    parse(json.as_bytes())
+}
+
+/// Makes text from the file safe to include in a message.
+fn shorten(text: impl Display) -> String {
+    let printable =
+        |letter: char| if letter.is_control() { char::REPLACEMENT_CHARACTER } else { letter };
+    text.to_string().chars().take(limits::IMPORT_PROBLEM_CHARS_MAX).map(printable).collect()
+}

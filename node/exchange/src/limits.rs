@@ -1,0 +1,30 @@
+//! The limits of this crate, and those that all crates share.
+
+pub(crate) use rookery_base::limits::*;
+
+// Limits on export and import.
+//
+// A resumed import must form the same batches again, so changing a batch limit prevents resuming across an upgrade.
+
+/// Maximum number of documents or values in one batch of an import.
+pub const IMPORT_BATCH_ITEMS_MAX: usize = 1_000;
+/// A batch of an import ends after this many bytes of attachments, because uploads expire unless they are linked.
+pub const IMPORT_BATCH_CONTENT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// A batch of an import ends after this many attachments, so that linking them stays within the work limit of an entry.
+pub const IMPORT_BATCH_ATTACHMENTS_MAX: usize = 5_000;
+/// Maximum size of a line, a JSON value or a run of whitespace in an imported file, in bytes.
+pub const IMPORT_VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of a document's metadata in an imported file, in bytes.
+pub const IMPORT_METADATA_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum memory for the mixed-case IDs of documents with counters in a RavenDB dump, in bytes.
+pub const IMPORT_ORIGINAL_IDS_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// Base-2 logarithm of the largest zstd window, which the decoder keeps in memory.
+pub const IMPORT_ZSTD_WINDOW_LOG_MAX: u32 = 26;
+/// Maximum number of kinds of skipped items that an import counts separately.
+pub const IMPORT_SKIPPED_KINDS_MAX: usize = 32;
+/// Maximum length of the name of such a kind, in bytes.
+pub const IMPORT_SKIPPED_KIND_BYTES_MAX: usize = 48;
+/// Maximum number of invalid documents that an import describes.
+pub const IMPORT_PROBLEMS_MAX: usize = 20;
+/// Maximum length of an ID or a reason in such a description, in characters.
+pub const IMPORT_PROBLEM_CHARS_MAX: usize = 300;

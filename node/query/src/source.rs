@@ -1,0 +1,406 @@
+//! Reads the candidate documents of a plan.
+
+use std::{
+    cell::{Cell, OnceCell, RefCell},
+    collections::BTreeSet,
+    ops::{Bound, ControlFlow, Range},
+};
+
+use rookery_database::{
+    Size,
+    indexes::{self, Group, Index, keys},
+};
+use rookery_json::{
+    characters,
+    paths::{Kind, Path},
+};
+use rookery_proto::document::v1::Document;
+
+use super::{
+    Request, Result, Snapshot,
+    evaluate::Scope,
+    meter::{ALLOCATION_BYTES, Meter},
+    parser::quote,
+    plan::{Access, IndexScan, Ranges, intersect, under, with_prefix},
+    request::Bookmark,
+    syntax::{Condition, Query},
+};
+use crate::limits;
+
+/// The fixed cost of finding and decrypting a record, expressed as the equivalent number of JSON bytes scanned.
+const READ_BYTES: usize = 1024;
+
+/// Whether to continue a scan.
+pub(super) type Flow = Result<ControlFlow<()>>;
+pub(super) const CONTINUE: Flow = Ok(ControlFlow::Continue(()));
+pub(super) const BREAK: Flow = Ok(ControlFlow::Break(()));
+
+type Visitor<'v> = dyn FnMut(Document) -> Flow + 'v;
+
+pub(super) struct Source<'a> {
+    snapshot: &'a Snapshot,
+    meter: &'a Meter<'a>,
+    query: &'a Query,
+    access: &'a Access,
+    /// Where to resume. This field and `descending` are set only for streaming queries.
+    resume: Option<&'a Bookmark>,
+    descending: bool,
+    /// Whether the index yielded too many IDs, so that the collection was scanned instead.
+    pub has_abandoned_index: Cell<bool>,
+    array_note: OnceCell<String>,
+    /// The paths of the condition that no document has had so far. Tracked only in a scan of the whole collection.
+    unseen_paths: RefCell<Vec<&'a Path>>,
+    /// The number of documents that were searched for these paths.
+    examined: Cell<u64>,
+}
+
+impl<'a> Source<'a> {
+    pub fn new(
+        snapshot: &'a Snapshot,
+        meter: &'a Meter<'a>,
+        request: &'a Request,
+        access: &'a Access,
+    ) -> Self {
+        let query = &request.query;
+        let streams = access.streams(query);
+        let mut paths = Vec::new();
+        if let (Access::Scan(None), Some(filter), None) = (access, &query.filter, &request.resume) {
+            compared_paths(filter, &mut paths);
+        }
+        Self {
+            snapshot,
+            meter,
+            query,
+            access,
+            resume: request.resume.as_ref().filter(|_| streams),
+            descending: streams && query.order.ties_descending,
+            has_abandoned_index: Cell::new(false),
+            array_note: OnceCell::new(),
+            unseen_paths: RefCell::new(paths),
+            examined: Cell::new(0),
+        }
+    }
+
+    /// Visits each candidate document once. If the query streams, candidates arrive in result order, starting after the
+    /// previous page.
+    pub fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
+        let visit: &mut Visitor<'_> = &mut |document: Document| {
+            self.check_for_arrays(&document)?;
+            self.note_paths(&document)?;
+            visit(document)
+        };
+        match self.access {
+            Access::Count => Ok(()),
+            Access::Groups(scan) => {
+                self.entries(&[under(scan.index.large_prefix())], |id| self.propose(id, visit))
+            }
+            Access::Ids(ids) => self.by_ids(ids.iter(), visit),
+            Access::Scan(ranges) => self.by_scan(ranges.as_ref(), visit),
+            Access::Index(scan) => self.by_index(scan, visit),
+        }
+    }
+
+    /// Visits all documents that satisfy the condition, for sorting or grouping.
+    pub fn matches(&self, mut visit: impl FnMut(Document) -> Result<()>) -> Result<()> {
+        if matches!(self.access, Access::Scan(None)) {
+            // Charge for the whole scan up front, so that a large scan moves to a worker thread before any work is
+            // wasted.
+            self.meter.spend(usize::try_from(self.size()?.bytes).unwrap_or(usize::MAX))?;
+        }
+        self.candidates(|document| {
+            self.meter.check_reads()?;
+            if Scope::document(self.meter, &document).passes(self.query.filter.as_ref())? {
+                visit(document)?;
+            }
+            CONTINUE
+        })
+    }
+
+    /// Visits the groups of an aggregate index in key order.
+    pub fn groups(&self, index: &Index, mut visit: impl FnMut(Group) -> Flow) -> Result<()> {
+        self.scan(&[under(index.group_prefix())], |_, value| {
+            self.meter.entries_read.update(|count| count + 1);
+            self.meter.check_reads()?;
+            visit(Group::decode(value)?)
+        })
+    }
+
+    /// Reads a document of any collection.
+    pub fn document(&self, id: &str) -> Result<Option<Document>> {
+        let record =
+            self.snapshot.read.get(self.snapshot.space, &rookery_database::document_key(id))?;
+        self.found(id, record)
+    }
+
+    /// Returns the size of the collection.
+    pub fn size(&self) -> Result<Size> {
+        let (read, space) = (&*self.snapshot.read, self.snapshot.space);
+        Ok(match &self.query.collection {
+            Some(name) => rookery_database::size_of_collection(read, space, name)?,
+            None => rookery_database::size(read, space)?,
+        })
+    }
+
+    /// Returns the hints for the user that were gathered while reading.
+    pub fn notes(&self) -> Result<Vec<String>> {
+        let mut notes = Vec::from_iter(self.array_note.get().cloned());
+        if let Some(index) = self.access.index().filter(|_| self.has_abandoned_index.get()) {
+            let name = quote(&index.name);
+            notes.push(format!(
+                "the index {name} matches too many documents: the collection was scanned"
+            ));
+        }
+        let has_read =
+            self.meter.documents_read.get() > 0 && !matches!(self.access, Access::Ids(_));
+        if let Some(name) = &self.query.collection
+            && !has_read
+            && self.size()?.documents == 0
+        {
+            let hint = self
+                .find_similar_collection(name)?
+                .map(|other| format!("; names are case-sensitive, did you mean `{other}`?"));
+            notes.push(format!(
+                "the collection `{name}` has no documents{}",
+                hint.unwrap_or_default()
+            ));
+        }
+        Ok(notes)
+    }
+
+    /// Returns a path of the condition that no document has, if this page has examined all of them.
+    pub fn unknown_path(&self) -> Result<Option<&'a Path>> {
+        let Some(path) = self.unseen_paths.borrow().first().copied() else { return Ok(None) };
+        let examined = self.examined.get();
+        // A forgotten `[]` has a more helpful note.
+        let is_unknown =
+            examined > 0 && self.array_note.get().is_none() && examined == self.size()?.documents;
+        Ok(is_unknown.then_some(path))
+    }
+
+    /// Looks for a collection whose name differs only in case. It reads at most one page of names.
+    fn find_similar_collection(&self, name: &str) -> Result<Option<String>> {
+        let prefix = rookery_database::collection_size_key("");
+        let lower = characters::lower(name);
+        let (mut similar, mut count) = (None, 0);
+        self.scan(&[under(prefix.clone())], |key, _| {
+            let other = str::from_utf8(&key[prefix.len()..])
+                .map_err(|why| rookery_database::Error::corrupt("key", why))?;
+            if characters::lower(other) == lower {
+                similar = Some(other.to_owned());
+                return BREAK;
+            }
+            count += 1;
+            if count < limits::PAGE_SIZE_MAX { CONTINUE } else { BREAK }
+        })?;
+        Ok(similar)
+    }
+
+    fn by_index(&self, scan: &IndexScan, visit: &mut Visitor<'_>) -> Result<()> {
+        if let Some(prefix) = &scan.order_prefix {
+            return self
+                .entries(&self.remaining(prefix, &scan.ranges), |id| self.propose(id, visit));
+        }
+        if !scan.is_multivalued && !self.access.streams(self.query) {
+            return self.entries(&scan.ranges, |id| self.propose(id, visit));
+        }
+        let mut ranges = scan.ranges.clone();
+        if scan.is_multivalued {
+            ranges.insert(0, under(scan.index.large_prefix()));
+        }
+        match self.collect_ids(&ranges)? {
+            Some(ids) => self.by_ids(ids.iter(), visit),
+            None => self.by_scan(scan.id_ranges.as_ref(), visit),
+        }
+    }
+
+    /// Returns the distinct IDs in ranges of an index, or `None` if there are too many.
+    fn collect_ids(&self, ranges: &Ranges) -> Result<Option<BTreeSet<String>>> {
+        let budget = &self.meter.budget;
+        let (mut ids, mut bytes) = (BTreeSet::new(), 0);
+        self.entries(ranges, |id| {
+            if self.is_remaining(id) && ids.insert(id.to_owned()) {
+                bytes += id.len() + ALLOCATION_BYTES;
+            }
+            // Half of each budget is left for the documents.
+            let is_too_many = ids.len() > budget.ids_max
+                || bytes > budget.memory_bytes_max / 2
+                || self.meter.entries_read.get() > budget.reads_max / 2;
+            self.has_abandoned_index.set(is_too_many);
+            if is_too_many { BREAK } else { CONTINUE }
+        })?;
+        if self.has_abandoned_index.get() {
+            return Ok(None);
+        }
+        self.meter.allocate(bytes)?;
+        Ok(Some(ids))
+    }
+
+    fn by_ids<'i>(
+        &self,
+        mut ids: impl DoubleEndedIterator<Item = &'i String>,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        while let Some(id) = if self.descending { ids.next_back() } else { ids.next() } {
+            if self.is_remaining(id) && self.propose(id, visit)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn by_scan(&self, ids: Option<&Ranges>, visit: &mut Visitor<'_>) -> Result<()> {
+        let collection = self.query.collection.as_deref();
+        let prefix = collection.map_or_else(
+            || rookery_database::document_key(""),
+            rookery_database::collection_prefix,
+        );
+        let all = [under(Vec::new())];
+        let ranges = with_prefix(&prefix, ids.map_or(&all[..], Vec::as_slice));
+        let mut ascending = self.snapshot.read.ascending(self.snapshot.space);
+        self.scan(&self.remaining(&prefix, &ranges), |key, value| {
+            let id = str::from_utf8(&key[prefix.len()..])
+                .map_err(|why| rookery_database::Error::corrupt("key", why))?;
+            match collection {
+                None => visit(self.decode(id, value)?),
+                Some(_) if self.descending => self.propose(id, visit),
+                Some(_) => self
+                    .offer(self.found(id, ascending(&rookery_database::document_key(id))?)?, visit),
+            }
+        })
+    }
+
+    fn propose(&self, id: &str, visit: &mut Visitor<'_>) -> Flow {
+        self.offer(self.document(id)?, visit)
+    }
+
+    /// Visits a document if it exists and belongs to the collection.
+    fn offer(&self, document: Option<Document>, visit: &mut Visitor<'_>) -> Flow {
+        let collection = self.query.collection.as_ref();
+        match document {
+            Some(document) if collection.is_none_or(|name| *name == document.collection) => {
+                visit(document)
+            }
+            _ => CONTINUE,
+        }
+    }
+
+    /// Returns whether an ID comes after the previous page, for a query in ID order.
+    fn is_remaining(&self, id: &str) -> bool {
+        self.resume.is_none_or(|last| {
+            if self.descending { id < last.id.as_str() } else { id > last.id.as_str() }
+        })
+    }
+
+    /// Narrows the ranges to exclude previous pages. A forged page token can only narrow the ranges.
+    fn remaining(&self, prefix: &[u8], ranges: &Ranges) -> Ranges {
+        let Some(last) = self.resume else { return ranges.clone() };
+        let mut key = [prefix, last.components.concat().as_slice(), last.id.as_bytes()].concat();
+        let rest = if self.descending {
+            Vec::new()..key
+        } else {
+            key.push(0);
+            key..keys::after(&[])
+        };
+        intersect(ranges, &[rest])
+    }
+
+    /// Visits the document ID of each index entry.
+    fn entries(
+        &self,
+        ranges: &[Range<Vec<u8>>],
+        mut visit: impl FnMut(&str) -> Flow,
+    ) -> Result<()> {
+        self.scan(ranges, |key, value| {
+            self.meter.entries_read.update(|count| count + 1);
+            visit(indexes::split_entry(key, value)?.1)
+        })
+    }
+
+    fn scan(
+        &self,
+        ranges: &[Range<Vec<u8>>],
+        mut visit: impl FnMut(&[u8], &[u8]) -> Flow,
+    ) -> Result<()> {
+        let (read, space) = (&*self.snapshot.read, self.snapshot.space);
+        let mut ranges = ranges.iter();
+        while let Some(range) = if self.descending { ranges.next_back() } else { ranges.next() } {
+            self.meter.spend(READ_BYTES)?;
+            let mut flow = CONTINUE;
+            let mut step = |key: &[u8], value: Vec<u8>| {
+                flow = self.meter.spend(READ_BYTES + value.len()).and_then(|()| visit(key, &value));
+                *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+            };
+            if self.descending {
+                read.scan_descending(space, &range.start, &range.end, &mut step)?;
+            } else {
+                read.scan(space, &range.start, Bound::Excluded(range.end.as_slice()), &mut step)?;
+            }
+            if flow?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Charges for the lookup of a document, and decodes its result.
+    fn found(&self, id: &str, record: Option<Vec<u8>>) -> Result<Option<Document>> {
+        self.meter.spend(READ_BYTES + record.as_ref().map_or(0, Vec::len))?;
+        record.map(|record| self.decode(id, &record)).transpose()
+    }
+
+    fn decode(&self, id: &str, record: &[u8]) -> Result<Document> {
+        self.meter.documents_read.update(|count| count + 1);
+        Ok(rookery_database::decode_document(self.snapshot.space, id, record)?)
+    }
+
+    /// Forgets the unseen paths that the document has.
+    fn note_paths(&self, document: &Document) -> Result<()> {
+        let (scope, mut unseen) =
+            (Scope::document(self.meter, document), self.unseen_paths.borrow_mut());
+        for index in (0..unseen.len()).rev() {
+            if scope.any_at(unseen[index], |value| Ok(!value.is_missing()))? {
+                unseen.remove(index);
+            }
+        }
+        self.examined.update(|count| count + 1);
+        Ok(())
+    }
+
+    /// Checks the first documents for an array where the query expects an object.
+    fn check_for_arrays(&self, document: &Document) -> Result<()> {
+        if self.meter.documents_read.get() > limits::QUERY_HINT_SAMPLES_MAX as u64 {
+            return Ok(());
+        }
+        for path in &self.query.objects {
+            if Scope::document(self.meter, document)
+                .any_at(path, |value| Ok(value.kind() == Kind::Array))?
+            {
+                self.array_note.get_or_init(|| {
+                    let (array, elements) = (quote(&path.to_string()), quote(&format!("{path}[]")));
+                    format!("{array} is an array; write {elements} to read its elements")
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Collects the first paths whose values must pass a test.
+fn compared_paths<'q>(condition: &'q Condition, paths: &mut Vec<&'q Path>) {
+    let path = match condition {
+        Condition::And(parts) | Condition::Or(parts) => {
+            return parts.iter().for_each(|part| compared_paths(part, paths));
+        }
+        Condition::Test(operand, _)
+        | Condition::AllIn(operand, _)
+        | Condition::Pair(operand, ..) => operand.field().map(|field| &field.path),
+        Condition::Any(path, _) => Some(path),
+        Condition::Search(search) => Some(&search.path),
+        Condition::Not(_) => None,
+    };
+    if let Some(path) = path.filter(|path| !paths.contains(path))
+        && paths.len() < limits::QUERY_HINT_PATHS_MAX
+    {
+        paths.push(path);
+    }
+}

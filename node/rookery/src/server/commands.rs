@@ -1,0 +1,37 @@
+//! Connects the command line to the server.
+
+use std::{path::Path, sync::Arc};
+
+use rookery_base::config::Config;
+use rookery_cli::Node;
+use rookery_crypto::{Keyring, SEALING_KEY_FILE, SealingKey};
+use rookery_edge::own_certificate::IdentityStore;
+use rookery_state::storage::{self, Verification};
+
+/// The functions that the command line calls.
+pub const NODE: Node = Node { run: |config| Box::pin(run(config)), check: super::check, verify };
+
+async fn run(config: Config) -> anyhow::Result<()> {
+    super::run(config, super::told_to_stop()?).await
+}
+
+/// Verifies the store, the sentinel and all other encrypted files of a data folder.
+fn verify(data: &Path, keyring: &Arc<Keyring>) -> storage::Result<Verification> {
+    let mut found = rookery_storage::verify(data, keyring)?;
+    verify_files(data, keyring, &mut found);
+    Ok(found)
+}
+
+/// Verifies the files that are encrypted with the keyring, except the store and the sentinel.
+fn verify_files(data: &Path, keyring: &Arc<Keyring>, found: &mut Verification) {
+    if data.join(SEALING_KEY_FILE).exists() {
+        found.files += 1;
+        if let Err(error) = SealingKey::open_or_make(data, keyring) {
+            found.fail(SEALING_KEY_FILE, error.to_string());
+        }
+    }
+    found.files += 1;
+    if let Err(error) = IdentityStore::open(data, keyring.clone()) {
+        found.fail("certificates", error.to_string());
+    }
+}

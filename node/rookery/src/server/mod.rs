@@ -1,0 +1,566 @@
+//! Assembles the layers of a node and runs them until the node is stopped or fails.
+//!
+//! 1. Core dumps are disabled to protect secrets, and the open file limit is raised.
+//! 2. All sockets are bound, so that a port conflict is found before anything changes on disk.
+//! 3. The master key, keyring, sentinel and store are opened, in this order.
+//! 4. Consensus starts if the node's identity and logs match the sentinel.
+//! 5. The listeners, background jobs and the admin socket start.
+//!
+//! Shutdown takes at most ten seconds: in-flight client calls finish and new ones are refused, leadership is
+//! transferred, the groups stop, and then the peer listener stops. After a storage failure, the process logs the reason
+//! and exits immediately, because further work could depend on data that was never written.
+
+pub mod commands;
+pub mod engine;
+pub mod router;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use anyhow::{Context as _, bail};
+use axum::Router;
+use rookery_authz::{DeniedReason, ServerOperation};
+use rookery_base::{
+    clock::{Clock as _, SystemClock},
+    config::{Config, Formation},
+    fault,
+    jobs::Jobs,
+    limits,
+    os::{self, OpenFilesLimit},
+    telemetry,
+};
+use rookery_consensus::{Consensus, Denial, Parts, Peers};
+use rookery_crypto::{Keyring, OpenedKeyring, SealingKey};
+use rookery_edge::{
+    Edge, Node, admin_socket,
+    allowance::Budget,
+    connections::{Bounds, Connections},
+    grpc,
+    listener::{self, Admission, Listener, Refusals, RegistrationCheck, Surface},
+    live::Live,
+    metrics::Metrics,
+    ops,
+    own_certificate::{self, IdentityStore, OwnCertificate, Source},
+    unregistered_certificates::Recognition,
+};
+use rookery_pki::{
+    certificates,
+    tls::{self, TlsIdentity},
+};
+use rookery_proto::log::v1::Sentinel as SentinelRecord;
+use rookery_raft::{identity::Identity, peer_service};
+use rookery_services::{
+    Services,
+    background::{self, Background},
+    node_keys::{self, NodeKeys},
+};
+use rookery_storage::{Rocks, Room, Sentinel};
+use tokio::{
+    net::{TcpListener, UnixListener},
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+    task::{JoinHandle, spawn_blocking},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use self::engine::RaftEngine;
+
+/// How long shutdown waits for background jobs that finish by themselves.
+const JOBS_END: Duration = Duration::from_secs(1);
+/// How long shutdown waits for the consensus layer to transfer leadership and stop.
+const CONSENSUS_END: Duration = Duration::from_secs(5);
+
+/// Runs a node until `shutdown` completes.
+///
+/// # Errors
+/// Fails if the node cannot start, or hits a fatal error while running.
+pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+    fault::arm().map_err(anyhow::Error::msg)?;
+    if let Err(error) = rookery_crypto::memory::harden() {
+        tracing::warn!(%error, "cannot disable core dumps");
+    }
+    let open_files = raise_open_files()?;
+    rookery_base::cpu::start_control().context("cannot start the control thread")?;
+    let config = Arc::new(config);
+    let sockets = Sockets::bind(&config)?;
+    let (fatal, mut failed) = mpsc::channel(1);
+    let running = RunningNode::start(config, open_files, sockets, fatal).await?;
+    tokio::select! {
+        () = shutdown => {
+            tracing::info!("stopping");
+            running.stop().await
+        }
+        why = failed.recv() => {
+            end_in_time();
+            bail!("this node is stopping: {}", why.unwrap_or_else(|| "its storage is unavailable".to_owned()))
+        }
+    }
+}
+
+/// Loads all that a node needs to start, with the functions that the start uses. Changes nothing and binds no socket, so
+/// the node may be running. Blocks the thread.
+///
+/// # Errors
+/// The certificate, the CAs, the formation file, the data folder or the master key cannot be used.
+pub fn check(config: &Config) -> anyhow::Result<()> {
+    Source::of(&config.tls).read()?;
+    config.formation.file.as_deref().map(Formation::load).transpose()?;
+    read_cas(config)?;
+    rookery_crypto::check_data_folder(&config.node.data)?;
+    let (current, next) = node_keys::sources(&config.encryption)?;
+    Ok(rookery_crypto::check_master_key(&config.node.data, &current, next.as_ref())?)
+}
+
+/// Raises the open file limit. Otherwise an attacker could exhaust it with idle connections and stop the store. Returns
+/// the limit, which determines the maximum number of connections.
+fn raise_open_files() -> anyhow::Result<u64> {
+    let limit = os::raise_open_files_limit(limits::OPEN_FILES_WANTED);
+    let OpenFilesLimit { soft, hard } = limit.context("cannot set the open file limit")?;
+    if soft < limits::OPEN_FILES_MIN {
+        bail!(
+            "the open file limit is {soft}, but a node needs at least {}: raise the hard limit (ulimit -Hn, \
+             LimitNOFILE=)",
+            limits::OPEN_FILES_MIN
+        );
+    }
+    let connections = limits::client_connections_max(soft);
+    if connections < limits::CONNECTIONS_MAX {
+        tracing::warn!(
+            "the open file limit is {hard}, so this node accepts {connections} client connections instead of {}: \
+             raise the hard limit to {} (ulimit -Hn, LimitNOFILE=)",
+            limits::CONNECTIONS_MAX,
+            limits::OPEN_FILES_WANTED
+        );
+    }
+    Ok(soft)
+}
+
+/// How long the process may take to exit after a failure, even if the disk or the log consumer blocks.
+const FAILED_END: Duration = Duration::from_secs(3);
+
+/// Exits the process after a failure, even if a thread is blocked by the disk or by the log consumer.
+fn end_in_time() {
+    std::thread::spawn(|| {
+        std::thread::sleep(FAILED_END);
+        tracing::error!("this node is stopping: timed out waiting for the disk");
+        telemetry::flush();
+        #[allow(clippy::disallowed_methods)] // The main thread may be blocked forever.
+        std::process::exit(1);
+    });
+}
+
+/// Returns a future that completes on SIGTERM or SIGINT. SIGHUP does not stop the process; it reloads the node's
+/// certificate.
+///
+/// # Errors
+/// The signal handlers cannot be installed.
+pub fn told_to_stop() -> std::io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    Ok(async move {
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => return,
+                _ = interrupt.recv() => return,
+                _ = hangup.recv() => {} // Handled by the node certificate watcher.
+            }
+        }
+    })
+}
+
+/// All sockets of a node.
+struct Sockets {
+    client: TcpListener,
+    peer: TcpListener,
+    ops: TcpListener,
+}
+
+impl Sockets {
+    fn bind(config: &Config) -> anyhow::Result<Self> {
+        let bind = |key: &str, address| {
+            listener::bind(address).with_context(|| format!("cannot listen on {address} ({key})"))
+        };
+        Ok(Self {
+            client: bind("listen.client", config.listen.client)?,
+            peer: bind("listen.peer", config.listen.peer)?,
+            ops: bind("listen.ops", config.listen.ops)?,
+        })
+    }
+}
+
+/// The encrypted storage of a data folder.
+struct Storage {
+    store: Arc<Rocks>,
+    room: Arc<Room>,
+    keyring: Arc<Keyring>,
+    /// Whether the keyring was opened with the next master key, as happens during a master key rotation.
+    by_next: bool,
+    sealing: Arc<SealingKey>,
+    kept: IdentityStore,
+    sentinel: Sentinel,
+    /// The sentinel's contents from the previous run.
+    expected: Option<SentinelRecord>,
+}
+
+impl Storage {
+    /// Opens the storage. Blocks the thread. The sentinel is opened before the store, because it shows whether a folder
+    /// without a store is new or has lost its store.
+    fn open(config: &Config) -> anyhow::Result<Self> {
+        let folder = &config.node.data;
+        let (current, next) = node_keys::sources(&config.encryption)?;
+        let OpenedKeyring { keyring, by_next } =
+            rookery_crypto::open_keyring(folder, &current, next.as_ref())?;
+        let room = Arc::new(Room::open(folder, config.storage.reserve_bytes())?);
+        let (sentinel, expected) = Sentinel::open(folder, &keyring)?;
+        let named = |file: &str| format!("{} cannot be used", folder.join(file).display());
+        let sealing = SealingKey::open_or_make(folder, &keyring);
+        let sealing = Arc::new(sealing.with_context(|| named(rookery_crypto::SEALING_KEY_FILE))?);
+        let kept = IdentityStore::open(folder, keyring.clone());
+        let kept = kept.with_context(|| named(own_certificate::KEPT_FILE))?;
+        let cache_bytes = config.storage.cache_bytes(os::memory::usable_bytes().unwrap_or(0));
+        let store = Rocks::open_within(folder, keyring.clone(), room.clone(), cache_bytes)?;
+        Ok(Self { store, room, keyring, by_next, sealing, kept, sentinel, expected })
+    }
+}
+
+/// A running node.
+struct RunningNode {
+    consensus: Arc<Consensus>,
+    store: Arc<Rocks>,
+    /// Stops the client listener, the ops listener and the admin socket.
+    clients: CancellationToken,
+    client_tasks: Vec<JoinHandle<()>>,
+    jobs: Jobs,
+    /// Stops the peer listener and the node certificate watcher.
+    peers: CancellationToken,
+    peer_tasks: Vec<JoinHandle<()>>,
+}
+
+impl RunningNode {
+    async fn start(
+        config: Arc<Config>,
+        open_files: u64,
+        sockets: Sockets,
+        fatal: mpsc::Sender<String>,
+    ) -> anyhow::Result<Self> {
+        let source = Source::of(&config.tls);
+        let found = spawn_blocking({
+            let source = source.clone();
+            move || source.read()
+        });
+        let found = found.await?;
+        let formation = config.formation.file.as_deref().map(Formation::load).transpose()?;
+        let configured_cas = read_cas(&config)?;
+        let storage = spawn_blocking({
+            let config = config.clone();
+            move || Storage::open(&config)
+        });
+        let Storage { store, room, keyring, by_next, sealing, mut kept, sentinel, expected } =
+            storage.await??;
+        let member = Identity::load_or_make(store.as_ref())?.is_member();
+        let tls = own_certificate::begin(&mut kept, found, member)?;
+        warn_of_dates(&tls.load());
+        let node = Node {
+            name: config.node.name.clone(),
+            identity: tls.clone(),
+            sealing: sealing.clone(),
+        };
+        let admin = bind_admin_socket(&config)?; // The folder exists and is locked by now.
+        let sentinel = Arc::new(sentinel);
+        let on_fatal: Arc<dyn Fn(String) + Send + Sync> = {
+            let fatal = fatal.clone();
+            Arc::new(move |why| drop(fatal.try_send(why))) // Only the first reason is reported.
+        };
+        let parts = Parts {
+            config: config.clone(),
+            formation: formation.clone(),
+            configured_cas: configured_cas.clone(),
+            store: store.clone(),
+            room,
+            tls: tls.clone(),
+            clock: Arc::new(SystemClock),
+            sentinel: sentinel.clone(),
+            expected,
+            on_fatal: on_fatal.clone(),
+        };
+        store.on_failure({
+            let fatal = fatal.clone();
+            move |why| drop(fatal.try_send(why.to_owned()))
+        });
+        sentinel.on_failure(move |why| drop(fatal.try_send(why.to_owned())));
+        let consensus = Consensus::start(parts).await?;
+        warn_of_unused_cas(&configured_cas, &consensus.registry());
+        let clock = Arc::new(SystemClock);
+        let own = OwnCertificate::new(
+            consensus.clone(),
+            source,
+            kept,
+            tls.clone(),
+            sealing.clone(),
+            clock,
+        );
+        let keys = NodeKeys::start(node_keys::Parts {
+            config: config.clone(),
+            store: store.clone(),
+            keyring,
+            by_next,
+            sealing,
+            sentinel,
+            own: own.clone(),
+        })?;
+        let mut running = Self {
+            consensus: consensus.clone(),
+            store: store.clone(),
+            jobs: Jobs::new(on_fatal),
+            clients: CancellationToken::new(),
+            client_tasks: Vec::new(),
+            peers: CancellationToken::new(),
+            peer_tasks: Vec::new(),
+        };
+        let metrics = Arc::new(Metrics::default());
+        let live = Arc::new(Live {
+            client: Connections::new(
+                Bounds::CLIENT.within(limits::client_connections_max(open_files)),
+            ),
+            peer: Connections::new(Bounds::PEER.within(limits::peer_connections_max(open_files))),
+            metrics: metrics.clone(),
+        });
+        consensus.serve_with(live.clone());
+        let edge = Arc::new(Edge {
+            engine: Arc::new(RaftEngine { consensus: consensus.clone(), own: own.clone() }),
+            node,
+            clock: Arc::new(SystemClock),
+            metrics,
+            work: Default::default(),
+            recognition: Recognition::default(),
+            live,
+            budget: Budget::new(&config.clients),
+        });
+        let services = Services::new(edge, Some(keys));
+        running.serve(&config, sockets, admin, &services, formation)?;
+        running.peer_tasks.push(tokio::spawn(own.clone().run()));
+        running.peer_tasks.push(tokio::spawn(own_certificate::watch(own)));
+        tracing::info!(
+            node = config.node.name,
+            certificate = %tls.load().thumbprint(),
+            client = %config.listen.client,
+            peer = %config.listen.peer,
+            "started"
+        );
+        Ok(running)
+    }
+
+    fn serve(
+        &mut self,
+        config: &Config,
+        sockets: Sockets,
+        (admin, admin_path): (UnixListener, PathBuf),
+        services: &Arc<Services>,
+        formation: Option<Formation>,
+    ) -> anyhow::Result<()> {
+        let edge = &services.edge;
+        let identity = &edge.node.identity;
+        let client = Listener {
+            surface: Surface::Client,
+            tcp: sockets.client,
+            tls: tls::client_port_config(identity, config.tls.tls12)?,
+            router: router::of_clients(services)?,
+            connections: edge.live.client.clone(),
+            metrics: edge.metrics.clone(),
+            admission: None,
+            registered: Some(registered_clients(self.consensus.clone())),
+            refusals: None,
+        };
+        let service = peer_service::service(Arc::new(Peers(self.consensus.clone())));
+        let peer = Listener {
+            surface: Surface::Peer,
+            tcp: sockets.peer,
+            tls: tls::peer_port_config(identity)?,
+            router: grpc::with(Router::new(), service),
+            connections: edge.live.peer.clone(),
+            metrics: edge.metrics.clone(),
+            admission: Some(members_only(self.consensus.clone(), formation)),
+            registered: None,
+            refusals: Some(note_refused_peers(self.consensus.clone())),
+        };
+        let background = Background {
+            consensus: self.consensus.clone(),
+            edge: edge.clone(),
+            advertise: config.advertise.clone(),
+            last_used_interval: Duration::from_millis(config.authorization.last_used_interval_ms),
+            well_known_admins: config.authorization.well_known_thumbprints(),
+        };
+        self.jobs.start(background::JOBS, &Arc::new(background));
+        self.peer_tasks.push(tokio::spawn(listener::serve(peer, self.peers.clone())));
+        self.client_tasks.push(tokio::spawn(listener::serve(client, self.clients.clone())));
+        let pages = ops::router(edge.clone());
+        self.client_tasks.push(tokio::spawn(ops::serve(sockets.ops, pages, self.clients.clone())));
+        let (router, stop) = (rookery_services::of_admin_socket(services), self.clients.clone());
+        let refusals = note_refused_users(self.consensus.clone());
+        self.client_tasks.push(tokio::spawn(async move {
+            admin_socket::serve(admin, &admin_path, router, stop, refusals).await;
+        }));
+        Ok(())
+    }
+
+    /// Stops the node gracefully. Every step has a timeout.
+    ///
+    /// # Errors
+    /// The storage could not write its remaining data.
+    async fn stop(self) -> anyhow::Result<()> {
+        self.clients.cancel();
+        for task in self.client_tasks {
+            let _ended = task.await; // Limited by `limits::SHUTDOWN_GRACE`.
+        }
+        self.jobs.end(JOBS_END).await;
+        if timeout(CONSENSUS_END, self.consensus.shutdown()).await.is_err() {
+            tracing::warn!(
+                "consensus did not stop in time; the next start replays more of the log"
+            );
+        }
+        self.peers.cancel();
+        for task in self.peer_tasks {
+            task.abort();
+        }
+        let store = self.store;
+        // A running compaction would otherwise delay the exit.
+        spawn_blocking(move || store.flush().map(|()| store.stop_compactions())).await??;
+        tracing::info!("stopped");
+        Ok(())
+    }
+}
+
+/// Logs an error if the node's certificate has expired. The node still starts, because it needs to run to receive a new
+/// one.
+fn warn_of_dates(identity: &TlsIdentity) {
+    if identity.not_after() < SystemClock.wall() {
+        tracing::error!(
+            thumbprint = %identity.thumbprint(),
+            "this node's certificate has EXPIRED: clients are refused until you replace the file or run `rookery cert \
+             server replace`. The admin socket and peer connections still work"
+        );
+    }
+}
+
+/// Returns the certificates in `tls.ca`.
+fn read_cas(config: &Config) -> anyhow::Result<Vec<Vec<u8>>> {
+    let Some(path) = &config.tls.ca else { return Ok(Vec::new()) };
+    let failed = || format!("cannot read {} (tls.ca)", path.display());
+    certificates::authorities(&std::fs::read(path).with_context(failed)?).with_context(failed)
+}
+
+/// Logs a warning if a change of `tls.ca` has no effect, because the cluster already has its list of CAs.
+fn warn_of_unused_cas(configured: &[Vec<u8>], registry: &rookery_cluster::Registry) {
+    if registry.is_formed() && configured.iter().any(|der| !registry.server_cas.contains(der)) {
+        tracing::warn!(
+            "tls.ca contains a CA that this cluster does not list. The setting applies only when a cluster is \
+             created: add the CA with `rookery cert server ca add`, or remove the setting"
+        );
+    }
+}
+
+fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)> {
+    let path = config.admin_socket();
+    let listener = admin_socket::bind(&path)
+        .with_context(|| format!("cannot listen on the admin socket {}", path.display()))?;
+    Ok((listener, path))
+}
+
+/// Returns the admission check for the peer listener. It accepts members and, until the cluster is formed, the nodes in
+/// the formation file.
+fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admission {
+    Arc::new(move |certificate| {
+        let Some(certificate) = certificate else { return false };
+        let registry = consensus.registry();
+        if consensus.is_any_member(&certificate.thumbprint) {
+            // Compare the full certificate if it is in the local registry. For a member that is not there yet, the
+            // thumbprint match is enough.
+            let registered = registry.certificate(&certificate.thumbprint);
+            return registered.is_none_or(|registered| *registered.der == *certificate.der);
+        }
+        let mut forms = formation.iter().flat_map(|formation| &formation.nodes);
+        !registry.is_formed() && forms.any(|node| node.thumbprint == certificate.thumbprint)
+    })
+}
+
+/// Returns a predicate that checks whether a client's certificate is registered, or will be registered on its first
+/// call under the renewal policy.
+fn registered_clients(consensus: Arc<Consensus>) -> RegistrationCheck {
+    Arc::new(move |certificate| {
+        let registry = consensus.registry();
+        match registry.identity(&certificate.thumbprint) {
+            Some(registration) => !registration.disabled,
+            None => {
+                rookery_cluster::renewable(&registry, &certificate.der, consensus.leader_time())
+                    .is_ok()
+            }
+        }
+    })
+}
+
+/// Returns the function that records refused connections to the peer listener in the audit log.
+fn note_refused_peers(consensus: Arc<Consensus>) -> Refusals {
+    Arc::new(move |certificate, remote| {
+        let reason = match certificate {
+            Some(_) => DeniedReason::NotAMember,
+            None => DeniedReason::CertificateRequired,
+        };
+        consensus.note_denial(Denial {
+            operation: ServerOperation::PeerCall.name().to_owned(),
+            reason: reason.code().to_owned(),
+            rule: ServerOperation::PeerCall.rule_id().to_owned(),
+            actor: certificate.map(|it| it.thumbprint),
+            remote: remote.ip().to_canonical().to_string(),
+            details: "a connection to the peer listener".to_owned(),
+            ..Denial::default()
+        });
+    })
+}
+
+/// Returns the function that writes an audit record when the admin socket refuses a user.
+fn note_refused_users(consensus: Arc<Consensus>) -> admin_socket::Refusals {
+    Arc::new(move |user| {
+        consensus.note_denial(Denial {
+            operation: "admin-socket".to_owned(),
+            reason: "USER_REFUSED".to_owned(),
+            remote: user.map_or_else(|| "an unknown user".to_owned(), |user| format!("uid {user}")),
+            ..Denial::default()
+        });
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::fmt::Write as _;
+
+    use rookery_base::jobs::Job;
+
+    use super::*;
+
+    fn print<T>(printed: &mut String, of: &str, jobs: &[Job<T>]) {
+        for job in jobs {
+            let _ =
+                writeln!(printed, "{of}: {}: {}; at the end: {:?}", job.name, job.when, job.at_end);
+        }
+    }
+
+    #[test]
+    fn background_jobs_match_the_golden_file() {
+        let mut printed =
+            "# The background jobs of a node. Rewrite with UPDATE_GOLDEN=1.\n".to_owned();
+        print(&mut printed, "every node", background::JOBS);
+        print(&mut printed, "members", rookery_consensus::jobs::JOBS);
+        print(&mut printed, "members, control thread", rookery_consensus::jobs::CONTROL_JOBS);
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/jobs.golden.txt");
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(path, &printed).unwrap();
+        }
+        let reviewed = std::fs::read_to_string(path).unwrap_or_default();
+        assert!(
+            printed == reviewed,
+            "jobs changed; review the difference after UPDATE_GOLDEN=1\n{printed}"
+        );
+    }
+}

@@ -1,0 +1,169 @@
+//! Tests of database streams, using the change feed.
+
+use std::time::Duration;
+
+use rookery_authz::Author;
+use rookery_base::{limits, names::RequestId};
+use rookery_pki::tls::testing::identity;
+use rookery_proto::{
+    database::v1::{DeleteDatabaseRequest, DisableDatabaseRequest},
+    document::v1::{PutDocumentRequest, WatchChangesRequest, WatchChangesResponse},
+    log::v1::{ClusterCommand, CreateDatabase, DeleteDatabase, cluster_command::Command},
+    security::v1::{Access, Clearance},
+};
+use tokio::time::timeout;
+use tonic::{Code, Streaming};
+
+use super::{Client, Fixture, fake::Mood, reason, slow_clients::until};
+
+type Feed = Streaming<WatchChangesResponse>;
+
+/// Shorter than the cursor interval, so that the periodic read cannot hide a missed wake-up.
+const SOON: Duration = Duration::from_secs(5);
+
+fn request() -> WatchChangesRequest {
+    WatchChangesRequest { database: "sales".into(), ..Default::default() }
+}
+
+async fn start() -> (Fixture, Client) {
+    let fixture = Fixture::start();
+    fixture.create_database("sales").await;
+    fixture.fake.stale_reads.lock().clear(); // Creating a database reads it once.
+    let root = fixture.as_root().await;
+    (fixture, root)
+}
+
+async fn put(client: &Client, id: &str, json: &str) {
+    let (database, id, json) = ("sales".into(), id.into(), json.into());
+    let put = PutDocumentRequest { database, id, json, ..Default::default() };
+    client.documents().put_document(put).await.unwrap();
+}
+
+async fn watch(client: &Client, request: WatchChangesRequest) -> Feed {
+    let mut changes = client.changes().max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
+    changes.watch_changes(request).await.unwrap().into_inner()
+}
+
+async fn idle_feed(client: &Client) -> Feed {
+    let mut feed = watch(client, request()).await;
+    assert!(next_ids(&mut feed).await.is_empty());
+    feed
+}
+
+async fn next_ids(feed: &mut Feed) -> Vec<String> {
+    let message = timeout(SOON, feed.message()).await.unwrap().unwrap().unwrap();
+    message.changes.into_iter().map(|change| change.id).collect()
+}
+
+async fn end_reason(mut feed: Feed) -> String {
+    reason(&timeout(SOON, feed.message()).await.unwrap().unwrap_err())
+}
+
+#[tokio::test]
+async fn feed_follows_writes_with_and_without_a_replica() {
+    for has_replica in [true, false] {
+        let (fixture, root) = start().await;
+        *fixture.fake.has_replicas.lock() = has_replica;
+        put(&root, "a1", "{}").await;
+        let mut feed = watch(&root, WatchChangesRequest { prefix: "a".into(), ..request() }).await;
+        assert!(next_ids(&mut feed).await.is_empty());
+        put(&root, "b1", "{}").await;
+        put(&root, "a2", "{}").await;
+        assert_eq!(next_ids(&mut feed).await, ["a2"]);
+        let stale_ok = fixture.fake.stale_reads.lock().clone();
+        assert_eq!(stale_ok[..2], [false, has_replica]);
+
+        let all = WatchChangesRequest { from_start: true, until_current: true, ..request() };
+        let mut feed = watch(&root, all).await;
+        assert_eq!(next_ids(&mut feed).await, ["a1", "b1", "a2"]);
+        assert_eq!(feed.message().await.unwrap(), None);
+
+        let invalid = WatchChangesRequest { after: "nonsense".into(), ..request() };
+        let refused = root.changes().watch_changes(invalid).await.unwrap_err();
+        assert_eq!(refused.code(), Code::InvalidArgument);
+    }
+}
+
+#[tokio::test]
+async fn idle_feed_ends_with_the_error_of_a_new_call() {
+    let (fixture, root) = start().await;
+    let reader = identity("reader");
+    fixture.register(&reader, Clearance::User, &[("sales", Access::Read)]).await;
+    let reader = fixture.connect(Some(&reader)).await;
+    let (reader_feed, root_feed) = (idle_feed(&reader).await, idle_feed(&root).await);
+    let delete = DeleteDatabaseRequest { name: "sales".into(), ..Default::default() };
+    root.databases().delete_database(delete).await.unwrap();
+    assert_eq!(end_reason(reader_feed).await, "DATABASE_ACCESS_DENIED");
+    assert_eq!(end_reason(root_feed).await, "NOT_FOUND");
+
+    fixture.create_database("sales").await;
+    let feed = idle_feed(&root).await;
+    let disable = DisableDatabaseRequest { name: "sales".into(), ..Default::default() };
+    root.databases().disable_database(disable).await.unwrap();
+    assert_eq!(end_reason(feed).await, "DATABASE_DISABLED");
+}
+
+#[tokio::test]
+async fn feed_does_not_follow_a_recreated_database() {
+    let (fixture, root) = start().await;
+    let feed = idle_feed(&root).await;
+    // The runtime has one thread, so the stream cannot run between these commands.
+    for command in [
+        Command::DeleteDatabase(DeleteDatabase { name: "sales".into(), keep_seconds: 0 }),
+        Command::CreateDatabase(CreateDatabase { name: "sales".into(), ..Default::default() }),
+    ] {
+        let author = Author::Certificate(fixture.root.thumbprint());
+        fixture.fake.apply_cluster(
+            author,
+            RequestId::random(),
+            ClusterCommand { command: Some(command) },
+        );
+    }
+    put(&root, "a", "{}").await;
+    assert_eq!(end_reason(feed).await, "NOT_FOUND");
+}
+
+#[tokio::test]
+async fn feed_ends_on_a_stale_registry_and_at_shutdown() {
+    let (fixture, root) = start().await;
+    *fixture.fake.has_replicas.lock() = false;
+    let feed = idle_feed(&root).await;
+    fixture.fake.be(Mood::Stale);
+    assert_eq!(end_reason(feed).await, "AUTHORIZATION_STALE");
+    fixture.fake.be(Mood::Serving);
+    let feed = idle_feed(&root).await;
+    fixture.stop.cancel();
+    assert_eq!(end_reason(feed).await, "NODE_STOPPED");
+}
+
+#[tokio::test]
+async fn idle_feed_sends_a_cursor_from_a_linearizable_read() {
+    let (fixture, root) = start().await;
+    let mut feed = idle_feed(&root).await;
+    let message =
+        timeout(rookery_services::limits::FEED_CURSOR_INTERVAL + SOON, feed.message()).await;
+    let message = message.unwrap().unwrap().unwrap();
+    assert!(message.current && !message.cursor.is_empty());
+    assert_eq!(*fixture.fake.stale_reads.lock(), [false, false]);
+}
+
+#[tokio::test]
+async fn slow_reader_holds_one_message_and_loses_nothing() {
+    let (fixture, root) = start().await;
+    let json = format!("{{\"text\":\"{}\"}}", "x".repeat(3 * 1024 * 1024));
+    for id in ["a", "b", "c", "d"] {
+        put(&root, id, &json).await;
+    }
+    let unread = fixture.connections.unread();
+    let all = WatchChangesRequest { from_start: true, with_documents: true, ..request() };
+    let mut feed = watch(&root, all).await;
+    put(&fixture.as_root().await, "e", "{}").await;
+    assert!((json.len()..=limits::PAGE_BYTES_MAX).contains(&unread.used_bytes()));
+    assert_eq!(fixture.fake.stale_reads.lock().len(), 1, "the feed read ahead");
+    let mut ids = Vec::new();
+    while ids.len() < 5 {
+        ids.extend(next_ids(&mut feed).await);
+    }
+    assert_eq!(ids, ["a", "b", "c", "d", "e"]);
+    until("an idle feed holds a reservation", || unread.used_bytes() == 0).await;
+}

@@ -1,0 +1,282 @@
+//! Distribution of the cluster secret: creates it on first use, decrypts it on this node, and encrypts it for members
+//! that do not have it yet.
+//!
+//! ```text
+//! 32 random bytes ── HPKE, to each member's sealing key ──> ClusterSecretRecord ──> opened by each member for itself
+//! ```
+//!
+//! 1. If there is no secret yet, the first node that needs one creates and proposes it. If several nodes do this, the
+//!    first proposal in the log wins.
+//! 2. A new member registers its sealing key. The leader then encrypts the secret for the new member
+//!    ([`Secrets::tend`]). If the leader does not have the secret, any member that has it takes over.
+//! 3. A removed node still knows the secret. The members therefore create a new secret, re-encrypt everything with it,
+//!    and delete the old one. The removed node can still decrypt data that it copied before its removal, but nothing
+//!    newer.
+//!
+//! **Invariant:** the plaintext secret exists only in the memory of members.
+
+use rookery_base::names::Thumbprint;
+use rookery_cluster::Registry;
+use rookery_crypto::{ClusterSecret, SealingKey, SealingPublicKey};
+use rookery_edge::{convert, engine::Engine};
+use rookery_proto::log::v1::{
+    ClusterCommand, ClusterSecretRecord, ForgetClusterSecret, NodeRecord, PutClusterSecret,
+    ResealSecondFactor, SealClusterSecret, SealedFor, SecondFactorRecord, cluster_command::Command,
+};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+use zeroize::Zeroizing;
+
+use crate::limits;
+
+/// The HPKE purpose label used to encrypt the secret for a node. Decryption requires the same label.
+const PURPOSE: &str = "cluster secret";
+/// The purpose label used to encrypt second factors with the cluster secret.
+const SECOND_FACTOR: &str = "second factor";
+/// Maximum number of second factors that are re-encrypted in one round.
+const RESEALED_AT_ONCE: usize = 64;
+
+/// Why this node cannot use the cluster secret.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The secret has not been encrypted for this node yet.
+    #[error("cluster secret {0} has not been shared with this node yet")]
+    NotSealedHere(u64),
+    /// The secret cannot be decrypted, or the random number generator failed.
+    #[error(transparent)]
+    Crypto(#[from] rookery_crypto::Error),
+    /// The proposal failed.
+    #[error(transparent)]
+    Consensus(#[from] rookery_consensus::Error),
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::NotSealedHere(_) => convert::Answer::new(
+                Code::Unavailable,
+                "CLUSTER_SECRET_MISSING",
+                "This node joined recently and has not yet received the cluster secret that encrypts second factors. \
+                 Retry, or use another node.",
+            )
+            .retry()
+            .status(),
+            Error::Crypto(cause) => convert::internal("Could not encrypt or decrypt a secret", cause),
+            Error::Consensus(error) => convert::status(error),
+        }
+    }
+}
+
+/// This node's handle to the cluster secrets.
+pub struct Secrets<'a> {
+    engine: &'a dyn Engine,
+    sealing: &'a SealingKey,
+}
+
+impl<'a> Secrets<'a> {
+    /// Creates a handle that decrypts secrets with this node's sealing key.
+    #[must_use]
+    pub fn new(engine: &'a dyn Engine, sealing: &'a SealingKey) -> Self {
+        Self { engine, sealing }
+    }
+
+    /// Returns the secret for encrypting new data. Creates it on first use.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the secret cannot be created or decrypted.
+    pub async fn current(&self, deadline: Instant) -> Result<ClusterSecret, Error> {
+        let registry = self.engine.fresh(deadline).await?.registry;
+        if registry.current_cluster_secret().is_none() {
+            self.make(&registry, 0, deadline).await?;
+        }
+        let registry = self.engine.fresh(deadline).await?.registry;
+        let record = registry.current_cluster_secret().ok_or(Error::NotSealedHere(0))?;
+        self.open(&registry, record)
+    }
+
+    /// Decrypts a second factor. The content is a `FactorSecret`.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if this node does not have the secret, or if the content is damaged.
+    pub fn open_factor(
+        &self,
+        registry: &Registry,
+        record: &SecondFactorRecord,
+    ) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let secret = registry.cluster_secret(record.key_id);
+        let secret = self.open(registry, secret.ok_or(Error::NotSealedHere(record.key_id))?)?;
+        let owner = owner(record)?;
+        Ok(secret.open(SECOND_FACTOR, &owner, &record.sealed)?)
+    }
+
+    /// Encrypts a second factor for `owner`.
+    ///
+    /// # Errors
+    /// [`Error::Crypto`] if the random number generator failed.
+    pub fn seal_factor(
+        secret: &ClusterSecret,
+        owner: &Thumbprint,
+        content: &[u8],
+    ) -> Result<Vec<u8>, Error> {
+        Ok(secret.seal(SECOND_FACTOR, owner, content)?)
+    }
+
+    fn open(
+        &self,
+        registry: &Registry,
+        record: &ClusterSecretRecord,
+    ) -> Result<ClusterSecret, Error> {
+        // This node may not know its own ID yet, so it finds its record by the sealing key.
+        let own = self.sealing.public();
+        let nodes = registry.nodes().filter(|node| node.sealing_key == own.as_bytes());
+        for node in nodes {
+            if let Some(one) = record.sealed.iter().find(|one| one.node_id == node.id) {
+                let bytes = self.sealing.open(PURPOSE, &context(registry, node.id), &one.sealed)?;
+                return Ok(ClusterSecret::take(record.key_id, &bytes)?);
+            }
+        }
+        Err(Error::NotSealedHere(record.key_id))
+    }
+
+    /// Creates and proposes a new secret to replace the one with ID `replaces`. Losing the race to another node is not
+    /// an error.
+    async fn make(
+        &self,
+        registry: &Registry,
+        replaces: u64,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let mut bytes = Zeroizing::new(vec![0; 32]);
+        rookery_crypto::random(&mut bytes)?;
+        let sealed = seal_to(registry, registry.nodes().map(|node| &**node), &bytes)?;
+        if sealed.is_empty() {
+            return Err(Error::NotSealedHere(0)); // No member has registered its sealing key yet.
+        }
+        self.put(Command::PutClusterSecret(PutClusterSecret { replaces, sealed }), deadline).await
+    }
+
+    async fn put(&self, command: Command, deadline: Instant) -> Result<(), Error> {
+        let command = ClusterCommand { command: Some(command) };
+        match self.engine.propose_as_member(command, deadline).await {
+            Ok(_) => Ok(()),
+            Err(rookery_consensus::Error::Refused(why)) if why.reason == "CONCURRENCY" => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Runs one maintenance round: shares the secret with new members, and rotates it after a member has been removed.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if a step failed. The next round retries it.
+    pub async fn tend(&self) -> Result<(), Error> {
+        let registry = self.engine.registry();
+        let Some(current) = registry.current_cluster_secret() else { return Ok(()) };
+        if !self.is_responsible(current).await {
+            return Ok(());
+        }
+        let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
+        for record in registry.cluster_secrets() {
+            self.share(&registry, record, deadline).await?;
+        }
+        // If the maximum number of secrets is reached, postpone the rotation until re-encryption has freed an old one.
+        let room = registry.cluster_secrets().count() < limits::CLUSTER_SECRETS_MAX;
+        if current.leaver_knew && room {
+            tracing::info!(
+                key_id = current.key_id,
+                "a removed member had access to the cluster secret"
+            );
+            return self.make(&registry, current.key_id, deadline).await;
+        }
+        self.reseal(&registry, current, deadline).await?;
+        let unused = |record: &&std::sync::Arc<ClusterSecretRecord>| {
+            record.key_id != current.key_id
+                && !registry.second_factors().any(|factor| factor.key_id == record.key_id)
+        };
+        for record in registry.cluster_secrets().filter(unused) {
+            let forget = ForgetClusterSecret { key_id: record.key_id };
+            self.put(Command::ForgetClusterSecret(forget), deadline).await?;
+            tracing::info!(key_id = record.key_id, "the cluster secret was replaced");
+        }
+        Ok(())
+    }
+
+    /// Returns whether this node is responsible for maintaining the secret. The leader is responsible if it has the
+    /// secret. Otherwise, any member that has the secret is.
+    async fn is_responsible(&self, current: &ClusterSecretRecord) -> bool {
+        let status = self.engine.status_local().await;
+        let me = status.node.as_ref().map_or(0, |node| node.id);
+        let leader = status.groups.iter().find(|group| group.group == "cluster");
+        let leader = leader.map_or(0, |group| group.leader_id);
+        let has = |id: u64| current.sealed.iter().any(|one| one.node_id == id);
+        leader != 0 && has(me) && (me == leader || !has(leader))
+    }
+
+    /// Encrypts a secret for the members that do not have it yet and have registered a sealing key.
+    async fn share(
+        &self,
+        registry: &Registry,
+        record: &ClusterSecretRecord,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let lacks = |node: &&NodeRecord| {
+            !node.sealing_key.is_empty() && !record.sealed.iter().any(|one| one.node_id == node.id)
+        };
+        let lacking: Vec<&NodeRecord> =
+            registry.nodes().map(|node| &**node).filter(lacks).collect();
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        let secret = self.open(registry, record)?;
+        let sealed = seal_to(registry, lacking.into_iter(), secret.expose())?;
+        let key_id = record.key_id;
+        self.put(Command::SealClusterSecret(SealClusterSecret { key_id, sealed }), deadline).await
+    }
+
+    async fn reseal(
+        &self,
+        registry: &Registry,
+        current: &ClusterSecretRecord,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let old = registry.second_factors().filter(|factor| factor.key_id != current.key_id);
+        for factor in old.take(RESEALED_AT_ONCE) {
+            let content = self.open_factor(registry, factor)?;
+            let secret = self.open(registry, current)?;
+            let reseal = ResealSecondFactor {
+                thumbprint: factor.thumbprint.clone(),
+                from_key_id: factor.key_id,
+                key_id: current.key_id,
+                sealed: Self::seal_factor(&secret, &owner(factor)?, &content)?,
+            };
+            self.put(Command::ResealSecondFactor(reseal), deadline).await?;
+        }
+        Ok(())
+    }
+}
+
+fn owner(record: &SecondFactorRecord) -> Result<Thumbprint, Error> {
+    let owner = Thumbprint::from_bytes(&record.sealed_for);
+    Ok(owner.map_err(|_| {
+        rookery_crypto::Error::NotAuthentic("the second factor has a malformed thumbprint")
+    })?)
+}
+
+/// Returns the context to which an encrypted secret is bound: the cluster and the node.
+fn context(registry: &Registry, node_id: u64) -> Vec<u8> {
+    [registry.cluster_id.as_bytes(), &node_id.to_be_bytes()].concat()
+}
+
+/// Encrypts the secret for each of the given nodes that has registered a sealing key.
+fn seal_to<'n>(
+    registry: &Registry,
+    nodes: impl Iterator<Item = &'n NodeRecord>,
+    secret: &[u8],
+) -> Result<Vec<SealedFor>, Error> {
+    let able = nodes.filter(|node| !node.sealing_key.is_empty());
+    let sealed = able.map(|node| {
+        let key = SealingPublicKey::from_bytes(&node.sealing_key)?;
+        let sealed = key.seal(PURPOSE, &context(registry, node.id), secret)?;
+        Ok(SealedFor { node_id: node.id, sealed })
+    });
+    sealed.collect()
+}

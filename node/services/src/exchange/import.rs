@@ -1,0 +1,339 @@
+//! Runs an import in three stages with short queues between them: receive, parse, write.
+//!
+//! Batches are committed one at a time, so an import that fails has written a prefix of the file.
+
+use std::{
+    io::{self, Cursor, Read},
+    sync::Arc,
+};
+
+use futures::StreamExt as _;
+use rookery_authz::{DatabasePermit, ServerOperation};
+use rookery_base::names::RequestId;
+use rookery_edge::{
+    convert,
+    database_streams::{Authorizer, Messages, NameOnly},
+    decision::DatabaseCall,
+    request_streams::Requests,
+};
+use rookery_exchange::{Options, Sink, Step};
+use rookery_proto::{
+    document::v1::OnExisting,
+    exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMode},
+    log::v1::{DocumentWrite, Refusal, StartOperation, document_write::Operation},
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Response, Status};
+
+use crate::{
+    Services, bulk,
+    operation::LocalOperation,
+    request_id,
+    uploads::{Upload, content_id},
+};
+
+/// Starts an import. Every attempt is a new operation, because an interrupted operation cannot continue.
+pub(super) async fn start(
+    services: &Arc<Services>,
+    call: DatabaseCall<ImportDatabaseRequest>,
+    requests: Requests<ImportDatabaseRequest>,
+) -> Result<Messages<ImportDatabaseResponse>, Status> {
+    let (request, context) = (&call.message, &call.context);
+    let session = request_id(&request.request_id)?;
+    let mode = ImportMode::try_from(request.on_existing)
+        .map_err(|why| convert::invalid("on_existing", why))?;
+    let (on_existing, name) = match mode {
+        ImportMode::Unspecified | ImportMode::Fail => (OnExisting::Fail, "fail"),
+        ImportMode::Skip => (OnExisting::Skip, "skip"),
+        ImportMode::Overwrite => (OnExisting::Overwrite, "overwrite"),
+    };
+    // Every reader sees the description. A writer who knew the request ID could use up those of later batches.
+    let description = format!("on existing: {name}");
+    let start = StartOperation { unit: "documents".into(), description, ..Default::default() };
+    let (kind, database) = (ServerOperation::ImportDatabase, request.database.clone());
+    let id = services.start_server_operation(context, kind, &database, "", start).await?;
+    let operation = LocalOperation::claim(services, context, kind, &database, &id)
+        .await?
+        .ok_or_else(interrupted)?;
+    let (responses, receiver) = mpsc::channel(1);
+    let authorizer = Authorizer::new(&services.edge, &call);
+    let import = Import {
+        services: services.clone(),
+        authorizer,
+        database,
+        session,
+        on_existing,
+        operation,
+        responses,
+    };
+    tokio::spawn(rookery_base::cpu::inherit(import.run(call.message, call.permit, requests)));
+    Ok(ReceiverStream::new(receiver).map(|response| response.map(Response::new)).boxed())
+}
+
+struct Import {
+    services: Arc<Services>,
+    authorizer: Authorizer,
+    database: String,
+    session: RequestId,
+    on_existing: OnExisting,
+    operation: LocalOperation,
+    responses: mpsc::Sender<Result<ImportDatabaseResponse, Status>>,
+}
+
+impl Import {
+    /// Imports the file and ends the operation.
+    async fn run(
+        self,
+        first: ImportDatabaseRequest,
+        permit: DatabasePermit,
+        requests: Requests<ImportDatabaseRequest>,
+    ) {
+        let result = tokio::select! {
+            result = Box::pin(self.run_stages(first, permit, requests)) => result,
+            status = self.operation.stopped() => Err(status),
+            () = self.responses.closed() => Err(interrupted()),
+        };
+        match &result {
+            Err(status) if is_interruption(status) => drop(self.operation),
+            Err(status) => self.operation.finish(Err(status.clone())).await,
+            Ok(_) => self.operation.finish(Ok(())).await,
+        }
+        drop(self.responses.send(result).await); // The client may be gone.
+    }
+
+    async fn run_stages(
+        &self,
+        first: ImportDatabaseRequest,
+        permit: DatabasePermit,
+        requests: Requests<ImportDatabaseRequest>,
+    ) -> Result<ImportDatabaseResponse, Status> {
+        let mut totals =
+            ImportDatabaseResponse { operation_id: self.operation.id(), ..Default::default() };
+        self.report(&totals).await?;
+        // This also limits the number of parser threads.
+        self.operation.wait_for_slot().await?;
+        let ImportDatabaseRequest {
+            partial,
+            skip_invalid,
+            keep_metadata,
+            acknowledged_batches,
+            ..
+        } = first;
+        let options = Options {
+            partial,
+            skip_invalid,
+            keep_metadata,
+            keep_counters: self.on_existing == OnExisting::Skip,
+        };
+        let (chunk_sender, chunks) = mpsc::channel(1);
+        let (step_sender, steps) = mpsc::channel(1);
+        let mut sink = StepSender { steps: step_sender, permit, session: self.session };
+        let file = ChunkReader { chunks, steps: sink.steps.clone(), current: Cursor::default() };
+        let parser =
+            tokio::task::spawn_blocking(move || rookery_exchange::read(file, options, &mut sink));
+        let writer = async {
+            self.write(steps, acknowledged_batches, &mut totals).await?;
+            let parsed = parser
+                .await
+                .map_err(|error| convert::internal("Could not read the file", error))?;
+            parsed.map_err(|error| {
+                convert::Answer::new(Code::InvalidArgument, "INVALID_ARGUMENT", error.to_string())
+                    .field("data")
+                    .status()
+            })
+        };
+        // If the upload breaks, the parser sees the end of the file. The writer is dropped before it can act on that.
+        let ((), report) = tokio::try_join!(receive(first, requests, chunk_sender), writer)?;
+        for (kind, count) in report.skipped {
+            *totals.skipped.entry(kind).or_default() += count;
+        }
+        self.update_operation(&totals);
+        Ok(ImportDatabaseResponse { problems: report.problems, done: true, ..totals })
+    }
+
+    async fn write(
+        &self,
+        mut steps: mpsc::Receiver<Step>,
+        acknowledged_batches: u64,
+        totals: &mut ImportDatabaseResponse,
+    ) -> Result<(), Status> {
+        let mut upload = None;
+        while let Some(step) = steps.recv().await {
+            match step {
+                Step::BeginContent(_) | Step::Content(_) | Step::EndContent
+                    if totals.batches < acknowledged_batches => {}
+                Step::BeginContent(id) => {
+                    upload = Some(Upload::new(
+                        &self.services,
+                        self.authorizer.clone(),
+                        self.database.clone(),
+                        id,
+                    ));
+                }
+                Step::Content(bytes) => {
+                    upload.as_mut().ok_or_else(interrupted)?.write(&bytes).await?
+                }
+                Step::EndContent => {
+                    upload.take().ok_or_else(interrupted)?.finish().await?;
+                }
+                Step::Batch(writes) => {
+                    self.commit(&writes, totals).await?;
+                    self.report(totals).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits a batch, in parts if it exceeds a work limit.
+    async fn commit(
+        &self,
+        writes: &[DocumentWrite],
+        totals: &mut ImportDatabaseResponse,
+    ) -> Result<(), Status> {
+        let id = bulk::request_id(self.session, totals.batches);
+        let mut parts = bulk::Parts::new(id, writes, self.on_existing);
+        while let Some(part) = parts.pop() {
+            self.operation.check().await?;
+            let permit = self.authorizer.authorize(NameOnly(self.database.clone())).await?.permit;
+            if let Some(result) = parts.propose(&self.services, permit, part).await? {
+                let outcome = result.map_err(|refusal| explain(refusal, part.writes))?;
+                add_to_totals(totals, part.writes, &outcome.skipped_bits);
+            }
+        }
+        totals.batches += 1;
+        Ok(())
+    }
+
+    async fn report(&self, totals: &ImportDatabaseResponse) -> Result<(), Status> {
+        self.update_operation(totals);
+        self.responses.send(Ok(totals.clone())).await.map_err(|_| interrupted())
+    }
+
+    fn update_operation(&self, totals: &ImportDatabaseResponse) {
+        let skipped = |kind: &str| totals.skipped.get(kind).copied().unwrap_or(0);
+        self.operation.update(|progress| {
+            progress.changed = totals.imported.unwrap_or_default().documents;
+            progress.examined = progress.changed + skipped("existing") + skipped("invalid");
+            progress.counts = totals
+                .skipped
+                .iter()
+                .map(|(kind, count)| (format!("skipped {kind}"), *count))
+                .collect();
+        });
+    }
+}
+
+fn add_to_totals(
+    totals: &mut ImportDatabaseResponse,
+    writes: &[DocumentWrite],
+    skipped_bits: &[u8],
+) {
+    let imported = totals.imported.get_or_insert_default();
+    for (index, write) in writes.iter().enumerate() {
+        let is_skipped =
+            skipped_bits.get(index / 8).is_some_and(|byte| byte & (1 << (index % 8)) != 0);
+        match &write.operation {
+            Some(Operation::SetCounter(_)) if is_skipped => {
+                *totals.skipped.entry("counters".into()).or_default() += 1;
+            }
+            Some(_) if is_skipped => *totals.skipped.entry("existing".into()).or_default() += 1,
+            Some(Operation::SetCounter(_)) => imported.counters += 1,
+            Some(Operation::PutValue(_)) => imported.values += 1,
+            Some(Operation::PutWithAttachments(put)) => {
+                imported.documents += 1;
+                imported.attachments += put.attachments.len() as u64;
+            }
+            Some(_) | None => imported.documents += 1,
+        }
+    }
+}
+
+/// Rewrites the refusal of a batch in terms of the file, because the client never sees the batches.
+fn explain(refusal: Refusal, writes: &[DocumentWrite]) -> Status {
+    let index =
+        refusal.field.split(['[', ']']).nth(1).and_then(|index| index.parse::<usize>().ok());
+    let (scope, item) = match index {
+        Some(index) => ("", writes.get(index)),
+        None => ("the batch that starts with ", writes.first()),
+    };
+    let why = match refusal.reason.as_str() {
+        "CONCURRENCY" => "it already exists; use --on-existing skip or --on-existing overwrite",
+        "REQUEST_ID_REUSED" => {
+            "this request ID was used with another file, certificate or options; use a new request ID"
+        }
+        "ATTACHMENT_MISMATCH" => {
+            "the content of an attachment is missing or damaged. Content that no document refers to is removed \
+             an hour after its upload. Repeat the import with the same request ID \
+             to upload it again. If the same document fails again, create a new export that includes all attachments"
+        }
+        _ => refusal.message.as_str(),
+    };
+    let message =
+        format!("cannot import {scope}{:?}: {why}", item.map_or("", |write| write.id.as_str()));
+    convert::refusal(Refusal { field: String::new(), message, ..refusal })
+}
+
+/// Passes the bytes of the file to the parser.
+async fn receive(
+    mut message: ImportDatabaseRequest,
+    mut requests: Requests<ImportDatabaseRequest>,
+    chunks: mpsc::Sender<Vec<u8>>,
+) -> Result<(), Status> {
+    // If the parser has stopped, the writer reports why.
+    while chunks.send(message.data).await.is_ok() && !message.end {
+        message = requests.next().await?.ok_or_else(interrupted)?.call.message;
+    }
+    Ok(())
+}
+
+fn interrupted() -> Status {
+    let message = "The import was interrupted before the message with `end`. Send the file again with the same request ID.";
+    convert::Answer::new(Code::Unavailable, "IMPORT_INTERRUPTED", message).retry().status()
+}
+
+fn is_interruption(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Unknown
+    )
+}
+
+/// The input of the parser thread.
+struct ChunkReader {
+    chunks: mpsc::Receiver<Vec<u8>>,
+    /// Closed when the import has ended. Highly compressed chunks could otherwise keep the thread busy for minutes.
+    steps: mpsc::Sender<Step>,
+    current: Cursor<Vec<u8>>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.steps.is_closed() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        while self.current.position() == self.current.get_ref().len() as u64 {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.current = Cursor::new(chunk);
+        }
+        self.current.read(buffer)
+    }
+}
+
+/// The output of the parser thread.
+struct StepSender {
+    steps: mpsc::Sender<Step>,
+    permit: DatabasePermit,
+    session: RequestId,
+}
+
+impl Sink for StepSender {
+    fn content_id(&self, hash: &str) -> Vec<u8> {
+        content_id(&self.permit, self.session, hash.as_bytes())
+    }
+
+    fn send(&mut self, step: Step) -> Result<(), rookery_exchange::Error> {
+        self.steps.blocking_send(step).map_err(|_| rookery_exchange::Error::Stopped)
+    }
+}

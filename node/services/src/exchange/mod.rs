@@ -1,0 +1,62 @@
+//! `ExchangeService`: export and import of a database.
+
+mod import;
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use rookery_authz::ServerOperation;
+use rookery_edge::{
+    convert, database_streams::Messages, decision::DatabaseCall, request_streams::Requests,
+};
+use rookery_proto::exchange::v1::{
+    ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat, ImportDatabaseRequest,
+    ImportDatabaseResponse,
+};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::Services;
+use crate::limits;
+
+service! {
+    /// Exports and imports databases.
+}
+
+impl Service {
+    pub(super) async fn export_database(
+        &self,
+        call: DatabaseCall<ExportDatabaseRequest>,
+    ) -> Result<Messages<ExportDatabaseResponse>, Status> {
+        let (request, context) = (&call.message, &call.context);
+        let format = ExportFormat::try_from(request.format)
+            .map_err(|why| convert::invalid("format", why))?;
+        let details =
+            if format == ExportFormat::Rookery { "format: rookery" } else { "format: jsonl" };
+        let target = format!("database {}", request.database);
+        self.0.audited(context, ServerOperation::ExportDatabase, &target, details).await?;
+        let messages = self
+            .0
+            .engine
+            .export(&call.permit, format, context.deadline)
+            .await
+            .map_err(convert::status)?;
+        let unread = context.connection.unread.clone();
+        let reserved = messages.then(move |message| {
+            let unread = unread.clone();
+            async move {
+                let message = message.map_err(convert::status)?;
+                unread.hold(message, Instant::now() + limits::DEADLINE_MAX).await
+            }
+        });
+        Ok(reserved.boxed())
+    }
+
+    pub(super) async fn import_database(
+        &self,
+        call: DatabaseCall<ImportDatabaseRequest>,
+        requests: Requests<ImportDatabaseRequest>,
+    ) -> Result<Messages<ImportDatabaseResponse>, Status> {
+        import::start(&self.0, call, requests).await
+    }
+}

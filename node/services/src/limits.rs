@@ -1,0 +1,101 @@
+//! The limits of this crate, and those that all crates share.
+
+use std::time::Duration;
+
+pub(crate) use rookery_base::limits::*;
+
+// Limits on attachments and bulk inserts.
+
+/// Maximum number of chunks of one upload that are in flight.
+pub const UPLOAD_CHUNKS_IN_FLIGHT_MAX: usize = 4;
+/// Maximum number of concurrent uploads on a node. One certificate may use half of them.
+pub const UPLOADS_MAX: usize = 64;
+/// Maximum number of batches of one bulk insert that are in flight.
+pub const BULK_BATCHES_IN_FLIGHT_MAX: usize = 8;
+/// Maximum size of the documents of one bulk insert that are in flight, in bytes.
+pub const BULK_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
+
+// Limits on the audit log and on commands whose only effect is an audit record.
+
+/// Maximum number of records that are scanned for one page of the audit list, including those that do not match the filter.
+pub const AUDIT_LOOKED_AT_MAX: u64 = 20_000;
+/// Maximum number of concurrent scans of the whole audit log (verify, export) on a node.
+pub const AUDIT_WALKS_MAX: usize = 2;
+/// Maximum number of concurrent streams of new audit records on a node.
+pub const AUDIT_TAILS_MAX: usize = 64;
+/// Number of messages buffered for each audit stream reader.
+pub const AUDIT_TAIL_QUEUE: usize = 16;
+/// How long an audit stream or export waits for a slow reader before it disconnects the reader.
+pub const AUDIT_TAIL_PATIENCE: Duration = Duration::from_secs(5);
+
+// Limits on certificates, registration, renewal and the second factor.
+
+/// Maximum password length for an uploaded PKCS#12 file, in bytes.
+pub const PKCS12_PASSWORD_BYTES_MAX: usize = 1_024;
+/// Interval between warnings about a CA that expires soon.
+pub const CA_EXPIRY_NOTICE_INTERVAL: Duration = Duration::from_secs(3600);
+/// Maximum password length for a generated certificate package, in characters.
+pub const PASSWORD_CHARS_MAX: usize = 128;
+/// Default lifetime of a generated certificate.
+pub const CERTIFICATE_LIFE_DEFAULT: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
+/// How often the leader checks for certificates that expire soon.
+pub const EXPIRY_NOTICE_INTERVAL: Duration = Duration::from_secs(60);
+/// Default lifetime of a second-factor session.
+pub const SESSION_LIFE_DEFAULT: Duration = Duration::from_secs(2 * 3600);
+/// Maximum number of concurrent second-factor code checks on one node. Further calls fail with a retryable error.
+pub const CODE_CHECKS_MAX: usize = 64;
+
+// Limits on connections, their streams, and open files.
+
+/// How often connections are checked for expired certificates.
+pub const EXPIRY_LOOK_INTERVAL: Duration = Duration::from_millis(250);
+
+// Limits on Raft groups, nodes, and peer communication.
+
+/// How often member addresses are resolved. Handshakes from these addresses have priority on the peer listener.
+pub const PEER_ADDRESSES_INTERVAL: Duration = Duration::from_secs(30);
+/// Default lifetime of a join token.
+pub const JOIN_TOKEN_LIFE_DEFAULT: Duration = Duration::from_secs(3600);
+
+// Limits on managing whole databases.
+
+/// How often the cluster leader looks for deleted databases whose keep time is over.
+pub const DELETED_DATABASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+// Limits on documents and databases.
+
+/// Default size limit of a database.
+pub const DATABASE_BYTES_DEFAULT: u64 = 10 * 1024 * 1024 * 1024;
+
+// Limits on long-running operations. Those in the first group affect `apply`.
+
+/// How often a node reports on an operation that it runs.
+pub const OPERATION_REPORT_INTERVAL: Duration = Duration::from_millis(750);
+/// Timeout for one such report.
+pub const OPERATION_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time between two messages to a client that watches an operation.
+pub const OPERATION_WATCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of heavy operations, such as imports, that a node runs at once.
+pub const HEAVY_OPERATIONS_MAX: usize = 2;
+
+// Limits on client requests and responses.
+
+/// How often an idle change feed sends its cursor, and how often a feed confirms that its replica is up to date.
+pub const FEED_CURSOR_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum time between the reads of a change feed that has caught up. It batches the changes of a busy database.
+pub const FEED_READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Minimum time between the reads of all change feeds of one certificate that are catching up on a node.
+pub const FEED_CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a change feed polls for changes on a node without a replica.
+pub const FEED_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+// Limits on subscriptions and their workers.
+
+/// How often the node that serves a worker renews its hold.
+pub const SUBSCRIPTION_RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+/// Minimum time between the reads of a stream that has nothing to send.
+pub const SUBSCRIPTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time after which a subscription stops testing further documents and lets the others take their turn.
+pub const SUBSCRIPTION_FILTER_SLICE: Duration = Duration::from_millis(100);
+/// Timeout for testing one document.
+pub const SUBSCRIPTION_FILTER_TIMEOUT: Duration = Duration::from_secs(5);
