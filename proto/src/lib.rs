@@ -4,6 +4,7 @@
 //! Each folder `proto/rookery/<package>/v1` except `options` has a module of the same name. The `log` module defines
 //! the content of the Raft log and of the replicated state. It has no services.
 
+#![forbid(unsafe_code)]
 #![allow(missing_docs)] // The .proto files contain the documentation.
 #![allow(clippy::all)]
 

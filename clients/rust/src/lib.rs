@@ -28,6 +28,8 @@
 //! **A write is never applied twice**: every write has a request ID, and retries reuse it. If the outcome is still
 //! unknown at the deadline, the error is [`Error::Unknown`], which contains the request ID for a later retry.
 
+#![forbid(unsafe_code)]
+
 pub mod admin;
 mod api;
 mod attachments;

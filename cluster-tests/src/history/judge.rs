@@ -17,7 +17,7 @@ use super::{
 };
 
 /// Maximum number of violations that one checker reports. The first ones are usually enough to find the cause.
-pub const VIOLATIONS_MAX: usize = 20;
+pub(super) const VIOLATIONS_MAX: usize = 20;
 /// Total time limit for all searches.
 const SEARCH_LIMIT: Duration = Duration::from_secs(300);
 

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Default maximum number of operations, about 150 MB.
-pub const OPERATIONS_MAX: usize = 1_000_000;
+pub(super) const OPERATIONS_MAX: usize = 1_000_000;
 /// Maximum number of documents, with names of about 20 bytes.
 const KEYS_MAX: usize = 1_000_000;
 

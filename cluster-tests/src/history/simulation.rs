@@ -7,28 +7,28 @@ use super::{
 };
 
 /// A small random number generator (xorshift64*) that yields the same sequence on every machine.
-pub struct Dice(u64);
+pub(super) struct Dice(u64);
 
 impl Dice {
-    pub fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
         (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) % bound
     }
 
-    pub fn once_in(&mut self, bound: u64) -> bool {
+    pub(super) fn once_in(&mut self, bound: u64) -> bool {
         self.below(bound) == 0
     }
 }
 
 /// The parameters of a simulation.
 #[derive(Debug, Clone, Copy)]
-pub struct World {
+pub(super) struct World {
     pub clients: u64,
     pub operations: usize,
     pub registers: u32,
@@ -44,7 +44,7 @@ pub struct World {
 }
 
 impl World {
-    pub const SMALL: Self = Self {
+    pub(super) const SMALL: Self = Self {
         clients: 4,
         operations: 400,
         registers: 3,
@@ -119,7 +119,7 @@ impl Store {
 }
 
 /// Returns a valid history.
-pub fn legal(dice: &mut Dice, world: World) -> History {
+pub(super) fn legal(dice: &mut Dice, world: World) -> History {
     let mut history = keys(world);
     let mut store = Store { documents: vec![None; history.keys.len()], index: 0 };
     let mut pending: Vec<PendingOperation> = Vec::new();

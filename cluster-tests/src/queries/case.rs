@@ -12,14 +12,14 @@ use crate::{
     indexes::{aggregate, definition, full_text},
 };
 
-pub struct Case {
+pub(super) struct Case {
     pub text: String,
     pub parameters: String,
     pub collection: String,
     pub expected: Expected,
 }
 
-pub enum Expected {
+pub(super) enum Expected {
     /// The rows are copied from documents, and must match byte for byte.
     Bytes(Answer),
     /// The rows contain computed values, which may be formatted differently.
@@ -30,7 +30,7 @@ pub enum Expected {
 /// An entry of `examples.toml`.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Example {
+pub(super) struct Example {
     query: String,
     parameters: String,
     count: Option<usize>,
@@ -40,7 +40,7 @@ pub struct Example {
 }
 
 /// Returns the worked examples, and indexes that fit them.
-pub fn examples() -> Result<(Vec<Case>, Vec<IndexDefinition>)> {
+pub(super) fn examples() -> Result<(Vec<Case>, Vec<IndexDefinition>)> {
     #[derive(Deserialize)]
     struct File {
         example: Vec<Example>,
@@ -67,12 +67,12 @@ pub fn examples() -> Result<(Vec<Case>, Vec<IndexDefinition>)> {
 
 impl Case {
     /// Returns the syntax tree of a worked example, unless the example shows a syntax error.
-    pub fn example_tree(&self) -> Option<Result<Query>> {
+    pub(super) fn example_tree(&self) -> Option<Result<Query>> {
         matches!(self.expected, Expected::Example(Example { error: None, .. }))
             .then(|| parse::query(&self.text, &self.parameters))
     }
 
-    pub fn row_count(&self) -> usize {
+    pub(super) fn row_count(&self) -> usize {
         match &self.expected {
             Expected::Bytes(answer) | Expected::Values(answer) => answer.rows.len(),
             Expected::Example(example) => example.count.unwrap_or(example.rows.len()),
@@ -81,7 +81,7 @@ impl Case {
 
     /// Runs the query and compares its result. `route` returns the node and the request for each page number. Returns
     /// the index that the first page used.
-    pub async fn check<'a>(
+    pub(super) async fn check<'a>(
         &self,
         route: impl Fn(usize) -> (&'a Caller, QueryDocumentsRequest),
     ) -> Result<String> {

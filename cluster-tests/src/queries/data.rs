@@ -7,9 +7,9 @@ use super::{json::Json, tree::join};
 use crate::machine;
 
 /// The main collection of generated documents.
-pub const MIXED: &str = "Mixed";
+pub(super) const MIXED: &str = "Mixed";
 /// A small collection in which one document has too many values for an index.
-pub const LARGE: &str = "Large";
+pub(super) const LARGE: &str = "Large";
 
 const NUMBERS: &str = "0 -0 0.0 1 -1 2 3 10 18 18.0 1.8e1 99 100 101 1E+2 0.1 0.2 0.30 -0.5 -0.55 -100 \
     32.38 0.01 1e-7 1e-30 9007199254740992 9007199254740993 -9007199254740993 1e21 1e60 \
@@ -18,14 +18,14 @@ const STRINGS: &str = r#"|a|A|ab|aB|\u0061b|abc|a\u0000|a\u0000b|b|Z|18|null|$p0
 const WORDS: &str =
     "red Red reddish green tea team Kelly's kelly café CAFÉ cafe Århus ﬁne fine 42 x-ray 東京 京都";
 
-pub struct Document {
+pub(super) struct Document {
     pub id: String,
     pub collection: String,
     pub json: Json,
 }
 
 /// Reads the file that `ROOKERY_NORTHWIND` names. Reports a skipped check if the variable is not set.
-pub fn northwind() -> Result<Vec<Document>> {
+pub(super) fn northwind() -> Result<Vec<Document>> {
     let Ok(path) = std::env::var("ROOKERY_NORTHWIND") else {
         machine::not_run("queries on the Northwind documents", "ROOKERY_NORTHWIND is not set");
         return Ok(Vec::new());
@@ -42,7 +42,7 @@ pub fn northwind() -> Result<Vec<Document>> {
 }
 
 /// Generates documents. Every call returns the same IDs.
-pub fn generate(rng: &mut StdRng) -> Result<Vec<Document>> {
+pub(super) fn generate(rng: &mut StdRng) -> Result<Vec<Document>> {
     let mut documents = Vec::new();
     for (collection, count) in [(MIXED, 80), (LARGE, 12)] {
         for number in 0..count {
@@ -70,7 +70,7 @@ pub fn generate(rng: &mut StdRng) -> Result<Vec<Document>> {
     Ok(documents)
 }
 
-pub fn pick<T: Clone>(rng: &mut StdRng, items: &[T]) -> T {
+pub(super) fn pick<T: Clone>(rng: &mut StdRng, items: &[T]) -> T {
     items[rng.random_range(0..items.len())].clone()
 }
 
@@ -78,7 +78,7 @@ fn one_of(rng: &mut StdRng, list: &str, separator: char) -> String {
     pick(rng, &list.split(separator).collect::<Vec<_>>()).to_owned()
 }
 
-pub fn scalar(rng: &mut StdRng) -> String {
+pub(super) fn scalar(rng: &mut StdRng) -> String {
     match rng.random_range(0..5) {
         0 => one_of(rng, "null true false", ' '),
         1 | 2 => one_of(rng, NUMBERS, ' '),

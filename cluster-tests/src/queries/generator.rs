@@ -30,7 +30,7 @@ const RANGES: [Operator; 4] =
     [Operator::Less, Operator::AtMost, Operator::Greater, Operator::AtLeast];
 
 /// Returns random indexes and `count` queries, about half of which fit one of the indexes.
-pub fn generate(
+pub(super) fn generate(
     rng: &mut StdRng,
     documents: &[Document],
     count: usize,

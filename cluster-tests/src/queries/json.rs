@@ -13,11 +13,11 @@ const AVERAGE_DIGITS: usize = 18;
 
 /// A value and its text. Comparisons ignore the text.
 #[derive(Debug, Clone)]
-pub struct Json(Rc<(Value, String)>);
+pub(super) struct Json(Rc<(Value, String)>);
 
 /// The derived `Ord` matches the sort order of `order by`.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Value {
+pub(super) enum Value {
     Null,
     String(String),
     Number(BigInt),
@@ -27,7 +27,7 @@ pub enum Value {
 }
 
 impl Json {
-    pub fn parse(text: &str) -> Result<Self> {
+    pub(super) fn parse(text: &str) -> Result<Self> {
         let value = match text.chars().next() {
             Some('n') => serde_json::from_str::<()>(text).map(|()| Value::Null)?,
             Some('t' | 'f') => Value::Bool(text.parse()?),
@@ -49,20 +49,20 @@ impl Json {
         Ok(Self(Rc::new((value, text.to_owned()))))
     }
 
-    pub fn null() -> Self {
+    pub(super) fn null() -> Self {
         Self(Rc::new((Value::Null, "null".into())))
     }
 
-    pub fn string(text: &str) -> Self {
+    pub(super) fn string(text: &str) -> Self {
         Self(Rc::new((Value::String(text.into()), serde_json::Value::from(text).to_string())))
     }
 
-    pub fn count(count: usize) -> Self {
+    pub(super) fn count(count: usize) -> Self {
         let units = BigInt::from(count) * BigInt::from(10).pow(DECIMALS.unsigned_abs());
         Self(Rc::new((Value::Number(units), count.to_string())))
     }
 
-    pub fn number(units: BigInt) -> Self {
+    pub(super) fn number(units: BigInt) -> Self {
         let digits = units.to_string();
         let text = match digits.trim_end_matches('0') {
             "" => "0".to_owned(),
@@ -72,7 +72,7 @@ impl Json {
     }
 
     /// Divides a sum by a positive count, rounding half to even.
-    pub fn average(sum: &BigInt, count: usize) -> Self {
+    pub(super) fn average(sum: &BigInt, count: usize) -> Self {
         let digits = (sum.magnitude() / count).to_string().len();
         let unit = BigUint::from(10_u32).pow(digits.saturating_sub(AVERAGE_DIGITS) as u32);
         let divisor = &unit * count;
@@ -84,43 +84,43 @@ impl Json {
         Self::number(BigInt::from_biguint(sum.sign(), quotient * unit))
     }
 
-    pub fn value(&self) -> &Value {
+    pub(super) fn value(&self) -> &Value {
         &self.0.0
     }
 
-    pub fn text(&self) -> &str {
+    pub(super) fn text(&self) -> &str {
         &self.0.1
     }
 
-    pub fn is_null(&self) -> bool {
+    pub(super) fn is_null(&self) -> bool {
         matches!(self.value(), Value::Null)
     }
 
-    pub fn is_scalar(&self) -> bool {
+    pub(super) fn is_scalar(&self) -> bool {
         !matches!(self.value(), Value::Array(_) | Value::Object(_))
     }
 
     /// Returns whether both values are numbers or both are strings.
-    pub fn is_comparable_to(&self, other: &Self) -> bool {
+    pub(super) fn is_comparable_to(&self, other: &Self) -> bool {
         matches!(
             (self.value(), other.value()),
             (Value::Number(_), Value::Number(_)) | (Value::String(_), Value::String(_))
         )
     }
 
-    pub fn as_str(&self) -> Option<&str> {
+    pub(super) fn as_str(&self) -> Option<&str> {
         if let Value::String(text) = self.value() { Some(text) } else { None }
     }
 
-    pub fn as_number(&self) -> Option<&BigInt> {
+    pub(super) fn as_number(&self) -> Option<&BigInt> {
         if let Value::Number(units) = self.value() { Some(units) } else { None }
     }
 
-    pub fn member(&self, name: &str) -> Option<&Self> {
+    pub(super) fn member(&self, name: &str) -> Option<&Self> {
         if let Value::Object(members) = self.value() { members.get(name) } else { None }
     }
 
-    pub fn elements(&self) -> &[Self] {
+    pub(super) fn elements(&self) -> &[Self] {
         if let Value::Array(elements) = self.value() { elements } else { &[] }
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::{json::Json, tree::*};
 
-pub fn query(text: &str, parameters: &str) -> Result<Query> {
+pub(super) fn query(text: &str, parameters: &str) -> Result<Query> {
     let parameters = if parameters.is_empty() { Json::null() } else { Json::parse(parameters)? };
     let mut parser = Parser { tokens: tokens(text), parameters };
     let query = parser.query().with_context(|| text.to_owned())?;

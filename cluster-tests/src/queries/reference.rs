@@ -14,7 +14,7 @@ const TERM_CHARS_MAX: usize = 50;
 
 /// The result of a query.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub(super) struct Answer {
     /// The ID and the JSON of each row. Groups have an empty ID.
     pub rows: Vec<(String, String)>,
     pub included: BTreeSet<String>,
@@ -32,7 +32,7 @@ struct Item<'a> {
 type Row<'a> = Vec<Item<'a>>;
 
 /// Evaluates a query. The documents must be sorted by ID.
-pub fn evaluate(query: &Query, documents: &[Document]) -> Answer {
+pub(super) fn evaluate(query: &Query, documents: &[Document]) -> Answer {
     let items = documents
         .iter()
         .filter(|it| query.collection == ALL_DOCUMENTS || it.collection == query.collection)
@@ -125,7 +125,7 @@ impl<'a> Item<'a> {
 }
 
 /// Returns the values at a path. `None` is a missing value.
-pub fn walk<'a>(root: &'a Json, path: &[Step]) -> Vec<Option<&'a Json>> {
+pub(super) fn walk<'a>(root: &'a Json, path: &[Step]) -> Vec<Option<&'a Json>> {
     path.iter().fold(vec![Some(root)], |values, step| match step {
         Step::Member(name) => values.into_iter().map(|value| value?.member(name)).collect(),
         Step::Elements => values.into_iter().flatten().flat_map(Json::elements).map(Some).collect(),
@@ -158,7 +158,7 @@ fn values(field: &Field, row: &[Item<'_>]) -> Vec<Json> {
     resolve(field, row).into_iter().map(|value| value.unwrap_or_else(Json::null)).collect()
 }
 
-pub fn lower(value: &Json) -> Json {
+pub(super) fn lower(value: &Json) -> Json {
     let Some(text) = value.as_str() else { return value.clone() };
     Json::string(&text.chars().flat_map(char::to_lowercase).collect::<String>())
 }

@@ -26,7 +26,7 @@ const SCHEMA: &str = "
         return coalesce(to_jsonb(lower(as_text(v))), v);";
 
 /// Replaces the documents in PostgreSQL.
-pub async fn load(postgres: &mut Connection, documents: &[Document]) -> Result<()> {
+pub(super) async fn load(postgres: &mut Connection, documents: &[Document]) -> Result<()> {
     let rows = join(documents, ",", |it| {
         format!("({}, {}, {})", quote(&it.id), quote(&it.collection), constant(&it.json))
     });
@@ -34,7 +34,7 @@ pub async fn load(postgres: &mut Connection, documents: &[Document]) -> Result<(
 }
 
 /// Returns the SQL for a query, or `None` if PostgreSQL has different semantics for it.
-pub fn translate(query: &Query, documents: &[Document]) -> Option<String> {
+pub(super) fn translate(query: &Query, documents: &[Document]) -> Option<String> {
     let mut translator = Translator {
         query,
         documents,
@@ -47,7 +47,7 @@ pub fn translate(query: &Query, documents: &[Document]) -> Option<String> {
 }
 
 /// Runs the translated query in PostgreSQL and compares the rows with the expected ones.
-pub async fn check(
+pub(super) async fn check(
     postgres: &mut Connection,
     sql: &str,
     query: &Query,

@@ -5,13 +5,13 @@ use rand::{RngExt as _, rngs::StdRng};
 use super::{data::pick, json::Json, tree::*};
 
 /// Returns the text of a query and its parameters as JSON.
-pub fn print(query: &Query, rng: &mut StdRng) -> (String, String) {
+pub(super) fn print(query: &Query, rng: &mut StdRng) -> (String, String) {
     let mut printer = Printer { rng, parameters: Vec::new() };
     let text = printer.query(query);
     (text, format!("{{{}}}", printer.parameters.join(",")))
 }
 
-pub fn path(steps: &[Step]) -> String {
+pub(super) fn path(steps: &[Step]) -> String {
     let text = join(steps, "", |step| match step {
         Step::Elements => "[]".into(),
         Step::Member(name) if name == "order" || name.contains(' ') => format!(".`{name}`"),
@@ -20,7 +20,7 @@ pub fn path(steps: &[Step]) -> String {
     text.trim_start_matches('.').to_owned()
 }
 
-pub fn field(field: &Field) -> String {
+pub(super) fn field(field: &Field) -> String {
     match field {
         Field::Plain(steps) => path(steps),
         Field::Lower(steps) => format!("lower({})", path(steps)),

@@ -3,10 +3,10 @@
 use super::json::Json;
 
 /// The source that selects all collections.
-pub const ALL_DOCUMENTS: &str = "@all_docs";
+pub(super) const ALL_DOCUMENTS: &str = "@all_docs";
 
 #[derive(Debug, Default)]
-pub struct Query {
+pub(super) struct Query {
     pub collection: String,
     pub filter: Option<Condition>,
     /// The `group by` keys, or `None` if the query has no groups. If the list is empty, all documents form one group.
@@ -22,25 +22,25 @@ pub struct Query {
 
 impl Query {
     /// Returns the path of the elements that are grouped, if a key has `[]`.
-    pub fn grouped_array(&self) -> Option<&[Step]> {
+    pub(super) fn grouped_array(&self) -> Option<&[Step]> {
         self.keys.iter().flatten().find_map(Field::array)
     }
 
-    pub fn breaks_ties_descending(&self) -> bool {
+    pub(super) fn breaks_ties_descending(&self) -> bool {
         self.order.last().is_some_and(|sort| sort.descending)
     }
 }
 
-pub type Path = Vec<Step>;
+pub(super) type Path = Vec<Step>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
+pub(super) enum Step {
     Member(String),
     Elements,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Field {
+pub(super) enum Field {
     Plain(Path),
     Lower(Path),
     Id,
@@ -49,7 +49,7 @@ pub enum Field {
 }
 
 impl Field {
-    pub fn path(&self) -> &[Step] {
+    pub(super) fn path(&self) -> &[Step] {
         match self {
             Self::Plain(path) | Self::Lower(path) | Self::Aggregate(_, path) => path,
             Self::Id | Self::Count => &[],
@@ -57,14 +57,14 @@ impl Field {
     }
 
     /// Returns the path up to and including its first `[]`.
-    pub fn array(&self) -> Option<&[Step]> {
+    pub(super) fn array(&self) -> Option<&[Step]> {
         let end = self.path().iter().position(|step| *step == Step::Elements)?;
         Some(&self.path()[..=end])
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Function {
+pub(super) enum Function {
     Sum,
     Avg,
     Min,
@@ -72,14 +72,14 @@ pub enum Function {
 }
 
 #[derive(Debug)]
-pub struct Sort {
+pub(super) struct Sort {
     pub field: Field,
     pub descending: bool,
     pub nulls_last: Option<bool>,
 }
 
 #[derive(Debug)]
-pub enum Condition {
+pub(super) enum Condition {
     Literal(bool),
     Not(Box<Self>),
     And(Vec<Self>),
@@ -98,7 +98,7 @@ pub enum Condition {
 
 /// `!=` is the negation of `Equal`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
+pub(super) enum Operator {
     Equal,
     Less,
     AtMost,
@@ -107,7 +107,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    pub fn symbol(self) -> &'static str {
+    pub(super) fn symbol(self) -> &'static str {
         match self {
             Self::Equal => "=",
             Self::Less => "<",
@@ -119,7 +119,7 @@ impl Operator {
 }
 
 /// Formats the items and joins them.
-pub fn join<T>(
+pub(super) fn join<T>(
     items: impl IntoIterator<Item = T>,
     separator: &str,
     format: impl FnMut(T) -> String,

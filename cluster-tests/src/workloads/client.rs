@@ -66,14 +66,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn new(place: usize, shared: Arc<SharedState>, dice: StdRng) -> Self {
+    pub(super) fn new(place: usize, shared: Arc<SharedState>, dice: StdRng) -> Self {
         let number = shared.recorder.client();
         let known = BTreeMap::new();
         Self { place, shared, dice, known, number, counter: 0, node: place }
     }
 
     /// Runs operations until the workload is stopped.
-    pub async fn work(mut self) -> Result<()> {
+    pub(super) async fn work(mut self) -> Result<()> {
         while !self.shared.stop.load(Ordering::Relaxed) {
             self.shared.pace.turn().await;
             mix::next(&mut self).await?;
@@ -82,13 +82,13 @@ impl Client {
     }
 
     /// Returns a new unique value.
-    pub fn value(&mut self) -> Value {
+    pub(super) fn value(&mut self) -> Value {
         self.counter += 1;
         Value::new(self.number, self.counter)
     }
 
     /// Sends a write until there is a response, and records it.
-    pub async fn write(
+    pub(super) async fn write(
         &mut self,
         of: Use,
         slot: usize,
@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// Reads a document, and records the response if there is one.
-    pub async fn read(&mut self, target: &Target, place: usize, stale_ok: bool) {
+    pub(super) async fn read(&mut self, target: &Target, place: usize, stale_ok: bool) {
         let recorder = Arc::clone(&self.shared.recorder);
         let (node, caller) = self.shared.nodes.at(self.node);
         let call = recorder.now();
@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Lists a group, and records the response if there is one.
-    pub async fn list(&mut self, target: &Target) {
+    pub(super) async fn list(&mut self, target: &Target) {
         let Some(group) = target.group else { return };
         let recorder = Arc::clone(&self.shared.recorder);
         let (node, caller) = self.shared.nodes.at(self.node);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The schedule of operations.
-pub struct Pace(Mutex<Schedule>);
+pub(crate) struct Pace(Mutex<Schedule>);
 
 struct Schedule {
     distance: Option<Duration>,
@@ -24,18 +24,18 @@ fn distance(per_second: Option<f64>) -> Option<Duration> {
 impl Pace {
     /// Creates a schedule with this many operations per second. `None` means no limit.
     #[must_use]
-    pub fn new(per_second: Option<f64>) -> Self {
+    pub(crate) fn new(per_second: Option<f64>) -> Self {
         Self(Mutex::new(Schedule { distance: distance(per_second), next: Instant::now() }))
     }
 
     /// Changes the rate.
-    pub fn set(&self, per_second: Option<f64>) {
+    pub(crate) fn set(&self, per_second: Option<f64>) {
         let schedule = &mut *self.0.lock();
         (schedule.distance, schedule.next) = (distance(per_second), Instant::now());
     }
 
     /// Waits until the next operation may start.
-    pub async fn turn(&self) {
+    pub(crate) async fn turn(&self) {
         let turn = {
             let schedule = &mut *self.0.lock();
             let Some(distance) = schedule.distance else { return };

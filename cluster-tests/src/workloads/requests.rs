@@ -16,7 +16,7 @@ use crate::{
 
 /// A write request with its request ID. The ID makes it safe to retry.
 #[derive(Debug, Clone)]
-pub enum Request {
+pub(super) enum Request {
     /// Stores one document.
     Put(PutDocumentRequest),
     /// Deletes one document.
@@ -38,7 +38,7 @@ fn precondition(condition: Condition, etag: Option<&str>) -> Option<Precondition
 impl Request {
     /// Creates a request for one write.
     #[must_use]
-    pub fn one(database: &str, target: &Target, write: Write, etag: Option<&str>) -> Self {
+    pub(super) fn one(database: &str, target: &Target, write: Write, etag: Option<&str>) -> Self {
         let id = id_of(target, write);
         let precondition = precondition(write.condition, etag);
         let (database, request_id) = (database.to_owned(), request_id());
@@ -59,7 +59,7 @@ impl Request {
 
     /// Creates a request for several writes in a group. `etags` has one entry per write.
     #[must_use]
-    pub fn batch(
+    pub(super) fn batch(
         database: &str,
         target: &Target,
         writes: &[Write],
@@ -91,13 +91,18 @@ fn id_of(target: &Target, write: Write) -> String {
 
 /// Creates a request for a linearizable or stale read.
 #[must_use]
-pub fn get(database: &str, target: &Target, place: usize, stale_ok: bool) -> GetDocumentRequest {
+pub(super) fn get(
+    database: &str,
+    target: &Target,
+    place: usize,
+    stale_ok: bool,
+) -> GetDocumentRequest {
     GetDocumentRequest { database: database.to_owned(), id: target.ids[place].clone(), stale_ok }
 }
 
 /// Creates a request that lists a whole group.
 #[must_use]
-pub fn list(database: &str, target: &Target) -> ListDocumentsRequest {
+pub(super) fn list(database: &str, target: &Target) -> ListDocumentsRequest {
     ListDocumentsRequest {
         database: database.to_owned(),
         prefix: target.prefix.to_string(),
@@ -108,13 +113,13 @@ pub fn list(database: &str, target: &Target) -> ListDocumentsRequest {
 
 /// Returns the value and revision of a document.
 #[must_use]
-pub fn seen(document: &Document) -> Observation {
+pub(super) fn seen(document: &Document) -> Observation {
     Observation { value: Value::parse(&document.json), revision: Revision(document.revision) }
 }
 
 /// Returns the outcome of listing a group.
 #[must_use]
-pub fn listed(target: &Target, answer: &ListDocumentsResponse) -> Outcome {
+pub(super) fn listed(target: &Target, answer: &ListDocumentsResponse) -> Outcome {
     let of = |id: &String| answer.documents.iter().find(|document| document.id == *id).map(seen);
     let applied = position(answer.position);
     Outcome::Listed { seen: target.ids.iter().map(of).collect(), applied }
@@ -122,19 +127,19 @@ pub fn listed(target: &Target, answer: &ListDocumentsResponse) -> Outcome {
 
 /// Returns the log index of a response, or 0 if it has none.
 #[must_use]
-pub fn position(position: Option<Position>) -> Revision {
+pub(super) fn position(position: Option<Position>) -> Revision {
     Revision(position.map_or(0, |position| position.index))
 }
 
 /// Returns whether a status means that the document does not exist, rather than the database.
 #[must_use]
-pub fn is_absent(status: &Status) -> bool {
+pub(super) fn is_absent(status: &Status) -> bool {
     status.code() == Code::NotFound && status.message().contains("no document")
 }
 
 /// Returns the outcome of a write whose condition did not hold, or `None` for other errors.
 #[must_use]
-pub fn refused(status: &Status, target: &Target) -> Option<Outcome> {
+pub(super) fn refused(status: &Status, target: &Target) -> Option<Outcome> {
     if status.code() != Code::Aborted || reason(status) != "CONCURRENCY" {
         return None;
     }

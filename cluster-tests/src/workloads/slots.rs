@@ -12,7 +12,7 @@ use super::Plan;
 use crate::history::{Group, Key, Recorder, Shape};
 
 /// Number of documents in a group.
-pub const GROUP_SIZE: usize = 4;
+pub(super) const GROUP_SIZE: usize = 4;
 /// Number of registers in use at a time.
 const REGISTERS: usize = 16;
 /// Number of groups in use at a time for batches that write a whole group.
@@ -26,7 +26,7 @@ const UNKNOWN_WEIGHT: u32 = 60;
 
 /// A document or group in use.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub(crate) struct Target {
     /// Key of the document, or keys of the group.
     pub keys: Arc<[Key]>,
     /// IDs of the documents.
@@ -49,7 +49,7 @@ struct Slots {
 }
 
 /// All slots of a workload.
-pub struct Documents {
+pub(crate) struct Documents {
     prefix: String,
     operations_per_key: u32,
     named: AtomicU32,
@@ -61,7 +61,7 @@ pub struct Documents {
 
 /// What the documents in a slot are used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Use {
+pub(crate) enum Use {
     /// Registers, shared by all clients.
     Register,
     /// Groups in which each batch writes every document. Shared by all clients.
@@ -82,7 +82,7 @@ impl Slots {
 impl Documents {
     /// Creates the slots for a plan.
     #[must_use]
-    pub fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         let teams = plan.clients.div_ceil(TEAM).max(1);
         Self {
             prefix: plan.prefix.clone(),
@@ -106,7 +106,7 @@ impl Documents {
 
     /// Returns the index of a slot for `client`, selected by the random number `choice`.
     #[must_use]
-    pub fn slot(&self, of: Use, client: usize, choice: usize) -> usize {
+    pub(crate) fn slot(&self, of: Use, client: usize, choice: usize) -> usize {
         let count = self.slots(of).slots.len();
         let team = client / TEAM;
         match of {
@@ -119,7 +119,7 @@ impl Documents {
     /// Returns the document or group in a slot, and counts one operation on it. Replaces it first if it has reached its
     /// operation limit. Returns `None` if the recorder is full.
     #[must_use]
-    pub fn take(&self, recorder: &Recorder, of: Use, slot: usize) -> Option<Target> {
+    pub(crate) fn take(&self, recorder: &Recorder, of: Use, slot: usize) -> Option<Target> {
         let slots = self.slots(of);
         let slot = &mut *slots.slots[slot].lock();
         if slot.left == 0 || slot.target.is_none() {
@@ -131,7 +131,7 @@ impl Documents {
     }
 
     /// Counts an operation with an unknown outcome, so that the document or group in this slot is replaced earlier.
-    pub fn weigh_down(&self, of: Use, slot: usize) {
+    pub(crate) fn weigh_down(&self, of: Use, slot: usize) {
         let slot = &mut *self.slots(of).slots[slot].lock();
         slot.left = slot.left.saturating_sub(UNKNOWN_WEIGHT);
     }

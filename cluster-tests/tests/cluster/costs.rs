@@ -77,7 +77,7 @@ async fn work(cluster: &Cluster) -> Result<Vec<f64>> {
 }
 
 /// Returns the number of calls that the running nodes have sent to each other.
-pub async fn calls_between_nodes(cluster: &Cluster) -> Result<f64> {
+pub(crate) async fn calls_between_nodes(cluster: &Cluster) -> Result<f64> {
     let pages = metrics(cluster).await?;
     pages.iter().map(|page| value(page, "peer_calls_total")).sum()
 }

@@ -32,7 +32,7 @@ type Body = http_body_util::combinators::BoxBody<Bytes, std::convert::Infallible
 /// Sends [`REQUESTS`] concurrent batches of eight million empty writes, from a client without a certificate and from a
 /// `writer` with write access to a database. Then sends the same number of requests that never end. The node's peak
 /// memory usage must barely increase.
-pub async fn stays_bounded(node: &Node, writer: &Identity) -> Result<()> {
+pub(crate) async fn stays_bounded(node: &Node, writer: &Identity) -> Result<()> {
     let writes = [0x12_u8, 0].repeat(MESSAGE_BYTES / 2 - 32);
     let (plain, packed) = (frame(0, &writes), frame(1, &gzip(&writes)?));
     anyhow::ensure!(packed.len() < 20_000, "the compressed message has {} bytes", packed.len());

@@ -135,7 +135,7 @@ async fn leader_exits_on_disk_failure_and_the_others_continue() -> Result<()> {
 }
 
 /// Transfers the leadership of the database `ledger` to the node with this index.
-pub async fn lead(cluster: &mut Cluster, position: usize) -> Result<()> {
+pub(crate) async fn lead(cluster: &mut Cluster, position: usize) -> Result<()> {
     let node_id = cluster.status(position).await?.node.context("a node")?.id;
     cluster_tests::wait::eventually("the chosen leader", HEAL_LIMIT, async || {
         if cluster.group(position, "ledger").await?.leader_id == node_id {

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// A form.
-pub struct Form {
+pub(crate) struct Form {
     /// Name in the golden file.
     pub name: &'static str,
     /// Path to which it is submitted.
@@ -67,7 +67,7 @@ const CLONE: &[(&str, &str)] = &[("name", "{new}"), ("days", "30")];
 const NO_NODE: &str = "999";
 
 /// Every form that is submitted with POST. `purge` is last, because it deletes the expired certificate.
-pub const FORMS: &[Form] = &[
+pub(crate) const FORMS: &[Form] = &[
     form(
         "generate a User",
         "/studio/certificates/generate",
@@ -505,7 +505,7 @@ pub const FORMS: &[Form] = &[
 
 impl Form {
     /// Fills in the form and submits it, as a user with or without permission.
-    pub async fn post(&self, world: &World, site: &mut Site, may: bool) -> Result<Answer> {
+    pub(crate) async fn post(&self, world: &World, site: &mut Site, may: bool) -> Result<Answer> {
         let new = format!("new-{}", uuid::Uuid::new_v4().simple());
         let mut fields: Vec<(String, String)> = Vec::new();
         let mut file = None;
@@ -565,7 +565,7 @@ impl Form {
 
 /// If the page asks for a confirmation, submits it with all hidden fields of the page. Returns any other response
 /// unchanged.
-pub async fn confirmed(site: &mut Site, path: &str, answer: Answer) -> Result<Answer> {
+pub(crate) async fn confirmed(site: &mut Site, path: &str, answer: Answer) -> Result<Answer> {
     let text = answer.text();
     let hidden = hidden(&text);
     if !hidden.iter().any(|(name, _)| name == "confirmed") {

@@ -10,7 +10,7 @@ use crate::world::World;
 
 /// The permission that a page or control requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Needs {
+pub(crate) enum Needs {
     /// No permission: a registered certificate is enough, or the control only links to another page.
     Nothing,
     /// Permission to perform this server-level operation.
@@ -22,7 +22,7 @@ pub enum Needs {
 use Needs::{Database, Nothing, Server};
 
 /// A page.
-pub struct Page {
+pub(crate) struct Page {
     /// Name in reports and screenshots.
     pub name: &'static str,
     /// Path. `{user}`, `{operator}` and `{admin}` are replaced by the thumbprints of the targets.
@@ -50,7 +50,7 @@ const DOCUMENTS: (&str, Needs) = ("Documents", Nothing);
 const CANCEL: (&str, Needs) = ("Cancel", Nothing);
 
 /// Every page that is opened with GET.
-pub const PAGES: &[Page] = &[
+pub(crate) const PAGES: &[Page] = &[
     page("overview", "/studio", Nothing, &[]),
     page(
         "certificates",
@@ -606,7 +606,7 @@ pub const PAGES: &[Page] = &[
 
 /// Downloads and streams, with the permissions that they need. They are not pages, but they also provide access to
 /// data.
-pub const FILES: &[(&str, Needs)] = &[
+pub(crate) const FILES: &[(&str, Needs)] = &[
     ("/studio/documents/export?db=sales", Database("sales", "list-documents")),
     ("/studio/documents/export?db=other", Database("other", "list-documents")),
     ("/studio/document/download?db=sales&id=orders/1", Database("sales", "read-document")),
@@ -626,7 +626,7 @@ pub const FILES: &[(&str, Needs)] = &[
 ];
 
 /// Returns a function that replaces the placeholders in a path with thumbprints, an etag and IDs.
-pub async fn paths(world: &World) -> Result<impl Fn(&str) -> String + use<>> {
+pub(crate) async fn paths(world: &World) -> Result<impl Fn(&str) -> String + use<>> {
     let user = world.certificate("target-user").await?.thumbprint;
     let operator = world.certificate("target-operator").await?.thumbprint;
     let admin = world.certificate("target-admin").await?.thumbprint;

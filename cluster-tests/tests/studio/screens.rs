@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The screenshots of one test, and the problems that were found.
-pub struct Album {
+pub(crate) struct Album {
     folder: PathBuf,
     problems: Vec<String>,
     contrast_lowest: f64,
@@ -30,7 +30,7 @@ pub struct Album {
 
 impl Album {
     /// Creates an empty album. Deletes the screenshots from an earlier run.
-    pub fn new(name: &str) -> Result<Self> {
+    pub(crate) fn new(name: &str) -> Result<Self> {
         let folder = browser::screenshots().join(name);
         if folder.exists() {
             std::fs::remove_dir_all(&folder)?;
@@ -47,12 +47,12 @@ impl Album {
     }
 
     /// Returns the screenshot folder.
-    pub fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
 
     /// Takes a screenshot of the current page.
-    pub async fn shoot(&mut self, browser: &Browser, name: &str) -> Result<()> {
+    pub(crate) async fn shoot(&mut self, browser: &Browser, name: &str) -> Result<()> {
         self.pictures += 1;
         browser.shoot(&self.folder.join(format!("{name}.png"))).await
     }
@@ -82,7 +82,7 @@ impl Album {
     }
 
     /// Checks the current page without reloading it. Use this for pages that are shown only once.
-    pub async fn shown(&mut self, browser: &Browser, name: &str) -> Result<()> {
+    pub(crate) async fn shown(&mut self, browser: &Browser, name: &str) -> Result<()> {
         for (size, theme) in self.variants() {
             browser.resize(size).await?;
             let mut problems = self.look(browser, name, size, theme).await?;
@@ -121,7 +121,7 @@ impl Album {
     }
 
     /// Prints a summary, and fails if there are problems.
-    pub fn judge(self) -> Result<()> {
+    pub(crate) fn judge(self) -> Result<()> {
         let Self { folder, problems, contrast_lowest, texts, pictures, .. } = self;
         println!(
             "{pictures} screenshots in {}; {texts} texts measured, lowest contrast {contrast_lowest:.2}",

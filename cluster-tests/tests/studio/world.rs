@@ -24,7 +24,7 @@ use rookery_proto::{
 
 /// All users, from least to most privileged. Forms submitted by privileged users may change what others see, so
 /// privileged users come last.
-pub const PEOPLE: [&str; 11] = [
+pub(crate) const PEOPLE: [&str; 11] = [
     "none",
     "unknown",
     "expired",
@@ -42,7 +42,7 @@ pub const PEOPLE: [&str; 11] = [
 const SHORT_LIFE: Duration = Duration::from_secs(6);
 
 /// A cluster and its users.
-pub struct World {
+pub(crate) struct World {
     pub cluster: Cluster,
     people: BTreeMap<&'static str, Identity>,
 }
@@ -50,7 +50,7 @@ pub struct World {
 impl World {
     /// Starts three nodes with two databases: `sales`, to which three Users have access, and `other`, to which no User
     /// has access.
-    pub async fn start() -> Result<Self> {
+    pub(crate) async fn start() -> Result<Self> {
         let mut cluster = Cluster::start(3).await?;
         let admin = cluster.admin(0)?;
         first_node_leads(&mut cluster).await?;
@@ -75,7 +75,7 @@ impl World {
 
     /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation and
     /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`.
-    pub async fn with_history(self) -> Result<Self> {
+    pub(crate) async fn with_history(self) -> Result<Self> {
         let mut site = self.site("cluster-admin")?;
         let mut post = async |path: &str, fields: &[(&str, &str)]| {
             let fields = [fields, &[("db", "sales"), ("confirmed", "true")]].concat();
@@ -138,27 +138,27 @@ impl World {
     }
 
     /// Returns the certificate of a user, or `None` for the user without a certificate.
-    pub fn identity(&self, name: &str) -> Option<&Identity> {
+    pub(crate) fn identity(&self, name: &str) -> Option<&Identity> {
         self.people.get(name)
     }
 
     /// Returns a Studio client for the first node, as this user.
-    pub fn site(&self, name: &str) -> Result<Site> {
+    pub(crate) fn site(&self, name: &str) -> Result<Site> {
         Site::new(&self.cluster.nodes[0], self.identity(name))
     }
 
     /// Returns a gRPC client for the first node, as this user.
-    pub fn caller(&self, name: &str) -> Result<Caller> {
+    pub(crate) fn caller(&self, name: &str) -> Result<Caller> {
         self.cluster.nodes[0].caller(self.identity(name))
     }
 
     /// Returns the path of the CA certificate that signed the nodes' certificates.
-    pub fn authority(&self) -> PathBuf {
+    pub(crate) fn authority(&self) -> PathBuf {
         self.cluster.package.with_file_name("ca.crt")
     }
 
     /// Opens a browser with a user's certificate.
-    pub async fn browser(&self, name: &str) -> Result<Browser> {
+    pub(crate) async fn browser(&self, name: &str) -> Result<Browser> {
         let profile = match self.identity(name) {
             Some(identity) => Profile::with(&self.authority(), identity)?,
             None => Profile::new(&self.authority())?,
@@ -167,12 +167,12 @@ impl World {
     }
 
     /// Returns the URL of a page on a node.
-    pub fn url(&self, node: usize, path: &str) -> String {
+    pub(crate) fn url(&self, node: usize, path: &str) -> String {
         format!("https://{}{path}", self.cluster.nodes[node].addresses.client)
     }
 
     /// Returns the certificates whose names contain `part`.
-    pub async fn certificates(&self, part: &str) -> Result<Vec<Certificate>> {
+    pub(crate) async fn certificates(&self, part: &str) -> Result<Vec<Certificate>> {
         let request = ListCertificatesRequest {
             page_size: 1000,
             name_contains: part.to_owned(),
@@ -183,14 +183,14 @@ impl World {
     }
 
     /// Returns the certificate with this name.
-    pub async fn certificate(&self, name: &str) -> Result<Certificate> {
+    pub(crate) async fn certificate(&self, name: &str) -> Result<Certificate> {
         let found = self.certificates(name).await?;
         found.into_iter().find(|it| it.name == name).with_context(|| format!("no {name}"))
     }
 
     /// Returns a description of everything that a refused request must not change: certificates, databases, documents,
     /// nodes, tokens.
-    pub async fn state(&self) -> Result<String> {
+    pub(crate) async fn state(&self) -> Result<String> {
         let admin = self.cluster.admin(0)?;
         let certificates = self
             .certificates("")
@@ -257,7 +257,7 @@ const DOCUMENTS: [(&str, &str); 3] = [
 ];
 
 /// Stores a document in a collection.
-pub async fn put(
+pub(crate) async fn put(
     admin: &Caller,
     database: &str,
     id: &str,

@@ -6,6 +6,8 @@
 //! stored data more than once: first the records, then the files. `node/src/crypto` chooses the keys, nonces and
 //! associated data.
 
+#![forbid(unsafe_code)]
+
 pub mod fast;
 
 use chacha20poly1305::{AeadInOut as _, KeyInit as _, XChaCha20Poly1305};

@@ -46,7 +46,7 @@ macro_rules! rules {
         ///
         /// Before a cluster is formed, there is no registry and there are no members. At this stage, the peer listener
         /// itself checks calls between nodes (`Probe`) against the thumbprints in the formation file.
-        pub const RPCS: &[&[Rpc]] = &[$(
+        pub(crate) const RPCS: &[&[Rpc]] = &[$(
             rules!(@ServerOperation Server $($server_rpcs)* $($always_rpcs)* $($stream_rpcs)* $($peer_rpcs)*),
             rules!(@DatabaseOperation Database $($database_rpcs)* $($read_rpcs)*),
             rules!(@streams false $($database_stream_rpcs)*),

@@ -295,7 +295,7 @@ impl Registry {
 }
 
 /// Returns the well-known admins that have fewer permissions in `after` than in `before`.
-pub fn lost_rights<'a>(
+pub(crate) fn lost_rights<'a>(
     before: &'a Registry,
     after: &'a Registry,
 ) -> impl Iterator<Item = Thumbprint> + 'a {

@@ -42,7 +42,7 @@ use crate::limits;
 
 /// The freshness of this node's registry.
 #[derive(Debug)]
-pub struct Freshness {
+pub(crate) struct Freshness {
     /// When the registry becomes stale, in nanoseconds on the boot clock.
     until: AtomicU64,
     /// When the lease from the leader's last response expires, in nanoseconds on the boot clock, or 0 before the first
@@ -82,7 +82,13 @@ fn millis(time: Duration) -> i64 {
 impl Freshness {
     /// Marks the registry as fresh until `t0 + lease` (step 4 in the module documentation). `leader_wall` is the
     /// approximate cluster time at `now`.
-    pub fn renew(&self, t0: Duration, lease: Duration, leader_wall: Timestamp, now: Duration) {
+    pub(crate) fn renew(
+        &self,
+        t0: Duration,
+        lease: Duration,
+        leader_wall: Timestamp,
+        now: Duration,
+    ) {
         self.wall_offset.store(leader_wall.0.saturating_sub(millis(now)), Ordering::Relaxed);
         self.until.fetch_max(nanos(t0 + lease), Ordering::Release);
         self.changed.send_replace(());
@@ -90,7 +96,7 @@ impl Freshness {
 
     /// Returns the effective lease duration: the shorter of this node's configured duration and the one that the leader
     /// promised.
-    pub fn agreed_lease(&self, own: Duration, promised: Duration) -> Duration {
+    pub(crate) fn agreed_lease(&self, own: Duration, promised: Duration) -> Duration {
         if own != promised
             && self.other_lease.swap(nanos(promised), Ordering::Relaxed) != nanos(promised)
         {
@@ -105,28 +111,28 @@ impl Freshness {
     }
 
     /// Marks the registry as stale immediately, because the node was removed.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.until.store(0, Ordering::Release);
     }
 
     /// Returns whether the registry is fresh at `now` on the boot clock.
-    pub fn is_fresh(&self, now: Duration) -> bool {
+    pub(crate) fn is_fresh(&self, now: Duration) -> bool {
         nanos(now) < self.until.load(Ordering::Acquire)
     }
 
     /// Returns how long the registry has been stale at `now`, or zero if it is fresh.
-    pub fn stale_for(&self, now: Duration) -> Duration {
+    pub(crate) fn stale_for(&self, now: Duration) -> Duration {
         now.saturating_sub(Duration::from_nanos(self.until.load(Ordering::Acquire)))
     }
 
     /// Records that the leader responded to the request sent at `t0`. Error responses also count.
-    pub fn answered(&self, t0: Duration, lease: Duration) {
+    pub(crate) fn answered(&self, t0: Duration, lease: Duration) {
         self.answered_until.fetch_max(nanos(t0 + lease), Ordering::Relaxed);
     }
 
     /// Returns how long ago the lease from the leader's last response expired, or zero if it is still valid. Unlike
     /// [`Freshness::stale_for`], this does not include the time that this node needs to apply missed entries.
-    pub fn unanswered_for(&self, now: Duration) -> Duration {
+    pub(crate) fn unanswered_for(&self, now: Duration) -> Duration {
         let first = self.answered_until.compare_exchange(
             0,
             nanos(now),
@@ -137,19 +143,19 @@ impl Freshness {
     }
 
     /// Returns this node's estimate of the cluster time, which determines whether certificates and tokens have expired.
-    pub fn leader_wall(&self, now: Duration) -> Timestamp {
+    pub(crate) fn leader_wall(&self, now: Duration) -> Timestamp {
         Timestamp(self.wall_offset.load(Ordering::Relaxed).saturating_add(millis(now)))
     }
 
     /// Returns a watch channel that is updated with every renewal.
-    pub fn subscribe(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 }
 
 /// The freshness leases that this node, as leader, has promised to other nodes (step 2).
 #[derive(Debug, Default)]
-pub struct Promises {
+pub(crate) struct Promises {
     state: Mutex<PromiseState>,
 }
 
@@ -165,7 +171,7 @@ struct PromiseState {
 impl Promises {
     /// Records `now` as the start of this node's leadership in `term`. Has no effect if that term or a later one is
     /// already recorded.
-    pub fn lead(&self, term: u64, now: Duration) {
+    pub(crate) fn lead(&self, term: u64, now: Duration) {
         let mut state = self.state.lock();
         if state.term < term {
             *state = PromiseState { term, since: now, until: BTreeMap::new() };
@@ -173,20 +179,20 @@ impl Promises {
     }
 
     /// Records a lease granted to `node`, which may treat its registry as fresh until `received + lease`.
-    pub fn promise(&self, node: NodeId, received: Duration, lease: Duration) {
+    pub(crate) fn promise(&self, node: NodeId, received: Duration, lease: Duration) {
         let mut state = self.state.lock();
         let until = state.until.entry(node).or_default();
         *until = (*until).max(received + lease);
     }
 
     /// Returns when this node first noticed that it was the leader for its term.
-    pub fn led_since(&self) -> Duration {
+    pub(crate) fn led_since(&self) -> Duration {
         self.state.lock().since
     }
 
     /// Returns the time by which every lease granted to `node`, by this or any earlier leader, will have expired even
     /// with clock drift.
-    pub fn over(&self, node: NodeId, lease: Duration) -> Duration {
+    pub(crate) fn over(&self, node: NodeId, lease: Duration) -> Duration {
         let state = self.state.lock();
         let own = state.until.get(&node).copied().unwrap_or_default();
         own.max(state.since + lease) + margin(lease)

@@ -139,7 +139,7 @@ pub(super) fn layout_of(metrics: &Metrics) -> Layout {
 
 /// The groups running on this node, by ID.
 #[derive(Default)]
-pub struct Groups {
+pub(crate) struct Groups {
     running: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     /// For databases without a local replica: the node that accepted the last forwarded write, and when.
     leader_hints: RwLock<BTreeMap<GroupId, (NodeId, Instant)>>,
@@ -147,12 +147,12 @@ pub struct Groups {
 
 impl Groups {
     /// Returns a running group.
-    pub fn find(&self, id: GroupId) -> Option<Arc<Group>> {
+    pub(crate) fn find(&self, id: GroupId) -> Option<Arc<Group>> {
         self.running.read().get(&id).cloned()
     }
 
     /// Returns all running groups, the cluster group first.
-    pub fn all(&self) -> Vec<Arc<Group>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Group>> {
         self.running.read().values().cloned().collect()
     }
 

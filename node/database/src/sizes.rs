@@ -332,6 +332,6 @@ fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Er
 }
 
 /// Decodes a size record. A missing record counts as zero.
-pub fn size(record: Option<&[u8]>) -> Result<Size, Error> {
+pub(crate) fn size(record: Option<&[u8]>) -> Result<Size, Error> {
     record.map_or(Ok(Size::default()), Size::decode)
 }

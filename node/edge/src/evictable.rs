@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 /// A set of evictable connections, grouped by address.
 #[derive(Default)]
-pub struct Evictable {
+pub(crate) struct Evictable {
     addresses: BTreeMap<IpAddr, Address>,
     /// The same addresses, ordered by rank. The last one is evicted first.
     order: BTreeSet<Rank>,
@@ -38,17 +38,17 @@ impl Address {
 
 impl Evictable {
     /// Returns the number of connections.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Returns the number of connections from an address.
-    pub fn len_of(&self, address: IpAddr) -> usize {
+    pub(crate) fn len_of(&self, address: IpAddr) -> usize {
         self.addresses.get(&address).map_or(0, |of| of.connections.len())
     }
 
     /// Adds a connection. IDs increase with time. `evicted` is cancelled when the connection is evicted.
-    pub fn insert(
+    pub(crate) fn insert(
         &mut self,
         address: IpAddr,
         id: u64,
@@ -67,7 +67,7 @@ impl Evictable {
     }
 
     /// Removes a connection that was closed or can no longer be evicted.
-    pub fn remove(&mut self, address: IpAddr, id: u64) -> Option<CancellationToken> {
+    pub(crate) fn remove(&mut self, address: IpAddr, id: u64) -> Option<CancellationToken> {
         let of = self.addresses.get_mut(&address)?;
         self.order.remove(&of.rank(address));
         let removed = of.connections.remove(&id);
@@ -81,13 +81,13 @@ impl Evictable {
     }
 
     /// Evicts the oldest connection from the address with the most connections, and returns its ID.
-    pub fn evict(&mut self) -> Option<u64> {
+    pub(crate) fn evict(&mut self) -> Option<u64> {
         let (.., address) = *self.order.last()?;
         self.evict_from(address)
     }
 
     /// Evicts the oldest connection from an address, and returns its ID.
-    pub fn evict_from(&mut self, address: IpAddr) -> Option<u64> {
+    pub(crate) fn evict_from(&mut self, address: IpAddr) -> Option<u64> {
         let oldest = *self.addresses.get(&address)?.connections.keys().next()?;
         self.remove(address, oldest)?.cancel();
         Some(oldest)

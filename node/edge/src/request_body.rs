@@ -33,7 +33,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 
 /// Limits for a message.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
+pub(crate) struct Bounds {
     /// Maximum size, before and after decompression.
     pub bytes_max: usize,
     /// The message layout, used to count its elements before decoding.
@@ -44,7 +44,7 @@ pub struct Bounds {
 
 /// Why a message was not read completely.
 #[derive(Debug)]
-pub enum ReadError {
+pub(crate) enum ReadError {
     /// The message is malformed or too large.
     Refused(Status),
     /// The node or the certificate has exceeded a limit.
@@ -67,7 +67,7 @@ impl From<ExceededLimit> for ReadError {
 ///
 /// # Errors
 /// Fails if the message is malformed or too large, or a limit is exceeded.
-pub async fn read(
+pub(crate) async fn read(
     mut body: Body,
     bounds: Bounds,
     memory: &mut Memory<'_>,
@@ -115,7 +115,7 @@ pub async fn read(
 }
 
 /// The body of a call that has a stream of request messages.
-pub struct StreamBody {
+pub(crate) struct StreamBody {
     body: Body,
     bounds: Bounds,
     /// The unread part of the last frame.
@@ -124,19 +124,19 @@ pub struct StreamBody {
 
 /// The validated header of a message.
 #[derive(Debug, Clone, Copy)]
-pub struct Header {
+pub(crate) struct Header {
     /// Size of the message on the wire.
     pub length: usize,
     is_compressed: bool,
 }
 
 impl StreamBody {
-    pub fn new(body: Body, bounds: Bounds) -> Self {
+    pub(crate) fn new(body: Body, bounds: Bounds) -> Self {
         Self { body, bounds, rest: Bytes::new() }
     }
 
     /// Reads the header of the next message. Returns `None` at the end of the stream.
-    pub async fn header(&mut self) -> Result<Option<Header>, Status> {
+    pub(crate) async fn header(&mut self) -> Result<Option<Header>, Status> {
         if !self.has_more().await? {
             return Ok(None);
         }
@@ -154,7 +154,7 @@ impl StreamBody {
 
     /// Reads and decompresses the message after a header, and counts its elements. `memory` must already cover the
     /// length in the header.
-    pub async fn message(
+    pub(crate) async fn message(
         &mut self,
         header: Header,
         memory: &mut Memory<'_>,
@@ -198,7 +198,7 @@ impl StreamBody {
 
 /// Receives and discards the rest of a refused request in the background, so that its stream ends normally. HTTP/2
 /// closes a connection after too many stream resets. The stream is still reset if the request is too large or too slow.
-pub fn discard(body: Body) {
+pub(crate) fn discard(body: Body) {
     if body.is_end_stream() {
         return;
     }
@@ -305,7 +305,7 @@ impl Pieces {
 
 /// A message and its header, in chunks. Tonic reads it as the request body.
 #[derive(Debug, Default)]
-pub struct Message {
+pub(crate) struct Message {
     pieces: VecDeque<Bytes>,
 }
 

@@ -75,7 +75,7 @@ pub(super) fn trailers(status: &Status) -> Frame<Bytes> {
 }
 
 /// Returns a body that authorizes the caller again before each message.
-pub fn judged(
+pub(crate) fn judged(
     edge: Arc<Edge>,
     extensions: Extensions,
     operation: ServerOperation,

@@ -28,19 +28,19 @@ pub(super) struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub fn document(meter: &'a Meter<'a>, document: &'a Document) -> Self {
+    pub(crate) fn document(meter: &'a Meter<'a>, document: &'a Document) -> Self {
         Self { meter, id: &document.id, json: &document.json, group: &[] }
     }
 
-    pub fn group(meter: &'a Meter<'a>, outputs: &'a [Vec<u8>]) -> Self {
+    pub(crate) fn group(meter: &'a Meter<'a>, outputs: &'a [Vec<u8>]) -> Self {
         Self { meter, id: "", json: &[], group: outputs }
     }
 
-    pub fn element(self, element: Value<'a>) -> Self {
+    pub(crate) fn element(self, element: Value<'a>) -> Self {
         Self { json: element.raw(), ..self }
     }
 
-    pub fn passes(self, filter: Option<&Condition>) -> Result<bool> {
+    pub(crate) fn passes(self, filter: Option<&Condition>) -> Result<bool> {
         filter.map_or(Ok(true), |condition| self.satisfies(condition))
     }
 
@@ -110,7 +110,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the columns as a JSON object.
-    pub fn select(self, columns: &[Column]) -> Result<Vec<u8>> {
+    pub(crate) fn select(self, columns: &[Column]) -> Result<Vec<u8>> {
         let mut row = vec![b'{'];
         for Column { name, operand } in columns {
             self.meter.spend(name.len())?;
@@ -144,7 +144,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Passes the value of a single-valued operand to `read`.
-    pub fn read<T>(self, operand: &Operand, read: impl FnOnce(Value<'_>) -> T) -> Result<T> {
+    pub(crate) fn read<T>(self, operand: &Operand, read: impl FnOnce(Value<'_>) -> T) -> Result<T> {
         match operand {
             Operand::Field(field) => {
                 self.meter.spend(self.json.len())?;
@@ -179,7 +179,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns whether `test` holds for some value of a path. Unlike in `any`, `test` may keep the values.
-    pub fn any_at(
+    pub(crate) fn any_at(
         self,
         path: &Path,
         mut test: impl FnMut(Value<'a>) -> Result<bool>,
@@ -193,7 +193,7 @@ impl<'a> Scope<'a> {
         outcome
     }
 
-    pub fn for_each(
+    pub(crate) fn for_each(
         self,
         path: &Path,
         mut visit: impl FnMut(Value<'a>) -> Result<()>,

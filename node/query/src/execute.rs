@@ -26,13 +26,13 @@ pub(super) struct Execution {
 }
 
 impl Execution {
-    pub fn new(request: Request, snapshot: Snapshot, budget: Budget) -> Result<Self> {
+    pub(crate) fn new(request: Request, snapshot: Snapshot, budget: Budget) -> Result<Self> {
         let plan = Plan::new(&request.query, &request.message.index, &snapshot)?;
         Ok(Self { request, snapshot, plan, budget })
     }
 
     /// Runs the query. Returns the last message, and sends all earlier ones through the host.
-    pub fn run(&self, host: &dyn Host) -> Result<QueryDocumentsResponse> {
+    pub(crate) fn run(&self, host: &dyn Host) -> Result<QueryDocumentsResponse> {
         let Self { request, snapshot, plan, budget } = self;
         let meter = Meter::new(host, *budget);
         let source = Source::new(snapshot, &meter, request, &plan.access);

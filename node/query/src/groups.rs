@@ -61,7 +61,7 @@ struct Inputs {
 }
 
 impl<'a> Aggregator<'a> {
-    pub fn new(
+    pub(crate) fn new(
         meter: &'a Meter<'a>,
         query: &'a Query,
         grouping: &'a Grouping,
@@ -71,7 +71,11 @@ impl<'a> Aggregator<'a> {
     }
 
     /// Returns the JSON of the first rows.
-    pub fn run(mut self, source: &Source<'_>, access: &Access) -> Result<Sorter<'a, Box<[u8]>>> {
+    pub(crate) fn run(
+        mut self,
+        source: &Source<'_>,
+        access: &Access,
+    ) -> Result<Sorter<'a, Box<[u8]>>> {
         if self.grouping.keys.is_empty() {
             let count = if matches!(access, Access::Count) { source.size()?.documents } else { 0 };
             let group = Group { count, ..Group::new(self.grouping, Vec::new()) };

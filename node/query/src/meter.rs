@@ -37,7 +37,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub fn until(deadline: Instant) -> Self {
+    pub(crate) fn until(deadline: Instant) -> Self {
         let started = Instant::now();
         let time = deadline.saturating_duration_since(started);
         Self {
@@ -50,7 +50,7 @@ impl Budget {
         }
     }
 
-    pub fn check_deadline(&self) -> Result<()> {
+    pub(crate) fn check_deadline(&self) -> Result<()> {
         if Instant::now() < self.deadline {
             Ok(())
         } else {
@@ -70,7 +70,7 @@ pub(super) struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(host: &'a dyn Host, budget: Budget) -> Self {
+    pub(crate) fn new(host: &'a dyn Host, budget: Budget) -> Self {
         Self {
             host,
             budget,
@@ -83,7 +83,7 @@ impl<'a> Meter<'a> {
     }
 
     /// Charges in advance for a step that processes up to `bytes` bytes.
-    pub fn spend(&self, bytes: usize) -> Result<()> {
+    pub(crate) fn spend(&self, bytes: usize) -> Result<()> {
         let unchecked = (self.unchecked_bytes.get() + STEP_BYTES).saturating_add(bytes);
         if unchecked < limits::QUERY_CHECK_BYTES {
             self.unchecked_bytes.set(unchecked);
@@ -95,12 +95,12 @@ impl<'a> Meter<'a> {
     }
 
     /// Returns whether a streaming query should end its page.
-    pub fn is_page_due(&self) -> bool {
+    pub(crate) fn is_page_due(&self) -> bool {
         self.reads() >= self.budget.reads_max || Instant::now() >= self.budget.page_deadline
     }
 
     /// Enforces the read limit for a query that cannot end its page early.
-    pub fn check_reads(&self) -> Result<()> {
+    pub(crate) fn check_reads(&self) -> Result<()> {
         let max = self.budget.reads_max;
         if self.reads() <= max {
             return Ok(());
@@ -112,7 +112,7 @@ impl<'a> Meter<'a> {
         Err(Error::TooExpensive(Box::new(refusal("LIMIT_EXCEEDED", why))))
     }
 
-    pub fn allocate(&self, bytes: usize) -> Result<()> {
+    pub(crate) fn allocate(&self, bytes: usize) -> Result<()> {
         let total = self.memory_bytes.get() + bytes;
         self.memory_bytes.set(total);
         self.peak_memory_bytes.update(|peak| peak.max(total));
@@ -126,7 +126,7 @@ impl<'a> Meter<'a> {
         Err(Error::TooExpensive(Box::new(refusal("LIMIT_EXCEEDED", why))))
     }
 
-    pub fn release(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.memory_bytes.update(|total| total.saturating_sub(bytes));
     }
 

@@ -26,7 +26,7 @@ pub(super) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    pub fn new(meter: &'a Meter<'a>) -> Self {
+    pub(crate) fn new(meter: &'a Meter<'a>) -> Self {
         Self {
             meter,
             message: QueryDocumentsResponse::default(),
@@ -37,7 +37,7 @@ impl<'a> Output<'a> {
     }
 
     /// Adds the row of a document, and the documents that it refers to.
-    pub fn add_document(
+    pub(crate) fn add_document(
         &mut self,
         query: &Query,
         source: &Source<'_>,
@@ -64,19 +64,19 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    pub fn add_row(&mut self, row: Document) -> Result<()> {
+    pub(crate) fn add_row(&mut self, row: Document) -> Result<()> {
         self.make_room(&row)?;
         self.message.rows.push(row);
         self.rows += 1;
         Ok(())
     }
 
-    pub fn included_count(&self) -> usize {
+    pub(crate) fn included_count(&self) -> usize {
         self.included.len()
     }
 
     /// Returns the last message.
-    pub fn finish(self, summary: QuerySummary) -> QueryDocumentsResponse {
+    pub(crate) fn finish(self, summary: QuerySummary) -> QueryDocumentsResponse {
         QueryDocumentsResponse {
             summary: Some(QuerySummary { rows: self.rows, ..summary }),
             ..self.message

@@ -69,7 +69,7 @@ struct Fit {
 
 impl Plan {
     /// Plans a query. `requested` is the name of an index, `-` for no index, or empty.
-    pub fn new(query: &Query, requested: &str, snapshot: &Snapshot) -> Result<Self> {
+    pub(crate) fn new(query: &Query, requested: &str, snapshot: &Snapshot) -> Result<Self> {
         let planner = Planner { query, bounds: Bounds::of(query.filter.as_ref()) };
         let mut notes = Vec::new();
         if !matches!(requested, "" | "-") {
@@ -106,7 +106,7 @@ impl Plan {
 }
 
 impl Access {
-    pub fn index(&self) -> Option<&Index> {
+    pub(crate) fn index(&self) -> Option<&Index> {
         match self {
             Self::Groups(GroupScan { index, .. }) | Self::Index(IndexScan { index, .. }) => {
                 Some(index)
@@ -116,12 +116,12 @@ impl Access {
     }
 
     /// Returns whether documents arrive in result order, so that they need no sorting.
-    pub fn streams(&self, query: &Query) -> bool {
+    pub(crate) fn streams(&self, query: &Query) -> bool {
         let gives_order = matches!(self, Self::Index(scan) if scan.fit.gives_order);
         query.grouping.is_none() && (gives_order || query.order.fields.is_empty())
     }
 
-    pub fn describe(&self, query: &Query) -> String {
+    pub(crate) fn describe(&self, query: &Query) -> String {
         let source = query.collection.as_deref().unwrap_or("@all_docs");
         let read = match self {
             Self::Count => return format!("read the document count of {source}"),

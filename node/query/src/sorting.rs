@@ -13,12 +13,12 @@ use super::{
 
 impl Order {
     /// Returns the key component of each `order by` field.
-    pub fn components(&self, row: Scope<'_>) -> Result<Vec<Vec<u8>>> {
+    pub(crate) fn components(&self, row: Scope<'_>) -> Result<Vec<Vec<u8>>> {
         self.fields.iter().map(|sort| row.read(&sort.operand, keys::component)).collect()
     }
 
     /// Returns a key whose byte order is the order of the rows. `tie_breaker` is the document ID or the group's key.
-    pub fn key(&self, components: &[Vec<u8>], tie_breaker: &[u8]) -> Vec<u8> {
+    pub(crate) fn key(&self, components: &[Vec<u8>], tie_breaker: &[u8]) -> Vec<u8> {
         let bytes: usize = components.iter().map(|component| component.len() + 2).sum();
         let mut key = Vec::with_capacity(bytes + tie_breaker.len() + 1);
         for (sort, component) in self.fields.iter().zip(components) {
@@ -46,16 +46,16 @@ pub(super) struct Sorter<'a, T> {
 }
 
 impl<'a, T: AsRef<[u8]>> Sorter<'a, T> {
-    pub fn new(meter: &'a Meter<'a>, items_max: usize) -> Self {
+    pub(crate) fn new(meter: &'a Meter<'a>, items_max: usize) -> Self {
         Self { meter, items: BTreeMap::new(), items_max }
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.items.len() >= self.items_max
     }
 
     /// Adds an item with a unique key. `item` is called only if the key is among the lowest so far.
-    pub fn offer(&mut self, key: Vec<u8>, item: impl FnOnce() -> Result<T>) -> Result<()> {
+    pub(crate) fn offer(&mut self, key: Vec<u8>, item: impl FnOnce() -> Result<T>) -> Result<()> {
         let size = |key: &[u8], item: &T| key.len() + item.as_ref().len() + 2 * ALLOCATION_BYTES;
         if self.is_full() {
             let Some(last) = self.items.last_entry().filter(|last| *last.key() > key) else {
@@ -70,7 +70,7 @@ impl<'a, T: AsRef<[u8]>> Sorter<'a, T> {
         Ok(())
     }
 
-    pub fn into_sorted(self) -> impl Iterator<Item = T> {
+    pub(crate) fn into_sorted(self) -> impl Iterator<Item = T> {
         self.items.into_values()
     }
 }

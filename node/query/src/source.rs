@@ -55,7 +55,7 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn new(
+    pub(crate) fn new(
         snapshot: &'a Snapshot,
         meter: &'a Meter<'a>,
         request: &'a Request,
@@ -83,7 +83,7 @@ impl<'a> Source<'a> {
 
     /// Visits each candidate document once. If the query streams, candidates arrive in result order, starting after the
     /// previous page.
-    pub fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
+    pub(crate) fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
         let visit: &mut Visitor<'_> = &mut |document: Document| {
             self.check_for_arrays(&document)?;
             self.note_paths(&document)?;
@@ -101,7 +101,7 @@ impl<'a> Source<'a> {
     }
 
     /// Visits all documents that satisfy the condition, for sorting or grouping.
-    pub fn matches(&self, mut visit: impl FnMut(Document) -> Result<()>) -> Result<()> {
+    pub(crate) fn matches(&self, mut visit: impl FnMut(Document) -> Result<()>) -> Result<()> {
         if matches!(self.access, Access::Scan(None)) {
             // Charge for the whole scan up front, so that a large scan moves to a worker thread before any work is
             // wasted.
@@ -117,7 +117,7 @@ impl<'a> Source<'a> {
     }
 
     /// Visits the groups of an aggregate index in key order.
-    pub fn groups(&self, index: &Index, mut visit: impl FnMut(Group) -> Flow) -> Result<()> {
+    pub(crate) fn groups(&self, index: &Index, mut visit: impl FnMut(Group) -> Flow) -> Result<()> {
         self.scan(&[under(index.group_prefix())], |_, value| {
             self.meter.entries_read.update(|count| count + 1);
             self.meter.check_reads()?;
@@ -126,14 +126,14 @@ impl<'a> Source<'a> {
     }
 
     /// Reads a document of any collection.
-    pub fn document(&self, id: &str) -> Result<Option<Document>> {
+    pub(crate) fn document(&self, id: &str) -> Result<Option<Document>> {
         let record =
             self.snapshot.read.get(self.snapshot.space, &rookery_database::document_key(id))?;
         self.found(id, record)
     }
 
     /// Returns the size of the collection.
-    pub fn size(&self) -> Result<Size> {
+    pub(crate) fn size(&self) -> Result<Size> {
         let (read, space) = (&*self.snapshot.read, self.snapshot.space);
         Ok(match &self.query.collection {
             Some(name) => rookery_database::size_of_collection(read, space, name)?,
@@ -142,7 +142,7 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the hints for the user that were gathered while reading.
-    pub fn notes(&self) -> Result<Vec<String>> {
+    pub(crate) fn notes(&self) -> Result<Vec<String>> {
         let mut notes = Vec::from_iter(self.array_note.get().cloned());
         if let Some(index) = self.access.index().filter(|_| self.has_abandoned_index.get()) {
             let name = quote(&index.name);
@@ -168,7 +168,7 @@ impl<'a> Source<'a> {
     }
 
     /// Returns a path of the condition that no document has, if this page has examined all of them.
-    pub fn unknown_path(&self) -> Result<Option<&'a Path>> {
+    pub(crate) fn unknown_path(&self) -> Result<Option<&'a Path>> {
         let Some(path) = self.unseen_paths.borrow().first().copied() else { return Ok(None) };
         let examined = self.examined.get();
         // A forgotten `[]` has a more helpful note.

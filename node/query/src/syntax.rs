@@ -32,16 +32,16 @@ pub(super) enum Operand {
 }
 
 impl Operand {
-    pub fn field(&self) -> Option<&Field> {
+    pub(crate) fn field(&self) -> Option<&Field> {
         if let Self::Field(field) = self { Some(field) } else { None }
     }
 
-    pub fn has_array(&self) -> bool {
+    pub(crate) fn has_array(&self) -> bool {
         self.field().is_some_and(|field| field.path.has_array())
     }
 
     /// Returns the default name of a column or a group key.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.field().map_or("Id", |field| last_name(&field.path))
     }
 }
@@ -126,7 +126,7 @@ pub(super) struct Scalar<'a> {
 pub(super) type Constant = Scalar<'static>;
 
 impl<'a> Scalar<'a> {
-    pub fn of(value: Value<'a>) -> Self {
+    pub(crate) fn of(value: Value<'a>) -> Self {
         let kind = value.kind();
         let bytes =
             if kind == Kind::Number { Some(Cow::Borrowed(value.raw())) } else { value.as_bytes() };
@@ -134,7 +134,7 @@ impl<'a> Scalar<'a> {
     }
 
     /// Copies the value. Strips insignificant digits from numbers to bound the cost of comparisons.
-    pub fn into_constant(self) -> Constant {
+    pub(crate) fn into_constant(self) -> Constant {
         let bytes = if self.kind == Kind::Number {
             Number::new(&self.bytes).to_string().into_bytes()
         } else {
@@ -144,7 +144,7 @@ impl<'a> Scalar<'a> {
     }
 
     /// Compares by type, then by value.
-    pub fn compare(&self, other: &Scalar<'_>) -> Ordering {
+    pub(crate) fn compare(&self, other: &Scalar<'_>) -> Ordering {
         self.kind.cmp(&other.kind).then_with(|| {
             if self.kind == Kind::Number {
                 Number::new(&self.bytes).compare(&Number::new(&other.bytes))
@@ -155,7 +155,7 @@ impl<'a> Scalar<'a> {
     }
 
     /// Returns the JSON of a constant.
-    pub fn to_json(&self) -> Vec<u8> {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         match self.kind {
             Kind::String => json_string(&self.bytes),
             Kind::Number => self.bytes.to_vec(),

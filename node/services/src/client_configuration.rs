@@ -24,7 +24,7 @@ service! {
 }
 
 impl Service {
-    pub async fn get_client_configuration(
+    pub(crate) async fn get_client_configuration(
         &self,
         call: DatabaseCall<GetClientConfigurationRequest>,
     ) -> Result<GetClientConfigurationResponse, Status> {
@@ -36,7 +36,7 @@ impl Service {
         })
     }
 
-    pub async fn get_cluster_client_configuration(
+    pub(crate) async fn get_cluster_client_configuration(
         &self,
         call: Call<GetClusterClientConfigurationRequest>,
     ) -> Result<GetClusterClientConfigurationResponse, Status> {
@@ -44,7 +44,7 @@ impl Service {
         Ok(GetClusterClientConfigurationResponse { configuration })
     }
 
-    pub async fn set_client_configuration(
+    pub(crate) async fn set_client_configuration(
         &self,
         call: Call<SetClientConfigurationRequest>,
     ) -> Result<SetClientConfigurationResponse, Status> {
@@ -55,7 +55,7 @@ impl Service {
         Ok(SetClientConfigurationResponse { revision: new_revision(applied)? })
     }
 
-    pub async fn set_database_client_configuration(
+    pub(crate) async fn set_database_client_configuration(
         &self,
         call: DatabaseCall<SetDatabaseClientConfigurationRequest>,
     ) -> Result<SetDatabaseClientConfigurationResponse, Status> {

@@ -35,7 +35,7 @@ service! {
 }
 
 impl Service {
-    pub async fn get_topology(
+    pub(crate) async fn get_topology(
         &self,
         call: Call<GetTopologyRequest>,
     ) -> Result<GetTopologyResponse, Status> {
@@ -52,7 +52,7 @@ impl Service {
         })
     }
 
-    pub async fn get_status(
+    pub(crate) async fn get_status(
         &self,
         call: Call<GetStatusRequest>,
     ) -> Result<GetStatusResponse, Status> {
@@ -80,7 +80,7 @@ impl Service {
         })
     }
 
-    pub async fn create_join_token(
+    pub(crate) async fn create_join_token(
         &self,
         call: Call<CreateJoinTokenRequest>,
     ) -> Result<CreateJoinTokenResponse, Status> {
@@ -103,7 +103,7 @@ impl Service {
         })
     }
 
-    pub async fn list_join_tokens(
+    pub(crate) async fn list_join_tokens(
         &self,
         call: Call<ListJoinTokensRequest>,
     ) -> Result<ListJoinTokensResponse, Status> {
@@ -122,7 +122,7 @@ impl Service {
         Ok(ListJoinTokensResponse { tokens })
     }
 
-    pub async fn revoke_join_token(
+    pub(crate) async fn revoke_join_token(
         &self,
         call: Call<RevokeJoinTokenRequest>,
     ) -> Result<RevokeJoinTokenResponse, Status> {
@@ -133,7 +133,7 @@ impl Service {
         Ok(RevokeJoinTokenResponse {})
     }
 
-    pub async fn join(&self, call: Call<JoinRequest>) -> Result<JoinResponse, Status> {
+    pub(crate) async fn join(&self, call: Call<JoinRequest>) -> Result<JoinResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
         let node = joining(asked, &context)?;
@@ -149,7 +149,7 @@ impl Service {
         })
     }
 
-    pub async fn remove_node(
+    pub(crate) async fn remove_node(
         &self,
         call: Call<RemoveNodeRequest>,
     ) -> Result<RemoveNodeResponse, Status> {
@@ -164,7 +164,7 @@ impl Service {
         Ok(RemoveNodeResponse {})
     }
 
-    pub async fn promote_node(
+    pub(crate) async fn promote_node(
         &self,
         call: Call<PromoteNodeRequest>,
     ) -> Result<PromoteNodeResponse, Status> {
@@ -178,7 +178,7 @@ impl Service {
         Ok(PromoteNodeResponse {})
     }
 
-    pub async fn demote_node(
+    pub(crate) async fn demote_node(
         &self,
         call: Call<DemoteNodeRequest>,
     ) -> Result<DemoteNodeResponse, Status> {
@@ -192,7 +192,7 @@ impl Service {
         Ok(DemoteNodeResponse {})
     }
 
-    pub async fn transfer_leader(
+    pub(crate) async fn transfer_leader(
         &self,
         call: Call<TransferLeaderRequest>,
     ) -> Result<TransferLeaderResponse, Status> {
@@ -205,7 +205,7 @@ impl Service {
         Ok(TransferLeaderResponse {})
     }
 
-    pub async fn trigger_snapshot(
+    pub(crate) async fn trigger_snapshot(
         &self,
         call: Call<TriggerSnapshotRequest>,
     ) -> Result<TriggerSnapshotResponse, Status> {

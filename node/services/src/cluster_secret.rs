@@ -68,7 +68,7 @@ impl From<Error> for Status {
 }
 
 /// This node's handle to the cluster secrets.
-pub struct Secrets<'a> {
+pub(crate) struct Secrets<'a> {
     engine: &'a dyn Engine,
     sealing: &'a SealingKey,
 }
@@ -76,7 +76,7 @@ pub struct Secrets<'a> {
 impl<'a> Secrets<'a> {
     /// Creates a handle that decrypts secrets with this node's sealing key.
     #[must_use]
-    pub fn new(engine: &'a dyn Engine, sealing: &'a SealingKey) -> Self {
+    pub(crate) fn new(engine: &'a dyn Engine, sealing: &'a SealingKey) -> Self {
         Self { engine, sealing }
     }
 
@@ -84,7 +84,7 @@ impl<'a> Secrets<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] if the secret cannot be created or decrypted.
-    pub async fn current(&self, deadline: Instant) -> Result<ClusterSecret, Error> {
+    pub(crate) async fn current(&self, deadline: Instant) -> Result<ClusterSecret, Error> {
         let registry = self.engine.fresh(deadline).await?.registry;
         if registry.current_cluster_secret().is_none() {
             self.make(&registry, 0, deadline).await?;
@@ -98,7 +98,7 @@ impl<'a> Secrets<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] if this node does not have the secret, or if the content is damaged.
-    pub fn open_factor(
+    pub(crate) fn open_factor(
         &self,
         registry: &Registry,
         record: &SecondFactorRecord,
@@ -113,7 +113,7 @@ impl<'a> Secrets<'a> {
     ///
     /// # Errors
     /// [`Error::Crypto`] if the random number generator failed.
-    pub fn seal_factor(
+    pub(crate) fn seal_factor(
         secret: &ClusterSecret,
         owner: &Thumbprint,
         content: &[u8],
@@ -168,7 +168,7 @@ impl<'a> Secrets<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] if a step failed. The next round retries it.
-    pub async fn tend(&self) -> Result<(), Error> {
+    pub(crate) async fn tend(&self) -> Result<(), Error> {
         let registry = self.engine.registry();
         let Some(current) = registry.current_cluster_secret() else { return Ok(()) };
         if !self.is_responsible(current).await {

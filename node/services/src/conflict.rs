@@ -23,7 +23,7 @@ service! {
 }
 
 impl Service {
-    pub async fn merge_documents(
+    pub(crate) async fn merge_documents(
         &self,
         call: DatabaseCall<MergeDocumentsRequest>,
     ) -> Result<MergeDocumentsResponse, Status> {
@@ -42,7 +42,7 @@ impl Service {
         Ok(MergeDocumentsResponse { counts: outcome.merge_counts, position })
     }
 
-    pub async fn accept_source(
+    pub(crate) async fn accept_source(
         &self,
         call: DatabaseCall<AcceptSourceRequest>,
     ) -> Result<AcceptSourceResponse, Status> {
@@ -56,7 +56,7 @@ impl Service {
         Ok(AcceptSourceResponse { thumbprints: outcome.source_thumbprints })
     }
 
-    pub async fn resolve_conflict(
+    pub(crate) async fn resolve_conflict(
         &self,
         mut call: DatabaseCall<ResolveConflictRequest>,
     ) -> Result<ResolveConflictResponse, Status> {
@@ -73,7 +73,7 @@ impl Service {
         Ok(ResolveConflictResponse { etag: outcome.resolved_etag, position })
     }
 
-    pub async fn set_conflict_rules(
+    pub(crate) async fn set_conflict_rules(
         &self,
         call: DatabaseCall<SetConflictRulesRequest>,
     ) -> Result<SetConflictRulesResponse, Status> {

@@ -19,7 +19,7 @@ use super::{Services, client_configuration::RevisionHeader};
 use crate::limits;
 
 /// A stream of responses.
-pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Configures compression and the maximum message sizes of a service. `edge/rpcs.rs` sets lower per-RPC request limits.
 macro_rules! bounded {

@@ -44,7 +44,7 @@ service! {
 }
 
 impl Service {
-    pub async fn create_database(
+    pub(crate) async fn create_database(
         &self,
         call: Call<CreateDatabaseRequest>,
     ) -> Result<CreateDatabaseResponse, Status> {
@@ -64,7 +64,7 @@ impl Service {
         Ok(CreateDatabaseResponse { record })
     }
 
-    pub async fn list_databases(
+    pub(crate) async fn list_databases(
         &self,
         call: Call<ListDatabasesRequest>,
     ) -> Result<ListDatabasesResponse, Status> {
@@ -92,7 +92,7 @@ impl Service {
         Ok(ListDatabasesResponse { databases, next_page_token })
     }
 
-    pub async fn get_database(
+    pub(crate) async fn get_database(
         &self,
         call: DatabaseCall<GetDatabaseRequest>,
     ) -> Result<GetDatabaseResponse, Status> {
@@ -104,7 +104,7 @@ impl Service {
         Ok(GetDatabaseResponse { database })
     }
 
-    pub async fn get_database_record(
+    pub(crate) async fn get_database_record(
         &self,
         call: Call<GetDatabaseRecordRequest>,
     ) -> Result<GetDatabaseRecordResponse, Status> {
@@ -119,7 +119,7 @@ impl Service {
         Ok(GetDatabaseRecordResponse { record })
     }
 
-    pub async fn enable_database(
+    pub(crate) async fn enable_database(
         &self,
         call: Call<EnableDatabaseRequest>,
     ) -> Result<EnableDatabaseResponse, Status> {
@@ -128,7 +128,7 @@ impl Service {
         Ok(EnableDatabaseResponse { record: Some(record) })
     }
 
-    pub async fn disable_database(
+    pub(crate) async fn disable_database(
         &self,
         call: Call<DisableDatabaseRequest>,
     ) -> Result<DisableDatabaseResponse, Status> {
@@ -137,7 +137,7 @@ impl Service {
         Ok(DisableDatabaseResponse { record: Some(record) })
     }
 
-    pub async fn set_database_limit(
+    pub(crate) async fn set_database_limit(
         &self,
         call: Call<SetDatabaseLimitRequest>,
     ) -> Result<SetDatabaseLimitResponse, Status> {
@@ -153,7 +153,7 @@ impl Service {
         Ok(SetDatabaseLimitResponse { record })
     }
 
-    pub async fn set_database_settings(
+    pub(crate) async fn set_database_settings(
         &self,
         call: DatabaseCall<SetDatabaseSettingsRequest>,
     ) -> Result<SetDatabaseSettingsResponse, Status> {
@@ -175,7 +175,7 @@ impl Service {
         Ok(SetDatabaseSettingsResponse { etag: outcome.settings_etag })
     }
 
-    pub async fn set_expiration_settings(
+    pub(crate) async fn set_expiration_settings(
         &self,
         call: DatabaseCall<SetExpirationSettingsRequest>,
     ) -> Result<SetExpirationSettingsResponse, Status> {
@@ -189,7 +189,7 @@ impl Service {
         Ok(SetExpirationSettingsResponse { etag: outcome.settings_etag })
     }
 
-    pub async fn delete_database(
+    pub(crate) async fn delete_database(
         &self,
         call: Call<DeleteDatabaseRequest>,
     ) -> Result<DeleteDatabaseResponse, Status> {

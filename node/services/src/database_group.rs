@@ -36,7 +36,7 @@ use crate::limits;
 const OPERATION_PREFIX: &str = "group-";
 
 impl Service {
-    pub async fn add_database_node(
+    pub(crate) async fn add_database_node(
         &self,
         call: Call<AddDatabaseNodeRequest>,
     ) -> Result<AddDatabaseNodeResponse, Status> {
@@ -47,7 +47,7 @@ impl Service {
         Ok(AddDatabaseNodeResponse { operation_id })
     }
 
-    pub async fn remove_database_node(
+    pub(crate) async fn remove_database_node(
         &self,
         call: Call<RemoveDatabaseNodeRequest>,
     ) -> Result<RemoveDatabaseNodeResponse, Status> {
@@ -58,7 +58,7 @@ impl Service {
         Ok(RemoveDatabaseNodeResponse { operation_id })
     }
 
-    pub async fn set_database_node_role(
+    pub(crate) async fn set_database_node_role(
         &self,
         call: Call<SetDatabaseNodeRoleRequest>,
     ) -> Result<SetDatabaseNodeRoleResponse, Status> {
@@ -76,7 +76,7 @@ impl Service {
         Ok(SetDatabaseNodeRoleResponse { operation_id })
     }
 
-    pub async fn set_database_replicas(
+    pub(crate) async fn set_database_replicas(
         &self,
         call: Call<SetDatabaseReplicasRequest>,
     ) -> Result<SetDatabaseReplicasResponse, Status> {
@@ -88,7 +88,7 @@ impl Service {
         Ok(SetDatabaseReplicasResponse {})
     }
 
-    pub async fn order_database_nodes(
+    pub(crate) async fn order_database_nodes(
         &self,
         call: Call<OrderDatabaseNodesRequest>,
     ) -> Result<OrderDatabaseNodesResponse, Status> {

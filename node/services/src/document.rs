@@ -32,7 +32,7 @@ service! {
 }
 
 impl Service {
-    pub async fn query_documents(
+    pub(crate) async fn query_documents(
         &self,
         call: DatabaseCall<QueryDocumentsRequest>,
     ) -> Result<Messages<QueryDocumentsResponse>, Status> {
@@ -52,7 +52,7 @@ impl Service {
         Ok(reserved.boxed())
     }
 
-    pub async fn put_document(
+    pub(crate) async fn put_document(
         &self,
         call: DatabaseCall<PutDocumentRequest>,
     ) -> Result<PutDocumentResponse, Status> {
@@ -65,7 +65,7 @@ impl Service {
         Ok(PutDocumentResponse { id: result.id, etag: result.etag, position })
     }
 
-    pub async fn patch_document(
+    pub(crate) async fn patch_document(
         &self,
         call: DatabaseCall<PatchDocumentRequest>,
     ) -> Result<PatchDocumentResponse, Status> {
@@ -77,7 +77,7 @@ impl Service {
         Ok(PatchDocumentResponse { etag: result.etag, changed: !result.unchanged, position })
     }
 
-    pub async fn delete_document(
+    pub(crate) async fn delete_document(
         &self,
         call: DatabaseCall<DeleteDocumentRequest>,
     ) -> Result<DeleteDocumentResponse, Status> {
@@ -89,7 +89,7 @@ impl Service {
         Ok(DeleteDocumentResponse { deleted: result.deleted, position })
     }
 
-    pub async fn patch_by_query(
+    pub(crate) async fn patch_by_query(
         &self,
         call: DatabaseCall<PatchByQueryRequest>,
     ) -> Result<PatchByQueryResponse, Status> {
@@ -102,7 +102,7 @@ impl Service {
         Ok(PatchByQueryResponse { operation_id: self.0.change_by_query(call, task).await? })
     }
 
-    pub async fn delete_by_query(
+    pub(crate) async fn delete_by_query(
         &self,
         call: DatabaseCall<DeleteByQueryRequest>,
     ) -> Result<DeleteByQueryResponse, Status> {
@@ -112,7 +112,7 @@ impl Service {
         Ok(DeleteByQueryResponse { operation_id: self.0.change_by_query(call, task).await? })
     }
 
-    pub async fn batch_write(
+    pub(crate) async fn batch_write(
         &self,
         call: DatabaseCall<BatchWriteRequest>,
     ) -> Result<BatchWriteResponse, Status> {
@@ -130,7 +130,7 @@ impl Service {
         })
     }
 
-    pub async fn reserve_identifiers(
+    pub(crate) async fn reserve_identifiers(
         &self,
         call: DatabaseCall<ReserveIdentifiersRequest>,
     ) -> Result<ReserveIdentifiersResponse, Status> {

@@ -20,7 +20,7 @@ service! {
 }
 
 impl Service {
-    pub async fn put_index(
+    pub(crate) async fn put_index(
         &self,
         call: DatabaseCall<PutIndexRequest>,
     ) -> Result<PutIndexResponse, Status> {
@@ -35,7 +35,7 @@ impl Service {
         })
     }
 
-    pub async fn delete_index(
+    pub(crate) async fn delete_index(
         &self,
         call: DatabaseCall<DeleteIndexRequest>,
     ) -> Result<DeleteIndexResponse, Status> {
@@ -46,7 +46,7 @@ impl Service {
         Ok(DeleteIndexResponse { position })
     }
 
-    pub async fn set_index_state(
+    pub(crate) async fn set_index_state(
         &self,
         call: DatabaseCall<SetIndexStateRequest>,
     ) -> Result<SetIndexStateResponse, Status> {
@@ -62,7 +62,7 @@ impl Service {
         Ok(SetIndexStateResponse { changed: outcome.index_changed, position })
     }
 
-    pub async fn reset_index(
+    pub(crate) async fn reset_index(
         &self,
         call: DatabaseCall<ResetIndexRequest>,
     ) -> Result<ResetIndexResponse, Status> {

@@ -17,11 +17,11 @@
 macro_rules! service {
     ($(#[$doc:meta])+) => {
         $(#[$doc])+
-        pub struct Service(Arc<Services>);
+        pub(crate) struct Service(Arc<Services>);
 
         impl Service {
             /// Creates the service.
-            pub fn new(services: &Arc<Services>) -> Self {
+            pub(crate) fn new(services: &Arc<Services>) -> Self {
                 Self(services.clone())
             }
 

@@ -37,7 +37,7 @@ service! {
 }
 
 impl Service {
-    pub async fn list_connections(
+    pub(crate) async fn list_connections(
         &self,
         call: Call<ListConnectionsRequest>,
     ) -> Result<ListConnectionsResponse, Status> {
@@ -70,7 +70,7 @@ impl Service {
 
     /// Closes connections. The action and the number of open connections are recorded in the audit log first, and each
     /// node checks the caller's access again.
-    pub async fn close_connections(
+    pub(crate) async fn close_connections(
         &self,
         call: Call<CloseConnectionsRequest>,
     ) -> Result<CloseConnectionsResponse, Status> {
@@ -102,7 +102,7 @@ impl Service {
         Ok(CloseConnectionsResponse { nodes: told.collect(), note: note.to_owned() })
     }
 
-    pub async fn get_metrics(
+    pub(crate) async fn get_metrics(
         &self,
         call: Call<GetMetricsRequest>,
     ) -> Result<GetMetricsResponse, Status> {

@@ -35,7 +35,7 @@ service! {
 }
 
 impl Service {
-    pub async fn cancel_operation(
+    pub(crate) async fn cancel_operation(
         &self,
         call: DatabaseCall<CancelOperationRequest>,
     ) -> Result<CancelOperationResponse, Status> {

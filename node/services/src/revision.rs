@@ -24,7 +24,7 @@ service! {
 }
 
 impl Service {
-    pub async fn revert_document(
+    pub(crate) async fn revert_document(
         &self,
         call: DatabaseCall<RevertDocumentRequest>,
     ) -> Result<RevertDocumentResponse, Status> {
@@ -36,7 +36,7 @@ impl Service {
         Ok(RevertDocumentResponse { etag: result.etag, changed: !result.unchanged, position })
     }
 
-    pub async fn revert_database(
+    pub(crate) async fn revert_database(
         &self,
         call: DatabaseCall<RevertDatabaseRequest>,
     ) -> Result<RevertDatabaseResponse, Status> {
@@ -53,7 +53,7 @@ impl Service {
         Ok(RevertDatabaseResponse { operation_id: self.0.start_operation(call, start).await? })
     }
 
-    pub async fn delete_revisions(
+    pub(crate) async fn delete_revisions(
         &self,
         call: DatabaseCall<DeleteRevisionsRequest>,
     ) -> Result<DeleteRevisionsResponse, Status> {
@@ -64,7 +64,7 @@ impl Service {
         Ok(DeleteRevisionsResponse { deleted: outcome.deleted_versions, position })
     }
 
-    pub async fn set_revision_settings(
+    pub(crate) async fn set_revision_settings(
         &self,
         call: DatabaseCall<SetRevisionSettingsRequest>,
     ) -> Result<SetRevisionSettingsResponse, Status> {

@@ -41,7 +41,7 @@ service! {
 }
 
 impl Service {
-    pub async fn list_server_certificates(
+    pub(crate) async fn list_server_certificates(
         &self,
         call: Call<ListServerCertificatesRequest>,
     ) -> Result<ListServerCertificatesResponse, Status> {
@@ -57,7 +57,7 @@ impl Service {
         Ok(ListServerCertificatesResponse { certificates })
     }
 
-    pub async fn replace_server_certificates(
+    pub(crate) async fn replace_server_certificates(
         &self,
         call: Call<ReplaceServerCertificatesRequest>,
     ) -> Result<ReplaceServerCertificatesResponse, Status> {
@@ -96,7 +96,7 @@ impl Service {
         Ok(ReplaceServerCertificatesResponse { unchanged: false, replacement: Some(replacement) })
     }
 
-    pub async fn get_server_certificate_replacement(
+    pub(crate) async fn get_server_certificate_replacement(
         &self,
         call: Call<GetServerCertificateReplacementRequest>,
     ) -> Result<GetServerCertificateReplacementResponse, Status> {
@@ -106,7 +106,7 @@ impl Service {
         Ok(GetServerCertificateReplacementResponse { replacement })
     }
 
-    pub async fn abort_server_certificate_replacement(
+    pub(crate) async fn abort_server_certificate_replacement(
         &self,
         call: Call<AbortServerCertificateReplacementRequest>,
     ) -> Result<AbortServerCertificateReplacementResponse, Status> {
@@ -125,7 +125,7 @@ impl Service {
         Ok(AbortServerCertificateReplacementResponse { replacement })
     }
 
-    pub async fn reload_server_certificate(
+    pub(crate) async fn reload_server_certificate(
         &self,
         call: Call<ReloadServerCertificateRequest>,
     ) -> Result<ReloadServerCertificateResponse, Status> {
@@ -143,7 +143,7 @@ impl Service {
         })
     }
 
-    pub async fn revoke_server_certificate(
+    pub(crate) async fn revoke_server_certificate(
         &self,
         call: Call<RevokeServerCertificateRequest>,
     ) -> Result<RevokeServerCertificateResponse, Status> {
@@ -156,7 +156,7 @@ impl Service {
         Ok(RevokeServerCertificateResponse {})
     }
 
-    pub async fn list_server_cas(
+    pub(crate) async fn list_server_cas(
         &self,
         call: Call<ListServerCasRequest>,
     ) -> Result<ListServerCasResponse, Status> {
@@ -166,7 +166,7 @@ impl Service {
         Ok(ListServerCasResponse { cas: anchors.list() })
     }
 
-    pub async fn change_server_cas(
+    pub(crate) async fn change_server_cas(
         &self,
         call: Call<ChangeServerCasRequest>,
     ) -> Result<ChangeServerCasResponse, Status> {

@@ -8,7 +8,7 @@ type FailureCallback = Box<dyn FnOnce(&str) + Send>;
 
 /// The first failure, if any, and the callback to notify.
 #[derive(Default)]
-pub struct FailureLatch {
+pub(crate) struct FailureLatch {
     why: OnceLock<String>,
     told: Mutex<Option<FailureCallback>>,
 }
@@ -17,13 +17,13 @@ impl FailureLatch {
     /// Returns the reason for the first failure, or `None` if there was no failure. After a failure, nothing may be
     /// written.
     #[must_use]
-    pub fn why(&self) -> Option<&str> {
+    pub(crate) fn why(&self) -> Option<&str> {
         self.why.get().map(String::as_str)
     }
 
     /// Sets the callback for the first failure. It is called once, on another thread, or immediately if a failure has
     /// already occurred.
-    pub fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
+    pub(crate) fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
         let mut told = self.told.lock();
         match self.why.get() {
             Some(why) => {
@@ -35,7 +35,7 @@ impl FailureLatch {
     }
 
     /// Records a failure and calls the callback. Does nothing if a failure has already been recorded.
-    pub fn fail(&self, why: &str) {
+    pub(crate) fn fail(&self, why: &str) {
         let told = {
             let mut told = self.told.lock();
             if self.why.set(why.to_owned()).is_err() {

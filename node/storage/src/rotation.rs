@@ -65,7 +65,7 @@ pub struct Progress {
 }
 
 /// A callback that reseals data stored outside the tables but encrypted with the node's own data key.
-pub type ResealCallback = Box<dyn Fn() -> Result<()> + Send + Sync>;
+pub(crate) type ResealCallback = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// Rotates keys in the background. Dropping this value stops the background thread.
 pub struct Rotation {

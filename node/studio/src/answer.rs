@@ -11,15 +11,15 @@ use tonic_types::StatusExt as _;
 use super::{assets, outcome::FormError, visit::Frame};
 
 /// The result of a handler: a page, or an error page.
-pub type Answer = Result<Response, Box<ErrorPage>>;
+pub(crate) type Answer = Result<Response, Box<ErrorPage>>;
 
 /// Renders a template as a page.
-pub fn page(template: &impl Template) -> Response {
+pub(crate) fn page(template: &impl Template) -> Response {
     page_with(StatusCode::OK, template)
 }
 
 /// Renders a template as a page with this status.
-pub fn page_with(status: StatusCode, template: &impl Template) -> Response {
+pub(crate) fn page_with(status: StatusCode, template: &impl Template) -> Response {
     match template.render() {
         Ok(text) => (status, Html(text)).into_response(),
         Err(error) => {
@@ -31,12 +31,12 @@ pub fn page_with(status: StatusCode, template: &impl Template) -> Response {
 }
 
 /// Redirects with a 303 after a change, so that reloading does not resubmit the form (RFC 9110, 15.4.4).
-pub fn see(path: &str) -> Response {
+pub(crate) fn see(path: &str) -> Response {
     Redirect::to(path).into_response()
 }
 
 /// Returns a standalone page with a short message, for requests from unidentified users.
-pub fn alone(status: StatusCode, title: &str, why: &str) -> Response {
+pub(crate) fn alone(status: StatusCode, title: &str, why: &str) -> Response {
     let (style, _, icon) = files();
     page_with(status, &StandalonePage { style, icon, title, why })
 }
@@ -51,7 +51,7 @@ struct StandalonePage<'a> {
 }
 
 /// Returns a bare error response with a short message, which the `guard` middleware later renders as a page.
-pub fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
+pub(crate) fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
     let mut response = status.into_response();
     response.extensions_mut().insert(ErrorMessage(why));
     response
@@ -59,10 +59,10 @@ pub fn plain_refusal(status: StatusCode, why: &'static str) -> Response {
 
 /// An error message that has not been rendered as a page yet.
 #[derive(Debug, Clone, Copy)]
-pub struct ErrorMessage(pub &'static str);
+pub(crate) struct ErrorMessage(pub &'static str);
 
 /// Returns an error page with a short message, inside the shared page layout.
-pub fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Response {
+pub(crate) fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Response {
     let wrong = FormError::plain(frame, why, !status.is_server_error());
     page_with(status, &RefusedPage { frame, title, wrong })
 }
@@ -116,13 +116,13 @@ impl IntoResponse for Box<ErrorPage> {
 }
 
 /// Returns the error reason (google.rpc.ErrorInfo), such as `NO_LEADER`; empty if it is missing.
-pub fn reason(status: &Status) -> String {
+pub(crate) fn reason(status: &Status) -> String {
     status.get_details_error_info().map(|info| info.reason).unwrap_or_default()
 }
 
 /// Returns the invalid request field and what is wrong with it. If the error is not specific to a field, returns an
 /// empty name and the error message.
-pub fn field(status: &Status) -> (String, String) {
+pub(crate) fn field(status: &Status) -> (String, String) {
     let violation =
         status.get_details_bad_request().and_then(|bad| bad.field_violations.into_iter().next());
     match violation {
@@ -132,7 +132,7 @@ pub fn field(status: &Status) -> (String, String) {
 }
 
 /// Maps a gRPC status code to the closest HTTP status and a page title.
-pub fn as_http(code: Code) -> (StatusCode, &'static str) {
+pub(crate) fn as_http(code: Code) -> (StatusCode, &'static str) {
     match code {
         Code::Ok => (StatusCode::OK, "Done"),
         Code::InvalidArgument | Code::OutOfRange => (StatusCode::BAD_REQUEST, "Invalid request"),
@@ -154,6 +154,6 @@ pub fn as_http(code: Code) -> (StatusCode, &'static str) {
 
 /// Returns the paths of the stylesheet, the script and the icon.
 #[must_use]
-pub fn files() -> (String, String, String) {
+pub(crate) fn files() -> (String, String, String) {
     assets::all().into()
 }

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// The home page path.
-pub const HOME: &str = "/studio";
+pub(crate) const HOME: &str = "/studio";
 
 /// A section of the Studio: a main menu entry and its pages.
 pub struct Area {
@@ -27,7 +27,7 @@ pub struct Area {
 
 /// All sections in menu order. The overview must be first: its prefix matches every page, and [`of`] searches from the
 /// end.
-pub const AREAS: [Area; 8] = [
+pub(crate) const AREAS: [Area; 8] = [
     Area {
         title: "Overview",
         page: HOME,
@@ -95,12 +95,12 @@ pub const AREAS: [Area; 8] = [
 ];
 
 /// Returns the routes of all sections.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     AREAS.iter().fold(Router::new(), |router, area| router.merge((area.routes)()))
 }
 
 /// Returns the section that a path belongs to, or `None` for paths outside the Studio.
 #[must_use]
-pub fn of(path: &str) -> Option<&'static Area> {
+pub(crate) fn of(path: &str) -> Option<&'static Area> {
     AREAS.iter().rev().find(|area| path.starts_with(area.begins))
 }

@@ -34,7 +34,7 @@ use super::{
 };
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/audit", get(page))
         .route("/studio/audit/live", get(live))
@@ -51,7 +51,7 @@ const PAGE_SIZE: u32 = 100;
 /// The query parameters for the page.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct PageRequest {
+pub(crate) struct PageRequest {
     actor: String,
     operation: String,
     target: String,
@@ -140,7 +140,7 @@ fn recorded(operation: &str) -> &str {
 }
 
 /// An audit record as a table row.
-pub struct Row {
+pub(crate) struct Row {
     /// The record.
     pub it: AuditRecord,
 }
@@ -148,13 +148,13 @@ pub struct Row {
 impl Row {
     /// Creates a row from a record.
     #[must_use]
-    pub fn of(it: AuditRecord) -> Self {
+    pub(crate) fn of(it: AuditRecord) -> Self {
         Self { it }
     }
 
     /// Returns the operation's display name.
     #[must_use]
-    pub fn operation(&self) -> &str {
+    pub(crate) fn operation(&self) -> &str {
         let recorded = self.it.operation.as_str();
         let is_enabled = !self.it.asked.iter().any(|it| it.name == "disabled");
         match (recorded, self.outcome()) {
@@ -171,13 +171,13 @@ impl Row {
 
     /// Returns the time in UTC.
     #[must_use]
-    pub fn at(&self) -> String {
+    pub(crate) fn at(&self) -> String {
         words::moment(self.it.at_unix_ms)
     }
 
     /// Returns the outcome.
     #[must_use]
-    pub fn outcome(&self) -> &'static str {
+    pub(crate) fn outcome(&self) -> &'static str {
         match AuditOutcome::try_from(self.it.outcome) {
             Ok(AuditOutcome::Applied) => "applied",
             Ok(AuditOutcome::Refused) => "refused",
@@ -189,7 +189,7 @@ impl Row {
 
     /// Returns the CSS class for the outcome badge.
     #[must_use]
-    pub fn class(&self) -> &'static str {
+    pub(crate) fn class(&self) -> &'static str {
         match self.outcome() {
             "denied" => "bad",
             "refused" => "warn",
@@ -199,7 +199,7 @@ impl Row {
 
     /// Returns the name of the actor.
     #[must_use]
-    pub fn actor(&self) -> String {
+    pub(crate) fn actor(&self) -> String {
         match (self.it.actor_name.as_str(), self.it.actor.as_slice()) {
             ("", []) => words::NONE.to_owned(),
             ("", actor) => words::short(&hex::encode(actor)).to_owned(),
@@ -209,13 +209,13 @@ impl Row {
 
     /// Returns the actor's thumbprint; empty if the node itself initiated the action.
     #[must_use]
-    pub fn thumbprint(&self) -> String {
+    pub(crate) fn thumbprint(&self) -> String {
         hex::encode(&self.it.actor)
     }
 
     /// Returns the target's display text, omitting any certificate thumbprint.
     #[must_use]
-    pub fn kind(&self) -> &str {
+    pub(crate) fn kind(&self) -> &str {
         match self.certificate() {
             Some(thumbprint) => &self.it.target[..self.it.target.len() - thumbprint.len()],
             None if self.it.target == "trust \\u{0}" => "security policy",
@@ -226,7 +226,7 @@ impl Row {
 
     /// Returns the thumbprint if the target is a certificate: the last word of the target.
     #[must_use]
-    pub fn certificate(&self) -> Option<&str> {
+    pub(crate) fn certificate(&self) -> Option<&str> {
         let (_, last) = self.it.target.rsplit_once(' ')?;
         let is_thumbprint =
             last.len() == THUMBPRINT_DIGITS && last.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -235,13 +235,13 @@ impl Row {
 
     /// Returns the first digits of the target's thumbprint; empty if the target is not a certificate.
     #[must_use]
-    pub fn short(&self) -> &str {
+    pub(crate) fn short(&self) -> &str {
         words::short(self.certificate().unwrap_or_default())
     }
 
     /// Returns the reason, followed by a repeat count if the record covers several identical events.
     #[must_use]
-    pub fn why(&self) -> String {
+    pub(crate) fn why(&self) -> String {
         let times =
             if self.it.count > 1 { format!(" ({} times)", self.it.count) } else { String::new() };
         format!("{}{times}", self.it.reason)
@@ -249,13 +249,13 @@ impl Row {
 
     /// Formats the number of changes that were omitted from this audit record.
     #[must_use]
-    pub fn left_out(&self) -> String {
+    pub(crate) fn left_out(&self) -> String {
         words::several(self.it.changes_left_out, "changed record")
     }
 
     /// Returns whether the record has details that its row does not show.
     #[must_use]
-    pub fn has_more(&self) -> bool {
+    pub(crate) fn has_more(&self) -> bool {
         !self.it.asked.is_empty()
             || !self.it.changes.is_empty()
             || !self.it.details.is_empty()
@@ -301,7 +301,7 @@ struct Rows {
 }
 
 /// `GET /studio/audit`.
-pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     list(visit, asked, None).await
 }
 
@@ -340,7 +340,7 @@ async fn end(calls: &Calls) -> Result<u64, Status> {
 }
 
 /// `POST /studio/audit/verify`: shows the result above the same list as before.
-pub async fn verify(visit: Visit, FormBody(asked): FormBody<PageRequest>) -> Answer {
+pub(crate) async fn verify(visit: Visit, FormBody(asked): FormBody<PageRequest>) -> Answer {
     let verified = visit.calls.audit().verify(VerifyRequest {}).await;
     let verified = verified.map_err(ErrorPage::before_change(&visit.frame))?.into_inner();
     list(visit, asked, Some(verified)).await
@@ -356,7 +356,11 @@ fn last_seen(headers: &HeaderMap, asked: &PageRequest) -> Option<u64> {
 /// `GET /studio/audit/live`: new rows as server-sent events. The ID of each event is the sequence number of its last
 /// record. The stream ends with the underlying call: when the certificate loses permissions or expires, or after at
 /// most an hour.
-pub async fn live(visit: Visit, headers: HeaderMap, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn live(
+    visit: Visit,
+    headers: HeaderMap,
+    Query(asked): Query<PageRequest>,
+) -> Answer {
     let Visit { calls, frame } = visit;
     let after_sequence = match last_seen(&headers, &asked) {
         Some(sequence) => sequence,
@@ -391,7 +395,7 @@ fn ended(why: &str) -> Event {
 }
 
 /// `POST /studio/audit/export`: all records as JSON lines, in the format for offline verification.
-pub async fn export(visit: Visit) -> Answer {
+pub(crate) async fn export(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let stream = calls.audit().export(ExportRequest { request_id: String::new() }).await;
     let stream = stream.map_err(ErrorPage::before_change(&frame))?.into_inner();

@@ -24,7 +24,7 @@ const GRACE_MS: i64 = 2_000;
 type Values = Vec<Option<f64>>;
 
 /// A chart with its labels, rendered by `chart.html`.
-pub struct Chart {
+pub(crate) struct Chart {
     /// An ID that is unique on the page.
     pub id: &'static str,
     /// The title.
@@ -40,7 +40,7 @@ pub struct Chart {
 }
 
 /// A line in a chart.
-pub struct Line {
+pub(crate) struct Line {
     /// The name in the legend.
     pub name: &'static str,
     /// The CSS class that sets its colour and pattern.
@@ -85,21 +85,21 @@ impl Chart {
 
     /// Returns whether there is nothing to draw.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.lines.iter().all(|line| line.path.is_empty())
     }
 }
 
 /// The hour that the charts show.
 #[derive(Debug, Clone, Copy)]
-pub struct Hour {
+pub(crate) struct Hour {
     first_slot: i64,
 }
 
 impl Hour {
     /// Returns the one-hour window ending at the latest sample that all nodes have had time to report.
     #[must_use]
-    pub fn until(now: i64) -> Self {
+    pub(crate) fn until(now: i64) -> Self {
         let last = now.saturating_sub(GRACE_MS).div_euclid(SLOT_MS) - 1;
         Self { first_slot: last - (SLOTS as i64 - 1) }
     }
@@ -134,7 +134,7 @@ impl Hour {
 
     /// Returns the chart of calls per second across all nodes. A second line shows the denied and failed calls.
     #[must_use]
-    pub fn rates(self, nodes: &[NodeMetrics]) -> Chart {
+    pub(crate) fn rates(self, nodes: &[NodeMetrics]) -> Chart {
         let calls = self.values(nodes, |it| per_second(it, it.calls), |a, b| a + b);
         let wrong = self.values(
             nodes,
@@ -155,7 +155,7 @@ impl Hour {
 
     /// Returns the latency chart (median and p99) for the slowest node.
     #[must_use]
-    pub fn latencies(self, nodes: &[NodeMetrics]) -> Chart {
+    pub(crate) fn latencies(self, nodes: &[NodeMetrics]) -> Chart {
         let ms = |us: u64| (us > 0).then(|| us as f64 / 1_000.0);
         let half = self.values(nodes, |it| ms(it.p50_us), f64::max);
         let most = self.values(nodes, |it| ms(it.p99_us), f64::max);
@@ -174,7 +174,7 @@ impl Hour {
 
     /// Returns a sparkline of one node's calls per second, averaged over each minute: its SVG path and its summary.
     #[must_use]
-    pub fn spark(self, node: &NodeMetrics) -> (String, String) {
+    pub(crate) fn spark(self, node: &NodeMetrics) -> (String, String) {
         let calls =
             self.values(std::slice::from_ref(node), |it| per_second(it, it.calls), |a, b| a + b);
         let minutes: Values = calls.chunks(SPARK_SLOTS).map(mean).collect();

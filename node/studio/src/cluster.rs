@@ -25,7 +25,7 @@ use super::{
 };
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/cluster", get(page))
         .route("/studio/cluster/token", post(create_token))
@@ -115,7 +115,7 @@ pub(super) async fn members(calls: &Calls, frame: &Frame) -> Result<(String, Mem
 }
 
 /// `GET /studio/cluster`.
-pub async fn page(visit: Visit) -> Answer {
+pub(crate) async fn page(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::on(&frame);
     let (cluster_id, members) = members(&calls, &frame).await.map_err(&refused)?;
@@ -142,14 +142,14 @@ struct TokenPage {
 
 /// The form that creates a join token with a given lifetime.
 #[derive(Debug, Deserialize)]
-pub struct NewToken {
+pub(crate) struct NewToken {
     minutes: u64,
     #[serde(default)]
     request_id: String,
 }
 
 /// `POST /studio/cluster/token`: creates a join token and shows it once.
-pub async fn create_token(visit: Visit, FormBody(form): FormBody<NewToken>) -> Answer {
+pub(crate) async fn create_token(visit: Visit, FormBody(form): FormBody<NewToken>) -> Answer {
     let Visit { calls, frame } = visit;
     let topology = calls.cluster().get_topology(GetTopologyRequest {}).await;
     let topology = topology.map_err(ErrorPage::before_change(&frame))?.into_inner();
@@ -189,14 +189,17 @@ fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<ErrorPage> 
 
 /// The token to revoke.
 #[derive(Debug, Deserialize)]
-pub struct RevokeTokenForm {
+pub(crate) struct RevokeTokenForm {
     id: String,
     #[serde(default)]
     request_id: String,
 }
 
 /// `POST /studio/cluster/token/revoke`.
-pub async fn revoke_token(visit: Visit, FormBody(which): FormBody<RevokeTokenForm>) -> Answer {
+pub(crate) async fn revoke_token(
+    visit: Visit,
+    FormBody(which): FormBody<RevokeTokenForm>,
+) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = RevokeJoinTokenRequest { id: which.id, request_id: which.request_id.clone() };
     let revoked = calls.cluster().revoke_join_token(asked).await;

@@ -30,7 +30,7 @@ const BYTES_MIN: usize = 1024;
 
 /// Compresses the content with gzip. Returns `None` if the result is not smaller.
 #[must_use]
-pub fn gzip(content: &[u8], level: Compression) -> Option<Vec<u8>> {
+pub(crate) fn gzip(content: &[u8], level: Compression) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(content.len() / 3), level);
     encoder.write_all(content).ok()?;
     encoder.finish().ok().filter(|short| short.len() < content.len())
@@ -38,7 +38,7 @@ pub fn gzip(content: &[u8], level: Compression) -> Option<Vec<u8>> {
 
 /// Returns whether the client accepts gzip (RFC 9110, 12.5.3).
 #[must_use]
-pub fn accepts_gzip(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let texts = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
     texts.flat_map(|text| text.split(',')).any(|coding| {
         let mut parts = coding.split(';').map(str::trim);
@@ -51,13 +51,13 @@ pub fn accepts_gzip(headers: &HeaderMap) -> bool {
 }
 
 /// Sets the headers for a gzipped response.
-pub fn mark(headers: &mut HeaderMap) {
+pub(crate) fn mark(headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(header::CONTENT_LENGTH);
 }
 
 /// Compresses a page if the resulting size cannot leak secrets (BREACH). Returns other responses unchanged.
-pub async fn where_harmless(asked: &Parts, response: Response) -> Response {
+pub(crate) async fn where_harmless(asked: &Parts, response: Response) -> Response {
     if !is_harmless(asked, &response) {
         return response;
     }

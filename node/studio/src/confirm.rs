@@ -7,7 +7,7 @@ use super::{outcome::FormError, visit::Frame};
 /// A confirmation prompt, with the consequences of the change and the form to submit.
 #[derive(Template)]
 #[template(path = "confirm.html")]
-pub struct Confirm {
+pub(crate) struct Confirm {
     /// The data for the shared page layout.
     pub frame: Frame,
     /// The parent pages for the breadcrumb: path and name.

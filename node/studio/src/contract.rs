@@ -41,22 +41,22 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// The cookie that holds the session token in the browser. `__Host-` restricts it to TLS and to this host (RFC 6265bis,
 /// 4.1.3).
-pub const SESSION_COOKIE: &str = "__Host-rookery-session";
+pub(crate) const SESSION_COOKIE: &str = "__Host-rookery-session";
 
 /// The gRPC services of this process.
 #[derive(Clone)]
-pub struct Contract(Router);
+pub(crate) struct Contract(Router);
 
 impl Contract {
     /// Wraps the gRPC service router.
     #[must_use]
-    pub fn new(services: Router) -> Self {
+    pub(crate) fn new(services: Router) -> Self {
         Self(services)
     }
 
     /// Returns gRPC clients authenticated as the user who sent the request.
     #[must_use]
-    pub fn calls(&self, extensions: &Extensions, headers: &HeaderMap) -> Calls {
+    pub(crate) fn calls(&self, extensions: &Extensions, headers: &HeaderMap) -> Calls {
         Calls {
             services: self.0.clone(),
             extensions: extensions.clone(),
@@ -68,7 +68,7 @@ impl Contract {
 /// A channel for the generated clients. It forwards calls to the services as if they had arrived on the browser's
 /// connection.
 #[derive(Clone)]
-pub struct Calls {
+pub(crate) struct Calls {
     services: Router,
     /// The connection and the certificate that the listener attached to the page's request.
     extensions: Extensions,
@@ -103,7 +103,7 @@ macro_rules! clients {
         impl Calls {
             $($(#[$doc])*
             #[must_use]
-            pub fn $name(&self) -> $client<Self> {
+            pub(crate) fn $name(&self) -> $client<Self> {
                 $client::new(self.clone())
                     .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
@@ -154,7 +154,7 @@ fn session(headers: &HeaderMap) -> Option<HeaderValue> {
 
 /// Returns the `Set-Cookie` value for a session token. A lifetime of 0 deletes the cookie.
 #[must_use]
-pub fn session_cookie(token: &str, seconds: i64) -> Option<HeaderValue> {
+pub(crate) fn session_cookie(token: &str, seconds: i64) -> Option<HeaderValue> {
     cookie::write(SESSION_COOKIE, token, seconds)
 }
 

@@ -13,7 +13,7 @@ use super::words;
 /// Returns a response that the browser saves as a file. If the stream fails, so does the download.
 ///
 /// The media type is always opaque. A stored page or script would otherwise run with the user's permissions.
-pub fn stream(
+pub(crate) fn stream(
     name: &str,
     chunks: impl Stream<Item = Result<Vec<u8>, Status>> + Send + 'static,
 ) -> Response {
@@ -26,7 +26,7 @@ pub fn stream(
 }
 
 /// Returns the error for a stream that ended before its last message.
-pub fn incomplete() -> Status {
+pub(crate) fn incomplete() -> Status {
     Status::unavailable("The transfer ended before it was complete.")
 }
 

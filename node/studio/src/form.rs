@@ -22,7 +22,7 @@ const FIELDS_MAX: usize = 1000;
 
 /// A form with at most one file per field.
 #[derive(Default)]
-pub struct WithFiles {
+pub(crate) struct WithFiles {
     /// Text fields.
     pub fields: BTreeMap<String, String>,
     /// The contents of the uploaded files, which may include private keys.
@@ -31,7 +31,7 @@ pub struct WithFiles {
 
 impl WithFiles {
     /// Removes a text field and returns it; empty if it is missing.
-    pub fn take(&mut self, field: &str) -> String {
+    pub(crate) fn take(&mut self, field: &str) -> String {
         self.fields.remove(field).unwrap_or_default()
     }
 }

@@ -21,7 +21,7 @@ use crate::limits;
 const FIELDS_MAX: usize = 2 * limits::GRANTS_MAX;
 
 /// A form (`application/x-www-form-urlencoded`) of at most `limits::STUDIO_FORM_BYTES_MAX` bytes.
-pub struct FormBody<T>(pub T);
+pub(crate) struct FormBody<T>(pub T);
 
 #[derive(Template)]
 #[template(path = "too-large.html")]
@@ -63,7 +63,7 @@ impl<T: DeserializeOwned> FromRequest<Contract> for FormBody<T> {
 /// The new state of a certificate or a database.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum To {
+pub(crate) enum To {
     /// Enable the certificate or database.
     Enabled,
     /// Disable the certificate or database.
@@ -80,7 +80,7 @@ fn too_large() -> Response {
 
 /// An error reading a request body.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ReadError {
+pub(crate) enum ReadError {
     /// The body exceeds the size limit.
     TooLarge,
     /// The body was truncated or timed out.
@@ -91,7 +91,7 @@ pub enum ReadError {
 ///
 /// # Errors
 /// Returns a [`ReadError`] if the body is too large, is truncated or times out.
-pub async fn whole(body: Body) -> Result<Vec<u8>, ReadError> {
+pub(crate) async fn whole(body: Body) -> Result<Vec<u8>, ReadError> {
     let reading = read(body, limits::STUDIO_FORM_BYTES_MAX, limits::STUDIO_FORM_BYTES_DRAINED);
     let read = tokio::time::timeout(limits::STUDIO_FORM_TIME_MAX, reading).await;
     read.unwrap_or(Err(ReadError::Broken))

@@ -53,7 +53,11 @@ const HEADERS: [(HeaderName, &str); 8] = [
 ];
 
 /// Checks the request, renders bare errors as pages, and sets the response headers.
-pub async fn guard(State(contract): State<Contract>, request: Request, next: Next) -> Response {
+pub(crate) async fn guard(
+    State(contract): State<Contract>,
+    request: Request,
+    next: Next,
+) -> Response {
     let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
     if changes && let Err(why) = same_origin(&request) {
         let why = format!("{why} Nothing was changed.");

@@ -14,7 +14,7 @@ const CERTIFICATE_MS: i64 = 30 * 86_400_000;
 
 /// The severity of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Grade {
+pub(crate) enum Grade {
     /// Calls are failing or will fail soon.
     Bad,
     /// Nothing is failing yet.
@@ -24,7 +24,7 @@ pub enum Grade {
 impl Grade {
     /// Returns the CSS class for a message box with this severity.
     #[must_use]
-    pub fn class(self) -> &'static str {
+    pub(crate) fn class(self) -> &'static str {
         match self {
             Self::Bad => "bad",
             Self::Warn => "warn",
@@ -34,7 +34,7 @@ impl Grade {
 
 /// A cluster problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trouble {
+pub(crate) struct Trouble {
     /// The severity.
     pub grade: Grade,
     /// The problem in one sentence.
@@ -43,7 +43,7 @@ pub struct Trouble {
 
 /// Voter counts for the cluster group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Quorum {
+pub(crate) struct Quorum {
     /// Voters that are reachable.
     pub answering: usize,
     /// All voters.
@@ -55,7 +55,7 @@ pub struct Quorum {
 impl Quorum {
     /// Counts the voters that the nodes report.
     #[must_use]
-    pub fn of(nodes: &[NodeStatus]) -> Self {
+    pub(crate) fn of(nodes: &[NodeStatus]) -> Self {
         let is_voter =
             |status: &&NodeStatus| status.node.as_ref().is_some_and(|node| node.role == "voter");
         let voters = nodes.iter().filter(is_voter).count();
@@ -93,7 +93,7 @@ fn warn(words: String) -> Trouble {
 
 /// Returns all problems, most severe first.
 #[must_use]
-pub fn troubles(nodes: &[NodeStatus], now: i64) -> Vec<Trouble> {
+pub(crate) fn troubles(nodes: &[NodeStatus], now: i64) -> Vec<Trouble> {
     let mut all: Vec<Trouble> = Quorum::of(nodes).trouble().into_iter().collect();
     all.extend(nodes.iter().flat_map(|status| of_node(status, now)));
     all.extend(of_groups(nodes));
@@ -103,7 +103,7 @@ pub fn troubles(nodes: &[NodeStatus], now: i64) -> Vec<Trouble> {
 
 /// Returns a warning if any database has fewer replicas than it should.
 #[must_use]
-pub fn under_replicated(databases: &[Database]) -> Option<Trouble> {
+pub(crate) fn under_replicated(databases: &[Database]) -> Option<Trouble> {
     let mut affected = databases.iter().filter(|database| database.under_replicated);
     let first = &affected.next()?.name;
     Some(warn(match affected.count() {

@@ -10,7 +10,7 @@ use rookery_base::text::is_misleading;
 
 /// A text segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
+pub(crate) struct Piece {
     /// The text to show.
     pub text: String,
     /// Whether this segment is a placeholder, such as `U+202E`, for an invisible character.
@@ -19,7 +19,7 @@ pub struct Piece {
 
 /// Splits text into pieces, truncating it to `chars_max` characters.
 #[must_use]
-pub fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
+pub(crate) fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
     let mut out = Vec::new();
     let mut plain = String::new();
     for (place, c) in text.chars().enumerate() {
@@ -45,7 +45,7 @@ pub fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
 /// Like [`pieces`], but returns a single string for titles and attributes. Invisible characters appear as code points,
 /// such as `⟨U+202E⟩`.
 #[must_use]
-pub fn plain(text: &str, chars_max: usize) -> String {
+pub(crate) fn plain(text: &str, chars_max: usize) -> String {
     let show = |piece: Piece| match piece.odd {
         true => format!("⟨{}⟩", piece.text),
         false => piece.text,
@@ -55,7 +55,7 @@ pub fn plain(text: &str, chars_max: usize) -> String {
 
 /// The position of an invisible character.
 #[derive(Debug, PartialEq, Eq)]
-pub struct InvisibleCharacter {
+pub(crate) struct InvisibleCharacter {
     /// The line, starting at 1.
     pub line: usize,
     /// The column in characters, starting at 1.
@@ -66,7 +66,7 @@ pub struct InvisibleCharacter {
 
 /// Returns up to `most` invisible characters from the text, and whether there are more.
 #[must_use]
-pub fn hidden(text: &str, most: usize) -> (Vec<InvisibleCharacter>, bool) {
+pub(crate) fn hidden(text: &str, most: usize) -> (Vec<InvisibleCharacter>, bool) {
     let mut found = Vec::new();
     for (line, content) in (1..).zip(text.split('\n')) {
         for (column, c) in (1..).zip(content.chars()) {

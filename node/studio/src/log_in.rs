@@ -31,7 +31,7 @@ use super::{
 };
 
 /// The path of the login page.
-pub const PATH: &str = "/studio/log-in";
+pub(crate) const PATH: &str = "/studio/log-in";
 
 /// Maximum length of the post-login redirect URL.
 const BACK_BYTES_MAX: usize = 2048;
@@ -43,7 +43,7 @@ const LENGTHS: [(&str, &str); 4] =
 /// The query parameters for the login page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct LogInQuery {
+pub(crate) struct LogInQuery {
     /// The URL to return to.
     to: String,
     /// Why the page is shown: `change` if a change needs a session, `out` after a logout, otherwise empty.
@@ -70,7 +70,7 @@ struct Page {
 ///
 /// Browsers do not send the session cookie if the request comes from another site (SameSite=Strict). The user may still
 /// be logged in, so the response is a page that requests the same URL again, this time with the cookie.
-pub fn ask(parts: &Parts) -> Response {
+pub(crate) fn ask(parts: &Parts) -> Response {
     let site = parts.headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
     let reads = matches!(parts.method, Method::GET | Method::HEAD);
     let here = parts.uri.path_and_query().map_or(HOME, |it| it.as_str());
@@ -98,7 +98,7 @@ struct ReloadPage {
 }
 
 /// Returns the landing page of the Studio section that contains `path`.
-pub fn area(path: &str) -> &'static str {
+pub(crate) fn area(path: &str) -> &'static str {
     if path.starts_with(second_factor::PATH) {
         return second_factor::PATH;
     }
@@ -123,7 +123,7 @@ fn back(to: &str) -> &str {
 }
 
 /// `GET /studio/log-in?to=`.
-pub async fn form(arrival: Arrival, Query(asked): Query<LogInQuery>) -> Response {
+pub(crate) async fn form(arrival: Arrival, Query(asked): Query<LogInQuery>) -> Response {
     let status = match status(&arrival).await {
         Ok(status) => status,
         Err(refused) => return failed(&refused),
@@ -175,7 +175,7 @@ fn failed(status: &Status) -> Response {
 /// The form fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct LogInForm {
+pub(crate) struct LogInForm {
     code: String,
     recovery: String,
     minutes: String,
@@ -198,17 +198,17 @@ impl LogInForm {
 }
 
 /// Strips the spaces that authenticator apps display in a code.
-pub fn digits(code: &str) -> String {
+pub(crate) fn digits(code: &str) -> String {
     code.chars().filter(|letter| !letter.is_whitespace()).collect()
 }
 
 /// Converts the session length to seconds. Returns 0 for non-numeric input, which selects the API default.
-pub fn seconds(minutes: &str) -> u64 {
+pub(crate) fn seconds(minutes: &str) -> u64 {
     minutes.parse::<u64>().unwrap_or_default().saturating_mul(60)
 }
 
 /// `POST /studio/log-in`.
-pub async fn submit(arrival: Arrival, FormBody(entered): FormBody<LogInForm>) -> Response {
+pub(crate) async fn submit(arrival: Arrival, FormBody(entered): FormBody<LogInForm>) -> Response {
     let asked = LogInQuery { to: entered.to.clone(), why: String::new() };
     let by_recovery = !entered.recovery.trim().is_empty();
     match arrival.calls.second_factor().log_in(entered.request()).await {
@@ -257,7 +257,7 @@ impl RecoveryCodeUsedPage {
 }
 
 /// Sets the session cookie with the given expiry time.
-pub fn with_session(mut response: Response, token: &str, expires_unix_ms: i64) -> Response {
+pub(crate) fn with_session(mut response: Response, token: &str, expires_unix_ms: i64) -> Response {
     let seconds = expires_unix_ms.saturating_sub(visit::now()) / 1000;
     if let Some(cookie) = session_cookie(token, seconds) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -266,12 +266,12 @@ pub fn with_session(mut response: Response, token: &str, expires_unix_ms: i64) -
 }
 
 /// Clears the session cookie.
-pub fn without_session(response: Response) -> Response {
+pub(crate) fn without_session(response: Response) -> Response {
     with_session(response, "", 0)
 }
 
 /// `POST /studio/log-out`: ends the session on every node.
-pub async fn log_out(arrival: Arrival) -> Response {
+pub(crate) async fn log_out(arrival: Arrival) -> Response {
     let asked = LogOutRequest { request_id: String::new() };
     match arrival.calls.second_factor().log_out(asked).await {
         Ok(_done) => {

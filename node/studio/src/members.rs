@@ -7,10 +7,10 @@ use rookery_proto::cluster::v1::{GroupStatus, NodeStatus};
 use super::words;
 
 /// The name of the cluster group, which contains all nodes.
-pub const CLUSTER: &str = "cluster";
+pub(crate) const CLUSTER: &str = "cluster";
 
 /// All nodes of a cluster.
-pub struct Members {
+pub(crate) struct Members {
     /// The status of each node, as reported by the node itself or by others.
     pub nodes: Vec<NodeStatus>,
     /// Whether the user may see node status, rather than only node names and addresses.
@@ -19,7 +19,7 @@ pub struct Members {
 
 /// The result of comparing a node's state hash with those of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Agreement {
+pub(crate) enum Agreement {
     /// Another node has the same state at the same index.
     Equal,
     /// Another node has a different state at the same index. This must never happen.
@@ -29,7 +29,7 @@ pub enum Agreement {
 }
 
 /// The status of a Raft group, aggregated from all nodes' reports.
-pub struct Group {
+pub(crate) struct Group {
     /// `cluster`, or the name of a database.
     pub name: String,
     /// The name of the leader; empty if none is known.
@@ -49,7 +49,7 @@ pub struct Group {
 impl Group {
     /// Returns the lag with thousands separators.
     #[must_use]
-    pub fn lag_words(&self) -> String {
+    pub(crate) fn lag_words(&self) -> String {
         words::count(self.lag)
     }
 }
@@ -57,7 +57,7 @@ impl Group {
 impl Members {
     /// Returns the status of a Raft group as reported by `node`.
     #[must_use]
-    pub fn group<'a>(node: &'a NodeStatus, name: &str) -> Option<&'a GroupStatus> {
+    pub(crate) fn group<'a>(node: &'a NodeStatus, name: &str) -> Option<&'a GroupStatus> {
         node.groups.iter().find(|group| group.group == name)
     }
 
@@ -67,14 +67,14 @@ impl Members {
 
     /// Returns the number of entries that a node has not applied yet.
     #[must_use]
-    pub fn lag(&self, node: &NodeStatus, name: &str) -> Option<u64> {
+    pub(crate) fn lag(&self, node: &NodeStatus, name: &str) -> Option<u64> {
         let newest = self.all(name).map(|group| group.last_log_index).max()?;
         Self::group(node, name).map(|group| newest.saturating_sub(group.applied_index))
     }
 
     /// Compares a node's state with that of its peers.
     #[must_use]
-    pub fn same(&self, node: &NodeStatus, name: &str) -> Agreement {
+    pub(crate) fn same(&self, node: &NodeStatus, name: &str) -> Agreement {
         let Some(own) = Self::group(node, name) else { return Agreement::Alone };
         let comparable = |other: &&GroupStatus| {
             other.applied_index == own.applied_index && !other.state_hash.is_empty()
@@ -90,7 +90,7 @@ impl Members {
 
     /// Returns all groups, the cluster group first.
     #[must_use]
-    pub fn groups(&self) -> Vec<Group> {
+    pub(crate) fn groups(&self) -> Vec<Group> {
         let mut names: Vec<&str> =
             self.nodes.iter().flat_map(|node| &node.groups).map(|it| it.group.as_str()).collect();
         names.sort_by_key(|name| (*name != CLUSTER, *name));
@@ -120,7 +120,7 @@ impl Members {
 
     /// Returns the name of a node; empty for ID 0.
     #[must_use]
-    pub fn name(&self, id: u64) -> String {
+    pub(crate) fn name(&self, id: u64) -> String {
         match self.node(id).and_then(|status| status.node.as_ref()) {
             Some(node) => node.name.clone(),
             None if id == 0 => String::new(),
@@ -130,20 +130,20 @@ impl Members {
 
     /// Returns a node by its ID.
     #[must_use]
-    pub fn node(&self, id: u64) -> Option<&NodeStatus> {
+    pub(crate) fn node(&self, id: u64) -> Option<&NodeStatus> {
         self.nodes.iter().find(|status| id_of(status) == id)
     }
 
     /// Returns whether a node is the cluster group's leader in the highest reported term.
     #[must_use]
-    pub fn leads(&self, node: &NodeStatus) -> bool {
+    pub(crate) fn leads(&self, node: &NodeStatus) -> bool {
         let newest = self.all(CLUSTER).max_by_key(|group| (group.term, group.leader_id != 0));
         newest.is_some_and(|group| group.leader_id != 0 && group.leader_id == id_of(node))
     }
 
     /// Returns the number of voters in the cluster group, and how many are reachable.
     #[must_use]
-    pub fn votes(&self) -> Votes {
+    pub(crate) fn votes(&self) -> Votes {
         let voters = self.nodes.iter().filter(|node| is_voter(node));
         voters.fold(Votes::default(), |votes, node| Votes {
             all: votes.all + 1,
@@ -153,7 +153,7 @@ impl Members {
 
     /// Returns whether a node runs a different version from most nodes.
     #[must_use]
-    pub fn odd_version(&self, node: &NodeStatus) -> bool {
+    pub(crate) fn odd_version(&self, node: &NodeStatus) -> bool {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for version in self.nodes.iter().map(|node| node.version.as_str()) {
             *counts.entry(version).or_default() += usize::from(!version.is_empty());
@@ -169,13 +169,13 @@ fn id_of(status: &NodeStatus) -> u64 {
 
 /// Returns whether a node votes in the cluster group.
 #[must_use]
-pub fn is_voter(status: &NodeStatus) -> bool {
+pub(crate) fn is_voter(status: &NodeStatus) -> bool {
     status.node.as_ref().is_some_and(|node| node.role == "voter")
 }
 
 /// The number of voters, and how many of them are reachable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Votes {
+pub(crate) struct Votes {
     /// All voters.
     pub all: usize,
     /// Reachable voters.
@@ -185,25 +185,25 @@ pub struct Votes {
 impl Votes {
     /// Returns the quorum.
     #[must_use]
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.all / 2 + 1
     }
 
     /// Returns whether the reachable voters form a quorum.
     #[must_use]
-    pub fn decides(&self) -> bool {
+    pub(crate) fn decides(&self) -> bool {
         self.answering >= self.quorum()
     }
 
     /// Returns how many simultaneous voter failures a healthy group can tolerate.
     #[must_use]
-    pub fn may_fail(&self) -> usize {
+    pub(crate) fn may_fail(&self) -> usize {
         self.all.saturating_sub(self.quorum())
     }
 
     /// Describes how many voters remain and how many failures they can tolerate.
     #[must_use]
-    pub fn remaining(&self) -> String {
+    pub(crate) fn remaining(&self) -> String {
         match self.all {
             0 => "No voters will remain: the cluster will be unable to accept writes.".to_owned(),
             1 => "Only one voter will remain, so the cluster cannot tolerate a voter failure."
@@ -215,7 +215,7 @@ impl Votes {
     /// Describes the voter count and fault tolerance in a sentence starting with `begin`, such as "The cluster will
     /// have".
     #[must_use]
-    pub fn words(&self, begin: &str) -> String {
+    pub(crate) fn words(&self, begin: &str) -> String {
         format!("{begin} {} {}", words::several(self.all as u64, "voter"), self.tolerance())
     }
 

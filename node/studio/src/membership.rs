@@ -25,7 +25,7 @@ const PATH: &str = "/studio/cluster";
 /// A membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Action {
+pub(crate) enum Action {
     /// Promote a learner to voter.
     Promote,
     /// Demote a voter to learner.
@@ -38,11 +38,11 @@ pub enum Action {
 
 impl Action {
     /// All actions, in display order.
-    pub const ALL: [Self; 4] = [Self::Promote, Self::Demote, Self::Transfer, Self::Remove];
+    pub(crate) const ALL: [Self; 4] = [Self::Promote, Self::Demote, Self::Transfer, Self::Remove];
 
     /// Returns the button label.
     #[must_use]
-    pub fn words(self) -> &'static str {
+    pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Promote => "Promote",
             Self::Demote => "Demote",
@@ -78,7 +78,7 @@ impl Action {
 
     /// Returns the name used in URLs and forms.
     #[must_use]
-    pub fn field(self) -> &'static str {
+    pub(crate) fn field(self) -> &'static str {
         match self {
             Self::Promote => "promote",
             Self::Demote => "demote",
@@ -89,7 +89,7 @@ impl Action {
 
     /// Returns the permission (operation name) that this change requires.
     #[must_use]
-    pub fn operation(self) -> &'static str {
+    pub(crate) fn operation(self) -> &'static str {
         match self {
             Self::Promote => "promote-node",
             Self::Demote => "demote-node",
@@ -100,7 +100,7 @@ impl Action {
 
     /// Returns whether the change applies to the node in its current state. For example, a voter cannot be promoted.
     #[must_use]
-    pub fn fits(self, node: &NodeStatus, members: &Members) -> bool {
+    pub(crate) fn fits(self, node: &NodeStatus, members: &Members) -> bool {
         match self {
             Self::Promote => !is_voter(node),
             Self::Demote => is_voter(node),
@@ -126,7 +126,7 @@ impl Action {
 
     /// Returns the path of the confirmation page.
     #[must_use]
-    pub fn path(self, node: &u64) -> String {
+    pub(crate) fn path(self, node: &u64) -> String {
         format!("/studio/cluster/node?node={node}&action={}", self.field())
     }
 
@@ -225,7 +225,7 @@ const NO_NODE: &str = "This node does not exist or was removed.";
 
 /// The form fields.
 #[derive(Debug, Deserialize)]
-pub struct Change {
+pub(crate) struct Change {
     node: u64,
     action: Action,
     /// The node name, for the notice.
@@ -236,7 +236,7 @@ pub struct Change {
 }
 
 /// `GET /studio/cluster/node?node=&action=`: shows the consequences.
-pub async fn form(visit: Visit, Query(change): Query<Change>) -> Answer {
+pub(crate) async fn form(visit: Visit, Query(change): Query<Change>) -> Answer {
     let Visit { calls, frame } = visit;
     let (_, members) = members(&calls, &frame).await.map_err(ErrorPage::on(&frame))?;
     Ok(match shown(&frame, &members, &change, None) {
@@ -284,7 +284,7 @@ fn shown(
 }
 
 /// `POST /studio/cluster/node`.
-pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
+pub(crate) async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
     let Visit { calls, frame } = visit;
     let Err(status) = done(&calls, &change).await else {
         return Ok(notice::done(PATH, change.action.notice(), &change.name));

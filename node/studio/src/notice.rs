@@ -26,7 +26,7 @@ macro_rules! notices {
     ($($name:ident $text:literal;)+) => {
         /// A change that succeeded.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Notice {
+        pub(crate) enum Notice {
             $(#[doc = $text] $name,)+
         }
 
@@ -105,7 +105,7 @@ notices! {
 }
 
 /// Redirects to `path` and shows a success notice there.
-pub fn done(path: &str, notice: Notice, name: &str) -> Response {
+pub(crate) fn done(path: &str, notice: Notice, name: &str) -> Response {
     let mut response = answer::see(path);
     let name: String = name.chars().take(NAME_CHARS_MAX).collect();
     let value = format!("{}.{}", notice.code(), hex::encode(name));
@@ -116,14 +116,14 @@ pub fn done(path: &str, notice: Notice, name: &str) -> Response {
 }
 
 /// Returns the notice text from the request cookie.
-pub fn read(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn read(headers: &HeaderMap) -> Option<String> {
     let (code, name) = cookie::read(headers, COOKIE)?.split_once('.')?;
     let name = String::from_utf8(hex::decode(name).ok()?).ok()?;
     Some(Notice::of(code)?.text().replace("{}", &name))
 }
 
 /// Removes the notice cookie if the response is a page.
-pub fn remove(asked: &HeaderMap, response: &mut Response) {
+pub(crate) fn remove(asked: &HeaderMap, response: &mut Response) {
     let kind = response.headers().get(header::CONTENT_TYPE);
     let is_page = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     if is_page

@@ -57,7 +57,7 @@ impl Outcome {
 
 /// Returns whether this status leaves the outcome of a change unknown.
 #[must_use]
-pub fn is_unknown(status: &Status) -> bool {
+pub(crate) fn is_unknown(status: &Status) -> bool {
     Outcome::of(status) == Outcome::Unknown
 }
 
@@ -156,7 +156,7 @@ impl FormError {
 
 /// Returns whether the status reports a request ID reused with different content.
 #[must_use]
-pub fn is_reused(status: &Status) -> bool {
+pub(crate) fn is_reused(status: &Status) -> bool {
     answer::reason(status) == REUSED
 }
 

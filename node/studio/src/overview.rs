@@ -174,7 +174,7 @@ impl Overview {
 }
 
 /// `GET /studio`.
-pub async fn page(visit: Visit) -> Answer {
+pub(crate) async fn page(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::on(&frame);
     let (nodes, metrics, databases, notices) = tokio::join!(

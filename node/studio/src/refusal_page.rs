@@ -12,7 +12,7 @@ use super::{answer, words};
 /// The reason that a user was denied access, and how to fix it.
 #[derive(Template)]
 #[template(path = "not-let-in.html")]
-pub struct Refusal<'a> {
+pub(crate) struct Refusal<'a> {
     style: String,
     icon: String,
     title: &'static str,
@@ -24,7 +24,7 @@ pub struct Refusal<'a> {
 impl<'a> Refusal<'a> {
     /// Returns why the user is denied access, or `None` if they have access.
     #[must_use]
-    pub fn of(who: &'a WhoAmIResponse) -> Option<Self> {
+    pub(crate) fn of(who: &'a WhoAmIResponse) -> Option<Self> {
         let (title, why, what_to_do) = refused(who)?;
         let (style, _, icon) = answer::files();
         Some(Self { style, icon, title, why, what_to_do, who })
@@ -83,7 +83,7 @@ fn refused(who: &WhoAmIResponse) -> Option<(&'static str, String, &'static str)>
 
 /// Returns whether the certificate is registered, or declared as an administrator in a node's configuration.
 #[must_use]
-pub fn is_known(who: &WhoAmIResponse) -> bool {
+pub(crate) fn is_known(who: &WhoAmIResponse) -> bool {
     who.registered || who.well_known
 }
 

@@ -7,12 +7,16 @@ use rookery_proto::security::v1::ExplainRequest;
 use super::{answer::ErrorPage, contract::Calls, visit::Frame};
 
 /// The operations on one database, and whether the user may perform them.
-pub struct Rights(BTreeMap<String, Option<String>>);
+pub(crate) struct Rights(BTreeMap<String, Option<String>>);
 
 impl Rights {
     /// Loads the permissions for a database. If the user has no access, the result is the same as for a missing
     /// database.
-    pub async fn on(calls: &Calls, frame: &Frame, database: &str) -> Result<Self, Box<ErrorPage>> {
+    pub(crate) async fn on(
+        calls: &Calls,
+        frame: &Frame,
+        database: &str,
+    ) -> Result<Self, Box<ErrorPage>> {
         let asked = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
         let told = calls.trust().explain(asked).await.map_err(ErrorPage::before_change(frame))?;
         let of_database =
@@ -25,7 +29,7 @@ impl Rights {
 
     /// Returns an empty permission set, for pages without a database.
     #[must_use]
-    pub fn none() -> Self {
+    pub(crate) fn none() -> Self {
         Self(BTreeMap::new())
     }
 
@@ -36,19 +40,19 @@ impl Rights {
 
     /// Returns whether this is an operation on a database, rather than on the server.
     #[must_use]
-    pub fn contains(&self, operation: &str) -> bool {
+    pub(crate) fn contains(&self, operation: &str) -> bool {
         self.0.contains_key(operation)
     }
 
     /// Returns whether an operation is allowed. Unknown operations are not allowed.
     #[must_use]
-    pub fn may(&self, operation: &str) -> bool {
+    pub(crate) fn may(&self, operation: &str) -> bool {
         matches!(self.0.get(operation), Some(None))
     }
 
     /// Returns why an operation is not allowed; empty if it is.
     #[must_use]
-    pub fn why_not(&self, operation: &str) -> &str {
+    pub(crate) fn why_not(&self, operation: &str) -> &str {
         match self.0.get(operation) {
             Some(Some(why)) => why,
             Some(None) => "",

@@ -20,11 +20,11 @@ use super::{
 use crate::limits;
 
 /// The words that need backticks when they are used as names.
-pub const RESERVED: &str = "from where group order select include limit offset as and or not in all between asc ascending \
+pub(crate) const RESERVED: &str = "from where group order select include limit offset as and or not in all between asc ascending \
                             desc descending true false null";
 
 /// Returns the databases for a dropdown. If `selected` is empty, sets it to the first enabled one.
-pub async fn databases(calls: &Calls, selected: &mut String) -> Result<Vec<String>, Status> {
+pub(crate) async fn databases(calls: &Calls, selected: &mut String) -> Result<Vec<String>, Status> {
     let request = ListDatabasesRequest {
         page_size: limits::STUDIO_SUGGESTED_NAMES_MAX,
         page_token: String::new(),
@@ -42,7 +42,7 @@ pub async fn databases(calls: &Calls, selected: &mut String) -> Result<Vec<Strin
 }
 
 /// Returns the first collections of a database. Errors yield an empty list, because pages work without suggestions.
-pub async fn collections(calls: &Calls, database: &str) -> Vec<CollectionStatistics> {
+pub(crate) async fn collections(calls: &Calls, database: &str) -> Vec<CollectionStatistics> {
     let mut request = Request::new(GetDatabaseStatisticsRequest {
         name: database.to_owned(),
         page_size: limits::STUDIO_SUGGESTED_NAMES_MAX,
@@ -57,14 +57,14 @@ pub async fn collections(calls: &Calls, database: &str) -> Vec<CollectionStatist
 
 /// Selects a collection, or all documents.
 #[derive(Deserialize)]
-pub struct Source {
+pub(crate) struct Source {
     db: String,
     #[serde(default)]
     collection: String,
 }
 
 /// `GET /studio/query/fields`: the paths in the first documents of a collection, as a JSON array.
-pub async fn fields(visit: Visit, Query(source): Query<Source>) -> Answer {
+pub(crate) async fn fields(visit: Visit, Query(source): Query<Source>) -> Answer {
     let Visit { calls, frame } = visit;
     let request = ListDocumentsRequest {
         database: source.db,
@@ -106,7 +106,7 @@ fn add_paths(value: &Value, path: &str, paths: &mut BTreeSet<String>) {
 }
 
 /// Writes a name as it must appear in a query.
-pub fn quote(name: &str) -> String {
+pub(crate) fn quote(name: &str) -> String {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_plain = name.starts_with(is_letter)
         && name.chars().all(|c| is_letter(c) || c.is_ascii_digit())

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// The path of the user's own second-factor page.
-pub const PATH: &str = "/studio/second-factor";
+pub(crate) const PATH: &str = "/studio/second-factor";
 
 /// Width of the quiet zone around a QR code, in modules (ISO/IEC 18004, 5.3.8).
 const QUIET_MODULES: usize = 4;
@@ -31,7 +31,7 @@ const QUIET_MODULES: usize = 4;
 /// Selects a second factor.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct FactorQuery {
+pub(crate) struct FactorQuery {
     /// The thumbprint; empty for the user's own certificate.
     t: String,
 }
@@ -100,7 +100,7 @@ struct Page {
 }
 
 /// `GET /studio/second-factor?t=`.
-pub async fn page(
+pub(crate) async fn page(
     EnrolmentVisit(visit): EnrolmentVisit,
     Query(which): Query<FactorQuery>,
 ) -> Answer {
@@ -110,7 +110,7 @@ pub async fn page(
 }
 
 /// A new second factor, which is shown once.
-pub struct NewFactor {
+pub(crate) struct NewFactor {
     /// The secret in base32, in groups of four.
     pub secret: String,
     /// The URI for authenticator apps.
@@ -124,7 +124,7 @@ pub struct NewFactor {
 impl NewFactor {
     /// Converts the RPC response.
     #[must_use]
-    pub fn new(made: EnrolResponse) -> Self {
+    pub(crate) fn new(made: EnrolResponse) -> Self {
         let letters: Vec<char> = made.secret_base32.chars().collect();
         let groups: Vec<String> = letters.chunks(4).map(|group| group.iter().collect()).collect();
         Self {
@@ -137,7 +137,7 @@ impl NewFactor {
 }
 
 /// A QR code as an SVG path, with one unit per module.
-pub struct Qr {
+pub(crate) struct Qr {
     /// The side length, including the quiet zone.
     pub side: usize,
     /// The SVG path for the dark modules.
@@ -172,7 +172,7 @@ struct Secret {
 }
 
 /// `POST /studio/second-factor/enrol`: creates a secret and recovery codes, and shows them once.
-pub async fn enrol(
+pub(crate) async fn enrol(
     EnrolmentVisit(visit): EnrolmentVisit,
     FormBody(which): FormBody<FactorQuery>,
 ) -> Answer {
@@ -186,7 +186,7 @@ pub async fn enrol(
 ///
 /// # Errors
 /// Returns the gRPC status if the call fails.
-pub async fn ask(calls: &Calls, thumbprint: &str) -> Result<NewFactor, tonic::Status> {
+pub(crate) async fn ask(calls: &Calls, thumbprint: &str) -> Result<NewFactor, tonic::Status> {
     let asked = EnrolRequest { thumbprint: thumbprint.to_owned(), request_id: String::new() };
     Ok(NewFactor::new(calls.second_factor().enrol(asked).await?.into_inner()))
 }
@@ -194,13 +194,13 @@ pub async fn ask(calls: &Calls, thumbprint: &str) -> Result<NewFactor, tonic::St
 /// The form that activates a second factor with its first authenticator code.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct First {
+pub(crate) struct First {
     code: String,
     minutes: String,
 }
 
 /// `POST /studio/second-factor/confirm`: opens the first session. From then on, every call needs a session.
-pub async fn confirm(
+pub(crate) async fn confirm(
     EnrolmentVisit(visit): EnrolmentVisit,
     FormBody(first): FormBody<First>,
 ) -> Answer {
@@ -237,7 +237,7 @@ struct RemovePage {
 }
 
 /// `GET /studio/second-factor/remove?t=`: shows the consequences.
-pub async fn remove_form(
+pub(crate) async fn remove_form(
     EnrolmentVisit(visit): EnrolmentVisit,
     Query(which): Query<FactorQuery>,
 ) -> Answer {
@@ -247,7 +247,7 @@ pub async fn remove_form(
 }
 
 /// `POST /studio/second-factor/remove`.
-pub async fn remove(visit: Visit, FormBody(which): FormBody<FactorQuery>) -> Answer {
+pub(crate) async fn remove(visit: Visit, FormBody(which): FormBody<FactorQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let whose = FactorView::of(&which, &calls, &frame).await?;
     let asked = RemoveRequest { thumbprint: whose.thumbprint.clone(), request_id: String::new() };

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 
 /// A fixed number of slots, of which one certificate may hold only some.
-pub struct Slots {
+pub(crate) struct Slots {
     /// The owner's thumbprint for each slot in use.
     owners: Mutex<Vec<String>>,
     total_max: usize,
@@ -11,18 +11,18 @@ pub struct Slots {
 }
 
 /// A slot that is released when dropped.
-pub struct Slot<'a> {
+pub(crate) struct Slot<'a> {
     slots: &'a Slots,
     owner: String,
 }
 
 impl Slots {
-    pub const fn new(total_max: usize, per_owner_max: usize) -> Self {
+    pub(crate) const fn new(total_max: usize, per_owner_max: usize) -> Self {
         Self { owners: Mutex::new(Vec::new()), total_max, per_owner_max }
     }
 
     /// Takes a slot, unless one of the limits is reached.
-    pub fn take(&self, owner: &str) -> Option<Slot<'_>> {
+    pub(crate) fn take(&self, owner: &str) -> Option<Slot<'_>> {
         let mut owners = self.owners.lock();
         let own = owners.iter().filter(|other| other.as_str() == owner).count();
         if own >= self.per_owner_max || owners.len() >= self.total_max {

@@ -7,7 +7,7 @@ use super::words;
 const UNITS: [(&str, u64); 4] = [("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1)];
 
 /// Formats a time in UTC; empty for 0. A time after the year 9999 is shown as milliseconds.
-pub fn format_time(unix_ms: i64) -> String {
+pub(crate) fn format_time(unix_ms: i64) -> String {
     match Timestamp::from_millisecond(unix_ms) {
         Ok(_) if unix_ms == 0 => String::new(),
         Ok(time) => time.strftime("%Y-%m-%d %H:%M:%S%.f").to_string(),
@@ -16,7 +16,7 @@ pub fn format_time(unix_ms: i64) -> String {
 }
 
 /// Parses a time after 1970, which is in UTC unless it has an offset. Returns 0 for an empty field.
-pub fn parse_time(text: &str) -> Option<i64> {
+pub(crate) fn parse_time(text: &str) -> Option<i64> {
     let text = text.trim();
     if text.is_empty() {
         return Some(0);
@@ -30,7 +30,7 @@ pub fn parse_time(text: &str) -> Option<i64> {
 }
 
 /// Formats a duration in the largest unit that divides it evenly, such as `90 days`; empty for 0.
-pub fn format_duration(seconds: u64) -> String {
+pub(crate) fn format_duration(seconds: u64) -> String {
     let unit = UNITS.iter().find(|(_, length)| seconds > 0 && seconds.is_multiple_of(*length));
     unit.map_or_else(String::new, |(name, length)| {
         format!("{} {}", seconds / length, words::plural(seconds / length, name))
@@ -38,7 +38,7 @@ pub fn format_duration(seconds: u64) -> String {
 }
 
 /// Parses a positive duration such as `90 days` or `90d`, and returns it in seconds.
-pub fn parse_duration(text: &str) -> Option<u64> {
+pub(crate) fn parse_duration(text: &str) -> Option<u64> {
     let text = text.trim();
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
     let (_, length) = UNITS.iter().find(|(name, _)| format!("{name}s").starts_with(unit.trim()))?;

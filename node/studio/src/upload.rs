@@ -32,8 +32,8 @@ use tonic::Status;
 use super::slots::Slots;
 use crate::limits;
 
-pub const ATTACHMENTS_PATH: &str = "/studio/document/attachments";
-pub const IMPORT_PATH: &str = "/studio/database/import";
+pub(crate) const ATTACHMENTS_PATH: &str = "/studio/document/attachments";
+pub(crate) const IMPORT_PATH: &str = "/studio/database/import";
 
 /// A smaller frame counts as this many bytes, because the parser searches its whole buffer after each frame.
 const FRAME_COST_MIN: usize = 4096;
@@ -49,7 +49,7 @@ pub fn is_upload(request: &Request) -> bool {
 }
 
 /// A form whose file is still arriving.
-pub struct Upload {
+pub(crate) struct Upload {
     fields: BTreeMap<String, String>,
     pub file_name: String,
     pub content_type: String,
@@ -59,26 +59,26 @@ pub struct Upload {
 
 impl Upload {
     /// Returns a text field; empty if it is missing.
-    pub fn field(&self, name: &str) -> String {
+    pub(crate) fn field(&self, name: &str) -> String {
         self.fields.get(name).cloned().unwrap_or_default()
     }
 }
 
 /// A part of the file.
-pub struct Chunk {
+pub(crate) struct Chunk {
     pub bytes: Vec<u8>,
     pub is_last: bool,
 }
 
 /// Refuses a user without permission before they occupy an upload slot. The call itself is authorized as usual.
-pub fn admit(why_not: &str) -> Result<(), Status> {
+pub(crate) fn admit(why_not: &str) -> Result<(), Status> {
     if why_not.is_empty() { Ok(()) } else { Err(Status::permission_denied(why_not)) }
 }
 
 /// Reads the text fields, then runs `consume` while the file arrives. `owner` is the user's thumbprint.
 ///
 /// An error means that `consume` was not called. Call [`admit`] first. The route must disable axum's body limit.
-pub async fn receive<F: Future>(
+pub(crate) async fn receive<F: Future>(
     owner: &str,
     request: Request,
     consume: impl FnOnce(Upload) -> F,

@@ -14,7 +14,7 @@ use askama::filters::{Escaper, Html};
 
 /// Escapes HTML and writes hidden characters as `‹U+202E›`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Visible;
+pub(crate) struct Visible;
 
 impl Escaper for Visible {
     fn write_escaped_str<W: fmt::Write>(&self, mut dest: W, text: &str) -> fmt::Result {

@@ -39,7 +39,7 @@ const DAYS_LEFT_BAD: i64 = 3;
 const DAYS_OF_A_YEAR: i64 = 365;
 
 /// An extractor for a user with a valid, registered certificate. It does not check the second factor.
-pub struct Arrival {
+pub(crate) struct Arrival {
     /// gRPC clients that use the user's identity.
     pub calls: Calls,
     /// The user's identity.
@@ -47,7 +47,7 @@ pub struct Arrival {
 }
 
 /// An extractor for a fully authenticated user, including any second factor.
-pub struct Visit {
+pub(crate) struct Visit {
     /// gRPC clients that use the user's identity.
     pub calls: Calls,
     /// The data for the shared page layout.
@@ -55,7 +55,7 @@ pub struct Visit {
 }
 
 /// Like [`Visit`], but also accepts a user who has no permissions until they enrol a second factor.
-pub struct EnrolmentVisit(pub Visit);
+pub(crate) struct EnrolmentVisit(pub Visit);
 
 /// The data for the layout shared by all pages: menu, current user and success notice.
 #[derive(Clone)]
@@ -365,7 +365,7 @@ fn why_not(rule: &str, required: &str, have: &str) -> String {
 }
 
 /// Returns the wall-clock time, only for display text such as "in 3 days". Decisions use the registry's timestamps.
-pub fn now() -> i64 {
+pub(crate) fn now() -> i64 {
     jiff::Timestamp::now().as_millisecond()
 }
 

@@ -4,10 +4,10 @@ use jiff::Timestamp;
 use rookery_proto::security::v1::{Access, Clearance};
 
 /// The text for a missing value.
-pub const NONE: &str = "–";
+pub(crate) const NONE: &str = "–";
 
 /// Help text that explains the access levels in forms.
-pub const ACCESS_LEVELS: &str = "Read: view documents. Read/Write: also create, change and delete them. Admin: also change \
+pub(crate) const ACCESS_LEVELS: &str = "Read: view documents. Read/Write: also create, change and delete them. Admin: also change \
                                  database settings and delete document histories.";
 
 const MINUTE: i64 = 60_000;
@@ -16,7 +16,7 @@ const DAY: i64 = 24 * HOUR;
 
 /// Formats a date in UTC: `2026-11-22 08:15`; a dash for 0.
 #[must_use]
-pub fn date(unix_ms: i64) -> String {
+pub(crate) fn date(unix_ms: i64) -> String {
     if unix_ms == 0 {
         return NONE.to_owned();
     }
@@ -26,7 +26,7 @@ pub fn date(unix_ms: i64) -> String {
 
 /// Formats a date to the second, in UTC: `2026-11-22 08:15:30`; a dash for 0.
 #[must_use]
-pub fn moment(unix_ms: i64) -> String {
+pub(crate) fn moment(unix_ms: i64) -> String {
     if unix_ms == 0 {
         return NONE.to_owned();
     }
@@ -36,7 +36,7 @@ pub fn moment(unix_ms: i64) -> String {
 
 /// Formats a timestamp relative to now: `in 89 days`, `3 hours ago`; a dash for 0.
 #[must_use]
-pub fn relative(unix_ms: i64, now: i64) -> String {
+pub(crate) fn relative(unix_ms: i64, now: i64) -> String {
     if unix_ms == 0 {
         return NONE.to_owned();
     }
@@ -62,13 +62,13 @@ pub fn relative(unix_ms: i64, now: i64) -> String {
 
 /// Returns a thumbprint prefix that is long enough to distinguish certificates.
 #[must_use]
-pub fn short(thumbprint: &str) -> &str {
+pub(crate) fn short(thumbprint: &str) -> &str {
     thumbprint.get(..12).unwrap_or(thumbprint)
 }
 
 /// Returns the display name of a clearance.
 #[must_use]
-pub fn clearance(number: i32) -> &'static str {
+pub(crate) fn clearance(number: i32) -> &'static str {
     match Clearance::try_from(number) {
         Ok(Clearance::User) => "User",
         Ok(Clearance::Operator) => "Operator",
@@ -80,7 +80,7 @@ pub fn clearance(number: i32) -> &'static str {
 
 /// Returns the display name of an access level.
 #[must_use]
-pub fn access(number: i32) -> &'static str {
+pub(crate) fn access(number: i32) -> &'static str {
     match Access::try_from(number) {
         Ok(Access::Read) => "Read",
         Ok(Access::ReadWrite) => "Read/Write",
@@ -91,7 +91,7 @@ pub fn access(number: i32) -> &'static str {
 
 /// Formats a number with narrow spaces between groups of digits: `12 345`.
 #[must_use]
-pub fn count(number: u64) -> String {
+pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.char_indices() {
@@ -105,20 +105,20 @@ pub fn count(number: u64) -> String {
 
 /// Formats a count with its noun: `1 document`, `12 documents`.
 #[must_use]
-pub fn several(number: u64, thing: &str) -> String {
+pub(crate) fn several(number: u64, thing: &str) -> String {
     format!("{} {}", count(number), plural(number, thing))
 }
 
 /// Returns the singular or plural of a noun, without the count: `document`, `documents`.
 #[must_use]
-pub fn plural(number: u64, thing: &str) -> String {
+pub(crate) fn plural(number: u64, thing: &str) -> String {
     format!("{thing}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Formats a size in binary units: `31.1 MiB`.
 #[must_use]
 #[allow(clippy::cast_precision_loss)] // Only one decimal is shown.
-pub fn bytes(size: u64) -> String {
+pub(crate) fn bytes(size: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = size as f64;
     let mut unit = 0;
@@ -132,7 +132,7 @@ pub fn bytes(size: u64) -> String {
 /// Builds a query string (`application/x-www-form-urlencoded`), including the leading `?`. Pairs with empty values are
 /// omitted.
 #[must_use]
-pub fn query(pairs: &[(&str, &str)]) -> String {
+pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
     let mut out = String::new();
     for (name, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
         out.push(if out.is_empty() { '?' } else { '&' });
@@ -145,7 +145,7 @@ pub fn query(pairs: &[(&str, &str)]) -> String {
 
 /// Encodes all but the unreserved characters of a URL (RFC 3986, 2.3).
 #[must_use]
-pub fn percent_encode(value: &str) -> String {
+pub(crate) fn percent_encode(value: &str) -> String {
     let mut out = String::new();
     for byte in value.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

@@ -10,14 +10,14 @@ use futures::future::try_join_all;
 
 /// The measurements for one kind of call, collected over several rounds.
 #[derive(Default)]
-pub struct Samples {
+pub(crate) struct Samples {
     latencies: Vec<Duration>,
     elapsed: Duration,
 }
 
 impl Samples {
     /// Repeats the call on each client until `duration` has passed.
-    pub async fn record<C>(
+    pub(crate) async fn record<C>(
         &mut self,
         duration: Duration,
         clients: &mut [C],
@@ -37,7 +37,7 @@ impl Samples {
         Ok(())
     }
 
-    pub fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.latencies.len() as f64 / self.elapsed.as_secs_f64()
     }
 
@@ -54,7 +54,7 @@ impl fmt::Display for Samples {
     }
 }
 
-pub async fn timed<T>(work: impl Future<Output = Result<T>>) -> Result<Duration> {
+pub(crate) async fn timed<T>(work: impl Future<Output = Result<T>>) -> Result<Duration> {
     let start = Instant::now();
     work.await?;
     Ok(start.elapsed())

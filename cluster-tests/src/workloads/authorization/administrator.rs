@@ -38,7 +38,7 @@ pub(super) struct Administrator {
 
 impl Administrator {
     /// Creates the administrator of a certificate that was just registered without grants.
-    pub fn new(
+    pub(super) fn new(
         shared: Arc<SharedState>,
         identity: Identity,
         database: String,
@@ -60,7 +60,7 @@ impl Administrator {
     }
 
     /// Makes changes until the run ends.
-    pub async fn work(mut self) -> Result<Vec<CertificateHistory>> {
+    pub(super) async fn work(mut self) -> Result<Vec<CertificateHistory>> {
         let database = self.told.database.clone();
         let mut rights = self.told.changes[0].rights;
         while !self.shared.stopped() {

@@ -110,11 +110,11 @@ pub(crate) struct SharedState {
 }
 
 impl SharedState {
-    pub fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         self.began.elapsed()
     }
 
-    pub fn stopped(&self) -> bool {
+    pub(crate) fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }

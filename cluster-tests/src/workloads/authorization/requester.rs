@@ -117,7 +117,7 @@ pub(crate) struct Burst {
 
 impl Requester {
     /// Creates connections to every node as `identity`. They connect on their first request.
-    pub fn new(shared: &SharedState, identity: &Identity) -> Result<Self> {
+    pub(super) fn new(shared: &SharedState, identity: &Identity) -> Result<Self> {
         let mut lines = Vec::new();
         for (node, door) in shared.doors.iter().enumerate() {
             let entrance = Entrance::new(door.address, &door.server, identity);
@@ -138,7 +138,12 @@ impl Requester {
     }
 
     /// Starts a burst: some connections send requests until [`Requester::end`] is called.
-    pub fn burst(&mut self, shared: &Arc<SharedState>, database: &str, dice: &mut StdRng) -> Burst {
+    pub(super) fn burst(
+        &mut self,
+        shared: &Arc<SharedState>,
+        database: &str,
+        dice: &mut StdRng,
+    ) -> Burst {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for _ in 0..AT_ONCE.min(self.lines.len()) {
@@ -150,7 +155,11 @@ impl Requester {
     }
 
     /// Ends a burst, and returns its connections to the idle pool.
-    pub async fn end(&mut self, mut burst: Burst, told: &mut CertificateHistory) -> Result<()> {
+    pub(super) async fn end(
+        &mut self,
+        mut burst: Burst,
+        told: &mut CertificateHistory,
+    ) -> Result<()> {
         burst.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = burst.tasks.join_next().await {
             let (line, asked, lost) = ended?;

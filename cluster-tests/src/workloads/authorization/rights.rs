@@ -30,11 +30,11 @@ pub(crate) struct Rights {
 
 impl Rights {
     /// Permissions of an unregistered certificate.
-    pub const NONE: Self =
+    pub(crate) const NONE: Self =
         Self { registered: false, disabled: false, operator: false, database: true, access: None };
 
     /// Returns whether these permissions allow a request that is sent in this way.
-    pub fn allow(self, way: Way) -> bool {
+    pub(crate) fn allow(self, way: Way) -> bool {
         let reads = self.operator || self.access.is_some();
         let writes = self.operator || self.access == Some(Access::ReadWrite);
         let is_let_in = self.registered && !self.disabled;
@@ -47,7 +47,7 @@ impl Rights {
     }
 
     /// Returns whether these permissions deny a request that `before` allows.
-    pub fn is_less_than(self, before: Self) -> bool {
+    pub(crate) fn is_less_than(self, before: Self) -> bool {
         super::ways().into_iter().any(|way| before.allow(way) && !self.allow(way))
     }
 }
@@ -74,7 +74,7 @@ pub(crate) struct Subject<'a> {
 
 impl Subject<'_> {
     /// Returns a random change to the current permissions (`now`), and the resulting permissions.
-    pub fn change(&self, dice: &mut StdRng, now: Rights) -> (Change, Rights) {
+    pub(super) fn change(&self, dice: &mut StdRng, now: Rights) -> (Change, Rights) {
         if self.makes_database {
             return self.change_of_database(dice, now);
         }
@@ -144,7 +144,7 @@ impl Subject<'_> {
         }
     }
 
-    pub fn register(&self, access: Option<Access>) -> Change {
+    pub(super) fn register(&self, access: Option<Access>) -> Change {
         let grants: Vec<_> = access.iter().map(|access| (self.database, *access)).collect();
         Change::Register(UploadCertificateRequest {
             name: self.identity.name.clone(),
@@ -200,7 +200,7 @@ fn some_access(dice: &mut StdRng) -> Option<Access> {
 
 impl Change {
     /// Sends the change to one node.
-    pub async fn ask(&self, admin: &Caller) -> Result<(), Status> {
+    pub(super) async fn ask(&self, admin: &Caller) -> Result<(), Status> {
         let (mut security, mut databases) = (admin.security(), admin.databases());
         match self.clone() {
             Self::Register(request) => security.upload_certificate(request).await.map(drop),

@@ -19,13 +19,13 @@ const WINDOW: u64 = 8;
 /// change cannot hide one that the feed has lost.
 const STEPS_PER_ID: u64 = 12;
 /// The first two collections have revision rules. The last one has a lifetime.
-pub const COLLECTIONS: [&str; 3] = ["FeatureOrders", "FeatureDrafts", "FeatureSessions"];
+pub(super) const COLLECTIONS: [&str; 3] = ["FeatureOrders", "FeatureDrafts", "FeatureSessions"];
 /// Tombstone retention in seconds. It is short enough that a clock jump of an hour prunes tombstones.
 const RETENTION_SHORT: u64 = 30 * 60;
 const RETENTION_DEFAULT: u64 = 14 * 24 * 3600;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(super) enum Kind {
     Put,
     GenerateId,
     Expire,
@@ -56,7 +56,7 @@ pub enum Kind {
 }
 
 /// Every kind of step with its relative weight.
-pub const MIX: &[(Kind, usize)] = &[
+pub(super) const MIX: &[(Kind, usize)] = &[
     (Kind::Put, 8),
     (Kind::GenerateId, 2),
     (Kind::Expire, 2),
@@ -87,7 +87,7 @@ pub const MIX: &[(Kind, usize)] = &[
 ];
 
 #[derive(Debug)]
-pub struct Step {
+pub(super) struct Step {
     pub kind: Kind,
     id: String,
     collection: &'static str,
@@ -96,7 +96,7 @@ pub struct Step {
 }
 
 impl Step {
-    pub fn random(rng: &mut StdRng, steps_so_far: u64) -> Self {
+    pub(super) fn random(rng: &mut StdRng, steps_so_far: u64) -> Self {
         let kinds: Vec<_> =
             MIX.iter().flat_map(|&(kind, weight)| std::iter::repeat_n(kind, weight)).collect();
         Self {
@@ -108,7 +108,7 @@ impl Step {
     }
 
     /// Returns whether concurrent steps can cause this error on a healthy cluster.
-    pub fn may_fail_with(&self, status: &Status) -> bool {
+    pub(super) fn may_fail_with(&self, status: &Status) -> bool {
         use Kind::*;
         matches!(
             (self.kind, status.code()),
@@ -125,7 +125,7 @@ impl Step {
         )
     }
 
-    pub async fn run(&self, caller: &Caller, database: &str) -> Result<(), Status> {
+    pub(super) async fn run(&self, caller: &Caller, database: &str) -> Result<(), Status> {
         let Self { id, collection, number, .. } = self;
         let json = format!(r#"{{"number":{number},"price":1.10}}"#);
         let soon = writes::now_unix_ms() + i64::from(number % 1500) - 200;
@@ -275,7 +275,7 @@ async fn revert_and_cancel(caller: &Caller, database: &str, number: u32) -> Resu
 }
 
 /// Restores the default retention. Otherwise pruning would keep appending log entries after a long run.
-pub async fn reset_retention(caller: &Caller, database: &str) -> Result<(), Status> {
+pub(super) async fn reset_retention(caller: &Caller, database: &str) -> Result<(), Status> {
     set_retention(caller, database, RETENTION_DEFAULT).await
 }
 

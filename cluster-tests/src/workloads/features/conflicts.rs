@@ -7,7 +7,7 @@ use tonic::Status;
 
 use crate::{caller::Caller, request, writes};
 
-pub async fn merge(
+pub(super) async fn merge(
     caller: &Caller,
     database: &str,
     id: &str,

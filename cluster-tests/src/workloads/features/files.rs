@@ -9,7 +9,12 @@ use crate::{
 };
 
 /// Stores, deletes or reads one of a document's two attachments, depending on `number`.
-pub async fn attachment(caller: &Caller, db: &str, id: &str, number: u32) -> Result<(), Status> {
+pub(super) async fn attachment(
+    caller: &Caller,
+    db: &str,
+    id: &str,
+    number: u32,
+) -> Result<(), Status> {
     let name = format!("file-{}", number % 2);
     match number % 5 {
         0 => {
@@ -30,7 +35,7 @@ pub async fn attachment(caller: &Caller, db: &str, id: &str, number: u32) -> Res
 }
 
 /// Sends one put as a bulk insert that skips existing documents.
-pub async fn bulk_insert(caller: &Caller, db: &str, put: Write) -> Result<(), Status> {
+pub(super) async fn bulk_insert(caller: &Caller, db: &str, put: Write) -> Result<(), Status> {
     let requests = [
         request!(db, BulkWriteRequest { session: request_id(), on_existing: OnExisting::Skip }),
         request!(db, BulkWriteRequest { writes: [put] }),

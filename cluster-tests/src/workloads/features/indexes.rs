@@ -11,7 +11,7 @@ const CHANGING: &str = "features/changing";
 
 /// Returns the permanent indexes, each with a query that reads the whole index. They are never rebuilt, so a wrong
 /// entry survives until the final check.
-pub fn permanent() -> Vec<(IndexDefinition, String)> {
+pub(super) fn permanent() -> Vec<(IndexDefinition, String)> {
     let for_collection = |name: &str| {
         let sorted = indexes::definition(&format!("{name}/Sorted"), name, &["merged", "number"]);
         let totals = indexes::aggregate(&format!("{name}/Totals"), name, "merged", "number");
@@ -24,7 +24,7 @@ pub fn permanent() -> Vec<(IndexDefinition, String)> {
 }
 
 /// Sends the index command that `number` selects.
-pub async fn change(
+pub(super) async fn change(
     caller: &Caller,
     database: &str,
     collection: &str,
@@ -54,7 +54,7 @@ pub async fn change(
 
 /// Creates an index if necessary, then runs a query with and without the index. Returns false if a write occurred
 /// between the two runs. Fails with DATA_LOSS if they return different rows for the same snapshot.
-pub async fn compare(
+pub(super) async fn compare(
     caller: &Caller,
     database: &str,
     (index, query): &(IndexDefinition, String),

@@ -17,7 +17,7 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
 /// The copy and its position in the feed.
 #[derive(Default)]
-pub struct Mirror {
+pub(super) struct Mirror {
     database: String,
     cursor: String,
     documents: BTreeMap<String, Document>,
@@ -26,12 +26,16 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    pub fn new(database: &str) -> Self {
+    pub(super) fn new(database: &str) -> Self {
         Self { database: database.to_owned(), ..Self::default() }
     }
 
     /// Applies the changes of one stream. After `CHANGES_PRUNED`, the next call starts from the beginning.
-    pub async fn follow(&mut self, caller: &Caller, until_current: bool) -> Result<(), Status> {
+    pub(super) async fn follow(
+        &mut self,
+        caller: &Caller,
+        until_current: bool,
+    ) -> Result<(), Status> {
         let outcome = self.apply_stream(caller, until_current).await;
         if outcome.as_ref().is_err_and(|status| reason(status) == "CHANGES_PRUNED") {
             self.cursor.clear();
@@ -66,7 +70,7 @@ impl Mirror {
     }
 
     /// Catches up with the feed and compares the copy with a listing, including all metadata.
-    pub async fn compare(&mut self, caller: &Caller) -> Result<()> {
+    pub(super) async fn compare(&mut self, caller: &Caller) -> Result<()> {
         self.follow(caller, true).await?;
         let mut unmatched = self.documents.clone();
         let mut request =
@@ -86,7 +90,7 @@ impl Mirror {
         Ok(())
     }
 
-    pub fn report(&self, steps: u64) -> Report {
+    pub(super) fn report(&self, steps: u64) -> Report {
         Report {
             steps,
             changes: self.changes,

@@ -9,7 +9,11 @@ use crate::{caller::Caller, request};
 
 /// Creates the subscription to a collection if necessary, takes it over, acknowledges all changes so far, and releases
 /// it.
-pub async fn advance(caller: &Caller, database: &str, collection: &str) -> Result<(), Status> {
+pub(super) async fn advance(
+    caller: &Caller,
+    database: &str,
+    collection: &str,
+) -> Result<(), Status> {
     let mut client = SubscriptionServiceClient::new(caller.channel.clone());
     let get = request!(database, GetSubscriptionRequest { name: collection });
     if let Err(status) = client.get_subscription(get).await {

@@ -22,7 +22,7 @@ fn json_of_size(bytes: usize) -> String {
     format!(r#"{{"text":"{}"}}"#, "x".repeat(bytes - 11))
 }
 
-pub async fn invalid_batches_are_refused(db: &Database) -> Result<()> {
+pub(super) async fn invalid_batches_are_refused(db: &Database) -> Result<()> {
     let etag = db.write(put("a", "{}")).await?.etag;
     db.write(add_to_counter("a", "full", i64::MAX)).await?;
     let mut rows = Vec::new();
@@ -49,7 +49,7 @@ pub async fn invalid_batches_are_refused(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn invalid_ids_are_refused(db: &Database) -> Result<()> {
+pub(super) async fn invalid_ids_are_refused(db: &Database) -> Result<()> {
     let etag = db.write(put("a", "{}")).await?.etag;
     let precondition = if_etag(&etag, check("a")).precondition;
     let with_etag =
@@ -69,7 +69,7 @@ pub async fn invalid_ids_are_refused(db: &Database) -> Result<()> {
     ])
 }
 
-pub async fn invalid_patches_are_refused(db: &Database) -> Result<()> {
+pub(super) async fn invalid_patches_are_refused(db: &Database) -> Result<()> {
     let etag = db.write(put("a", &json_of_size(100_000))).await?.etag;
     // Each patch starts with a valid operation, which must not take effect.
     let patch = |rest: &str| {
@@ -108,7 +108,7 @@ async fn log_index(db: &Database) -> Result<u64> {
     Ok(db.client.get_database_statistics(request).await?.applied_index)
 }
 
-pub async fn invalid_settings_are_refused(db: &Database) -> Result<()> {
+pub(super) async fn invalid_settings_are_refused(db: &Database) -> Result<()> {
     let settings =
         || db.client.get_database_settings(request!(db.name, GetDatabaseSettingsRequest {}));
     let outdated =
@@ -130,7 +130,7 @@ pub async fn invalid_settings_are_refused(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn invalid_etags_and_cursors_are_refused(db: &Database) -> Result<()> {
+pub(super) async fn invalid_etags_and_cursors_are_refused(db: &Database) -> Result<()> {
     db.keep_versions(5).await?;
     let other = db.batch(vec![put("a", "{}"), put("b", "{}")]).await?.remove(1).etag;
     db.batch(vec![put("a", "{}"), put("b", "{}")]).await?;
@@ -150,7 +150,7 @@ pub async fn invalid_etags_and_cursors_are_refused(db: &Database) -> Result<()> 
     ])
 }
 
-pub async fn oversized_reads_are_refused(db: &Database) -> Result<()> {
+pub(super) async fn oversized_reads_are_refused(db: &Database) -> Result<()> {
     for id in ["a", "b", "c"] {
         db.write(put(id, &json_of_size(2_900_000))).await?;
     }

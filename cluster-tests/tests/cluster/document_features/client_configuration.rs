@@ -14,7 +14,7 @@ use super::{
     fixture::{Database, refused},
 };
 
-pub async fn units_of_work_are_limited(db: &Database, other: &Database) -> Result<()> {
+pub(super) async fn units_of_work_are_limited(db: &Database, other: &Database) -> Result<()> {
     let own = ClientConfiguration { requests_per_unit_max: 7, ..Default::default() };
     let client = db.via(0).with_configuration(own);
     ensure!(allowed_calls(&client, db).await? == 7);
@@ -63,7 +63,7 @@ async fn allowed_calls(client: &Client, db: &Database) -> Result<usize> {
     bail!("the unit of work has no limit")
 }
 
-pub async fn reads_are_balanced(db: &Database) -> Result<()> {
+pub(super) async fn reads_are_balanced(db: &Database) -> Result<()> {
     for (mode, expected) in
         [("round-robin", 3), ("fastest-node", 1), ("round-robin", 3), ("none", 1)]
     {

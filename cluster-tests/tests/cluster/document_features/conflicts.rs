@@ -172,13 +172,13 @@ async fn merge(db: &Database, version: &ForeignVersion) -> Result<MergeCounts, E
     Ok(db.via(1).merge_documents(request).await?.counts.unwrap_or_default())
 }
 
-pub async fn cli_json(db: &Database, line: &str) -> Result<Value> {
+pub(crate) async fn cli_json(db: &Database, line: &str) -> Result<Value> {
     let output = db.cli(0, &format!("{line} -o json")).await?;
     serde_json::from_str(&output.stdout).with_context(|| format!("{line}: {output:?}"))
 }
 
 /// Waits for an audit record about the database that has this operation and contains `text`.
-pub async fn expect_audited(db: &Database, operation: &str, text: &str) -> Result<()> {
+pub(crate) async fn expect_audited(db: &Database, operation: &str, text: &str) -> Result<()> {
     let filter = Some(Filter { target: db.name.clone(), ..Default::default() });
     let request = ListRecordsRequest { filter, ..Default::default() };
     eventually("the audit record", HEAL_LIMIT, async || {

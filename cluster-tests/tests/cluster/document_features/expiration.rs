@@ -24,12 +24,12 @@ const DELAY_MS_MAX: i64 = 1000;
 /// The cluster time is estimated from messages between nodes, so it can differ from the local clock by their latency.
 const CLOCK_ERROR_MS_MAX: i64 = 500;
 
-pub async fn sleep_until(unix_ms: i64) {
+pub(super) async fn sleep_until(unix_ms: i64) {
     let remaining = u64::try_from(unix_ms - now_unix_ms()).unwrap_or(0);
     tokio::time::sleep(Duration::from_millis(remaining)).await;
 }
 
-pub async fn lease_can_be_taken_after_it_expires(db: &Database) -> Result<()> {
+pub(super) async fn lease_can_be_taken_after_it_expires(db: &Database) -> Result<()> {
     let start = now_unix_ms();
     db.expect_exit(0, "value put DB lease 1 --expires 3s").await?;
     let stored = now_unix_ms();
@@ -39,7 +39,7 @@ pub async fn lease_can_be_taken_after_it_expires(db: &Database) -> Result<()> {
     db.expect_exit(0, "value put DB lease 3 --new").await
 }
 
-pub async fn expired_items_are_absent_for_writers(db: &Database) -> Result<()> {
+pub(super) async fn expired_items_are_absent_for_writers(db: &Database) -> Result<()> {
     let expiry = now_unix_ms() + 300;
     db.write(writes::put_expiring("a", expiry)).await?;
     sleep_until(expiry).await;
@@ -58,7 +58,7 @@ pub async fn expired_items_are_absent_for_writers(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn documents_expire_in_an_idle_database(db: &Database) -> Result<()> {
+pub(super) async fn documents_expire_in_an_idle_database(db: &Database) -> Result<()> {
     db.keep_versions(5).await?;
     let expiry = now_unix_ms() + 3000;
     db.write(writes::put_expiring("a", expiry)).await?;
@@ -72,7 +72,7 @@ pub async fn documents_expire_in_an_idle_database(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn expiry_waits_while_the_database_is_disabled(db: &Database) -> Result<()> {
+pub(super) async fn expiry_waits_while_the_database_is_disabled(db: &Database) -> Result<()> {
     db.keep_versions(5).await?;
     let expiry = now_unix_ms() + 2500;
     db.write(writes::put_expiring("a", expiry)).await?;
@@ -100,7 +100,7 @@ async fn wait_for_expiry(db: &Database) -> Result<i64> {
     Ok(history[0].modified_unix_ms)
 }
 
-pub async fn only_values_expire_while_expiration_is_off(db: &Database) -> Result<()> {
+pub(super) async fn only_values_expire_while_expiration_is_off(db: &Database) -> Result<()> {
     db.set_expiration(ExpirationSettings { disabled: true, lives: Vec::new() }).await?;
     let expiry = now_unix_ms();
     db.batch(vec![writes::put_expiring("a", expiry), writes::put_value("v", "1", expiry)]).await?;
@@ -115,7 +115,7 @@ pub async fn only_values_expire_while_expiration_is_off(db: &Database) -> Result
     feed.expect(ChangeKind::Deleted, "a").await.map(drop)
 }
 
-pub async fn put_resets_the_expiry_and_patch_keeps_it(db: &Database) -> Result<()> {
+pub(super) async fn put_resets_the_expiry_and_patch_keeps_it(db: &Database) -> Result<()> {
     db.set_lifetime("Sessions", 3600).await?;
     db.write(writes::put_in("a", "Sessions", "{}")).await?;
     let session = db.get("a").await?;
@@ -132,7 +132,7 @@ pub async fn put_resets_the_expiry_and_patch_keeps_it(db: &Database) -> Result<(
     Ok(())
 }
 
-pub async fn refresh_reports_the_document_again(db: &Database) -> Result<()> {
+pub(super) async fn refresh_reports_the_document_again(db: &Database) -> Result<()> {
     db.keep_versions(5).await?;
     let mut feed = Feed::open(db, 2, "").await?;
     let json = r#"{"n":1.0}"#;

@@ -16,11 +16,11 @@ use super::fixture::{Database, refused};
 const END_LIMIT: Duration = Duration::from_secs(1);
 
 /// A stream on one node. Unlike the client library, it does not resume after an error.
-pub struct Feed(Streaming<WatchChangesResponse>);
+pub(super) struct Feed(Streaming<WatchChangesResponse>);
 
 impl Feed {
     /// Opens a stream that starts now, and waits for its first cursor.
-    pub async fn open(db: &Database, node: usize, collection: &str) -> Result<Self> {
+    pub(super) async fn open(db: &Database, node: usize, collection: &str) -> Result<Self> {
         let request = request!(db.name, WatchChangesRequest { collection: collection });
         let mut feed = Self(db.callers[node].changes().watch_changes(request).await?.into_inner());
         let first = feed.next(HEAL_LIMIT).await?;
@@ -38,7 +38,7 @@ impl Feed {
     }
 
     /// Waits for the next change, which must arrive well before the periodic cursor message would deliver it.
-    pub async fn expect(&mut self, kind: ChangeKind, id: &str) -> Result<Change> {
+    pub(super) async fn expect(&mut self, kind: ChangeKind, id: &str) -> Result<Change> {
         let mut changes = Vec::new();
         let deadline = Instant::now() + Duration::from_secs(6);
         while changes.is_empty() {
@@ -78,7 +78,7 @@ async fn changed_after(db: &Database, node: usize, cursor: &str) -> Result<Vec<S
     Ok(ids)
 }
 
-pub async fn collection_filter_reports_departures(db: &Database) -> Result<()> {
+pub(super) async fn collection_filter_reports_departures(db: &Database) -> Result<()> {
     let mut feed = Feed::open(db, 1, "Orders").await?;
     db.write(writes::put_in("other", "Users", "{}")).await?;
     for (write, kind) in [
@@ -95,7 +95,7 @@ pub async fn collection_filter_reports_departures(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn node_without_a_replica_serves_the_feed(db: &Database) -> Result<()> {
+pub(super) async fn node_without_a_replica_serves_the_feed(db: &Database) -> Result<()> {
     db.recreate_on(&["n2"]).await?;
     let mut feed = Feed::open(db, 0, "").await?;
     db.write(writes::put("a", "{}")).await?;
@@ -110,7 +110,7 @@ pub async fn node_without_a_replica_serves_the_feed(db: &Database) -> Result<()>
     Ok(())
 }
 
-pub async fn stream_ends_when_access_is_withdrawn(db: &Database) -> Result<()> {
+pub(super) async fn stream_ends_when_access_is_withdrawn(db: &Database) -> Result<()> {
     // The streams are on the leader, on a follower, and on a node without a replica.
     db.recreate_on(&["n1", "n2"]).await?;
     let reader = db.as_user(Access::Read).await?;
@@ -125,7 +125,7 @@ pub async fn stream_ends_when_access_is_withdrawn(db: &Database) -> Result<()> {
     ended.map(drop)
 }
 
-pub async fn stream_continues_if_read_access_remains(db: &Database) -> Result<()> {
+pub(super) async fn stream_continues_if_read_access_remains(db: &Database) -> Result<()> {
     let other = format!("{}-2", db.name);
     db.callers[0].create_database(&other, 1).await?;
     let user = db.as_user(Access::ReadWrite).await?;
@@ -139,7 +139,7 @@ pub async fn stream_continues_if_read_access_remains(db: &Database) -> Result<()
     try_join_all(feeds.iter_mut().map(|feed| feed.expect(ChangeKind::Put, "a"))).await.map(drop)
 }
 
-pub async fn stream_ends_when_the_database_is_disabled(db: &Database) -> Result<()> {
+pub(super) async fn stream_ends_when_the_database_is_disabled(db: &Database) -> Result<()> {
     db.recreate_on(&["n1", "n2"]).await?;
     let feeds = Feed::open_everywhere(db).await?;
     db.disable().await?;
@@ -148,7 +148,7 @@ pub async fn stream_ends_when_the_database_is_disabled(db: &Database) -> Result<
     try_join_all(ends).await.map(drop)
 }
 
-pub async fn cursor_of_a_deleted_database_is_refused(db: &Database) -> Result<()> {
+pub(super) async fn cursor_of_a_deleted_database_is_refused(db: &Database) -> Result<()> {
     let etag = db.write(writes::put("a", "{}")).await?.etag;
     let cursor = db.client.read_changes(request!(db.name, ReadChangesRequest {})).await?.cursor;
     db.recreate_on(&["n1", "n2"]).await?;
@@ -163,7 +163,7 @@ pub async fn cursor_of_a_deleted_database_is_refused(db: &Database) -> Result<()
     Ok(())
 }
 
-pub async fn quiet_stream_advances_its_cursor(db: &Database) -> Result<()> {
+pub(super) async fn quiet_stream_advances_its_cursor(db: &Database) -> Result<()> {
     let mut feed = Feed::open(db, 2, "Orders").await?;
     db.write(writes::put_in("a", "Users", "{}")).await?;
     for _ in 0..2 {
@@ -174,7 +174,7 @@ pub async fn quiet_stream_advances_its_cursor(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn cursor_before_a_pruned_deletion_is_refused(db: &Database) -> Result<()> {
+pub(super) async fn cursor_before_a_pruned_deletion_is_refused(db: &Database) -> Result<()> {
     db.keep_tombstones(60).await?;
     let before = db.write(writes::put("deleted", "{}")).await?.etag;
     db.write(writes::delete("deleted")).await?;

@@ -21,7 +21,7 @@ use rookery_proto::{
 use rustls_pki_types::CertificateDer;
 
 /// A database on three nodes, accessed with one certificate.
-pub struct Database {
+pub(crate) struct Database {
     pub name: String,
     pub identity: Identity,
     /// Retries failed calls on other nodes, with the same request ID.
@@ -35,7 +35,7 @@ pub struct Database {
 
 impl Database {
     /// Creates a database and opens it as the Cluster Admin.
-    pub async fn create(cluster: &Cluster, name: &str) -> Result<Self> {
+    pub(crate) async fn create(cluster: &Cluster, name: &str) -> Result<Self> {
         cluster.admin(0)?.create_database(name, 3).await?;
         let nodes =
             cluster.nodes.iter().map(|node| (node.addresses.client, node.certificate().clone()));
@@ -45,7 +45,7 @@ impl Database {
     }
 
     /// Opens the same database as a new User.
-    pub async fn as_user(&self, access: Access) -> Result<Self> {
+    pub(crate) async fn as_user(&self, access: Access) -> Result<Self> {
         let request = GenerateCertificateRequest {
             name: self.name.clone(),
             clearance: Clearance::User.into(),
@@ -84,7 +84,7 @@ impl Database {
     }
 
     /// Deletes the database and creates another one with the same name on the given nodes.
-    pub async fn recreate_on(&self, nodes: &[&str]) -> Result<()> {
+    pub(crate) async fn recreate_on(&self, nodes: &[&str]) -> Result<()> {
         let name = self.name.clone();
         self.client
             .delete_database(DeleteDatabaseRequest { name: name.clone(), ..Default::default() })
@@ -97,7 +97,7 @@ impl Database {
     }
 
     /// Returns a client that uses this node as long as it is reachable. The index wraps around.
-    pub fn via(&self, node: usize) -> Client {
+    pub(crate) fn via(&self, node: usize) -> Client {
         self.client.preferring(&self.address(node))
     }
 
@@ -106,7 +106,7 @@ impl Database {
     }
 
     /// Runs a command line against one node. Arguments are separated by spaces, and `DB` stands for the database.
-    pub async fn cli(&self, node: usize, line: &str) -> Result<binary::Output> {
+    pub(crate) async fn cli(&self, node: usize, line: &str) -> Result<binary::Output> {
         let environment = [
             ("ROOKERY_CONTEXT_FILE".to_owned(), self.package.display().to_string()),
             ("ROOKERY_CONFIG".to_owned(), self.folder.join("config").display().to_string()),
@@ -119,81 +119,89 @@ impl Database {
         binary::run(&self.folder, &environment, &arguments).await
     }
 
-    pub async fn expect_exit(&self, code: i32, line: &str) -> Result<()> {
+    pub(crate) async fn expect_exit(&self, code: i32, line: &str) -> Result<()> {
         let output = self.cli(0, line).await?;
         ensure!(output.code == code, "`{line}` should exit with {code}: {output:?}");
         Ok(())
     }
 
-    pub async fn batch(&self, writes: Vec<Write>) -> Result<Vec<WriteResult>, Error> {
+    pub(crate) async fn batch(&self, writes: Vec<Write>) -> Result<Vec<WriteResult>, Error> {
         let request = request!(self.name, BatchWriteRequest { writes: writes });
         Ok(self.client.batch_write(request).await?.results)
     }
 
-    pub async fn write(&self, write: Write) -> Result<WriteResult, Error> {
+    pub(crate) async fn write(&self, write: Write) -> Result<WriteResult, Error> {
         Ok(self.batch(vec![write]).await?.remove(0))
     }
 
-    pub async fn patch(&self, id: &str, patch: Patch) -> Result<PatchDocumentResponse, Error> {
+    pub(crate) async fn patch(
+        &self,
+        id: &str,
+        patch: Patch,
+    ) -> Result<PatchDocumentResponse, Error> {
         self.client
             .patch_document(request!(self.name, PatchDocumentRequest { id: id, patch: patch }))
             .await
     }
 
-    pub async fn get(&self, id: &str) -> Result<Document> {
+    pub(crate) async fn get(&self, id: &str) -> Result<Document> {
         self.client.get(&self.name, id).await?.with_context(|| format!("{id} does not exist"))
     }
 
     /// Returns the first 1,000 IDs in a node's own replica. The read does not contact the leader.
-    pub async fn local_ids(&self, node: usize) -> Result<Vec<String>> {
+    pub(crate) async fn local_ids(&self, node: usize) -> Result<Vec<String>> {
         let request =
             request!(self.name, ListDocumentsRequest { page_size: 1000_u32, stale_ok: true });
         let page = self.callers[node].documents().list_documents(request).await?.into_inner();
         Ok(page.documents.into_iter().map(|document| document.id).collect())
     }
 
-    pub async fn history(&self, id: &str) -> Result<Vec<Revision>, Error> {
+    pub(crate) async fn history(&self, id: &str) -> Result<Vec<Revision>, Error> {
         let request = request!(self.name, ListRevisionsRequest { id: id });
         Ok(self.client.list_revisions(request).await?.revisions)
     }
 
-    pub async fn revert(&self, id: &str, etag: &str) -> Result<RevertDocumentResponse, Error> {
+    pub(crate) async fn revert(
+        &self,
+        id: &str,
+        etag: &str,
+    ) -> Result<RevertDocumentResponse, Error> {
         self.client
             .revert_document(request!(self.name, RevertDocumentRequest { id: id, etag: etag }))
             .await
     }
 
-    pub async fn counter(&self, id: &str, name: &str) -> Result<Option<i64>> {
+    pub(crate) async fn counter(&self, id: &str, name: &str) -> Result<Option<i64>> {
         let request = request!(self.name, GetCountersRequest { id: id });
         Ok(self.client.get_counters(request).await?.counters.get(name).copied())
     }
 
-    pub async fn keep_versions(&self, versions_max: u32) -> Result<(), Error> {
+    pub(crate) async fn keep_versions(&self, versions_max: u32) -> Result<(), Error> {
         self.set_rule(RevisionRule { versions_max, ..Default::default() }).await
     }
 
-    pub async fn set_rule(&self, rule: RevisionRule) -> Result<(), Error> {
+    pub(crate) async fn set_rule(&self, rule: RevisionRule) -> Result<(), Error> {
         let request = request!(self.name, SetRevisionSettingsRequest { rules: [rule] });
         self.client.set_revision_settings(request).await.map(drop)
     }
 
-    pub async fn set_expiration(&self, settings: ExpirationSettings) -> Result<(), Error> {
+    pub(crate) async fn set_expiration(&self, settings: ExpirationSettings) -> Result<(), Error> {
         let request = request!(self.name, SetExpirationSettingsRequest { settings: settings });
         self.client.set_expiration_settings(request).await.map(drop)
     }
 
-    pub async fn set_lifetime(&self, collection: &str, seconds: u64) -> Result<(), Error> {
+    pub(crate) async fn set_lifetime(&self, collection: &str, seconds: u64) -> Result<(), Error> {
         let lives = vec![CollectionLife { collection: collection.into(), seconds }];
         self.set_expiration(ExpirationSettings { disabled: false, lives }).await
     }
 
-    pub async fn keep_tombstones(&self, seconds: u64) -> Result<(), Error> {
+    pub(crate) async fn keep_tombstones(&self, seconds: u64) -> Result<(), Error> {
         let request =
             request!(self.name, SetDatabaseSettingsRequest { tombstones_kept_seconds: seconds });
         self.client.set_database_settings(request).await.map(drop)
     }
 
-    pub async fn disable(&self) -> Result<(), Error> {
+    pub(crate) async fn disable(&self) -> Result<(), Error> {
         let request = DisableDatabaseRequest { name: self.name.clone(), ..Default::default() };
         self.client.disable_database(request).await.map(drop)
     }
@@ -201,7 +209,7 @@ impl Database {
 
 /// Checks that a call was refused. Each word of `expected` must be the code, the reason or an invalid field of the error.
 #[track_caller]
-pub fn refused<T: Debug>(outcome: Result<T, Error>, expected: &str) -> Result<Error> {
+pub(crate) fn refused<T: Debug>(outcome: Result<T, Error>, expected: &str) -> Result<Error> {
     let location = std::panic::Location::caller();
     let error = match outcome {
         Ok(response) => {

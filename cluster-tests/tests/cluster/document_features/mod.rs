@@ -5,13 +5,13 @@
 
 mod bad_input;
 mod client_configuration;
-pub mod conflicts;
+pub(crate) mod conflicts;
 mod database_life;
 mod expiration;
 mod failover;
 mod feed;
 mod files;
-pub mod fixture;
+pub(crate) mod fixture;
 mod revisions;
 mod updates;
 

@@ -10,7 +10,7 @@ use rookery_proto::{
 
 use super::fixture::Database;
 
-pub async fn revert_restores_the_original_bytes(db: &Database) -> Result<()> {
+pub(super) async fn revert_restores_the_original_bytes(db: &Database) -> Result<()> {
     let json = r#"{ "price": 1.10 }"#;
     let first = db.write(writes::put_in("a", "Orders", json)).await?.etag;
     db.keep_versions(10).await?;
@@ -31,7 +31,7 @@ pub async fn revert_restores_the_original_bytes(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn histories_are_trimmed_to_their_limits(db: &Database) -> Result<()> {
+pub(super) async fn histories_are_trimmed_to_their_limits(db: &Database) -> Result<()> {
     db.expect_exit(0, "revisions set DB --versions 3 --yes").await?;
     let mut newest_first = Vec::new();
     for n in 0..=10 {
@@ -59,7 +59,7 @@ async fn expect_history(db: &Database, etags: &[String]) -> Result<()> {
     .await
 }
 
-pub async fn writer_can_revert_but_not_delete_revisions(db: &Database) -> Result<()> {
+pub(super) async fn writer_can_revert_but_not_delete_revisions(db: &Database) -> Result<()> {
     db.keep_versions(10).await?;
     let first = db.write(writes::put("a", r#"{"n":1}"#)).await?.etag;
     db.write(writes::put("a", "{}")).await?;
@@ -72,7 +72,7 @@ pub async fn writer_can_revert_but_not_delete_revisions(db: &Database) -> Result
     Ok(())
 }
 
-pub async fn settings_and_deleted_histories_are_audited(db: &Database) -> Result<()> {
+pub(super) async fn settings_and_deleted_histories_are_audited(db: &Database) -> Result<()> {
     let admin = db.as_user(Access::Admin).await?;
     admin.keep_versions(5).await?;
     admin.set_lifetime("Sessions", 60).await?;

@@ -19,7 +19,7 @@ use super::fixture::{Database, refused};
 const ACCOUNTS: usize = 10;
 const OPENING_BALANCE: i64 = 1000;
 
-pub async fn transfers_preserve_the_total(db: &Database) -> Result<()> {
+pub(super) async fn transfers_preserve_the_total(db: &Database) -> Result<()> {
     let ids: Vec<_> = (0..ACCOUNTS).map(|n| format!("accounts/{n}")).collect();
     db.batch(ids.iter().map(|id| writes::put(id, &account(OPENING_BALANCE))).collect()).await?;
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -77,7 +77,7 @@ fn balance(account: &Document) -> i64 {
     account["balance"].as_i64().unwrap()
 }
 
-pub async fn failed_check_refuses_the_whole_batch(db: &Database) -> Result<()> {
+pub(super) async fn failed_check_refuses_the_whole_batch(db: &Database) -> Result<()> {
     let stale = db.write(writes::put("a", "{}")).await?.etag;
     let current = db.write(writes::put("a", "{}")).await?.etag;
     let batch = |etag| {
@@ -97,7 +97,7 @@ pub async fn failed_check_refuses_the_whole_batch(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn one_of_many_callers_gets_the_lock(db: &Database) -> Result<()> {
+pub(super) async fn one_of_many_callers_gets_the_lock(db: &Database) -> Result<()> {
     let callers = (0..30).map(async |n| db.cli(n, &format!("value put DB lock {n} --new")).await);
     let outputs = try_join_all(callers).await?;
     let request = request!(db.name, GetValueRequest { key: "lock" });
@@ -110,12 +110,12 @@ pub async fn one_of_many_callers_gets_the_lock(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn parallel_puts_get_consecutive_ids(db: &Database) -> Result<()> {
+pub(super) async fn parallel_puts_get_consecutive_ids(db: &Database) -> Result<()> {
     generate_ids(db, &AtomicUsize::new(0)).await
 }
 
 /// Sends 300 parallel puts of `orders/`, and checks that they create exactly `orders/1` to `orders/300`.
-pub async fn generate_ids(db: &Database, acknowledged: &AtomicUsize) -> Result<()> {
+pub(super) async fn generate_ids(db: &Database, acknowledged: &AtomicUsize) -> Result<()> {
     let puts = (0..300).map(async |n| {
         let response = db.via(n).put(&db.name, "orders/", "Orders", "{}".into()).await?;
         acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -130,7 +130,7 @@ pub async fn generate_ids(db: &Database, acknowledged: &AtomicUsize) -> Result<(
     Ok(())
 }
 
-pub async fn generated_ids_skip_imported_and_reserved_numbers(db: &Database) -> Result<()> {
+pub(super) async fn generated_ids_skip_imported_and_reserved_numbers(db: &Database) -> Result<()> {
     db.batch((1..=5).map(|n| writes::put(&format!("orders/{n}"), "{}")).collect()).await?;
     db.write(writes::delete("orders/4")).await?;
     ensure!(db.write(writes::put("orders/", "{}")).await?.id == "orders/8");
@@ -143,7 +143,7 @@ pub async fn generated_ids_skip_imported_and_reserved_numbers(db: &Database) -> 
     Ok(())
 }
 
-pub async fn parallel_patches_all_take_effect(db: &Database) -> Result<()> {
+pub(super) async fn parallel_patches_all_take_effect(db: &Database) -> Result<()> {
     db.write(writes::put("a", r#"{"tags":[]}"#)).await?;
     let patches = (0..200).map(async |n| {
         let patch =
@@ -160,7 +160,7 @@ pub async fn parallel_patches_all_take_effect(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn patch_keeps_the_bytes_of_other_members(db: &Database) -> Result<()> {
+pub(super) async fn patch_keeps_the_bytes_of_other_members(db: &Database) -> Result<()> {
     db.write(writes::put("a", r#"{"a":1.10,"b":1}"#)).await?;
     let first = db.patch("a", writes::merge(r#"{"b":2}"#)).await?;
     for caller in &db.callers {

@@ -29,7 +29,7 @@ async fn download(database: &Database, command: &str) -> Result<Vec<u8>> {
     Ok(fs::read(database.folder.join(name))?)
 }
 
-pub async fn rookery_format_keeps_everything(cluster: &Cluster) -> Result<()> {
+pub(super) async fn rookery_format_keeps_everything(cluster: &Cluster) -> Result<()> {
     let (source, copy) =
         tokio::try_join!(Database::create(cluster, "source"), Database::create(cluster, "copy"))?;
     let json = " {\r\n\"é\": 1.10e0 }\n";
@@ -99,7 +99,7 @@ pub async fn rookery_format_keeps_everything(cluster: &Cluster) -> Result<()> {
 }
 
 /// Uses a node without a replica, and more data than the connection buffers.
-pub async fn export_shows_one_log_index(cluster: &Cluster) -> Result<()> {
+pub(super) async fn export_shows_one_log_index(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "snapshot").await?;
     database.recreate_on(&["n2"]).await?;
     let large = format!("{{\"a\":\"{}\"}}", "x".repeat(1 << 20));
@@ -121,7 +121,7 @@ pub async fn export_shows_one_log_index(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub async fn existing_documents_follow_the_option(cluster: &Cluster) -> Result<()> {
+pub(super) async fn existing_documents_follow_the_option(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "existing").await?;
     let twice = |id| [line(id, r#"{"n":1}"#), line(id, r#"{"n":2}"#)].concat();
     refuse(&database, twice("a") + line("after", "{}").as_str(), "", 6, "\"a\": it already exists")
@@ -193,7 +193,7 @@ fn zstd(bytes: &[u8]) -> Vec<u8> {
     frame
 }
 
-pub async fn generated_dump_is_imported(cluster: &Cluster) -> Result<()> {
+pub(super) async fn generated_dump_is_imported(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "generated").await?;
     let attachment = content(cluster_tests::scaled(1 << 20, 100 << 20));
     let skipped = json!({
@@ -222,7 +222,7 @@ pub async fn generated_dump_is_imported(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub async fn missing_content_is_uploaded_again(cluster: &Cluster) -> Result<()> {
+pub(super) async fn missing_content_is_uploaded_again(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "purged").await?;
     let (file, id) = (gzip(&dump(b"shared")?)?, request_id());
     // The node does not store the content of acknowledged batches, so it is missing as if it had been removed.
@@ -236,7 +236,7 @@ pub async fn missing_content_is_uploaded_again(cluster: &Cluster) -> Result<()> 
     import(&database, &file, &format!("--request-id {id}"), json!({"attachments": 3})).await
 }
 
-pub async fn bad_files_are_refused(cluster: &Cluster) -> Result<()> {
+pub(super) async fn bad_files_are_refused(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "bad").await?;
     refuse(&database, content(5_000), "", 2, "byte 0: expected gzip, zstd or a JSON object")
         .await?;
@@ -275,7 +275,7 @@ pub async fn bad_files_are_refused(cluster: &Cluster) -> Result<()> {
 }
 
 /// `write_dumps.py` describes the content of the files.
-pub async fn real_dump_is_imported(cluster: &Cluster) -> Result<()> {
+pub(super) async fn real_dump_is_imported(cluster: &Cluster) -> Result<()> {
     for compression in ["gzip", "zstd"] {
         let database = Database::create(cluster, compression).await?;
         let path = format!(

@@ -21,7 +21,7 @@ use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 use super::{Database, HEADER, import, jsonl, line, refuse, run};
 
-pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
+pub(super) async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "truncated").await?;
     let (file, same_id) = (jsonl(1_010), format!("--request-id {}", request_id()));
     let without_closing_line = &file[..file.rfind('{').context("no closing line")?];
@@ -50,7 +50,7 @@ pub async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub async fn split_batch_is_applied_once(cluster: &Cluster) -> Result<()> {
+pub(super) async fn split_batch_is_applied_once(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "split").await?;
     // The batch exceeds its budget with 256 indexed paths, but not with 248. The real scans are short.
     let paths = ["a.a", "a.b", "a.c", "a.d", "a.e", "a.f", "a.g", "a.h"];
@@ -72,7 +72,7 @@ pub async fn split_batch_is_applied_once(cluster: &Cluster) -> Result<()> {
 }
 
 /// Covers the doors D8 (an operation outlives a permission) and D9 (cancelling the work of others).
-pub async fn operation_shows_why_an_import_ended(cluster: &Cluster) -> Result<()> {
+pub(super) async fn operation_shows_why_an_import_ended(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "ended").await?;
     let user = database.as_user(Access::Admin).await?;
     let request = GenerateCertificateRequest {
@@ -116,7 +116,7 @@ pub async fn operation_shows_why_an_import_ended(cluster: &Cluster) -> Result<()
 }
 
 /// Kills the client, the leader and the serving node. A batch that was applied twice would fail with `CONCURRENCY`.
-pub async fn import_survives_crashes(cluster: &mut Cluster) -> Result<()> {
+pub(super) async fn import_survives_crashes(cluster: &mut Cluster) -> Result<()> {
     let database = Database::create(cluster, "crashes").await?;
     let count = scaled(4_500, 200_000);
     let (file, id) = (jsonl(count), request_id());

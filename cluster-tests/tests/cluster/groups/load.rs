@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 /// The ID of the document that ends the feed.
 const LAST: &str = "last";
 
-pub struct Load {
+pub(super) struct Load {
     database: &'static str,
     stop: Arc<AtomicBool>,
     writer: JoinHandle<Result<BTreeSet<String>>>,
@@ -28,14 +28,14 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(client: &Client, database: &'static str) -> Self {
+    pub(super) fn start(client: &Client, database: &'static str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let writer = tokio::spawn(write(client.clone(), database, stop.clone()));
         Self { database, stop, writer, feed: tokio::spawn(follow(client.clone(), database)) }
     }
 
     /// Stops the load. Checks that the live feed and the database have exactly the acknowledged writes.
-    pub async fn finish(self, client: &Client) -> Result<()> {
+    pub(super) async fn finish(self, client: &Client) -> Result<()> {
         let database = self.database;
         self.stop.store(true, Relaxed);
         let written = self.writer.await?.with_context(|| format!("the load on {database}"))?;

@@ -13,14 +13,14 @@ use rookery_proto::{
 
 use super::{DATABASES, bytes};
 
-pub const DOCUMENTS: &str = "/rookery.document.v1.DocumentService/";
+pub(super) const DOCUMENTS: &str = "/rookery.document.v1.DocumentService/";
 const CHANGES: &str = "/rookery.document.v1.ChangeService/";
 const INDEXES: &str = "/rookery.index.v1.IndexService/";
 const REVISIONS: &str = "/rookery.document.v1.RevisionService/";
 const SUBSCRIPTIONS: &str = "/rookery.document.v1.SubscriptionService/";
 
 /// Service, method and required access.
-pub const METHODS: &[(&str, &str, Access)] = &[
+pub(super) const METHODS: &[(&str, &str, Access)] = &[
     (DOCUMENTS, "GetDocument", Read),
     (DOCUMENTS, "ListDocuments", Read),
     (DOCUMENTS, "PutDocument", ReadWrite),
@@ -61,19 +61,23 @@ pub const METHODS: &[(&str, &str, Access)] = &[
 ];
 
 /// Writes that have no RPC of their own. Each is a variant of `BatchWrite` in the database `sales`.
-pub const WRITE_KINDS: [&str; 4] = ["check", "put-value", "delete-value", "add-to-counter"];
+pub(super) const WRITE_KINDS: [&str; 4] = ["check", "put-value", "delete-value", "add-to-counter"];
 
 const PLANTED: &str = "planted";
 
 /// Stores the document and the value that the requests refer to. Returns the etag of the document.
-pub async fn plant(admin: &Caller, database: &str) -> Result<String> {
+pub(super) async fn plant(admin: &Caller, database: &str) -> Result<String> {
     admin.batch(database, vec![writes::put_value(PLANTED, "1", 0)]).await?;
     Ok(admin.put(database, PLANTED, "{}").await?)
 }
 
 /// Returns a request, or `None` if the method is not in [`METHODS`]. No request changes the planted document.
 /// `etags` holds that document's etag for each database.
-pub fn message(method: &str, variant: &str, etags: &BTreeMap<&str, String>) -> Option<Vec<u8>> {
+pub(super) fn message(
+    method: &str,
+    variant: &str,
+    etags: &BTreeMap<&str, String>,
+) -> Option<Vec<u8>> {
     let database = if WRITE_KINDS.contains(&variant) { "sales" } else { variant };
     let etag = etags.get(database).unwrap_or(&etags["sales"]);
     macro_rules! encode {

@@ -4,10 +4,10 @@ use rookery_proto::exchange::v1::{ExportDatabaseRequest, ImportDatabaseRequest};
 
 use super::bytes;
 
-pub const SERVICE: &str = "/rookery.exchange.v1.ExchangeService/";
-pub const METHODS: [&str; 2] = ["ExportDatabase", "ImportDatabase"];
+pub(super) const SERVICE: &str = "/rookery.exchange.v1.ExchangeService/";
+pub(super) const METHODS: [&str; 2] = ["ExportDatabase", "ImportDatabase"];
 
-pub fn message(method: &str, database: &str) -> Option<Vec<u8>> {
+pub(super) fn message(method: &str, database: &str) -> Option<Vec<u8>> {
     let database = database.to_owned();
     match method {
         "ExportDatabase" => Some(bytes(&ExportDatabaseRequest { database, ..Default::default() })),

@@ -16,7 +16,7 @@ const ATTACHMENTS: &str = "/rookery.document.v1.AttachmentService/";
 const ID: &str = "with-file";
 
 /// Service, method and required access.
-pub const METHODS: &[(&str, &str, Access)] = &[
+pub(super) const METHODS: &[(&str, &str, Access)] = &[
     (ATTACHMENTS, "PutAttachment", ReadWrite),
     (ATTACHMENTS, "GetAttachment", Read),
     (ATTACHMENTS, "ReadAttachment", Read),
@@ -25,13 +25,13 @@ pub const METHODS: &[(&str, &str, Access)] = &[
 ];
 
 /// Stores the attachment that the requests refer to.
-pub async fn plant(admin: &Caller, database: &str) -> Result<()> {
+pub(super) async fn plant(admin: &Caller, database: &str) -> Result<()> {
     admin.put(database, ID, "{}").await?;
     Ok(admin.upload(upload(database)).await?)
 }
 
 /// Returns a valid request, or `None` if the method is not in [`METHODS`].
-pub fn message(method: &str, db: &str) -> Option<Vec<u8>> {
+pub(super) fn message(method: &str, db: &str) -> Option<Vec<u8>> {
     Some(match method {
         "PutAttachment" => bytes(&upload(db)),
         "GetAttachment" => bytes(&request!(db, GetAttachmentRequest { id: ID, name: "f" })),

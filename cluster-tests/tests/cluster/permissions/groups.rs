@@ -4,7 +4,7 @@ use rookery_proto::database::v1::*;
 
 use super::bytes;
 
-pub const METHODS: [&str; 5] = [
+pub(super) const METHODS: [&str; 5] = [
     "AddDatabaseNode",
     "RemoveDatabaseNode",
     "SetDatabaseNodeRole",
@@ -12,7 +12,7 @@ pub const METHODS: [&str; 5] = [
     "OrderDatabaseNodes",
 ];
 
-pub fn message(method: &str) -> Option<Vec<u8>> {
+pub(super) fn message(method: &str) -> Option<Vec<u8>> {
     let (name, node, request_id) = ("missing".to_owned(), "n1".to_owned(), String::new());
     Some(match method {
         "AddDatabaseNode" => bytes(&AddDatabaseNodeRequest { name, node, request_id }),

@@ -12,7 +12,7 @@ use super::{bytes, documents::DOCUMENTS};
 const OPERATIONS: &str = "/rookery.operation.v1.OperationService/";
 
 /// Service, method and required access.
-pub const METHODS: &[(&str, &str, Access)] = &[
+pub(super) const METHODS: &[(&str, &str, Access)] = &[
     (DOCUMENTS, "PatchByQuery", ReadWrite),
     (DOCUMENTS, "DeleteByQuery", ReadWrite),
     ("/rookery.document.v1.RevisionService/", "RevertDatabase", ReadWrite),
@@ -24,7 +24,7 @@ pub const METHODS: &[(&str, &str, Access)] = &[
 
 /// Returns a request, or `None` if the method is not in [`METHODS`]. The requests are refused after they are authorized.
 /// Otherwise the limit on active operations would make the results depend on timing.
-pub fn message(method: &str, database: &str) -> Option<Vec<u8>> {
+pub(super) fn message(method: &str, database: &str) -> Option<Vec<u8>> {
     Some(match method {
         "PatchByQuery" => bytes(&request!(database, PatchByQueryRequest {})),
         "DeleteByQuery" => bytes(&request!(database, DeleteByQueryRequest {})),

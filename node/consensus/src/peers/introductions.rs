@@ -29,7 +29,7 @@ use crate::{Consensus, limits};
 
 /// Members that this node knows only because a known member vouches for them.
 #[derive(Debug, Default)]
-pub struct Introductions {
+pub(crate) struct Introductions {
     members: Mutex<BTreeMap<NodeId, Entry>>,
     /// Notified when an unknown peer is refused. This node then asks the known members for the current member list.
     pub wanted: Notify,
@@ -45,18 +45,18 @@ struct Entry {
 
 impl Introductions {
     /// Returns an introduced member.
-    pub fn find(&self, id: NodeId) -> Option<Member> {
+    pub(crate) fn find(&self, id: NodeId) -> Option<Member> {
         self.members.lock().get(&id).map(|entry| entry.member.clone())
     }
 
     /// Returns whether a certificate belongs to an introduced member.
-    pub fn holds(&self, thumbprint: &Thumbprint) -> bool {
+    pub(crate) fn holds(&self, thumbprint: &Thumbprint) -> bool {
         let members = self.members.lock();
         members.values().any(|entry| entry.member.has(thumbprint.as_bytes()))
     }
 
     /// Returns all introduced members.
-    pub fn all(&self) -> BTreeMap<NodeId, Member> {
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, Member> {
         let members = self.members.lock();
         members.iter().map(|(id, entry)| (*id, entry.member.clone())).collect()
     }
@@ -72,7 +72,7 @@ impl Introductions {
 
     /// Deletes introductions received before `asked` on the boot clock. The registry is newer than they are, so any
     /// node missing from it is not a member.
-    pub fn expire(&self, asked: Duration) {
+    pub(crate) fn expire(&self, asked: Duration) {
         self.members.lock().retain(|_, entry| entry.learned > asked);
     }
 

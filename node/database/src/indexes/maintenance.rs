@@ -35,7 +35,7 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     /// Forgets the claims of writes that have been checked or rolled back.
-    pub fn without_claims(self) -> Self {
+    pub(crate) fn without_claims(self) -> Self {
         Self { claims: Vec::new(), ..self }
     }
 }

@@ -110,7 +110,7 @@ impl Step<'_, '_, '_> {
     }
 
     /// Changes one document and counts the change. If the write is refused, only this write is rolled back.
-    pub fn write(&mut self, write: DocumentWrite) -> Result<Result<(), Refusal>, Error> {
+    pub(super) fn write(&mut self, write: DocumentWrite) -> Result<Result<(), Refusal>, Error> {
         Ok(self.attempt(&vec![write])?.map(|outcome| {
             let is_changed = outcome.results.iter().any(|result| !result.unchanged);
             self.progress.changed = self.progress.changed.saturating_add(is_changed.into());
@@ -134,22 +134,22 @@ impl Step<'_, '_, '_> {
         }
     }
 
-    pub fn add_failure(&mut self, id: &str, refusal: &Refusal) {
+    pub(super) fn add_failure(&mut self, id: &str, refusal: &Refusal) {
         add_failure(&mut self.progress, id, &refusal.reason, &refusal.message);
     }
 
     /// Returns whether the remaining work must wait for the next step.
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.context.cost() >= limits::STEP_COST_MAX
     }
 
     /// Moves the cursor to an item that has been examined.
-    pub fn advance(&mut self, id: String) {
+    pub(super) fn advance(&mut self, id: String) {
         self.progress.examined = self.progress.examined.saturating_add(1);
         self.record.cursor = id;
     }
 
-    pub fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         self.progress.total = self.progress.examined;
         self.progress.set_state(OperationState::Done);
     }

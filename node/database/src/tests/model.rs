@@ -40,7 +40,7 @@ pub(super) struct Version {
 }
 
 impl Model {
-    pub fn apply(&mut self, command: DatabaseCommand) -> Outcome {
+    pub(super) fn apply(&mut self, command: DatabaseCommand) -> Outcome {
         match command.command {
             None => {
                 command.writes.iter().try_for_each(|it| self.clone().test_precondition(it))?;
@@ -78,7 +78,7 @@ impl Model {
         Ok(())
     }
 
-    pub fn size_bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let versions = self.histories.values().flatten().map(|version| &version.document);
         let documents = self.documents.values().chain(versions).map(|it| &it.json);
         let json = documents.chain(self.values.values().map(|it| &it.json));
@@ -86,7 +86,7 @@ impl Model {
         json.map(|json| json.len() + 256).sum::<usize>() + others * 256
     }
 
-    pub fn run_due(&mut self) {
+    pub(super) fn run_due(&mut self) {
         let now = self.now;
         for id in self.documents.clone().keys() {
             self.expire(id);
@@ -98,7 +98,7 @@ impl Model {
         self.trim_all();
     }
 
-    pub fn trim_all(&mut self) {
+    pub(super) fn trim_all(&mut self) {
         for id in self.histories.clone().keys() {
             self.trim_at_most(id, usize::MAX);
         }

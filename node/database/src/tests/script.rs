@@ -46,7 +46,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub fn check(&mut self, script: &str) {
+    pub(super) fn check(&mut self, script: &str) {
         for (number, line) in script.lines().map(str::trim).enumerate() {
             if line.is_empty() || line.starts_with('#') {
                 continue;
@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// Runs one line and returns its output.
-    pub fn run(&mut self, text: &str) -> Result<String, Refusal> {
+    pub(super) fn run(&mut self, text: &str) -> Result<String, Refusal> {
         let line = self.parse(text.split("; ").next().unwrap());
         match line.word(0).as_str() {
             "at" => self.now = line.word(1).parse().unwrap(),
@@ -98,7 +98,7 @@ impl Session {
     }
 
     /// Applies a command, and checks that a refusal leaves the records unchanged.
-    pub fn apply(&mut self, command: DatabaseCommand) -> Result<DatabaseOutcome, Refusal> {
+    pub(super) fn apply(&mut self, command: DatabaseCommand) -> Result<DatabaseOutcome, Refusal> {
         let before = self.records();
         let entry = Command {
             version: self.version.max(1),
@@ -116,7 +116,10 @@ impl Session {
         }
     }
 
-    pub fn read<R: ReadRequest>(&self, fill: impl FnOnce(&mut R)) -> Result<R::Response, Refusal> {
+    pub(super) fn read<R: ReadRequest>(
+        &self,
+        fill: impl FnOnce(&mut R),
+    ) -> Result<R::Response, Refusal> {
         let mut request = R::default();
         fill(&mut request);
         let reader = Reader { caller: None, database: DatabaseId(GROUP) };
@@ -136,17 +139,17 @@ impl Session {
     }
 
     /// Stores a record directly, for states that would take too long to reach with commands.
-    pub fn set_record(&mut self, key: &[u8], value: Vec<u8>) {
+    pub(super) fn set_record(&mut self, key: &[u8], value: Vec<u8>) {
         self.database.memory.batch(GROUP, |state| state.put(key, value)).unwrap();
     }
 
     /// Returns all records except request results.
-    pub fn records(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    pub(super) fn records(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let records = self.database.memory.records.range(..vec![0x70]);
         records.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    pub fn command(&self, text: &str) -> DatabaseCommand {
+    pub(super) fn command(&self, text: &str) -> DatabaseCommand {
         let parts: Vec<_> = text.split("; ").map(|part| self.parse(part)).collect();
         let line = &parts[0];
         let expected_etag = line.get("if");
@@ -299,7 +302,7 @@ impl Session {
     }
 
     /// Returns all revisions of a document with their JSON.
-    pub fn history(&self, id: &str) -> Result<Vec<api::Revision>, Refusal> {
+    pub(super) fn history(&self, id: &str) -> Result<Vec<api::Revision>, Refusal> {
         let listed = all_pages(|token| {
             let page = self.read(|it: &mut api::ListRevisionsRequest| {
                 (it.id, it.page_size, it.page_token) = (id.into(), PAGE_SIZE, token);

@@ -33,7 +33,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    pub fn reason(self) -> &'static str {
+    pub(super) fn reason(self) -> &'static str {
         match self {
             Self::MissingPath
             | Self::MissingSource
@@ -84,13 +84,13 @@ pub(super) struct Editor<'a, 'b> {
 
 impl<'a, 'b> Editor<'a, 'b> {
     /// Starts editing. The caller has paid for parsing and writing the document.
-    pub fn new(root: Item<'a>, budget: &'b mut usize) -> Self {
+    pub(super) fn new(root: Item<'a>, budget: &'b mut usize) -> Self {
         let Size { bytes, members, .. } = root.value.size();
         Self { root, bytes, members, budget: Budget(budget) }
     }
 
     /// Applies one operation of a JSON Patch.
-    pub fn apply(&mut self, operation: &Operation<'_, 'a>) -> Result<(), Failure> {
+    pub(super) fn apply(&mut self, operation: &Operation<'_, 'a>) -> Result<(), Failure> {
         let path = &operation.path;
         for pointer in operation.source().into_iter().chain([path]) {
             let steps = pointer.depth().min(limits::DOCUMENT_DEPTH_MAX);
@@ -128,7 +128,7 @@ impl<'a, 'b> Editor<'a, 'b> {
     }
 
     /// Applies a merge patch. The result is never deeper than the deeper input, so its depth needs no check.
-    pub fn merge(&mut self, patch: Value<'a>) -> Result<(), Failure> {
+    pub(super) fn merge(&mut self, patch: Value<'a>) -> Result<(), Failure> {
         let (Value::Object(root), Value::Object(patch)) = (&mut self.root.value, patch) else {
             return Err(Failure::NotAnObject);
         };
@@ -139,7 +139,7 @@ impl<'a, 'b> Editor<'a, 'b> {
     }
 
     /// Returns the text of the document.
-    pub fn finish(mut self) -> Result<Vec<u8>, Failure> {
+    pub(super) fn finish(mut self) -> Result<Vec<u8>, Failure> {
         let bytes = self.bytes + self.root.overhead_bytes();
         self.budget.charge(bytes)?;
         let mut text = Vec::with_capacity(bytes);

@@ -23,7 +23,7 @@ pub(super) enum Action<'t, 'a> {
 
 impl Operation<'_, '_> {
     /// Returns the `from` of a move or copy.
-    pub fn source(&self) -> Option<&Pointer> {
+    pub(super) fn source(&self) -> Option<&Pointer> {
         match &self.action {
             Action::Move(from) | Action::Copy(from) => Some(from),
             Action::Add(_) | Action::Remove | Action::Replace(_) | Action::Test(_) => None,
@@ -91,22 +91,22 @@ impl Pointer {
     }
 
     /// Returns the decoded names and indexes, outermost first.
-    pub fn tokens(&self) -> impl DoubleEndedIterator<Item = String> {
+    pub(super) fn tokens(&self) -> impl DoubleEndedIterator<Item = String> {
         let tokens = self.0.strip_prefix('/').into_iter().flat_map(|rest| rest.split('/'));
         tokens.map(|token| token.replace("~1", "/").replace("~0", "~"))
     }
 
     /// Returns the nesting depth of the location.
-    pub fn depth(&self) -> usize {
+    pub(super) fn depth(&self) -> usize {
         self.0.matches('/').count()
     }
 
-    pub fn is_inside(&self, other: &Self) -> bool {
+    pub(super) fn is_inside(&self, other: &Self) -> bool {
         self.0.strip_prefix(&other.0).is_some_and(|rest| rest.starts_with('/'))
     }
 
     /// Returns the pointer for an error message: bounded in length and without control characters.
-    pub fn abbreviated(&self) -> String {
+    pub(super) fn abbreviated(&self) -> String {
         let mut characters = self.0.chars().map(|it| if it.is_control() { '\u{fffd}' } else { it });
         let start: String = characters.by_ref().take(limits::PATCH_QUOTED_PATH_CHARS_MAX).collect();
         if characters.next().is_some() { start + "..." } else { start }

@@ -50,7 +50,7 @@ pub(super) struct Section<'a> {
 
 impl Section<'_> {
     /// Decodes the section. Returns `None` if it is damaged.
-    pub fn decode(&self) -> Option<Vec<u8>> {
+    pub(super) fn decode(&self) -> Option<Vec<u8>> {
         let body = self.body?;
         // Preallocated and zeroized, because the section may be a private key.
         let mut text = Zeroizing::new(Vec::with_capacity(body.len()));
@@ -59,7 +59,7 @@ impl Section<'_> {
     }
 
     /// Returns the certificate in this section, or `None` if its label is not one that OpenSSL reads as a certificate.
-    pub fn certificate(&self) -> Option<Result<Vec<u8>, InputError>> {
+    pub(super) fn certificate(&self) -> Option<Result<Vec<u8>, InputError>> {
         let decoded = || self.decode().ok_or(InputError::Malformed("the PEM encoding is invalid"));
         match self.label {
             b"CERTIFICATE" | b"X509 CERTIFICATE" => Some(decoded()),

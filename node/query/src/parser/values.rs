@@ -23,7 +23,7 @@ pub(super) enum Expression {
 
 impl Expression {
     /// Returns the default column name.
-    pub fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         match self {
             Self::Plain(operand) => operand.name(),
             Self::Count => "Count",

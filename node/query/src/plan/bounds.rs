@@ -38,7 +38,7 @@ enum Bound<'q> {
 }
 
 impl<'q> Bounds<'q> {
-    pub fn of(filter: Option<&'q Condition>) -> Self {
+    pub(super) fn of(filter: Option<&'q Condition>) -> Self {
         let mut bounds = Self::default();
         if let Some(condition) = filter {
             bounds.collect(condition, &Path::default(), 0);
@@ -103,19 +103,19 @@ impl<'q> Bounds<'q> {
     }
 
     /// Returns the field of each bound, in the order of the query.
-    pub fn fields(&self) -> impl Iterator<Item = &IndexedField> {
+    pub(super) fn fields(&self) -> impl Iterator<Item = &IndexedField> {
         self.fields.iter().map(|it| &it.field)
     }
 
-    pub fn is_bounded(&self, field: &IndexedField) -> bool {
+    pub(super) fn is_bounded(&self, field: &IndexedField) -> bool {
         self.fields().any(|bounded| bounded == field)
     }
 
-    pub fn is_fixed(&self, field: &IndexedField) -> bool {
+    pub(super) fn is_fixed(&self, field: &IndexedField) -> bool {
         self.fixing(field).is_some()
     }
 
-    pub fn fixed_component(&self, field: &IndexedField) -> Option<Vec<u8>> {
+    pub(super) fn fixed_component(&self, field: &IndexedField) -> Option<Vec<u8>> {
         Some(self.fixing(field)?.component_ranges().pop()?.start)
     }
 
@@ -125,7 +125,7 @@ impl<'q> Bounds<'q> {
     }
 
     /// Returns the ranges to scan after the fixed fields. `next` is the field that follows them, if there is one.
-    pub fn ranges(&self, next: Option<&IndexedField>) -> Ranges {
+    pub(super) fn ranges(&self, next: Option<&IndexedField>) -> Ranges {
         let mut bounds = self.fields.iter().filter(|it| Some(&it.field) == next).peekable();
         let subject = bounds.peek().map(|first| first.subject);
         let ranges =
@@ -134,7 +134,7 @@ impl<'q> Bounds<'q> {
     }
 
     /// Returns the IDs in ascending order, if a predicate lists them explicitly.
-    pub fn ids(&self) -> Option<Vec<String>> {
+    pub(super) fn ids(&self) -> Option<Vec<String>> {
         let lists = self
             .ids
             .iter()
@@ -144,7 +144,7 @@ impl<'q> Bounds<'q> {
         Some(strings.map(|id| String::from_utf8_lossy(&id.bytes).into_owned()).collect())
     }
 
-    pub fn id_ranges(&self) -> Option<Ranges> {
+    pub(super) fn id_ranges(&self) -> Option<Ranges> {
         intersect_all(self.ids.iter().filter_map(|bound| bound.id_ranges()))
     }
 }

@@ -35,7 +35,7 @@ use crate::{Services, contract::Answers, limits, page_size, page_start, request_
 const TAIL_DECIDED_EVERY: Duration = Duration::from_secs(1);
 
 /// The audit service.
-pub struct Service {
+pub(crate) struct Service {
     services: Arc<Services>,
     walks: Arc<Semaphore>,
     tails: Arc<Semaphore>,
@@ -43,7 +43,7 @@ pub struct Service {
 
 impl Service {
     /// Creates the service, with its own limits for scans and streams.
-    pub fn new(services: &Arc<Services>) -> Self {
+    pub(crate) fn new(services: &Arc<Services>) -> Self {
         Self {
             services: services.clone(),
             walks: Arc::new(Semaphore::new(limits::AUDIT_WALKS_MAX)),
@@ -55,7 +55,7 @@ impl Service {
         &self.services
     }
 
-    pub async fn list_records(
+    pub(crate) async fn list_records(
         &self,
         call: Call<ListRecordsRequest>,
     ) -> Result<ListRecordsResponse, Status> {
@@ -77,7 +77,7 @@ impl Service {
         Ok(ListRecordsResponse { records, next_page_token: next.unwrap_or_default() })
     }
 
-    pub async fn tail_records(
+    pub(crate) async fn tail_records(
         &self,
         call: Call<TailRecordsRequest>,
     ) -> Result<Answers<TailRecordsResponse>, Status> {
@@ -105,7 +105,7 @@ impl Service {
         Ok(answers(queue, ended))
     }
 
-    pub async fn verify(&self, call: Call<VerifyRequest>) -> Result<VerifyResponse, Status> {
+    pub(crate) async fn verify(&self, call: Call<VerifyRequest>) -> Result<VerifyResponse, Status> {
         let Call { permit, context, .. } = call;
         let walk = self.walks.clone().try_acquire_owned();
         let walk = walk.map_err(|_| busy("audit log scans"))?;
@@ -125,7 +125,7 @@ impl Service {
         Ok(walks::told(node_id, walked, heads))
     }
 
-    pub async fn export(
+    pub(crate) async fn export(
         &self,
         call: Call<ExportRequest>,
     ) -> Result<Answers<ExportResponse>, Status> {

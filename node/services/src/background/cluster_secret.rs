@@ -13,7 +13,7 @@ use crate::cluster_secret::{Error, Secrets};
 const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Encrypts the cluster secret for members that do not have it yet, and replaces it after a member is removed.
-pub async fn keep(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn keep(node: Arc<Background>, _: CancellationToken) {
     let edge = &node.edge;
     every(SECRETS_INTERVAL, || async {
         if edge.engine.state() == State::Member {

@@ -12,7 +12,7 @@ use crate::limits;
 const SESSIONS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Closes the connections of certificates that lost more than access to databases, as soon as the registry changes.
-pub async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
     let (consensus, live) = (&node.consensus, &node.edge.live);
     let connections = [&live.client, &live.peer];
     let mut changes = consensus.registry_changes();
@@ -29,7 +29,7 @@ pub async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
 }
 
 /// Closes connections whose certificates have expired according to the leader's clock.
-pub async fn close_expired(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn close_expired(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);
     loop {
         tokio::time::sleep(limits::EXPIRY_LOOK_INTERVAL).await;
@@ -42,7 +42,7 @@ pub async fn close_expired(node: Arc<Background>, _: CancellationToken) {
 
 /// Closes streams whose second-factor sessions have expired according to the leader's clock. Other calls need no such
 /// check, because each one is authorized separately.
-pub async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);
     let mut ticks = interval(SESSIONS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -61,7 +61,7 @@ pub async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
 
 /// Reserves slots on the peer listener for the addresses of members, so that a flood of handshakes from other
 /// addresses cannot lock members out.
-pub async fn prefer_members(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn prefer_members(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.peer);
     loop {
         let names: Vec<_> =

@@ -11,7 +11,7 @@ use super::Background;
 use crate::limits;
 
 /// Destroys expired databases while this node leads the cluster group.
-pub async fn destroy_regularly(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn destroy_regularly(node: Arc<Background>, _: CancellationToken) {
     every(limits::DELETED_DATABASE_CHECK_INTERVAL, || destroy_expired(&node.consensus)).await;
 }
 

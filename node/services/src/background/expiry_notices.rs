@@ -16,13 +16,13 @@ use crate::limits;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// Logs a notice for each certificate that expires soon, once per threshold, while this node leads the cluster group.
-pub async fn tell_regularly(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn tell_regularly(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     every(limits::EXPIRY_NOTICE_INTERVAL, || look(consensus)).await;
 }
 
 /// Logs a warning for each of the cluster's CAs that expires within 30 days.
-pub async fn warn_of_cas(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn warn_of_cas(node: Arc<Background>, _: CancellationToken) {
     loop {
         let (registry, at) = (node.consensus.registry(), node.edge.clock.wall());
         for ca in registry.server_cas.iter().filter_map(|der| certificates::parse(der).ok()) {

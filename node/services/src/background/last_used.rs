@@ -18,7 +18,7 @@ use crate::limits;
 const LAST_TRY: Duration = Duration::from_secs(1);
 
 /// Reports which certificates were used on this node, every `interval` and once more when the node stops.
-pub async fn record_regularly(node: Arc<Background>, stop: CancellationToken) {
+pub(super) async fn record_regularly(node: Arc<Background>, stop: CancellationToken) {
     let (edge, interval) = (&node.edge, node.last_used_interval);
     loop {
         tokio::select! {

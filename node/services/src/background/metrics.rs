@@ -7,6 +7,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Background;
 
-pub async fn sample_regularly(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn sample_regularly(node: Arc<Background>, _: CancellationToken) {
     history::sample_regularly(&node.edge.metrics).await;
 }

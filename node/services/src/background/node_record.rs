@@ -21,7 +21,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Updates this node's registry record if a field is out of date.
-pub async fn keep_current(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn keep_current(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     let key = node.edge.node.sealing.public();
     let mut changes = consensus.registry_changes();

@@ -20,7 +20,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 ///
 /// Until the update succeeds, the old list applies. A stopped node's list stays valid until the node is removed from
 /// the cluster or started with a new configuration.
-pub async fn declare(node: Arc<Background>, _: CancellationToken) {
+pub(super) async fn declare(node: Arc<Background>, _: CancellationToken) {
     let (consensus, wanted) = (&node.consensus, &node.well_known_admins);
     let mut state = consensus.state();
     loop {

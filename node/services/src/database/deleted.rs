@@ -16,7 +16,7 @@ use super::{Service, database_of};
 use crate::{page_size, page_start, propose, request_id};
 
 impl Service {
-    pub async fn list_deleted_databases(
+    pub(crate) async fn list_deleted_databases(
         &self,
         call: Call<ListDeletedDatabasesRequest>,
     ) -> Result<ListDeletedDatabasesResponse, Status> {
@@ -35,7 +35,7 @@ impl Service {
         Ok(ListDeletedDatabasesResponse { records, next_page_token, can_keep })
     }
 
-    pub async fn restore_deleted_database(
+    pub(crate) async fn restore_deleted_database(
         &self,
         call: Call<RestoreDeletedDatabaseRequest>,
     ) -> Result<RestoreDeletedDatabaseResponse, Status> {
@@ -49,7 +49,7 @@ impl Service {
         Ok(RestoreDeletedDatabaseResponse { record })
     }
 
-    pub async fn destroy_deleted_database(
+    pub(crate) async fn destroy_deleted_database(
         &self,
         call: Call<DestroyDeletedDatabaseRequest>,
     ) -> Result<DestroyDeletedDatabaseResponse, Status> {

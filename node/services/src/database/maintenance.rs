@@ -24,7 +24,7 @@ use super::Service;
 use crate::{limits, unexpected_outcome};
 
 impl Service {
-    pub async fn get_storage_statistics(
+    pub(crate) async fn get_storage_statistics(
         &self,
         call: DatabaseCall<GetStorageStatisticsRequest>,
     ) -> Result<GetStorageStatisticsResponse, Status> {
@@ -45,7 +45,7 @@ impl Service {
         Ok(GetStorageStatisticsResponse { replicas: replicas.collect(), ..statistics })
     }
 
-    pub async fn list_transactions(
+    pub(crate) async fn list_transactions(
         &self,
         call: DatabaseCall<ListTransactionsRequest>,
     ) -> Result<ListTransactionsResponse, Status> {
@@ -61,7 +61,7 @@ impl Service {
         Ok(ListTransactionsResponse { transactions, oldest_read_age_ms })
     }
 
-    pub async fn compact_database(
+    pub(crate) async fn compact_database(
         &self,
         call: Call<CompactDatabaseRequest>,
     ) -> Result<CompactDatabaseResponse, Status> {
@@ -78,7 +78,7 @@ impl Service {
         Ok(CompactDatabaseResponse { operation_id: starting.await? })
     }
 
-    pub async fn create_sample_data(
+    pub(crate) async fn create_sample_data(
         &self,
         call: DatabaseCall<CreateSampleDataRequest>,
     ) -> Result<CreateSampleDataResponse, Status> {

@@ -17,7 +17,7 @@ use super::{Service, batch_element};
 use crate::bulk::{Outcome, Pipeline, Splitting};
 
 impl Service {
-    pub async fn bulk_write(
+    pub(crate) async fn bulk_write(
         &self,
         call: DatabaseCall<BulkWriteRequest>,
         requests: Requests<BulkWriteRequest>,

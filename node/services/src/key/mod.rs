@@ -23,7 +23,7 @@ service! {
 }
 
 impl Service {
-    pub async fn get_key_status(
+    pub(crate) async fn get_key_status(
         &self,
         call: Call<GetKeyStatusRequest>,
     ) -> Result<GetKeyStatusResponse, Status> {
@@ -33,7 +33,7 @@ impl Service {
         status.await
     }
 
-    pub async fn rotate_master_key(
+    pub(crate) async fn rotate_master_key(
         &self,
         call: Call<RotateMasterKeyRequest>,
     ) -> Result<RotateMasterKeyResponse, Status> {
@@ -44,7 +44,7 @@ impl Service {
         self.blocking(move || keys.rotate_master()).await
     }
 
-    pub async fn rotate_data_key(
+    pub(crate) async fn rotate_data_key(
         &self,
         call: Call<RotateDataKeyRequest>,
     ) -> Result<RotateDataKeyResponse, Status> {

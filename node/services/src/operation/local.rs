@@ -53,7 +53,7 @@ struct Shared {
 
 impl LocalOperation {
     /// Claims an operation that the caller has started. Returns `None` if an earlier attempt of the call has claimed it.
-    pub async fn claim(
+    pub(crate) async fn claim(
         services: &Arc<Services>,
         context: &CallContext,
         kind: ServerOperation,
@@ -84,12 +84,12 @@ impl LocalOperation {
         Ok(Some(Self { shared, slot: OnceLock::new(), working: finished.drop_guard(), reporter }))
     }
 
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         self.shared.id.to_string()
     }
 
     /// Waits until this node can run another heavy operation. Call it at most once.
-    pub async fn wait_for_slot(&self) -> Result<(), Status> {
+    pub(crate) async fn wait_for_slot(&self) -> Result<(), Status> {
         let why =
             "the node is running other heavy operations; this one starts when one of them ends";
         self.update(|it| operations::set_state(it, OperationState::Waiting, "NODE_BUSY", why));
@@ -102,12 +102,12 @@ impl LocalOperation {
     }
 
     /// Changes the progress that the next report contains.
-    pub fn update(&self, change: impl FnOnce(&mut OperationProgress)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut OperationProgress)) {
         change(&mut self.shared.progress.lock());
     }
 
     /// Checks that the next batch may start. Waits while the database is disabled or the registry is stale.
-    pub async fn check(&self) -> Result<(), Status> {
+    pub(crate) async fn check(&self) -> Result<(), Status> {
         loop {
             let may_continue = self.shared.authorize().await;
             match self.shared.cause.get() {
@@ -119,13 +119,13 @@ impl LocalOperation {
     }
 
     /// Waits until the work must stop, and returns why.
-    pub async fn stopped(&self) -> Status {
+    pub(crate) async fn stopped(&self) -> Status {
         self.shared.stopping.cancelled().await;
         self.shared.cause.get().cloned().unwrap_or_else(interrupted)
     }
 
     /// Ends the operation, and waits until that is recorded.
-    pub async fn finish(self, result: Result<(), Status>) {
+    pub(crate) async fn finish(self, result: Result<(), Status>) {
         match result {
             Ok(()) => self.update(|progress| progress.set_state(OperationState::Done)),
             Err(status) => self.shared.end_with(&status),

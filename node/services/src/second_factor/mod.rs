@@ -4,7 +4,7 @@
 //! effect through the log: the service proposes a new session if the code is correct, and an increment of the failure
 //! counter if it is wrong.
 
-pub mod code_checks;
+pub(crate) mod code_checks;
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ service! {
 impl Service {
     /// Creates a second factor. The plaintext secret exists only in the response, which cannot be replayed. If the
     /// response is lost, enroll again to replace the unconfirmed second factor.
-    pub async fn enrol(&self, call: Call<EnrolRequest>) -> Result<EnrolResponse, Status> {
+    pub(crate) async fn enrol(&self, call: Call<EnrolRequest>) -> Result<EnrolResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
         let target = managed(&context, &asked.thumbprint)?;
@@ -69,7 +69,10 @@ impl Service {
         })
     }
 
-    pub async fn confirm(&self, call: Call<ConfirmRequest>) -> Result<ConfirmResponse, Status> {
+    pub(crate) async fn confirm(
+        &self,
+        call: Call<ConfirmRequest>,
+    ) -> Result<ConfirmResponse, Status> {
         let Call { message: asked, context, .. } = call;
         let wish = SessionRequest {
             proof: code(asked.code)?,
@@ -84,7 +87,7 @@ impl Service {
         })
     }
 
-    pub async fn log_in(&self, call: Call<LogInRequest>) -> Result<LogInResponse, Status> {
+    pub(crate) async fn log_in(&self, call: Call<LogInRequest>) -> Result<LogInResponse, Status> {
         let Call { message: asked, context, .. } = call;
         let proof = match asked.proof {
             Some(log_in_request::Proof::Code(text)) => code(text)?,
@@ -110,7 +113,10 @@ impl Service {
         })
     }
 
-    pub async fn log_out(&self, call: Call<LogOutRequest>) -> Result<LogOutResponse, Status> {
+    pub(crate) async fn log_out(
+        &self,
+        call: Call<LogOutRequest>,
+    ) -> Result<LogOutResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
         // Authorization has already verified that the call's token belongs to this session.
@@ -122,7 +128,7 @@ impl Service {
         Ok(LogOutResponse {})
     }
 
-    pub async fn remove(&self, call: Call<RemoveRequest>) -> Result<RemoveResponse, Status> {
+    pub(crate) async fn remove(&self, call: Call<RemoveRequest>) -> Result<RemoveResponse, Status> {
         let Call { message: asked, permit, context, .. } = call;
         let id = request_id(&asked.request_id)?;
         let thumbprint = managed(&context, &asked.thumbprint)?.primary.as_bytes().to_vec();
@@ -131,7 +137,7 @@ impl Service {
         Ok(RemoveResponse {})
     }
 
-    pub async fn get_second_factor_status(
+    pub(crate) async fn get_second_factor_status(
         &self,
         call: Call<GetSecondFactorStatusRequest>,
     ) -> Result<GetSecondFactorStatusResponse, Status> {

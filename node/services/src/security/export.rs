@@ -18,7 +18,7 @@ use crate::security::package;
 ///
 /// # Errors
 /// Fails if the password is invalid, or the node is busy.
-pub async fn server_certificates(
+pub(super) async fn server_certificates(
     edge: &Edge,
     context: &CallContext,
     asked: ExportServerCertificatesRequest,

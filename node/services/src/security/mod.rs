@@ -51,7 +51,7 @@ impl Service {
     /// Generates a certificate. The private key exists only in the response, which cannot be replayed: a retry would
     /// create a different key, so the state machine refuses a retry with the same request ID. If the response is lost,
     /// delete the certificate and generate another one.
-    pub async fn generate_certificate(
+    pub(crate) async fn generate_certificate(
         &self,
         call: Call<GenerateCertificateRequest>,
     ) -> Result<GenerateCertificateResponse, Status> {
@@ -86,7 +86,7 @@ impl Service {
 
     /// Generates a certificate with the same permissions as an existing one. The usual rules for generating
     /// certificates apply.
-    pub async fn clone_certificate(
+    pub(crate) async fn clone_certificate(
         &self,
         call: Call<CloneCertificateRequest>,
     ) -> Result<CloneCertificateResponse, Status> {
@@ -127,7 +127,7 @@ impl Service {
         })
     }
 
-    pub async fn inspect_certificate(
+    pub(crate) async fn inspect_certificate(
         &self,
         call: Call<InspectCertificateRequest>,
     ) -> Result<InspectCertificateResponse, Status> {
@@ -144,7 +144,7 @@ impl Service {
 
     /// Registers all certificates in an upload as one entry, with one command. If any of them is invalid, all are
     /// refused.
-    pub async fn upload_certificate(
+    pub(crate) async fn upload_certificate(
         &self,
         call: Call<UploadCertificateRequest>,
     ) -> Result<UploadCertificateResponse, Status> {
@@ -194,7 +194,7 @@ impl Service {
         })
     }
 
-    pub async fn export_server_certificates(
+    pub(crate) async fn export_server_certificates(
         &self,
         call: Call<ExportServerCertificatesRequest>,
     ) -> Result<ExportServerCertificatesResponse, Status> {
@@ -202,7 +202,7 @@ impl Service {
         export::server_certificates(&self.0, &context, asked).await
     }
 
-    pub async fn list_certificates(
+    pub(crate) async fn list_certificates(
         &self,
         call: Call<ListCertificatesRequest>,
     ) -> Result<ListCertificatesResponse, Status> {
@@ -210,7 +210,7 @@ impl Service {
         list::page(&asked, &context)
     }
 
-    pub async fn get_certificate(
+    pub(crate) async fn get_certificate(
         &self,
         call: Call<GetCertificateRequest>,
     ) -> Result<GetCertificateResponse, Status> {
@@ -220,7 +220,7 @@ impl Service {
         Ok(GetCertificateResponse { certificate })
     }
 
-    pub async fn edit_certificate(
+    pub(crate) async fn edit_certificate(
         &self,
         call: Call<EditCertificateRequest>,
     ) -> Result<EditCertificateResponse, Status> {
@@ -266,7 +266,7 @@ impl Service {
         Ok(EditCertificateResponse { certificate })
     }
 
-    pub async fn disable_certificate(
+    pub(crate) async fn disable_certificate(
         &self,
         call: Call<DisableCertificateRequest>,
     ) -> Result<DisableCertificateResponse, Status> {
@@ -277,7 +277,7 @@ impl Service {
         Ok(DisableCertificateResponse { certificate })
     }
 
-    pub async fn enable_certificate(
+    pub(crate) async fn enable_certificate(
         &self,
         call: Call<EnableCertificateRequest>,
     ) -> Result<EnableCertificateResponse, Status> {
@@ -288,7 +288,7 @@ impl Service {
         Ok(EnableCertificateResponse { certificate })
     }
 
-    pub async fn delete_certificate(
+    pub(crate) async fn delete_certificate(
         &self,
         call: Call<DeleteCertificateRequest>,
     ) -> Result<DeleteCertificateResponse, Status> {
@@ -316,7 +316,7 @@ impl Service {
     }
 
     /// Deletes expired certificates. `apply` decides for each one whether the caller may delete it.
-    pub async fn purge_certificates(
+    pub(crate) async fn purge_certificates(
         &self,
         call: Call<PurgeCertificatesRequest>,
     ) -> Result<PurgeCertificatesResponse, Status> {
@@ -338,7 +338,10 @@ impl Service {
         })
     }
 
-    pub async fn who_am_i(&self, call: Call<WhoAmIRequest, ()>) -> Result<WhoAmIResponse, Status> {
+    pub(crate) async fn who_am_i(
+        &self,
+        call: Call<WhoAmIRequest, ()>,
+    ) -> Result<WhoAmIResponse, Status> {
         Ok(who_am_i(&call.context, &self.0.node.name))
     }
 }

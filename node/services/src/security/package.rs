@@ -21,7 +21,7 @@ const BACKDATED_MS: i64 = 7 * 24 * 3600 * 1000;
 const LIFE_MIN: Duration = Duration::from_secs(60);
 
 /// The contents of a new certificate and its package.
-pub struct PackageRequest {
+pub(super) struct PackageRequest {
     /// The display name.
     pub name: CertificateName,
     /// When the certificate expires.
@@ -31,7 +31,7 @@ pub struct PackageRequest {
 }
 
 /// The key of a new certificate.
-pub enum Key {
+pub(super) enum Key {
     /// A new key pair.
     New {
         /// The PFX password. `None`: a password is generated.
@@ -44,7 +44,7 @@ pub enum Key {
 }
 
 /// A new certificate with its package.
-pub struct CertificatePackage {
+pub(super) struct CertificatePackage {
     /// The certificate in DER.
     pub der: Vec<u8>,
     /// The package as a zip file. Contains the private key if it was created here.
@@ -60,7 +60,7 @@ pub struct CertificatePackage {
 /// # Errors
 /// Fails if the certificate request or the password is invalid, or options for a PFX file were combined with a
 /// certificate request.
-pub fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
+pub(super) fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
     let password = password(std::mem::take(&mut asked.password))?;
     let password = (!password.expose().is_empty()).then_some(password);
     if asked.csr.is_empty() {
@@ -83,7 +83,10 @@ pub fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
 ///
 /// # Errors
 /// Fails if the request sets both, or if the expiry is not between one minute and 20 years from now.
-pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<Timestamp, Status> {
+pub(super) fn not_after(
+    asked: &GenerateCertificateRequest,
+    now: Timestamp,
+) -> Result<Timestamp, Status> {
     let (least, most) = (LIFE_MIN.as_secs(), limits::CERTIFICATE_LIFE_MAX.as_secs());
     let after = |life: Duration| {
         Timestamp(now.0.saturating_add(i64::try_from(life.as_millis()).unwrap_or(i64::MAX)))
@@ -121,7 +124,7 @@ pub fn not_after(asked: &GenerateCertificateRequest, now: Timestamp) -> Result<T
 /// # Errors
 /// Fails if the password is too long, or it contains characters that cannot be typed or that a PFX file does not
 /// support.
-pub fn password(text: String) -> Result<Secret, Status> {
+pub(super) fn password(text: String) -> Result<Secret, Status> {
     let chosen = Secret::new(text);
     let invalid = |why: &str| Err(convert::invalid("password", why));
     if chosen.expose().chars().count() > limits::PASSWORD_CHARS_MAX {
@@ -144,7 +147,7 @@ pub fn password(text: String) -> Result<Secret, Status> {
 ///
 /// # Errors
 /// Fails if the node's own certificate cannot sign, or the random number generator failed.
-pub async fn make(
+pub(super) async fn make(
     edge: &Edge,
     context: &CallContext,
     wish: PackageRequest,

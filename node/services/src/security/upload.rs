@@ -13,7 +13,11 @@ use crate::limits;
 /// # Errors
 /// INVALID_ARGUMENT if `certificate` or `password` is invalid; RESOURCE_EXHAUSTED if too many PKCS#12 files are
 /// waiting.
-pub async fn read(edge: &Edge, certificate: Vec<u8>, password: String) -> Result<Upload, Status> {
+pub(super) async fn read(
+    edge: &Edge,
+    certificate: Vec<u8>,
+    password: String,
+) -> Result<Upload, Status> {
     let (certificate, password) = (Zeroizing::new(certificate), Zeroizing::new(password));
     if password.len() > limits::PKCS12_PASSWORD_BYTES_MAX {
         let why = format!("must not be longer than {} bytes", limits::PKCS12_PASSWORD_BYTES_MAX);
@@ -31,7 +35,7 @@ pub async fn read(edge: &Edge, certificate: Vec<u8>, password: String) -> Result
 /// # Errors
 /// INVALID_ARGUMENT on the `certificate` field if validation fails. If the upload has several certificates, the message
 /// names the invalid one.
-pub fn judge(
+pub(super) fn judge(
     upload: &Upload,
     usage: Usage,
     at: Timestamp,
@@ -53,7 +57,7 @@ pub fn judge(
 
 /// Converts a refusal to an error for the field that caused it.
 #[must_use]
-pub fn refused(why: InputError) -> Status {
+pub(super) fn refused(why: InputError) -> Status {
     let password = matches!(why, InputError::PasswordRequired | InputError::WrongPassword);
     convert::invalid(if password { "password" } else { "certificate" }, why)
 }

@@ -15,7 +15,7 @@ use tonic::Status;
 use crate::{page_size, page_start, parse};
 
 /// Returns the certificate that the request is about. Default: the caller's own.
-pub fn subject(text: &str, context: &CallContext) -> Result<Thumbprint, Status> {
+pub(super) fn subject(text: &str, context: &CallContext) -> Result<Thumbprint, Status> {
     if !text.is_empty() {
         return parse::thumbprint(text);
     }
@@ -61,7 +61,7 @@ fn database<'a>(asked: &'a str, context: &CallContext) -> Result<Option<Database
 }
 
 /// Explains whether a certificate may perform each of the requested operations.
-pub fn explain(
+pub(super) fn explain(
     asked: &ExplainRequest,
     subject: Thumbprint,
     context: &CallContext,
@@ -167,7 +167,10 @@ fn shown(
 
 /// Returns a page of the certificates that may currently perform an operation. Includes certificates without an open
 /// second-factor session, because their holders can log in at any time.
-pub fn who_may(asked: &WhoMayRequest, context: &CallContext) -> Result<WhoMayResponse, Status> {
+pub(super) fn who_may(
+    asked: &WhoMayRequest,
+    context: &CallContext,
+) -> Result<WhoMayResponse, Status> {
     let operation = operation(&asked.operation)?;
     let database = database(&asked.database, context)?;
     let binding = Binding::new(context.thumbprint(), "who may")

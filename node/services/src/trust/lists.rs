@@ -46,7 +46,7 @@ impl Page {
 
 /// Lists certificates that have not been used since a given time. Excludes node certificates, because nodes use them to
 /// connect to each other.
-pub fn unused(
+pub(super) fn unused(
     asked: &ListUnusedRequest,
     context: &CallContext,
 ) -> Result<ListUnusedResponse, Status> {
@@ -75,7 +75,7 @@ pub fn unused(
 }
 
 /// Lists the well-known admins that members declare. The list is bounded, so it is not paginated.
-pub fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
+pub(super) fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
     let registry = &context.registry;
     let name = |id: &NodeId| registry.node(*id).map(|node| node.name.clone());
     let shown = |admin: rookery_cluster::WellKnownAdmin| {
@@ -93,7 +93,7 @@ pub fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
 }
 
 /// Lists enabled certificates that have expired or expire within 30 days. Users see only their own.
-pub fn notifications(
+pub(super) fn notifications(
     asked: &ListNotificationsRequest,
     context: &CallContext,
 ) -> Result<ListNotificationsResponse, Status> {

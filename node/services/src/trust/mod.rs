@@ -28,7 +28,10 @@ service! {
 impl Service {
     /// Explains permissions. Registered callers may ask about their own certificate. Asking about other certificates
     /// requires permission to view certificates.
-    pub async fn explain(&self, call: Call<ExplainRequest>) -> Result<ExplainResponse, Status> {
+    pub(crate) async fn explain(
+        &self,
+        call: Call<ExplainRequest>,
+    ) -> Result<ExplainResponse, Status> {
         let subject = explain::subject(&call.message.thumbprint, &call.context)?;
         if Some(subject) != call.context.thumbprint() {
             let _permit = call.also(&self.0, ServerOperation::ViewCertificate).await?;
@@ -36,25 +39,28 @@ impl Service {
         explain::explain(&call.message, subject, &call.context)
     }
 
-    pub async fn who_may(&self, call: Call<WhoMayRequest>) -> Result<WhoMayResponse, Status> {
+    pub(crate) async fn who_may(
+        &self,
+        call: Call<WhoMayRequest>,
+    ) -> Result<WhoMayResponse, Status> {
         explain::who_may(&call.message, &call.context)
     }
 
-    pub async fn list_unused(
+    pub(crate) async fn list_unused(
         &self,
         call: Call<ListUnusedRequest>,
     ) -> Result<ListUnusedResponse, Status> {
         lists::unused(&call.message, &call.context)
     }
 
-    pub async fn list_well_known_admins(
+    pub(crate) async fn list_well_known_admins(
         &self,
         call: Call<ListWellKnownAdminsRequest>,
     ) -> Result<ListWellKnownAdminsResponse, Status> {
         Ok(lists::well_known(&call.context))
     }
 
-    pub async fn get_security_policy(
+    pub(crate) async fn get_security_policy(
         &self,
         call: Call<GetSecurityPolicyRequest>,
     ) -> Result<GetSecurityPolicyResponse, Status> {
@@ -63,7 +69,7 @@ impl Service {
         Ok(GetSecurityPolicyResponse { policy })
     }
 
-    pub async fn set_security_policy(
+    pub(crate) async fn set_security_policy(
         &self,
         call: Call<SetSecurityPolicyRequest>,
     ) -> Result<SetSecurityPolicyResponse, Status> {
@@ -72,7 +78,7 @@ impl Service {
         Ok(SetSecurityPolicyResponse { policy: Some(policy) })
     }
 
-    pub async fn list_notifications(
+    pub(crate) async fn list_notifications(
         &self,
         call: Call<ListNotificationsRequest>,
     ) -> Result<ListNotificationsResponse, Status> {

@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::{parse, propose, request_id, unexpected_outcome};
 
 /// Returns the policy as an API message.
-pub fn shown(policy: &rookery_cluster::SecurityPolicy) -> SecurityPolicy {
+pub(super) fn shown(policy: &rookery_cluster::SecurityPolicy) -> SecurityPolicy {
     let renewal = match policy.renewal {
         rookery_cluster::Renewal::Explicit => RenewalNumber::Explicit,
         rookery_cluster::Renewal::SameKeySameIssuer => RenewalNumber::SameKeySameIssuer,
@@ -50,7 +50,7 @@ fn clearances(numbers: &[i32]) -> Result<Vec<u32>, Status> {
 }
 
 /// Replaces the security policy.
-pub async fn set(
+pub(super) async fn set(
     edge: &Edge,
     permit: Permit,
     context: &CallContext,

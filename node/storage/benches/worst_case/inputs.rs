@@ -9,62 +9,62 @@ use rookery_proto::{
     },
 };
 
-pub const COLLECTION: &str = "c";
+pub(crate) const COLLECTION: &str = "c";
 /// The expiry time of all documents. Scenarios start before it.
-pub const EXPIRY_UNIX_MS: i64 = 2_000;
+pub(crate) const EXPIRY_UNIX_MS: i64 = 2_000;
 
 /// Returns a size or count. It is much smaller in a debug build.
-pub fn scaled(count: usize) -> usize {
+pub(crate) fn scaled(count: usize) -> usize {
     if cfg!(debug_assertions) { count.div_ceil(200) } else { count }
 }
 
 /// Joins `count` (scaled) items with commas.
-pub fn list(count: usize, item: impl Fn(usize) -> String) -> String {
+pub(crate) fn list(count: usize, item: impl Fn(usize) -> String) -> String {
     Vec::from_iter((0..scaled(count)).map(item)).join(",")
 }
 
 /// Returns different numbers in an unpredictable order.
-pub fn shuffled(number: usize) -> u32 {
+pub(crate) fn shuffled(number: usize) -> u32 {
     (number as u32).wrapping_mul(2_654_435_761)
 }
 
 /// Returns a document with one field, `v`.
-pub fn document(value: &str) -> String {
+pub(crate) fn document(value: &str) -> String {
     format!(r#"{{"v":{value}}}"#)
 }
 
 /// Returns a string with `count` (scaled) copies of a text.
-pub fn string(text: &str, count: usize) -> String {
+pub(crate) fn string(text: &str, count: usize) -> String {
     format!(r#""{}""#, text.repeat(scaled(count)))
 }
 
 /// Returns an object with nearly the most members. `first` is the number from which their names are derived.
-pub fn wide_object(first: usize) -> String {
+pub(crate) fn wide_object(first: usize) -> String {
     format!("{{{}}}", list(99_000, |n| format!(r#""{:x}":0"#, shuffled(first + n))))
 }
 
-pub fn id(number: usize) -> String {
+pub(crate) fn id(number: usize) -> String {
     format!("{:08x}", shuffled(number))
 }
 
-pub fn other(command: Command) -> DatabaseCommand {
+pub(crate) fn other(command: Command) -> DatabaseCommand {
     DatabaseCommand { writes: Vec::new(), command: Some(command) }
 }
 
-pub fn write(id: String, operation: Operation) -> DocumentWrite {
+pub(crate) fn write(id: String, operation: Operation) -> DocumentWrite {
     DocumentWrite { id, condition: None, operation: Some(operation) }
 }
 
-pub fn batch(writes: impl IntoIterator<Item = DocumentWrite>) -> DatabaseCommand {
+pub(crate) fn batch(writes: impl IntoIterator<Item = DocumentWrite>) -> DatabaseCommand {
     DatabaseCommand { writes: writes.into_iter().collect(), command: None }
 }
 
 /// Returns a batch with the same operation for the first `count` IDs.
-pub fn each(count: usize, operation: &Operation) -> DatabaseCommand {
+pub(crate) fn each(count: usize, operation: &Operation) -> DatabaseCommand {
     batch((0..count).map(|number| write(id(number), operation.clone())))
 }
 
-pub fn put_document(json: &str) -> PutDocument {
+pub(crate) fn put_document(json: &str) -> PutDocument {
     PutDocument {
         collection: Some(COLLECTION.into()),
         json: json.into(),
@@ -73,22 +73,22 @@ pub fn put_document(json: &str) -> PutDocument {
     }
 }
 
-pub fn put(json: &str) -> Operation {
+pub(crate) fn put(json: &str) -> Operation {
     Operation::Put(put_document(json))
 }
 
-pub fn delete() -> Operation {
+pub(crate) fn delete() -> Operation {
     Operation::Delete(DeleteDocument::default())
 }
 
 /// Returns a JSON Patch or a merge patch, depending on the first character.
-pub fn patch(json: &str) -> Patch {
+pub(crate) fn patch(json: &str) -> Patch {
     let change = if json.starts_with('[') { Change::JsonPatch } else { Change::MergePatch };
     Patch { change: Some(change(json.into())), ..Patch::default() }
 }
 
 /// Returns an index. `~` marks a text field. If there are sums, the paths are the keys of its groups.
-pub fn index(number: usize, paths: &[&str], sums: &[&str]) -> DatabaseCommand {
+pub(crate) fn index(number: usize, paths: &[&str], sums: &[&str]) -> DatabaseCommand {
     let field =
         |path: &&str| IndexField { text: path.starts_with('~'), path: path.replace('~', "") };
     let texts = |paths: &[&str]| Vec::from_iter(paths.iter().map(|path| (*path).to_owned()));

@@ -22,7 +22,7 @@ use super::{
 
 type Scenario = fn(&mut Times);
 
-pub const ALL: &[(&str, Scenario)] = &[
+pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("small-documents", small_documents),
     ("large-documents", large_documents),
     ("patches", patches),

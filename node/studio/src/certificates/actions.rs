@@ -14,7 +14,7 @@ use crate::{contract::Calls, visit::Frame};
 
 /// An action on a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub(crate) enum Act {
     /// Change name, clearance, grants, note or owner.
     Edit,
     /// Generate another certificate with the same permissions.
@@ -89,7 +89,7 @@ impl Act {
 
 /// Returns whether only a Cluster Admin may manage certificates with this clearance.
 #[must_use]
-pub fn is_high(clearance: i32) -> bool {
+pub(super) fn is_high(clearance: i32) -> bool {
     [Clearance::ClusterAdmin, Clearance::ClusterNode].map(i32::from).contains(&clearance)
 }
 
@@ -100,7 +100,7 @@ fn named(operations: Operations, clearance: i32) -> &'static str {
 
 /// Returns why the user may not perform the action on certificates with this clearance; empty if they may.
 #[must_use]
-pub fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
+pub(super) fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
     let needed = act.operations().iter().map(|it| named(*it, clearance));
     let missing = needed.into_iter().find(|it| !frame.may(it));
     missing.map_or_else(String::new, |it| frame.why_not(it).to_owned())
@@ -110,7 +110,7 @@ impl CertificateView {
     /// Returns why the user may not perform the action on this certificate, including the rule ID; empty if no rule
     /// checked here forbids it.
     #[must_use]
-    pub fn why_not(&self, act: Act) -> String {
+    pub(crate) fn why_not(&self, act: Act) -> String {
         let of_table = forbids(&self.frame, act, self.it.clearance);
         if !of_table.is_empty() {
             return of_table;
@@ -127,28 +127,28 @@ impl CertificateView {
 
     /// Returns whether the user's own certificate is in this registration.
     #[must_use]
-    pub fn is_own(&self) -> bool {
+    pub(crate) fn is_own(&self) -> bool {
         let own = self.frame.who().thumbprint.as_str();
         self.thumbprints().any(|it| it == own)
     }
 
     /// Returns whether the user is an Operator viewing their own certificate, and so may change only its name.
     #[must_use]
-    pub fn is_own_of_an_operator(&self) -> bool {
+    pub(crate) fn is_own_of_an_operator(&self) -> bool {
         self.is_own() && self.frame.who().clearance == i32::from(Clearance::Operator)
     }
 
     /// Records whether a node uses a certificate in this registration. `members` contains the thumbprints of the nodes'
     /// certificates.
     #[must_use]
-    pub fn among(mut self, members: &BTreeSet<String>) -> Self {
+    pub(crate) fn among(mut self, members: &BTreeSet<String>) -> Self {
         let is_a_members = self.thumbprints().any(|it| members.contains(it));
         self.is_a_members = is_a_members;
         self
     }
 
     /// Asks the cluster whether a node uses the certificate, and records the result.
-    pub async fn asked_of_nodes(self, calls: &Calls) -> Result<Self, Status> {
+    pub(crate) async fn asked_of_nodes(self, calls: &Calls) -> Result<Self, Status> {
         // Nodes use only Cluster Node certificates. Also skip the lookup if the user may not view node certificates,
         // because such a user cannot manage them anyway.
         let concerns = self.it.clearance == i32::from(Clearance::ClusterNode);

@@ -19,14 +19,14 @@ use crate::{
 
 /// The form that enables or disables a certificate.
 #[derive(Debug, Deserialize)]
-pub struct State {
+pub(crate) struct State {
     t: String,
     etag: String,
     to: To,
 }
 
 /// `GET /studio/certificate/disable?t=`.
-pub async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let mut consequences = vec![
@@ -61,7 +61,7 @@ pub async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -
 }
 
 /// `POST /studio/certificate/state`.
-pub async fn set_state(visit: Visit, Form(form): Form<State>) -> Answer {
+pub(crate) async fn set_state(visit: Visit, Form(form): Form<State>) -> Answer {
     let Visit { calls, frame } = visit;
     let path = format!("/studio/certificate{}", words::query(&[("t", &form.t)]));
     let (thumbprint, expected_etag, request_id) = (form.t, form.etag, String::new());
@@ -89,7 +89,7 @@ struct DeletePage {
 }
 
 /// `GET /studio/certificate/delete?t=`.
-pub async fn delete_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn delete_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     Ok(answer::page(&DeletePage { frame, c }))
@@ -97,7 +97,7 @@ pub async fn delete_form(visit: Visit, Query(which): Query<CertificateQuery>) ->
 
 /// The form that deletes a certificate.
 #[derive(Debug, Deserialize)]
-pub struct Delete {
+pub(crate) struct Delete {
     t: String,
     /// The certificate name, for the notice.
     #[serde(default)]
@@ -105,7 +105,7 @@ pub struct Delete {
 }
 
 /// `POST /studio/certificate/delete`.
-pub async fn delete(visit: Visit, Form(form): Form<Delete>) -> Answer {
+pub(crate) async fn delete(visit: Visit, Form(form): Form<Delete>) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = DeleteCertificateRequest { thumbprint: form.t, request_id: String::new() };
     calls.security().delete_certificate(asked).await.map_err(ErrorPage::on(&frame))?;

@@ -32,7 +32,7 @@ const CONTROL: [&str; 5] = [CONFIRMED, CHANGE, FROM, ETAG, super::once::FIELD];
 
 /// Why a change needs confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ConfirmReason {
+pub(super) enum ConfirmReason {
     /// The holder gains permissions.
     Widens,
     /// Someone else changed the certificate in the meantime.
@@ -45,7 +45,7 @@ pub enum ConfirmReason {
 
 /// Whether and how the user confirmed a submitted change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Consent {
+pub(super) enum Consent {
     /// This change has not been confirmed.
     Nothing,
     /// The user confirmed the change shown.
@@ -56,7 +56,7 @@ pub enum Consent {
 
 impl Consent {
     /// Checks a form's confirmation against the current version.
-    pub fn of(frame: &Frame, version: &str, fields: &Fields) -> Self {
+    pub(super) fn of(frame: &Frame, version: &str, fields: &Fields) -> Self {
         let given = fields.other(CONFIRMED);
         let is = |own_loss| given == digest(&frame.who().thumbprint, version, fields, own_loss);
         match (is(true), is(false)) {
@@ -68,12 +68,12 @@ impl Consent {
 }
 
 /// Returns whether the user wants to edit the form again.
-pub fn is_to_change(fields: &Fields) -> bool {
+pub(super) fn is_to_change(fields: &Fields) -> bool {
     !fields.other(CHANGE).is_empty()
 }
 
 /// Returns the etag that the certificate had when the user first opened the form.
-pub fn opened_with(fields: &Fields) -> &str {
+pub(super) fn opened_with(fields: &Fields) -> &str {
     match fields.other(FROM) {
         "" => fields.other(ETAG),
         from => from,
@@ -132,7 +132,7 @@ struct ConfirmPage<'a> {
 }
 
 /// A change that needs confirmation.
-pub struct Question<'a> {
+pub(super) struct Question<'a> {
     /// The current entry.
     pub c: &'a CertificateView,
     /// The form's action URL.
@@ -149,7 +149,7 @@ pub struct Question<'a> {
 
 impl Question<'_> {
     /// Returns the page that asks for confirmation.
-    pub fn page(&self, frame: &Frame) -> Response {
+    pub(super) fn page(&self, frame: &Frame) -> Response {
         let Self { c, fields, .. } = self;
         let of_target = c.why_not(Act::Edit);
         let of_request = forbids(frame, Act::Edit, fields.clearance().into());

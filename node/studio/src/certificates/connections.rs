@@ -13,7 +13,7 @@ use crate::{contract::Calls, visit::Frame, words};
 const ROWS_MAX: u32 = 50;
 
 /// The open connections of a certificate.
-pub struct Open {
+pub(super) struct Open {
     /// The connections that the page lists.
     pub rows: Vec<Connection>,
     /// The total number of connections.
@@ -27,7 +27,7 @@ pub struct Open {
 
 impl Open {
     /// Loads the connections. Returns `None` if the user may not see them.
-    pub async fn of(
+    pub(super) async fn of(
         calls: &Calls,
         frame: &Frame,
         c: &CertificateView,
@@ -52,7 +52,7 @@ impl Open {
 
     /// Returns why the user cannot close all connections; empty if they can.
     #[must_use]
-    pub fn why_not_all(&self) -> &str {
+    pub(super) fn why_not_all(&self) -> &str {
         match self.why_not.as_str() {
             "" if self.total == 0 => "No open connections.",
             why => why,
@@ -61,13 +61,13 @@ impl Open {
 
     /// Formats a timestamp relative to now.
     #[must_use]
-    pub fn relative(&self, unix_ms: &i64) -> String {
+    pub(super) fn relative(&self, unix_ms: &i64) -> String {
         words::relative(*unix_ms, self.now)
     }
 
     /// Formats a number with thousands separators.
     #[must_use]
-    pub fn count(&self, number: &u64) -> String {
+    pub(super) fn count(&self, number: &u64) -> String {
         words::count(*number)
     }
 }
@@ -79,7 +79,7 @@ fn named(node: &NodeAnswer) -> String {
 /// The connections to close: either all that use a certificate, or a single connection on one node.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Cut {
+pub(crate) struct Cut {
     /// The certificate thumbprint.
     pub t: String,
     node: String,
@@ -88,7 +88,7 @@ pub struct Cut {
 
 impl Cut {
     /// Closes the connections.
-    pub async fn done(self, calls: &Calls) -> Result<ClosedConnections, Status> {
+    pub(crate) async fn done(self, calls: &Calls) -> Result<ClosedConnections, Status> {
         let asked = CloseConnectionsRequest {
             thumbprint: self.t,
             node: self.node,
@@ -107,7 +107,7 @@ impl Cut {
 }
 
 /// The closed connections.
-pub struct ClosedConnections {
+pub(crate) struct ClosedConnections {
     /// The number of closed connections on all nodes.
     pub count: u64,
     /// Per-node counts, for nodes that closed at least one connection.

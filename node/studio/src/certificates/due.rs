@@ -13,7 +13,7 @@ const ROWS_MAX: usize = 5;
 const COUNTED_MAX: u32 = 100;
 
 /// A group of certificates with the same expiry state.
-pub struct ExpiryGroup {
+pub(super) struct ExpiryGroup {
     /// The CSS class for the warning box.
     pub class: &'static str,
     /// The certificates to display, at most `ROWS_MAX`.
@@ -25,7 +25,7 @@ pub struct ExpiryGroup {
 }
 
 /// A certificate that needs renewal.
-pub struct Row {
+pub(super) struct Row {
     /// The name.
     pub name: String,
     /// The path of the certificate's details page.
@@ -66,7 +66,7 @@ const KINDS: [Kind; 2] = [
 ];
 
 /// Returns the certificates that need renewal, grouped by state. Empty groups are omitted.
-pub async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<ExpiryGroup>, Status> {
+pub(super) async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<ExpiryGroup>, Status> {
     let mut found = Vec::new();
     for kind in &KINDS {
         let asked = ListCertificatesRequest {

@@ -61,7 +61,7 @@ impl EditPage {
 }
 
 /// `GET /studio/certificate/edit?t=`.
-pub async fn form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let (fields, etag) = (Fields::of(&c.it), c.it.etag.clone());
@@ -69,7 +69,7 @@ pub async fn form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer
 }
 
 /// `POST /studio/certificate/edit`.
-pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
+pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, fields.other("t")).await?;
     // Keep the original etag when redisplaying the form, because the user has not reviewed any newer version.

@@ -21,19 +21,19 @@ struct ExportPage {
 }
 
 /// `GET /studio/certificates/export`.
-pub async fn form(visit: Visit) -> Answer {
+pub(crate) async fn form(visit: Visit) -> Answer {
     Ok(answer::page(&ExportPage { frame: visit.frame }))
 }
 
 /// The export file format.
 #[derive(Debug, Deserialize)]
-pub struct ExportForm {
+pub(crate) struct ExportForm {
     #[serde(default)]
     format: String,
 }
 
 /// `POST /studio/certificates/export`: returns the file.
-pub async fn file(visit: Visit, Form(asked): Form<ExportForm>) -> Answer {
+pub(crate) async fn file(visit: Visit, Form(asked): Form<ExportForm>) -> Answer {
     let Visit { calls, frame } = visit;
     let request = ExportServerCertificatesRequest { password: String::new() };
     let exported = calls

@@ -9,7 +9,7 @@ use crate::{answer, outcome};
 
 /// A form field error.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct FieldError {
+pub(crate) struct FieldError {
     /// The form field ID; empty if the error is not specific to a field.
     pub id: &'static str,
     /// The form field label.
@@ -38,13 +38,13 @@ const FIELDS: [(&str, &str, &str); 12] = [
 
 impl FieldError {
     /// Creates an error for one field.
-    pub fn at(id: &'static str, why: impl Into<String>) -> Self {
+    pub(crate) fn at(id: &'static str, why: impl Into<String>) -> Self {
         let label = FIELDS.iter().find(|it| it.1 == id).map_or("", |it| it.2);
         Self { id, label: label.to_owned(), why: why.into(), unknown: false }
     }
 
     /// Creates an error from a gRPC status.
-    pub fn of(status: &Status, fields: &Fields) -> Self {
+    pub(crate) fn of(status: &Status, fields: &Fields) -> Self {
         // The gRPC message is meant for API clients and mentions fields that the page does not show.
         let (path, why) = if status.code() == Code::DeadlineExceeded {
             (String::new(), "The cluster did not respond in time.".to_owned())
@@ -57,7 +57,7 @@ impl FieldError {
 
     /// Creates an error from a failed file upload. `nodes` holds each file's target node, or an empty name if the file
     /// is for all nodes.
-    pub fn of_files(status: &Status, nodes: &[String]) -> Self {
+    pub(crate) fn of_files(status: &Status, nodes: &[String]) -> Self {
         let wrong = Self::of(status, &Fields::default());
         let (path, _) = answer::field(status);
         let node = place(&path, "certificates").and_then(|place| nodes.get(place));
@@ -68,7 +68,7 @@ impl FieldError {
     }
 
     /// Marks the error as coming from a read-only call, which cannot have changed anything.
-    pub fn unsent(self) -> Self {
+    pub(crate) fn unsent(self) -> Self {
         Self { unknown: false, ..self }
     }
 
@@ -94,7 +94,7 @@ fn place(path: &str, list: &str) -> Option<usize> {
 }
 
 /// Returns the HTTP status for the error page.
-pub fn code(status: &Status) -> StatusCode {
+pub(super) fn code(status: &Status) -> StatusCode {
     answer::as_http(status.code()).0
 }
 

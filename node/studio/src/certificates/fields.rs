@@ -20,7 +20,7 @@ const GRANT: &str = "grant:";
 /// The fields as they were submitted.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Fields {
+pub(crate) struct Fields {
     /// The name.
     pub name: String,
     /// The clearance, as a form value.
@@ -36,7 +36,7 @@ pub struct Fields {
 
 impl Fields {
     /// Prefills the edit form from a registered certificate.
-    pub fn of(certificate: &Certificate) -> Self {
+    pub(crate) fn of(certificate: &Certificate) -> Self {
         let access = |grant: &Grant| {
             (format!("{GRANT}{}", grant.database), access_field(grant.access).to_owned())
         };
@@ -50,7 +50,7 @@ impl Fields {
     }
 
     /// Returns the clearance. Unknown values become `Unspecified`, which the RPC rejects.
-    pub fn clearance(&self) -> Clearance {
+    pub(crate) fn clearance(&self) -> Clearance {
         match self.clearance.as_str() {
             "user" => Clearance::User,
             "operator" => Clearance::Operator,
@@ -61,7 +61,7 @@ impl Fields {
     }
 
     /// Returns the grants selected in the grid. Grants apply only to User clearance.
-    pub fn grants(&self) -> Vec<Grant> {
+    pub(crate) fn grants(&self) -> Vec<Grant> {
         if self.clearance() != Clearance::User {
             return Vec::new();
         }
@@ -80,7 +80,7 @@ impl Fields {
 
     /// Returns an error if a required field is empty. The RPC cannot check this, because it treats an empty field as
     /// "no change".
-    pub fn missing(&self) -> Option<FieldError> {
+    pub(crate) fn missing(&self) -> Option<FieldError> {
         if self.name.trim().is_empty() {
             return Some(FieldError::at("name", "must not be empty."));
         }
@@ -89,18 +89,18 @@ impl Fields {
     }
 
     /// Returns a field from `others`; empty if it is missing.
-    pub fn other(&self, field: &str) -> &str {
+    pub(crate) fn other(&self, field: &str) -> &str {
         self.others.get(field).map_or("", String::as_str)
     }
 
     /// Returns whether this access level is selected for a database.
-    pub fn has(&self, database: &str, access: &str) -> bool {
+    pub(crate) fn has(&self, database: &str, access: &str) -> bool {
         self.other(&format!("{GRANT}{database}")) == access
     }
 }
 
 /// Returns the form value for a clearance.
-pub fn clearance_field(number: i32) -> &'static str {
+pub(super) fn clearance_field(number: i32) -> &'static str {
     match Clearance::try_from(number) {
         Ok(Clearance::User) => "user",
         Ok(Clearance::Operator) => "operator",
@@ -120,11 +120,11 @@ fn access_field(number: i32) -> &'static str {
 }
 
 /// The access grid columns.
-pub const ACCESSES: [(&str, &str); 4] =
+pub(super) const ACCESSES: [(&str, &str); 4] =
     [("", "None"), ("read", "Read"), ("read-write", "Read/Write"), ("admin", "Admin")];
 
 /// The view model for the form: values, choices and any error.
-pub struct Sheet {
+pub(super) struct Sheet {
     /// The entered values.
     pub fields: Fields,
     /// The access grid rows.
@@ -139,7 +139,11 @@ pub struct Sheet {
 
 impl Sheet {
     /// Loads the databases for the access grid.
-    pub async fn new(calls: &Calls, frame: &Frame, fields: Fields) -> Result<Self, Box<ErrorPage>> {
+    pub(super) async fn new(
+        calls: &Calls,
+        frame: &Frame,
+        fields: Fields,
+    ) -> Result<Self, Box<ErrorPage>> {
         let asked = ListDatabasesRequest { page_size: GRID_MAX, page_token: String::new() };
         let listed = calls.databases().list_databases(asked).await.map_err(ErrorPage::on(frame))?;
         let listed = listed.into_inner();
@@ -154,14 +158,14 @@ impl Sheet {
 
     /// Formats the number of grants that are not shown in the grid but are preserved by an edit.
     #[must_use]
-    pub fn kept(&self) -> String {
+    pub(super) fn kept(&self) -> String {
         words::several(self.beyond().len() as u64, "more grant")
     }
 
     /// Returns the grants for databases that the grid does not list, as hidden fields. Without them, the form would
     /// remove these grants.
     #[must_use]
-    pub fn beyond(&self) -> Vec<(&str, &str)> {
+    pub(super) fn beyond(&self) -> Vec<(&str, &str)> {
         let listed = |field: &str| {
             let database = field.strip_prefix(GRANT);
             self.databases
@@ -178,14 +182,14 @@ impl Sheet {
     }
 
     /// Returns whether the field with this ID was rejected.
-    pub fn is_wrong(&self, id: &str) -> bool {
+    pub(super) fn is_wrong(&self, id: &str) -> bool {
         self.wrong.as_ref().is_some_and(|wrong| wrong.id == id)
     }
 }
 
 /// One changed field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Difference {
+pub(super) struct Difference {
     /// The field.
     pub field: String,
     /// The current value.
@@ -197,12 +201,12 @@ pub struct Difference {
 }
 
 /// Maps each database to its granted access level.
-pub fn accesses(grants: &[Grant]) -> BTreeMap<String, i32> {
+pub(super) fn accesses(grants: &[Grant]) -> BTreeMap<String, i32> {
     grants.iter().map(|grant| (grant.database.clone(), grant.access)).collect()
 }
 
 /// Returns the fields changed by an edit, and whether each adds permissions.
-pub fn differences(before: &Certificate, after: &Fields) -> Vec<Difference> {
+pub(super) fn differences(before: &Certificate, after: &Fields) -> Vec<Difference> {
     let mut out = Vec::new();
     let mut text = |field: &str, before: &str, after: &str| {
         if before != after {

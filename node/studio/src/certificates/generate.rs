@@ -88,7 +88,7 @@ impl PackagePage {
 }
 
 /// `GET /studio/certificates/generate`.
-pub async fn form(visit: Visit) -> Answer {
+pub(crate) async fn form(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     form_page(&calls, frame, Fields::default(), DAYS, once::fresh(), None).await
 }
@@ -109,7 +109,7 @@ async fn form_page(
 }
 
 /// `POST /studio/certificates/generate`.
-pub async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
+pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let (days, id) = (fields.other("days").to_owned(), fields.other(once::FIELD).to_owned());
     let lifetime_seconds = match lifetime(&days) {
@@ -186,7 +186,7 @@ impl ClonePage {
 }
 
 /// `GET /studio/certificate/clone?t=`.
-pub async fn clone_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn clone_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let c = found(&calls, &frame, &which.t).await?;
     let (name, days) = (format!("{} (copy)", c.it.name), DAYS.to_owned());
@@ -197,7 +197,7 @@ pub async fn clone_form(visit: Visit, Query(which): Query<CertificateQuery>) -> 
 /// The fields of the clone form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct CloneFields {
+pub(crate) struct CloneFields {
     t: String,
     name: String,
     days: String,
@@ -206,7 +206,7 @@ pub struct CloneFields {
 }
 
 /// `POST /studio/certificate/clone`.
-pub async fn clone_submit(visit: Visit, FormBody(fields): FormBody<CloneFields>) -> Answer {
+pub(crate) async fn clone_submit(visit: Visit, FormBody(fields): FormBody<CloneFields>) -> Answer {
     let Visit { calls, frame } = visit;
     let (code, wrong, request_id) = match lifetime(&fields.days) {
         Ok(lifetime_seconds) => {

@@ -27,7 +27,7 @@ const PAGE_SIZE: u32 = 50;
 /// The query parameters for the list. Empty filters are ignored.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct ListRequest {
+pub(crate) struct ListRequest {
     q: String,
     clearance: String,
     database: String,
@@ -200,7 +200,7 @@ const STATES: [(&str, &str); 6] = [
 ];
 
 /// `GET /studio/certificates`.
-pub async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::on(&frame);
     let found =

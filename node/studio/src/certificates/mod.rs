@@ -12,21 +12,21 @@
 //! | [`server`], [`export`] | the nodes' own certificates |
 
 mod actions;
-pub mod change;
+pub(crate) mod change;
 mod confirm;
 mod connections;
 mod due;
-pub mod edit;
-pub mod export;
+pub(crate) mod edit;
+pub(crate) mod export;
 mod field_error;
 mod fields;
-pub mod generate;
-pub mod list;
+pub(crate) mod generate;
+pub(crate) mod list;
 mod once;
-pub mod purge;
-pub mod server;
-pub mod show;
-pub mod upload;
+pub(crate) mod purge;
+pub(crate) mod server;
+pub(crate) mod show;
+pub(crate) mod upload;
 
 use super::contract::Contract;
 use axum::{
@@ -38,7 +38,7 @@ use rookery_proto::security::v1::{Certificate, Clearance, GetCertificateRequest,
 use super::{answer::ErrorPage, contract::Calls, visit::Frame, words};
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/certificates", get(list::page))
         .route("/studio/certificates/generate", get(generate::form).post(generate::submit))
@@ -62,7 +62,7 @@ pub fn routes() -> Router<Contract> {
 const GRANTS_SHOWN: usize = 4;
 
 /// The view model for a certificate.
-pub struct CertificateView {
+pub(crate) struct CertificateView {
     /// The certificate.
     pub it: Certificate,
     /// The shared page state, which provides the current user and time.
@@ -94,67 +94,67 @@ impl CertificateView {
 
     /// Returns the path of a page about this certificate.
     #[must_use]
-    pub fn path(&self, page: &str) -> String {
+    pub(crate) fn path(&self, page: &str) -> String {
         format!("/studio/certificate{page}{}", words::query(&[("t", &self.it.thumbprint)]))
     }
 
     /// Returns the first twelve hexadecimal digits of the thumbprint.
     #[must_use]
-    pub fn short(&self) -> &str {
+    pub(crate) fn short(&self) -> &str {
         words::short(&self.it.thumbprint)
     }
 
     /// Returns the clearance's display name.
     #[must_use]
-    pub fn clearance(&self) -> &'static str {
+    pub(crate) fn clearance(&self) -> &'static str {
         words::clearance(self.it.clearance)
     }
 
     /// Returns the CSS class for the state badge.
     #[must_use]
-    pub fn class(&self) -> &'static str {
+    pub(crate) fn class(&self) -> &'static str {
         state_class(&self.it.state)
     }
 
     /// Returns whether the certificate has User clearance, the only level to which grants apply.
     #[must_use]
-    pub fn is_user(&self) -> bool {
+    pub(crate) fn is_user(&self) -> bool {
         self.it.clearance == i32::from(Clearance::User)
     }
 
     /// Formats a date.
     #[must_use]
-    pub fn date(&self, unix_ms: &i64) -> String {
+    pub(crate) fn date(&self, unix_ms: &i64) -> String {
         words::date(*unix_ms)
     }
 
     /// Formats a date relative to now.
     #[must_use]
-    pub fn relative(&self, unix_ms: &i64) -> String {
+    pub(crate) fn relative(&self, unix_ms: &i64) -> String {
         words::relative(*unix_ms, self.frame.now())
     }
 
     /// Returns the grants shown in the certificate's table row.
     #[must_use]
-    pub fn first_grants(&self) -> &[Grant] {
+    pub(crate) fn first_grants(&self) -> &[Grant] {
         self.it.grants.chunks(GRANTS_SHOWN).next().unwrap_or_default()
     }
 
     /// Returns the number of grants omitted from the certificate's table row.
     #[must_use]
-    pub fn more_grants(&self) -> usize {
+    pub(crate) fn more_grants(&self) -> usize {
         self.it.grants.len().saturating_sub(GRANTS_SHOWN)
     }
 
     /// Returns the display name of a grant's access level.
     #[must_use]
-    pub fn access(&self, grant: &Grant) -> &'static str {
+    pub(crate) fn access(&self, grant: &Grant) -> &'static str {
         words::access(grant.access)
     }
 
     /// Formats the number of secondary certificates in the entry.
     #[must_use]
-    pub fn further(&self) -> String {
+    pub(crate) fn further(&self) -> String {
         words::several(self.it.secondaries.len() as u64, "other certificate")
     }
 
@@ -167,7 +167,7 @@ impl CertificateView {
 
 /// Returns the CSS class for a state badge.
 #[must_use]
-pub fn state_class(state: &str) -> &'static str {
+pub(crate) fn state_class(state: &str) -> &'static str {
     match state {
         "valid" => "good",
         "expiring" | "not yet valid" => "warn",

@@ -13,16 +13,16 @@ use uuid::Uuid;
 use crate::{answer, outcome, visit::Frame, words};
 
 /// The request ID field.
-pub const FIELD: &str = "request_id";
+pub(super) const FIELD: &str = "request_id";
 
 /// Returns a request ID for a new form.
-pub fn fresh() -> String {
+pub(super) fn fresh() -> String {
     Uuid::new_v4().to_string()
 }
 
 /// Returns the request ID for a redisplayed form. If the outcome is unknown, the form keeps its ID, so that
 /// resubmitting cannot apply the change twice. After a rejection, it gets a new ID.
-pub fn again(id: &str, refused: &Status) -> String {
+pub(super) fn again(id: &str, refused: &Status) -> String {
     if id.is_empty() || !outcome::is_unknown(refused) { fresh() } else { id.to_owned() }
 }
 
@@ -45,7 +45,7 @@ impl SentPage<'_> {
 }
 
 /// Returns the page for a form whose request ID was used before, or `None` for other errors.
-pub fn sent_before(
+pub(super) fn sent_before(
     frame: &Frame,
     refused: &Status,
     name: &str,

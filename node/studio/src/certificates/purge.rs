@@ -24,12 +24,12 @@ struct PurgePage {
 }
 
 /// `GET /studio/certificates/purge`.
-pub async fn form(visit: Visit) -> Answer {
+pub(crate) async fn form(visit: Visit) -> Answer {
     page(visit, None).await
 }
 
 /// `POST /studio/certificates/purge`.
-pub async fn purge(visit: Visit) -> Answer {
+pub(crate) async fn purge(visit: Visit) -> Answer {
     let asked = PurgeCertificatesRequest { limit: 0, request_id: String::new() };
     let done = visit
         .calls

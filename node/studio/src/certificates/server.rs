@@ -203,7 +203,7 @@ async fn state(
 }
 
 /// `GET /studio/certificates/server`.
-pub async fn page(visit: Visit) -> Answer {
+pub(crate) async fn page(visit: Visit) -> Answer {
     shown(visit.calls, visit.frame, None, &[], false).await
 }
 
@@ -247,7 +247,7 @@ fn chosen(form: &mut WithFiles) -> Vec<NewServerCertificate> {
 
 /// `POST /studio/certificates/server`: starts a replacement on all nodes, with either a shared certificate or one per
 /// node.
-pub async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
+pub(crate) async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
     let Visit { calls, frame } = visit;
     let certificates = chosen(&mut form);
     let nodes: Vec<String> = certificates.iter().map(|it| it.node.clone()).collect();
@@ -267,7 +267,7 @@ pub async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
 }
 
 /// `POST /studio/certificates/server/abort`.
-pub async fn abort(visit: Visit) -> Answer {
+pub(crate) async fn abort(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = AbortServerCertificateReplacementRequest { request_id: String::new() };
     match calls.server_certificates().abort_server_certificate_replacement(asked).await {
@@ -280,7 +280,7 @@ pub async fn abort(visit: Visit) -> Answer {
 ///
 /// Each poll rechecks permissions. The stream ends when a call is rejected, when the replacement finishes, or after
 /// [`limits::STUDIO_STREAM_LIFE`]. The `ended` event tells the page to reload.
-pub async fn live(visit: Visit) -> Answer {
+pub(crate) async fn live(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     state(&calls, &frame).await.map_err(ErrorPage::on(&frame))?;
     let watch = Watch {

@@ -32,7 +32,7 @@ const EXPLAINED_MAX: usize = 20;
 
 /// Selects a certificate.
 #[derive(Debug, Deserialize)]
-pub struct CertificateQuery {
+pub(crate) struct CertificateQuery {
     /// The thumbprint.
     pub t: String,
 }
@@ -95,12 +95,12 @@ async fn records(calls: &Calls, frame: &Frame, thumbprint: &str) -> Result<Vec<R
 }
 
 /// `GET /studio/certificate?t=`.
-pub async fn page(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
     show(visit, which, None).await
 }
 
 /// `POST /studio/certificate/cut`: closes connections, and shows the remaining ones.
-pub async fn cut(visit: Visit, Form(cut): Form<Cut>) -> Answer {
+pub(crate) async fn cut(visit: Visit, Form(cut): Form<Cut>) -> Answer {
     let which = CertificateQuery { t: cut.t.clone() };
     let done = cut.done(&visit.calls).await.map_err(ErrorPage::on(&visit.frame))?;
     let path = format!("/studio/certificate{}", words::query(&[("t", &which.t)]));

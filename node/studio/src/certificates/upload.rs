@@ -138,12 +138,12 @@ const ISSUERS: &str = "issuers";
 const PEM: &str = "pem";
 
 /// `GET /studio/certificates/upload`.
-pub async fn form(visit: Visit) -> Answer {
+pub(crate) async fn form(visit: Visit) -> Answer {
     Ok(answer::page(&FilePage { frame: visit.frame, wrong: None }))
 }
 
 /// `POST /studio/certificates/upload`: reads the file.
-pub async fn file(visit: Visit, mut form: WithFiles) -> Answer {
+pub(crate) async fn file(visit: Visit, mut form: WithFiles) -> Answer {
     let Visit { calls, frame } = visit;
     let certificate = form.files.remove("file").map(|content| content.to_vec()).unwrap_or_default();
     let asked = InspectCertificateRequest { certificate, password: form.take("password") };
@@ -195,7 +195,7 @@ async fn rights(
 }
 
 /// `POST /studio/certificates/register`: registers the certificates with their permissions.
-pub async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
+pub(crate) async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let id = fields.other(once::FIELD).to_owned();
     let asked = InspectCertificateRequest {

@@ -28,7 +28,7 @@ const FOUND_MAX: u32 = 20;
 /// The query parameters for a search.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Search {
+pub(crate) struct Search {
     db: String,
     q: String,
 }
@@ -107,7 +107,7 @@ fn access(certificate: &Certificate, database: &str) -> i32 {
 }
 
 /// `GET /studio/database/grant?db=&q=`: searches for User certificates by name or thumbprint prefix.
-pub async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
+pub(crate) async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
     let Visit { calls, frame } = visit;
     let found = calls.security().list_certificates(search.request()).await;
     let found = found.map_err(ErrorPage::on(&frame))?.into_inner();
@@ -118,7 +118,7 @@ pub async fn search(visit: Visit, Query(search): Query<Search>) -> Answer {
 
 /// The form that changes a certificate's access to a database.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Change {
+pub(crate) struct Change {
     db: String,
     /// The thumbprint.
     t: String,
@@ -179,7 +179,7 @@ impl ConfirmPage {
 }
 
 /// `POST /studio/database/access`.
-pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
+pub(crate) async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
     let (status, wrong) = match wanted(&visit, &change).await {
         Ok(NextStep::Confirmation(user, after)) => {
             let page = ConfirmPage { frame: visit.frame, change, user: *user, after };

@@ -28,7 +28,7 @@ const GRANTS_MAX: u32 = 1_000;
 
 /// The form that enables or disables a database.
 #[derive(Debug, Deserialize)]
-pub struct State {
+pub(crate) struct State {
     db: String,
     to: To,
     #[serde(default)]
@@ -36,7 +36,7 @@ pub struct State {
 }
 
 /// `GET /studio/database/disable?db=`.
-pub async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(crate) async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let asked = GetDatabaseRequest { name: which.db };
     let found = calls.databases().get_database(asked).await.map_err(ErrorPage::on(&frame))?;
@@ -72,7 +72,7 @@ pub async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> A
 }
 
 /// `POST /studio/database/state`.
-pub async fn set_state(visit: Visit, FormBody(form): FormBody<State>) -> Answer {
+pub(crate) async fn set_state(visit: Visit, FormBody(form): FormBody<State>) -> Answer {
     let Visit { calls, frame } = visit;
     let (name, request_id) = (form.db.clone(), form.request_id.clone());
     let done = match form.to {
@@ -150,7 +150,7 @@ async fn grants(calls: &Calls, frame: &Frame, name: &str) -> Option<String> {
 }
 
 /// `GET /studio/database/delete?db=`.
-pub async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(crate) async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let lost =
         DeletionImpact::with(&calls, &frame, &which.db).await.map_err(ErrorPage::on(&frame))?;
@@ -159,7 +159,7 @@ pub async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> An
 
 /// The form that deletes a database. The user must type the database name to confirm.
 #[derive(Debug, Deserialize)]
-pub struct Delete {
+pub(crate) struct Delete {
     db: String,
     #[serde(default)]
     typed: String,
@@ -171,7 +171,7 @@ pub struct Delete {
 }
 
 /// `POST /studio/database/delete`.
-pub async fn delete(visit: Visit, FormBody(form): FormBody<Delete>) -> Answer {
+pub(crate) async fn delete(visit: Visit, FormBody(form): FormBody<Delete>) -> Answer {
     let Visit { calls, frame } = visit;
     if form.typed != form.db {
         let lost = DeletionImpact::with(&calls, &frame, &form.db).await;

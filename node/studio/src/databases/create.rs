@@ -32,7 +32,7 @@ struct Page {
 /// The form as it was submitted.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct DatabaseForm {
+pub(crate) struct DatabaseForm {
     name: String,
     replicas: String,
     request_id: String,
@@ -67,7 +67,7 @@ impl DatabaseForm {
 }
 
 /// `GET /studio/databases/create`.
-pub async fn form(visit: Visit) -> Answer {
+pub(crate) async fn form(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
     let nodes: Vec<String> = nodes(&calls, &frame).await.iter().map(name).collect();
     let entered =
@@ -77,7 +77,7 @@ pub async fn form(visit: Visit) -> Answer {
 }
 
 /// `POST /studio/databases/create`.
-pub async fn submit(visit: Visit, FormBody(entered): FormBody<DatabaseForm>) -> Answer {
+pub(crate) async fn submit(visit: Visit, FormBody(entered): FormBody<DatabaseForm>) -> Answer {
     let Visit { calls, frame } = visit;
     let made = match entered.request() {
         Ok(request) => calls.databases().create_database(request).await,

@@ -20,11 +20,11 @@ use crate::{
     words,
 };
 
-pub const PATH: &str = "/studio/databases/deleted";
+pub(super) const PATH: &str = "/studio/databases/deleted";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Form {
+pub(super) struct Form {
     id: u64,
     name: String,
     request_id: String,
@@ -63,13 +63,13 @@ async fn load(calls: &Calls) -> Result<Vec<DatabaseRecord>, Status> {
 }
 
 /// `GET /studio/databases/deleted`.
-pub async fn list(visit: Visit) -> Answer {
+pub(super) async fn list(visit: Visit) -> Answer {
     let records = load(&visit.calls).await.map_err(ErrorPage::on(&visit.frame))?;
     Ok(answer::page(&List { frame: visit.frame, records, wrong: None }))
 }
 
 /// `POST /studio/databases/deleted`.
-pub async fn restore(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
+pub(super) async fn restore(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let (Visit { calls, frame }, Form { id, name, request_id }) = (visit, form);
     let request = RestoreDeletedDatabaseRequest { id, name, request_id };
     let status = match calls.databases().restore_deleted_database(request).await {
@@ -91,7 +91,7 @@ pub async fn restore(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
 }
 
 /// `GET /studio/databases/deleted/destroy?id=`.
-pub async fn destroy_form(visit: Visit, Query(form): Query<Form>) -> Answer {
+pub(super) async fn destroy_form(visit: Visit, Query(form): Query<Form>) -> Answer {
     let Visit { calls, frame } = visit;
     let records = load(&calls).await.map_err(ErrorPage::on(&frame))?;
     let Some(record) = records.into_iter().find(|record| record.id == form.id) else {
@@ -125,7 +125,7 @@ pub async fn destroy_form(visit: Visit, Query(form): Query<Form>) -> Answer {
 }
 
 /// `POST /studio/databases/deleted/destroy`.
-pub async fn destroy(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
+pub(super) async fn destroy(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let request =
         DestroyDeletedDatabaseRequest { id: form.id, request_id: form.request_id.clone() };
     let result = visit.calls.databases().destroy_deleted_database(request).await;

@@ -95,13 +95,17 @@ fn skipped(progress: &ImportDatabaseResponse) -> String {
 }
 
 /// `GET /studio/database/import?db=`.
-pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let database = found(&visit.calls, &which).await.map_err(ErrorPage::on(&visit.frame))?;
     Ok(answer::page(&Page::new(visit.frame, database.name)))
 }
 
 /// `POST /studio/database/import?db=`.
-pub async fn import(visit: Visit, Query(which): Query<DatabaseQuery>, request: Request) -> Answer {
+pub(super) async fn import(
+    visit: Visit,
+    Query(which): Query<DatabaseQuery>,
+    request: Request,
+) -> Answer {
     let Visit { calls, frame } = visit;
     upload::admit(frame.why_not("import-database")).map_err(ErrorPage::on(&frame))?;
     let mut page = Page::new(frame.clone(), which.db);
@@ -117,7 +121,7 @@ pub async fn import(visit: Visit, Query(which): Query<DatabaseQuery>, request: R
 }
 
 #[derive(Deserialize)]
-pub struct ExportForm {
+pub(super) struct ExportForm {
     db: String,
     format: Format,
 }
@@ -130,7 +134,7 @@ enum Format {
 }
 
 /// `POST /studio/database/export`. Not a GET, so that a link on another site cannot start an export.
-pub async fn export(visit: Visit, FormBody(form): FormBody<ExportForm>) -> Answer {
+pub(super) async fn export(visit: Visit, FormBody(form): FormBody<ExportForm>) -> Answer {
     let Visit { calls, frame } = visit;
     let (format, extension) = match form.format {
         Format::Jsonl => (ExportFormat::Jsonl, "jsonl"),

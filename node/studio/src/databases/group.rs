@@ -58,7 +58,7 @@ impl Page {
 }
 
 /// `GET /studio/database/nodes?db=`.
-pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let record = load(&calls, &which.db).await.map_err(ErrorPage::on(&frame))?;
     let topology = calls.cluster().get_topology(GetTopologyRequest {}).await;
@@ -89,7 +89,7 @@ enum Action {
 }
 
 #[derive(Clone, Deserialize)]
-pub struct Change {
+pub(super) struct Change {
     db: String,
     action: Action,
     #[serde(default)]
@@ -211,7 +211,7 @@ fn saved(database: &str) -> Response {
 }
 
 /// `GET /studio/database/nodes/change`.
-pub async fn confirm(visit: Visit, Query(change): Query<Change>) -> Answer {
+pub(super) async fn confirm(visit: Visit, Query(change): Query<Change>) -> Answer {
     let Visit { calls, frame } = visit;
     let record = load(&calls, &change.db).await.map_err(ErrorPage::on(&frame))?;
     let consequences = change.consequences(&record).map_err(ErrorPage::on(&frame))?;
@@ -240,20 +240,20 @@ pub async fn confirm(visit: Visit, Query(change): Query<Change>) -> Answer {
 }
 
 /// `POST /studio/database/nodes/change`.
-pub async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
+pub(super) async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
     let result = change.apply(&visit.calls).await;
     result.map_err(ErrorPage::of_form(&visit.frame, &change.request_id))
 }
 
 #[derive(Deserialize)]
-pub struct Preference {
+pub(super) struct Preference {
     db: String,
     /// Empty for no preference.
     node: String,
 }
 
 /// `POST /studio/database/nodes/leader`. Moves the node to the front of the order.
-pub async fn prefer(visit: Visit, FormBody(form): FormBody<Preference>) -> Answer {
+pub(super) async fn prefer(visit: Visit, FormBody(form): FormBody<Preference>) -> Answer {
     let (Visit { calls, frame }, Preference { db, node }) = (visit, form);
     let mut nodes = Vec::new();
     if !node.is_empty() {

@@ -27,7 +27,7 @@ const COUNTED_AT_ONCE: usize = 8;
 /// The query parameters for the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct PageRequest {
+pub(crate) struct PageRequest {
     page: String,
 }
 
@@ -82,7 +82,7 @@ impl Row {
 }
 
 /// `GET /studio/databases`.
-pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let first = asked.page.is_empty();
     let request = ListDatabasesRequest { page_size: PAGE_SIZE, page_token: asked.page };

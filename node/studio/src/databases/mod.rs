@@ -18,16 +18,16 @@
 //! Each user sees what their access level permits. Calls that need Operator clearance are made only for Operators and
 //! above, so that the rest of the page works for everybody.
 
-pub mod access;
-pub mod change;
-pub mod create;
+pub(crate) mod access;
+pub(crate) mod change;
+pub(crate) mod create;
 mod deleted;
 mod exchange;
 mod group;
-pub mod list;
+pub(crate) mod list;
 mod operations;
 mod settings;
-pub mod show;
+pub(crate) mod show;
 mod storage;
 mod subscriptions;
 
@@ -46,11 +46,11 @@ use rookery_proto::{
 };
 use tonic::{Request, Status};
 
-pub use super::words::several;
+pub(crate) use super::words::several;
 use super::{contract::Calls, upload, visit::Frame, words};
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/databases", get(list::page))
         .route("/studio/databases/create", get(create::form).post(create::submit))
@@ -91,11 +91,11 @@ pub fn routes() -> Router<Contract> {
 }
 
 /// Timeout for loading one part of a page, so that one unavailable database does not delay the whole page.
-pub const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Returns whether a database is enabled and therefore accepts document requests.
 #[must_use]
-pub fn is_enabled(state: i32) -> bool {
+pub(crate) fn is_enabled(state: i32) -> bool {
     state == i32::from(DatabaseState::Enabled)
 }
 
@@ -105,7 +105,7 @@ fn path(database: &str) -> String {
 }
 
 /// Returns the path of one of a database's pages, such as `nodes`.
-pub fn subpage(database: &str, page: &str) -> String {
+pub(crate) fn subpage(database: &str, page: &str) -> String {
     subpage_with(database, page, &[])
 }
 

@@ -21,14 +21,14 @@ use crate::{
 const PAGE_SIZE: u32 = 25;
 
 /// Returns the path of an operation's page.
-pub fn path(database: &str, id: &str) -> String {
+pub(super) fn path(database: &str, id: &str) -> String {
     subpage_with(database, "operation", &[("id", id)])
 }
 
 /// Selects an operation or a page of the list.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Selection {
+pub(super) struct Selection {
     db: String,
     id: String,
     page: String,
@@ -159,7 +159,7 @@ fn label(identifier: &str) -> String {
 }
 
 /// `GET /studio/database/operations?db=`.
-pub async fn list(visit: Visit, Query(selection): Query<Selection>) -> Answer {
+pub(super) async fn list(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     let (Visit { calls, frame }, Selection { db, page, active, .. }) = (visit, selection);
     let is_first = page.is_empty();
     let request = ListOperationsRequest {
@@ -181,12 +181,12 @@ pub async fn list(visit: Visit, Query(selection): Query<Selection>) -> Answer {
 }
 
 /// `GET /studio/database/operation?db=&id=`.
-pub async fn details(visit: Visit, Query(selection): Query<Selection>) -> Answer {
+pub(super) async fn details(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     Ok(answer::page(&Details::load(visit, selection.db, selection.id).await?))
 }
 
 /// `GET /studio/database/operation/cancel?db=&id=`.
-pub async fn cancel_form(visit: Visit, Query(selection): Query<Selection>) -> Answer {
+pub(super) async fn cancel_form(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     let Details { frame, db, row } = Details::load(visit, selection.db, selection.id).await?;
     if !row.is_active() {
         return Ok(answer::see(&row.path));
@@ -211,7 +211,7 @@ pub async fn cancel_form(visit: Visit, Query(selection): Query<Selection>) -> An
 }
 
 /// `POST /studio/database/operation/cancel`.
-pub async fn cancel(visit: Visit, FormBody(form): FormBody<Selection>) -> Answer {
+pub(super) async fn cancel(visit: Visit, FormBody(form): FormBody<Selection>) -> Answer {
     let Selection { db, id, request_id, .. } = form;
     let page = path(&db, &id);
     let request = CancelOperationRequest { database: db, id, request_id: request_id.clone() };

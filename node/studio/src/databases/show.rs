@@ -31,7 +31,7 @@ const COLLECTIONS_MAX: u32 = 50;
 /// Selects a database and a page of its collections.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct DatabaseQuery {
+pub(crate) struct DatabaseQuery {
     /// The database name.
     pub db: String,
     /// The page token for the collection list.
@@ -163,7 +163,7 @@ impl Holder {
 }
 
 /// `GET /studio/database?db=`.
-pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let it = found(&calls, &which).await.map_err(ErrorPage::on(&frame))?;
     shown(&calls, frame, which, it, None).await

@@ -33,7 +33,7 @@ impl Page {
 }
 
 /// `GET /studio/database/storage?db=`.
-pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let request = GetStorageStatisticsRequest { database: which.db.clone() };
     let response = calls.databases().get_storage_statistics(request).await;
@@ -56,14 +56,14 @@ pub async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
 
 /// A form that starts an operation.
 #[derive(Deserialize)]
-pub struct Form {
+pub(super) struct Form {
     db: String,
     #[serde(default)]
     request_id: String,
 }
 
 /// `POST /studio/database/compact`.
-pub async fn compact(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
+pub(super) async fn compact(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let (database, request_id) = (form.db.clone(), form.request_id.clone());
     let request = CompactDatabaseRequest { database, request_id };
     let response = visit.calls.databases().compact_database(request).await;
@@ -72,7 +72,7 @@ pub async fn compact(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
 }
 
 /// `POST /studio/database/sample-data`.
-pub async fn sample_data(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
+pub(super) async fn sample_data(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let (database, request_id) = (form.db.clone(), form.request_id.clone());
     let request = CreateSampleDataRequest { database, scale: 1, request_id };
     let response = visit.calls.databases().create_sample_data(request).await;

@@ -37,7 +37,7 @@ enum Action {
 
 #[derive(Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct Form {
+pub(super) struct Form {
     db: String,
     action: Action,
     name: String,
@@ -114,7 +114,7 @@ struct Editor {
 }
 
 /// `GET /studio/database/subscriptions?db=`.
-pub async fn list(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(super) async fn list(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
     let (Visit { calls, frame }, DatabaseQuery { db, page }) = (visit, which);
     let is_first = page.is_empty();
     let request = ListSubscriptionsRequest {
@@ -135,7 +135,7 @@ pub async fn list(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
 }
 
 /// `GET /studio/database/subscription?db=&action=&name=`: the editor or a confirmation.
-pub async fn form(visit: Visit, Query(mut form): Query<Form>) -> Answer {
+pub(super) async fn form(visit: Visit, Query(mut form): Query<Form>) -> Answer {
     let Visit { calls, frame } = visit;
     form.request_id = frame.request_id();
     if !form.is_new() {
@@ -174,7 +174,7 @@ pub async fn form(visit: Visit, Query(mut form): Query<Form>) -> Answer {
 }
 
 /// `POST /studio/database/subscription`.
-pub async fn submit(visit: Visit, FormBody(mut form): FormBody<Form>) -> Answer {
+pub(super) async fn submit(visit: Visit, FormBody(mut form): FormBody<Form>) -> Answer {
     let Visit { calls, frame } = visit;
     let status = match form.clone().apply(&calls).await {
         Ok(done) => return Ok(notice::done(&subpage(&form.db, "subscriptions"), done, &form.name)),

@@ -32,7 +32,7 @@ use crate::{
 /// Selects an attachment.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Selection {
+pub(super) struct Selection {
     db: String,
     id: String,
     name: String,
@@ -71,12 +71,16 @@ impl Page {
 }
 
 /// `GET /studio/document/attachments?db=&id=`.
-pub async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     Ok(answer::page(&Page::load(&visit, which).await?))
 }
 
 /// `POST /studio/document/attachments?db=&id=`.
-pub async fn submit(visit: Visit, Query(which): Query<DocumentQuery>, request: Request) -> Answer {
+pub(super) async fn submit(
+    visit: Visit,
+    Query(which): Query<DocumentQuery>,
+    request: Request,
+) -> Answer {
     let rights = Rights::on(&visit.calls, &visit.frame, &which.db).await?;
     upload::admit(rights.why_not("write-attachment")).map_err(ErrorPage::on(&visit.frame))?;
     let owner = &visit.frame.who().thumbprint;
@@ -132,7 +136,7 @@ async fn store(calls: &Calls, which: &DocumentQuery, upload: Upload) -> Result<S
 }
 
 /// `GET /studio/document/attachments/download?db=&id=&name=`.
-pub async fn download(visit: Visit, Query(selection): Query<Selection>) -> Answer {
+pub(super) async fn download(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     let (Visit { calls, frame }, Selection { db, id, name, .. }) = (visit, selection);
     let request = GetAttachmentRequest { database: db, id, name, ..Default::default() };
     let responses = calls.attachments().get_attachment(request).await;
@@ -146,7 +150,7 @@ pub async fn download(visit: Visit, Query(selection): Query<Selection>) -> Answe
 }
 
 /// `GET /studio/document/attachments/delete?db=&id=&name=`.
-pub async fn delete_form(visit: Visit, Query(selection): Query<Selection>) -> Answer {
+pub(super) async fn delete_form(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     let Selection { db, id, name, .. } = selection;
     let Page { frame, rights, which, attachments, etag, .. } =
         Page::load(&visit, DocumentQuery { db, id }).await?;
@@ -172,7 +176,7 @@ pub async fn delete_form(visit: Visit, Query(selection): Query<Selection>) -> An
 }
 
 /// `POST /studio/document/attachments/delete`.
-pub async fn delete(visit: Visit, FormBody(form): FormBody<Selection>) -> Answer {
+pub(super) async fn delete(visit: Visit, FormBody(form): FormBody<Selection>) -> Answer {
     let Selection { db, id, name, etag, request_id } = form;
     let request = DeleteAttachmentRequest {
         database: db.clone(),

@@ -26,7 +26,7 @@ use crate::{
 
 /// The form as it was submitted.
 #[derive(Debug, Deserialize)]
-pub struct DocumentForm {
+pub(crate) struct DocumentForm {
     db: String,
     id: String,
     #[serde(default)]
@@ -97,7 +97,7 @@ pub(super) fn condition(etag: &str) -> Condition {
 }
 
 /// `POST /studio/document`: creates the document, or updates the version that was read.
-pub async fn put(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
+pub(crate) async fn put(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
     let document = entered.document();
     if let Err(status) = entered.check_times(visit.frame.now()) {
         return refused(visit, &entered, document, &status).await;
@@ -220,7 +220,7 @@ pub(super) fn is_conflict(status: &Status) -> bool {
 }
 
 /// `POST /studio/document/delete`.
-pub async fn delete(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
+pub(crate) async fn delete(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
     let which = DocumentQuery { db: entered.db.clone(), id: entered.id.clone() };
     if entered.etag.is_empty() {
         let why = "The form is missing the document version.";

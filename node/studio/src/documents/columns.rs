@@ -12,7 +12,7 @@ use crate::limits;
 /// Maximum number of default columns.
 const DEFAULT_MAX: usize = 5;
 /// Maximum number of columns that a user may choose.
-pub const CHOSEN_MAX: usize = 15;
+pub(crate) const CHOSEN_MAX: usize = 15;
 /// Maximum length of a column's path in bytes.
 const PATH_BYTES_MAX: usize = 256;
 
@@ -20,7 +20,7 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Returns the requested columns from a comma-separated list, which may be empty.
 #[must_use]
-pub fn chosen(asked: &str) -> Vec<String> {
+pub(crate) fn chosen(asked: &str) -> Vec<String> {
     let mut columns: Vec<String> = Vec::new();
     for name in asked.split(',').map(str::trim) {
         let fits = !name.is_empty() && name.len() <= PATH_BYTES_MAX;
@@ -34,7 +34,7 @@ pub fn chosen(asked: &str) -> Vec<String> {
 /// Returns the most common fields among the documents on a page. Skips objects, arrays and names that a path cannot
 /// express. Ties are broken by order of appearance.
 #[must_use]
-pub fn of_documents<'a>(documents: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
+pub(crate) fn of_documents<'a>(documents: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
     let mut counts: Vec<(String, usize)> = Vec::new();
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for document in documents {
@@ -67,7 +67,7 @@ fn scalars(document: &[u8]) -> Vec<String> {
 }
 
 /// The fields of an object in their original order.
-pub struct OrderedFields<'a>(pub Vec<(String, &'a RawValue)>);
+pub(crate) struct OrderedFields<'a>(pub Vec<(String, &'a RawValue)>);
 
 impl<'de: 'a, 'a> serde::Deserialize<'de> for OrderedFields<'a> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -102,7 +102,7 @@ const PARTS_MAX: usize = 8;
 /// A field whose name matches the whole path takes precedence, even if the name contains dots. Otherwise the part
 /// before the first dot is a field, and the rest is looked up in its value. Each object is parsed at most once.
 #[must_use]
-pub fn cells(document: &[u8], paths: &[String]) -> Vec<String> {
+pub(crate) fn cells(document: &[u8], paths: &[String]) -> Vec<String> {
     // Limit both document size and path depth: each path segment scans a nested value again.
     let text = std::str::from_utf8(document).ok();
     let text = text.filter(|text| text.len() <= limits::STUDIO_EDITED_BYTES_MAX);
@@ -131,7 +131,7 @@ fn find<'a>(
 }
 
 /// Formats a JSON value for display: strings are unquoted, and other values are shown as JSON.
-pub fn shown(json: &str) -> String {
+pub(crate) fn shown(json: &str) -> String {
     match json.starts_with('"') {
         true => serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned()),
         false => json.to_owned(),

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::value::RawValue;
 
 /// Maximum number of differences that a page lists. Both versions are shown in full below them.
-pub const SHOWN_MAX: usize = 50;
+pub(super) const SHOWN_MAX: usize = 50;
 
 /// One difference.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Difference {
+pub(super) struct Difference {
     /// The path, such as `address.city` or `tags[2]`.
     pub path: String,
     /// The value in the user's version; `None` if it is missing.
@@ -21,7 +21,7 @@ pub struct Difference {
 /// Returns the first differences between two JSON documents, at most [`SHOWN_MAX`], and whether there are more.
 /// Whitespace, field order and string escapes do not matter, but number notation does.
 #[must_use]
-pub fn differences(ours: &str, theirs: &str) -> (Vec<Difference>, bool) {
+pub(super) fn differences(ours: &str, theirs: &str) -> (Vec<Difference>, bool) {
     let mut found = Vec::new();
     compare("", ours.trim(), theirs.trim(), &mut found);
     let more = found.len() > SHOWN_MAX;

@@ -25,7 +25,7 @@ use crate::{
 /// The form that changes or deletes a counter.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct CounterForm {
+pub(super) struct CounterForm {
     db: String,
     id: String,
     name: String,
@@ -80,12 +80,12 @@ impl Counters {
 }
 
 /// `GET /studio/document/counters?db=&id=`.
-pub async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     Ok(answer::page(&Counters::load(&visit, which).await?))
 }
 
 /// `POST /studio/document/counters`.
-pub async fn add(visit: Visit, FormBody(mut form): FormBody<CounterForm>) -> Answer {
+pub(super) async fn add(visit: Visit, FormBody(mut form): FormBody<CounterForm>) -> Answer {
     let result = match form.amount.trim().parse() {
         Ok(amount) => form.write(&visit.calls, amount, false).await,
         Err(_) => Err(Status::invalid_argument("The amount must be a 64-bit integer.")),
@@ -103,7 +103,7 @@ pub async fn add(visit: Visit, FormBody(mut form): FormBody<CounterForm>) -> Ans
 }
 
 /// `GET /studio/document/counters/delete?db=&id=&name=`.
-pub async fn delete_form(visit: Visit, Query(form): Query<CounterForm>) -> Answer {
+pub(super) async fn delete_form(visit: Visit, Query(form): Query<CounterForm>) -> Answer {
     let Counters { frame, rights, which, counters, .. } =
         Counters::load(&visit, form.which()).await?;
     let Some(value) = counters.get(&form.name) else {
@@ -125,7 +125,7 @@ pub async fn delete_form(visit: Visit, Query(form): Query<CounterForm>) -> Answe
 }
 
 /// `POST /studio/document/counters/delete`.
-pub async fn delete(visit: Visit, FormBody(form): FormBody<CounterForm>) -> Answer {
+pub(super) async fn delete(visit: Visit, FormBody(form): FormBody<CounterForm>) -> Answer {
     let result = form.write(&visit.calls, 0, true).await;
     result.map_err(ErrorPage::of_form(&visit.frame, &form.request_id))?;
     Ok(notice::done(&form.which().path("/counters"), Notice::CounterDeleted, &form.name))

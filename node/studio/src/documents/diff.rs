@@ -10,7 +10,7 @@ const CONTEXT: usize = 3;
 
 /// The changed lines with their context.
 #[derive(Default)]
-pub struct Diff {
+pub(super) struct Diff {
     pub lines: Vec<Line>,
     pub added: usize,
     pub removed: usize,
@@ -19,7 +19,7 @@ pub struct Diff {
 }
 
 /// A line of a diff.
-pub struct Line {
+pub(super) struct Line {
     /// `+` if the line was added, `-` if it was removed, otherwise a space.
     pub sign: char,
     /// The line number in the old text for a removed line, otherwise in the new text.
@@ -31,7 +31,7 @@ pub struct Line {
 
 impl Diff {
     /// Compares two texts.
-    pub fn between(old: &str, new: &str) -> Self {
+    pub(super) fn between(old: &str, new: &str) -> Self {
         let [old, new] = [old, new].map(|text| text.lines().collect::<Vec<_>>());
         let edits = edits(&old, &new);
         let count = |sign| edits.iter().filter(|edit| edit.0 == sign).count();

@@ -25,7 +25,7 @@ const PAGE_SIZE: u32 = 20;
 /// Selects a page of the history and the versions to compare.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Selection {
+pub(super) struct Selection {
     /// The etag of the version; empty for the newest one on the page.
     pub version: String,
     /// The etag of the version to compare with; empty for the previous one.
@@ -55,7 +55,7 @@ struct Comparison {
 }
 
 /// `GET /studio/document/history?db=&id=`.
-pub async fn page(
+pub(super) async fn page(
     visit: Visit,
     Query(which): Query<DocumentQuery>,
     Query(selection): Query<Selection>,
@@ -69,7 +69,7 @@ pub async fn page(
 }
 
 /// `GET /studio/document/history/download?db=&id=&version=`.
-pub async fn download(
+pub(super) async fn download(
     visit: Visit,
     Query(which): Query<DocumentQuery>,
     Query(selection): Query<Selection>,
@@ -79,7 +79,7 @@ pub async fn download(
 }
 
 /// Loads a page of the history, newest first.
-pub async fn list(
+pub(super) async fn list(
     calls: &Calls,
     which: &DocumentQuery,
     page_token: &str,
@@ -95,7 +95,11 @@ pub async fn list(
 }
 
 /// Loads one version with its content.
-pub async fn load(calls: &Calls, which: &DocumentQuery, etag: &str) -> Result<Revision, Status> {
+pub(super) async fn load(
+    calls: &Calls,
+    which: &DocumentQuery,
+    etag: &str,
+) -> Result<Revision, Status> {
     let request = GetRevisionRequest {
         database: which.db.clone(),
         id: which.id.clone(),

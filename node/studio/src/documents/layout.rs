@@ -8,14 +8,14 @@ const INDENT: &str = "  ";
 
 /// Returns whether the text is on one line, as is typical of machine-generated JSON.
 #[must_use]
-pub fn is_one_line(json: &[u8]) -> bool {
+pub(crate) fn is_one_line(json: &[u8]) -> bool {
     !json.trim_ascii().contains(&b'\n')
 }
 
 /// Returns the text with each member on its own line. Returns `None` if it is not valid JSON, or would be longer than
 /// `bytes_max`.
 #[must_use]
-pub fn spread(json: &str, bytes_max: usize) -> Option<String> {
+pub(crate) fn spread(json: &str, bytes_max: usize) -> Option<String> {
     let mut out = String::with_capacity(json.len().saturating_mul(2).min(bytes_max));
     let mut depth = 0usize;
     let mut tokens = Tokens::of(json)?.peekable();
@@ -52,7 +52,7 @@ pub fn spread(json: &str, bytes_max: usize) -> Option<String> {
 /// Converts a byte offset in `json` to a line and column (1-based) in `shown`, which is the same text with more
 /// whitespace between tokens.
 #[must_use]
-pub fn place(json: &[u8], offset: usize, shown: &str) -> (usize, usize) {
+pub(crate) fn place(json: &[u8], offset: usize, shown: &str) -> (usize, usize) {
     let json = String::from_utf8_lossy(json);
     let mut stored = json.char_indices().peekable();
     let (mut line, mut column) = (1, 1);
@@ -69,7 +69,7 @@ pub fn place(json: &[u8], offset: usize, shown: &str) -> (usize, usize) {
 
 /// Returns the text without whitespace between its tokens, or `None` if it is not valid JSON.
 #[must_use]
-pub fn on_one_line(json: &str) -> Option<String> {
+pub(crate) fn on_one_line(json: &str) -> Option<String> {
     Some(Tokens::of(json)?.collect())
 }
 

@@ -95,7 +95,7 @@ struct Collection {
 }
 
 /// `GET /studio/documents`.
-pub async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let mut asked = asked.of_one_database();
     let request = ListDatabasesRequest { page_size: DATABASES_MAX, page_token: String::new() };
@@ -233,7 +233,7 @@ fn digest(documents: &[Document]) -> String {
 }
 
 /// `GET /studio/documents/export`: the displayed rows as JSON lines, in the format that `rookery doc bulk` reads.
-pub async fn export(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn export(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::on(&frame);
     let listed = calls.documents().list_documents(asked.request()).await.map_err(&refused)?;

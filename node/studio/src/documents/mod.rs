@@ -16,17 +16,17 @@
 //! | [`layout`] | pretty-printing and minifying JSON |
 
 mod attachments;
-pub mod change;
-pub mod columns;
+pub(crate) mod change;
+pub(crate) mod columns;
 mod compare;
 mod counters;
 mod diff;
 mod history;
-pub mod layout;
-pub mod list;
+pub(crate) mod layout;
+pub(crate) mod list;
 mod pages;
 mod restore;
-pub mod show;
+pub(crate) mod show;
 mod version;
 
 use axum::{
@@ -46,7 +46,7 @@ use super::{
 use crate::limits;
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/documents", get(list::page))
         .route("/studio/documents/create", get(show::create_form))
@@ -81,7 +81,7 @@ pub fn routes() -> Router<Contract> {
 
 /// Selects a document.
 #[derive(Debug, Deserialize)]
-pub struct DocumentQuery {
+pub(crate) struct DocumentQuery {
     db: String,
     id: String,
 }
@@ -130,6 +130,6 @@ impl DocumentQuery {
 }
 
 /// Returns the path of a document's details page.
-pub fn path(database: &str, id: &str) -> String {
+pub(crate) fn path(database: &str, id: &str) -> String {
     format!("/studio/document{}", words::query(&[("db", database), ("id", id)]))
 }

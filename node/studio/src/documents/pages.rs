@@ -20,7 +20,7 @@ const FIRST: &str = ".";
 /// The query parameters for a list.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct PageRequest {
+pub(crate) struct PageRequest {
     /// The database.
     pub db: String,
     /// The ID prefix.
@@ -42,7 +42,7 @@ pub struct PageRequest {
 impl PageRequest {
     /// Clears the filters and columns if the user has switched to a different database.
     #[must_use]
-    pub fn of_one_database(self) -> Self {
+    pub(crate) fn of_one_database(self) -> Self {
         match self.of.is_empty() || self.of.eq_ignore_ascii_case(&self.db) {
             true => self,
             false => Self { db: self.db, ..Self::default() },
@@ -65,26 +65,26 @@ impl PageRequest {
 
     /// Returns the link to the first page of a collection, or of all documents if `collection` is empty.
     #[must_use]
-    pub fn of_collection(&self, collection: &str) -> String {
+    pub(crate) fn of_collection(&self, collection: &str) -> String {
         let asked = Self { collection: collection.to_owned(), ..self.clone() };
         asked.first()
     }
 
     /// Returns the path of the first page.
     #[must_use]
-    pub fn first(&self) -> String {
+    pub(crate) fn first(&self) -> String {
         self.at("/studio/documents", "", "", "")
     }
 
     /// Returns the link to the database's first page, without filters or custom columns.
     #[must_use]
-    pub fn unfiltered(&self) -> String {
+    pub(crate) fn unfiltered(&self) -> String {
         Self { db: self.db.clone(), ..Self::default() }.first()
     }
 
     /// Returns the path of the next page; empty on the last page.
     #[must_use]
-    pub fn next(&self, token: &str) -> String {
+    pub(crate) fn next(&self, token: &str) -> String {
         if token.is_empty() {
             return String::new();
         }
@@ -101,7 +101,7 @@ impl PageRequest {
 
     /// Returns the path of the previous page; empty on the first page, or if the link does not contain its token.
     #[must_use]
-    pub fn previous(&self) -> String {
+    pub(crate) fn previous(&self) -> String {
         let mut back: Vec<&str> = self.before().collect();
         match back.pop() {
             Some(FIRST) => self.first(),
@@ -116,26 +116,26 @@ impl PageRequest {
 
     /// Returns the export link for this page. The export fails if the rows have changed.
     #[must_use]
-    pub fn export(&self, rows: &str) -> String {
+    pub(crate) fn export(&self, rows: &str) -> String {
         self.at("/studio/documents/export", &self.page, "", rows)
     }
 
     /// Returns the link to the new document form.
     #[must_use]
-    pub fn create(&self) -> String {
+    pub(crate) fn create(&self) -> String {
         let pairs = [("db", self.db.as_str()), ("collection", &self.collection)];
         format!("/studio/documents/create{}", words::query(&pairs))
     }
 
     /// Returns whether any filters or custom columns are set.
     #[must_use]
-    pub fn is_filtered(&self) -> bool {
+    pub(crate) fn is_filtered(&self) -> bool {
         [&self.prefix, &self.collection, &self.columns].into_iter().any(|it| !it.is_empty())
     }
 
     /// Returns the request for this page.
     #[must_use]
-    pub fn request(&self) -> ListDocumentsRequest {
+    pub(crate) fn request(&self) -> ListDocumentsRequest {
         ListDocumentsRequest {
             database: self.db.clone(),
             prefix: self.prefix.clone(),

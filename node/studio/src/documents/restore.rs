@@ -29,7 +29,7 @@ use crate::{
 /// The form that restores a version or deletes the history.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct HistoryForm {
+pub(super) struct HistoryForm {
     db: String,
     id: String,
     /// The etag of the version to restore.
@@ -40,7 +40,7 @@ pub struct HistoryForm {
 }
 
 /// `GET /studio/document/restore?db=&id=&version=`.
-pub async fn form(
+pub(super) async fn form(
     visit: Visit,
     Query(which): Query<DocumentQuery>,
     Query(selection): Query<Selection>,
@@ -86,7 +86,7 @@ async fn find(calls: &Calls, which: &DocumentQuery, etag: &str) -> Result<Revisi
 }
 
 /// `POST /studio/document/restore`.
-pub async fn submit(visit: Visit, FormBody(form): FormBody<HistoryForm>) -> Answer {
+pub(super) async fn submit(visit: Visit, FormBody(form): FormBody<HistoryForm>) -> Answer {
     let request = RevertDocumentRequest {
         database: form.db.clone(),
         id: form.id.clone(),
@@ -106,7 +106,10 @@ pub async fn submit(visit: Visit, FormBody(form): FormBody<HistoryForm>) -> Answ
 }
 
 /// `GET /studio/document/history/delete?db=&id=`.
-pub async fn delete_history_form(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
+pub(super) async fn delete_history_form(
+    visit: Visit,
+    Query(which): Query<DocumentQuery>,
+) -> Answer {
     let Visit { calls, frame } = visit;
     let list = history::list(&calls, &which, "").await.map_err(ErrorPage::on(&frame))?;
     let rights = Rights::on(&calls, &frame, &which.db).await?;
@@ -133,7 +136,7 @@ pub async fn delete_history_form(visit: Visit, Query(which): Query<DocumentQuery
 }
 
 /// `POST /studio/document/history/delete`.
-pub async fn delete_history(visit: Visit, FormBody(form): FormBody<HistoryForm>) -> Answer {
+pub(super) async fn delete_history(visit: Visit, FormBody(form): FormBody<HistoryForm>) -> Answer {
     let which = DocumentQuery { db: form.db, id: form.id };
     let request = DeleteRevisionsRequest {
         database: which.db.clone(),
@@ -173,7 +176,7 @@ impl Deleted {
 }
 
 /// `GET /studio/documents/deleted?db=`.
-pub async fn deleted(visit: Visit, Query(query): Query<PageRequest>) -> Answer {
+pub(super) async fn deleted(visit: Visit, Query(query): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let request = ListDeletedDocumentsRequest {
         database: query.db.clone(),
@@ -187,6 +190,6 @@ pub async fn deleted(visit: Visit, Query(query): Query<PageRequest>) -> Answer {
 }
 
 /// Returns the path of a page of deleted documents.
-pub fn deleted_path(database: &str, page: &str) -> String {
+pub(super) fn deleted_path(database: &str, page: &str) -> String {
     format!("/studio/documents/deleted{}", words::query(&[("db", database), ("page", page)]))
 }

@@ -229,7 +229,7 @@ pub(super) async fn found(calls: &Calls, database: &str, id: &str) -> Result<Doc
 }
 
 /// `GET /studio/document?db=&id=`.
-pub async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     stored(visit, which, None).await
 }
 
@@ -256,7 +256,7 @@ pub(super) async fn stored(visit: Visit, which: DocumentQuery, wrong: Option<Sta
 }
 
 /// `GET /studio/document/download?db=&id=`: the document's bytes as a file.
-pub async fn download(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
+pub(crate) async fn download(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let document = found(&calls, &which.db, &which.id).await.map_err(ErrorPage::on(&frame))?;
     Ok(json_file(document.json))
@@ -275,7 +275,7 @@ pub(super) fn json_file(json: Vec<u8>) -> Response {
 }
 
 /// `GET /studio/documents/create?db=`.
-pub async fn create_form(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn create_form(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let rights = Rights::on(&calls, &frame, &asked.db).await?;
     let request_id = frame.request_id();

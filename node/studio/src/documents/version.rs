@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// `GET /studio/document/version?db=&id=`. Makes a single call; the page layout is loaded only for an error.
-pub async fn poll(
+pub(super) async fn poll(
     State(contract): State<Contract>,
     Query(which): Query<DocumentQuery>,
     mut parts: Parts,
@@ -31,7 +31,7 @@ pub async fn poll(
 }
 
 /// Returns the etag without transferring the content; empty if the document does not exist.
-pub async fn current_etag(calls: &Calls, which: &DocumentQuery) -> Result<String, Status> {
+pub(super) async fn current_etag(calls: &Calls, which: &DocumentQuery) -> Result<String, Status> {
     // An ID sorts before all other IDs that start with it.
     let request = ListDocumentsRequest {
         database: which.db.clone(),

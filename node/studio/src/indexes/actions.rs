@@ -20,7 +20,7 @@ use crate::{
 
 /// An action on an index. Forms submit its label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub enum Action {
+pub(super) enum Action {
     Stop,
     Start,
     Disable,
@@ -30,7 +30,7 @@ pub enum Action {
 }
 
 impl Action {
-    pub fn label(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
             Self::Stop => "Stop",
             Self::Start => "Start",
@@ -41,7 +41,7 @@ impl Action {
         }
     }
 
-    pub fn operation(self) -> &'static str {
+    pub(super) fn operation(self) -> &'static str {
         match self {
             Self::Stop | Self::Start | Self::Disable | Self::Enable => "set-index-state",
             Self::Reset => "tune-index",
@@ -50,7 +50,7 @@ impl Action {
     }
 
     /// Returns what the user must confirm; empty if the action needs no confirmation.
-    pub fn consequences(self) -> &'static [&'static str] {
+    pub(super) fn consequences(self) -> &'static [&'static str] {
         const SLOWER: &str = "Queries that use the index may become much slower.";
         match self {
             Self::Stop | Self::Start | Self::Enable => &[],
@@ -68,7 +68,7 @@ impl Action {
 
 /// An action and its target.
 #[derive(Clone, Deserialize)]
-pub struct Form {
+pub(super) struct Form {
     db: String,
     /// Empty to stop or start all builds.
     #[serde(default)]
@@ -79,7 +79,7 @@ pub struct Form {
 }
 
 /// `GET /studio/index/action`.
-pub async fn confirm(visit: Visit, Query(form): Query<Form>) -> Answer {
+pub(super) async fn confirm(visit: Visit, Query(form): Query<Form>) -> Answer {
     let (Visit { calls, frame }, Form { db, name, action, .. }) = (visit, form);
     if action.consequences().is_empty() {
         return Ok(answer::see(&path(&db, &name)));
@@ -126,7 +126,7 @@ pub async fn confirm(visit: Visit, Query(form): Query<Form>) -> Answer {
 }
 
 /// `POST /studio/index/action`.
-pub async fn submit(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
+pub(super) async fn submit(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let notice = apply(&visit.calls, form.clone()).await;
     let notice = notice.map_err(ErrorPage::of_form(&visit.frame, &form.request_id))?;
     Ok(notice::done(&path(&form.db, ""), notice, &form.name))

@@ -113,7 +113,10 @@ pub(super) async fn form(visit: Visit, Query(selection): Query<Selection>) -> An
 }
 
 /// `POST /studio/index/edit`.
-pub async fn submit(visit: Visit, FormBody(fields): FormBody<BTreeMap<String, String>>) -> Answer {
+pub(super) async fn submit(
+    visit: Visit,
+    FormBody(fields): FormBody<BTreeMap<String, String>>,
+) -> Answer {
     let mut form = Form::parse(&fields);
     let name = form.definition.name.clone();
     let request = PutIndexRequest {

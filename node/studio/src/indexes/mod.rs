@@ -23,7 +23,7 @@ use super::{
 };
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/indexes", get(show::list))
         .route("/studio/indexes/create", get(edit::create_form))
@@ -33,13 +33,13 @@ pub fn routes() -> Router<Contract> {
 }
 
 /// Returns the path of an index's page, or of the list if `name` is empty.
-pub fn path(database: &str, name: &str) -> String {
+pub(crate) fn path(database: &str, name: &str) -> String {
     let page = if name.is_empty() { "/studio/indexes" } else { "/studio/index" };
     format!("{page}{}", words::query(&[("db", database), ("name", name)]))
 }
 
 /// Returns the path of the form for a new index. A non-empty JSON `definition` pre-fills the form.
-pub fn create_path(database: &str, definition: &str) -> String {
+pub(crate) fn create_path(database: &str, definition: &str) -> String {
     let query = words::query(&[("db", database), ("definition", definition)]);
     format!("/studio/indexes/create{query}")
 }
@@ -79,7 +79,7 @@ fn name_of(index: &Index) -> &str {
 /// An index definition that can be read from the JSON in a query summary.
 #[derive(Default, Clone, Deserialize)]
 #[serde(default)]
-pub struct Definition {
+pub(crate) struct Definition {
     pub name: String,
     pub collection: String,
     fields: Vec<Field>,
@@ -110,7 +110,7 @@ impl Definition {
     }
 
     /// Describes the fields, or the keys and sums, in one line.
-    pub fn outline(&self) -> String {
+    pub(crate) fn outline(&self) -> String {
         let fields = self.fields.iter().map(|Field { path, text }| match text {
             true => format!("{path} (full text)"),
             false => path.clone(),

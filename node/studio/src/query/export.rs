@@ -47,7 +47,7 @@ impl AsRef<[u8]> for File {
 }
 
 /// `POST /studio/query/export`.
-pub async fn download(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
+pub(super) async fn download(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let form = form.normalized();
     let (kind, disposition) = match form.format {
         Format::Jsonl => ("application/jsonl; charset=utf-8", "attachment; filename=query.jsonl"),

@@ -8,7 +8,7 @@ use crate::limits;
 /// The button that submitted a form.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Command {
+pub(super) enum Command {
     #[default]
     Run,
     /// Shows the editor without running the query.
@@ -24,7 +24,7 @@ pub enum Command {
 /// The file format of an export.
 #[derive(Debug, Default, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub(super) enum Format {
     #[default]
     Jsonl,
     Csv,
@@ -33,7 +33,7 @@ pub enum Format {
 /// The fields of all forms on the query page.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct Form {
+pub(super) struct Form {
     pub db: String,
     pub query: String,
     pub parameters: String,
@@ -52,7 +52,7 @@ pub struct Form {
 
 impl Form {
     /// Applies the command, and undoes the browser's conversion of line breaks.
-    pub fn normalized(mut self) -> Self {
+    pub(super) fn normalized(mut self) -> Self {
         self.query = self.query.replace("\r\n", "\n");
         self.parameters = self.parameters.trim().replace("\r\n", "\n");
         match self.command {
@@ -70,27 +70,27 @@ impl Form {
     }
 
     /// Returns the number of rows before the current page, and its token.
-    pub fn page(&self) -> (u64, &str) {
+    pub(super) fn page(&self) -> (u64, &str) {
         let current = self.pages.rsplit(',').next().unwrap_or_default();
         let (rows, token) = current.split_once('.').unwrap_or_default();
         (rows.parse().unwrap_or(0), token)
     }
 
-    pub fn has_previous(&self) -> bool {
+    pub(super) fn has_previous(&self) -> bool {
         self.pages.contains(',')
     }
 
-    pub fn is_plan_only(&self) -> bool {
+    pub(super) fn is_plan_only(&self) -> bool {
         self.command == Command::Explain
     }
 
     /// Returns whether the input is too large to be shown in the editor again.
-    pub fn is_oversized(&self) -> bool {
+    pub(super) fn is_oversized(&self) -> bool {
         self.query.len() + self.parameters.len() > limits::QUERY_EXPANDED_BYTES_MAX
     }
 
     /// Returns the request for all rows.
-    pub fn request(&self) -> QueryDocumentsRequest {
+    pub(super) fn request(&self) -> QueryDocumentsRequest {
         QueryDocumentsRequest {
             database: self.db.clone(),
             query: self.query.clone(),

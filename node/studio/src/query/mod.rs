@@ -41,7 +41,7 @@ use super::{
 use crate::limits;
 
 /// Returns the routes for this section.
-pub fn routes() -> Router<Contract> {
+pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/query", get(open).post(submit))
         .route("/studio/query/export", post(export::download))
@@ -49,7 +49,7 @@ pub fn routes() -> Router<Contract> {
 }
 
 /// Returns the path of the page that queries a whole collection.
-pub fn collection_path(database: &str, collection: &str) -> String {
+pub(crate) fn collection_path(database: &str, collection: &str) -> String {
     let query = format!("from {}", schema::quote(collection));
     format!("/studio/query{}", words::query(&[("db", database), ("query", &query)]))
 }

@@ -17,7 +17,7 @@ use crate::{
 
 /// The rows and the summary of one page.
 #[derive(Default)]
-pub struct Results {
+pub(super) struct Results {
     pub columns: Vec<Column>,
     /// Whether some fields did not fit into the table.
     pub omits_columns: bool,
@@ -31,7 +31,7 @@ pub struct Results {
 }
 
 /// A table column.
-pub struct Column {
+pub(super) struct Column {
     name: String,
     pub title: Vec<Piece>,
     /// Whether all values are numbers or null.
@@ -40,7 +40,7 @@ pub struct Column {
 
 /// A row, with either its cells or its JSON.
 #[derive(Default)]
-pub struct Row {
+pub(super) struct Row {
     /// Empty for a group.
     pub id: String,
     pub cells: Vec<Cell>,
@@ -50,7 +50,7 @@ pub struct Row {
 
 /// A table cell.
 #[derive(Default, Clone)]
-pub struct Cell {
+pub(super) struct Cell {
     pub text: Vec<Piece>,
     /// The CSS class, which distinguishes `1` and `null` from `"1"` and `"null"`.
     pub class: &'static str,
@@ -58,7 +58,7 @@ pub struct Cell {
 
 impl Results {
     /// Runs the query for the current page.
-    pub async fn load(calls: &Calls, form: &Form) -> Result<Self, Status> {
+    pub(super) async fn load(calls: &Calls, form: &Form) -> Result<Self, Status> {
         let (rows_before, token) = form.page();
         let request = QueryDocumentsRequest {
             page_size: limits::STUDIO_QUERY_PAGE_ROWS,
@@ -120,16 +120,16 @@ impl Results {
         Some(self.columns.len() - 1)
     }
 
-    pub fn has_ids(&self) -> bool {
+    pub(super) fn has_ids(&self) -> bool {
         self.rows.iter().any(|row| !row.id.is_empty())
     }
 
-    pub fn has_next(&self) -> bool {
+    pub(super) fn has_next(&self) -> bool {
         !self.summary.next_page_token.is_empty()
     }
 
     /// Returns the next page in the format of [`Form::pages`].
-    pub fn next(&self) -> String {
+    pub(super) fn next(&self) -> String {
         format!("{}.{}", self.last_row(), self.summary.next_page_token)
     }
 
@@ -138,7 +138,7 @@ impl Results {
     }
 
     /// Returns "3 rows" for a complete result, and "Rows 26–50" for one page of a longer result.
-    pub fn heading(&self) -> String {
+    pub(super) fn heading(&self) -> String {
         if self.rows.is_empty() || (self.rows_before == 0 && !self.has_next()) {
             return words::several(self.rows.len() as u64, "row");
         }
@@ -146,7 +146,7 @@ impl Results {
         format!("Rows {}–{}", words::count(first), words::count(self.last_row()))
     }
 
-    pub fn duration(&self) -> String {
+    pub(super) fn duration(&self) -> String {
         match self.summary.micros {
             micros @ ..10_000 => format!("{}.{:02} ms", micros / 1000, micros % 1000 / 10),
             micros => format!("{} ms", words::count(micros / 1000)),
@@ -154,7 +154,7 @@ impl Results {
     }
 
     /// Returns the cost of this page as labels and values.
-    pub fn costs(&self) -> [(&'static str, String); 3] {
+    pub(super) fn costs(&self) -> [(&'static str, String); 3] {
         [
             ("Index entries read", words::count(self.summary.entries_read)),
             ("Documents read", words::count(self.summary.documents_read)),
@@ -180,13 +180,13 @@ fn shorten(text: &str) -> Vec<Piece> {
 }
 
 /// Returns the members of a row without parsing their values.
-pub fn members(json: &[u8]) -> Result<OrderedFields<'_>, Status> {
+pub(super) fn members(json: &[u8]) -> Result<OrderedFields<'_>, Status> {
     serde_json::from_slice(json).map_err(|_| {
         Status::internal("A row cannot be split into columns. View or export the result as JSON.")
     })
 }
 
 /// Returns the error for a stream that ended before the end of the result.
-pub fn incomplete() -> Status {
+pub(super) fn incomplete() -> Status {
     Status::unavailable("The query ended before its result was complete. Run it again.")
 }

@@ -20,7 +20,7 @@ use crate::document_features::fixture::{Database, refused};
 
 const MIB: usize = 1024 * 1024;
 
-pub async fn revert_restores_the_old_file(db: &Database) -> Result<()> {
+pub(super) async fn revert_restores_the_old_file(db: &Database) -> Result<()> {
     db.keep_versions(5).await?;
     db.write(writes::put("a", "{}")).await?;
     std::fs::write(db.folder.join("old.txt"), "old")?;
@@ -42,7 +42,7 @@ pub async fn revert_restores_the_old_file(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn bad_uploads_change_nothing(db: &Database) -> Result<()> {
+pub(super) async fn bad_uploads_change_nothing(db: &Database) -> Result<()> {
     let before = (db.get("a").await?, statistics(db).await?.size_bytes);
     let header = request!(db.name, PutAttachmentRequest { id: "a", name: "../../x" });
     macro_rules! with {
@@ -79,7 +79,7 @@ pub async fn bad_uploads_change_nothing(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn ranges_and_retries(db: &Database) -> Result<()> {
+pub(super) async fn ranges_and_retries(db: &Database) -> Result<()> {
     let (file, request_id) = (content(MIB), uuid::Uuid::now_v7().to_string());
     let header =
         request!(db.name, PutAttachmentRequest { id: "a", name: "f", request_id: request_id });
@@ -109,7 +109,7 @@ pub async fn ranges_and_retries(db: &Database) -> Result<()> {
     refused(get(5, 0, &"0".repeat(64)).await, "CONCURRENCY").map(drop)
 }
 
-pub async fn abandoned_attempt_keeps_the_chunks_of_its_retry(db: &Database) -> Result<()> {
+pub(super) async fn abandoned_attempt_keeps_the_chunks_of_its_retry(db: &Database) -> Result<()> {
     let (size, request_id) = (statistics(db).await?.size_bytes, uuid::Uuid::now_v7().to_string());
     let start = request!(
         db.name,
@@ -127,7 +127,7 @@ pub async fn abandoned_attempt_keeps_the_chunks_of_its_retry(db: &Database) -> R
     Ok(())
 }
 
-pub async fn killed_upload_is_invisible(cluster: &mut Cluster, db: &Database) -> Result<()> {
+pub(super) async fn killed_upload_is_invisible(cluster: &mut Cluster, db: &Database) -> Result<()> {
     let file = content(scaled(3, 100) * MIB + 1);
     db.write(writes::put("b", "{}")).await?;
     let size = statistics(db).await?.size_bytes;

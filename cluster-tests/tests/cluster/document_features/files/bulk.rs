@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{command, statistics};
 use crate::document_features::fixture::{Database, refused};
 
-pub async fn batches_are_answered_in_order_and_applied_once(db: &Database) -> Result<()> {
+pub(super) async fn batches_are_answered_in_order_and_applied_once(db: &Database) -> Result<()> {
     let session = Uuid::new_v4();
     for (header, field) in [
         (request!("", BulkWriteRequest { session: session }), "database"),
@@ -52,7 +52,7 @@ pub async fn batches_are_answered_in_order_and_applied_once(db: &Database) -> Re
     Ok(())
 }
 
-pub async fn load_resumes_after_the_limit_is_raised(db: &Database) -> Result<()> {
+pub(super) async fn load_resumes_after_the_limit_is_raised(db: &Database) -> Result<()> {
     let before = statistics(db).await?;
     let file = "{\"id\":\"a\",\"document\":{\"n\":1}}\n".to_owned() + lines(9, 0).as_str();
     std::fs::write(db.folder.join("full.jsonl"), &file)?;
@@ -71,7 +71,7 @@ pub async fn load_resumes_after_the_limit_is_raised(db: &Database) -> Result<()>
     Ok(())
 }
 
-pub async fn only_unsent_lines_may_be_edited(db: &Database) -> Result<()> {
+pub(super) async fn only_unsent_lines_may_be_edited(db: &Database) -> Result<()> {
     let (before, path) = (statistics(db).await?.documents, db.folder.join("edited.jsonl"));
     std::fs::write(&path, lines(3, 0) + "malformed\n")?;
     let first = db.cli(0, "doc bulk DB -f edited.jsonl --batch 2").await?;
@@ -85,7 +85,7 @@ pub async fn only_unsent_lines_may_be_edited(db: &Database) -> Result<()> {
     Ok(())
 }
 
-pub async fn expensive_batches_are_split_and_applied_once(db: &Database) -> Result<()> {
+pub(super) async fn expensive_batches_are_split_and_applied_once(db: &Database) -> Result<()> {
     // Each document costs over a quarter of the budget with 320 indexed paths. The real scans are short.
     let paths = ["a.a", "a.b", "a.c", "a.d", "a.e", "a.f", "a.g", "a.h"];
     for number in 0..40 {
@@ -108,7 +108,7 @@ pub async fn expensive_batches_are_split_and_applied_once(db: &Database) -> Resu
     Ok(())
 }
 
-pub async fn lost_access_ends_the_stream(db: &Database) -> Result<()> {
+pub(super) async fn lost_access_ends_the_stream(db: &Database) -> Result<()> {
     let writer = db.as_user(Access::ReadWrite).await?;
     let header = request!(db.name, BulkWriteRequest { session: Uuid::new_v4() });
     let Duplex { sender, mut receiver } = writer.client.open_stream(header).await?;
@@ -122,7 +122,10 @@ pub async fn lost_access_ends_the_stream(db: &Database) -> Result<()> {
     db.get("early").await.map(drop)
 }
 
-pub async fn killed_load_resumes_exactly(cluster: &mut Cluster, db: &Database) -> Result<()> {
+pub(super) async fn killed_load_resumes_exactly(
+    cluster: &mut Cluster,
+    db: &Database,
+) -> Result<()> {
     let (count, before) = (scaled(2_000, 200_000), statistics(db).await?.documents);
     let leader = cluster.leader(&db.name).await?;
     let line = format!("doc bulk loads -f - --batch {}", scaled(70, 1_000));
@@ -143,7 +146,7 @@ pub async fn killed_load_resumes_exactly(cluster: &mut Cluster, db: &Database) -
     cluster.ready().await
 }
 
-pub async fn load_waits_for_a_quorum(cluster: &mut Cluster, db: &Database) -> Result<()> {
+pub(super) async fn load_waits_for_a_quorum(cluster: &mut Cluster, db: &Database) -> Result<()> {
     let (count, batch) = scaled((2_000, 20), (200_000, 1_000));
     let before = statistics(db).await?.documents;
     let line = format!("doc bulk loads -f - --batch {batch}");

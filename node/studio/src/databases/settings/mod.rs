@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Returns the routes of the settings pages.
-pub fn routes() -> Router<Contract> {
+pub(super) fn routes() -> Router<Contract> {
     fn route<S: Settings>() -> Router<Contract> {
         Router::new().route(S::PATH, get(page::<S>).post(submit::<S>))
     }
