@@ -1,0 +1,3 @@
+//! Has no code. Its manifest gives third-party crates the same features in every test build.
+
+#![forbid(unsafe_code)]
