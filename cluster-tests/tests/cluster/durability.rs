@@ -1,6 +1,6 @@
 //! Kills nodes immediately before and after every critical write. The nodes must recover automatically.
 //!
-//! The table contains the fault points of `node/src/fault.rs`. For each row, a node of a cluster under load is killed
+//! The table contains the fault points of `node/base/src/fault.rs`. For each row, a node of a cluster under load is killed
 //! at that point. If a restart reaches the point again, the node is killed a second time. Then it starts without the
 //! fault and must be ready in time. A certificate is revoked while the node is down. At the end, every acknowledged
 //! write and revocation must be present, and all nodes must have the same state.

@@ -3,7 +3,7 @@
 //! These functions use the crate `chacha20poly1305`. Records and file frames use [`fast`], which gives the same bytes.
 //!
 //! This is a separate crate so that it is optimized in every build profile. That matters because a node encrypts all
-//! stored data more than once: first the records, then the files. `node/src/crypto` chooses the keys, nonces and
+//! stored data more than once: first the records, then the files. `rookery-crypto` chooses the keys, nonces and
 //! associated data.
 
 #![forbid(unsafe_code)]

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Anyone who knows a later hash of the chain can detect a change to any earlier record. The signed checkpoints provide
-//! such hashes to anyone who has the nodes' certificates. This module only verifies and formats; [`rookery_cluster`]
+//! such hashes to anyone who has the nodes' certificates. This crate only verifies and formats; `rookery-cluster`
 //! writes the records.
 //!
 //! | module | contents |

@@ -352,7 +352,7 @@ impl Default for Clients {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,rookery::edge=debug`.
+    /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,rookery_edge=debug`.
     pub level: String,
     /// Whether each event is a line of text or a JSON object.
     pub format: LogFormat,

@@ -17,7 +17,7 @@
 //! 6. A new leader does not know its predecessor's promises. It assumes that all of them expire `L` after its own
 //!    election.
 //!
-//! `node/tests/revocation_model.rs` is a model checker that explores these steps exhaustively. To test the checker
+//! `tests/revocation_model.rs` is a model checker that explores these steps exhaustively. To test the checker
 //! itself, bugs are deliberately added to the steps, and it must detect each of them.
 //!
 //! `t0` is earlier than `received`, so a node's freshness always expires before the leader's promise does.

@@ -1,4 +1,4 @@
-//! Keys and encryption. No other module uses an AEAD directly or handles raw data keys. "Seal" means to encrypt with
+//! Keys and encryption. No other crate uses an AEAD directly or handles raw data keys. "Seal" means to encrypt with
 //! authentication, and "open" means to authenticate and decrypt.
 //!
 //! ```text

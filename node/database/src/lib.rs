@@ -2,7 +2,7 @@
 //!
 //! A command is either a batch of writes (`writes`) or one of the other `commands`. It is applied atomically: if it is
 //! refused, its changes are rolled back, and only its result is stored ([`rookery_state::results`]). Every stored document is one
-//! valid JSON object, kept byte for byte ([`json`]).
+//! valid JSON object, kept byte for byte ([`rookery_json`]).
 //!
 //! Every change to a document goes through `documents`, which updates everything that depends on it: `sizes`, the list
 //! of `changes`, the `history`, the `due` list and the [`indexes`]. Reads ([`requests`]) use a view of the store and

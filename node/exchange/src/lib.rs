@@ -1,4 +1,4 @@
-//! The file formats of export and import (docs/export-import.md). This module opens no files or connections.
+//! The file formats of export and import (docs/export-import.md). This crate opens no files or connections.
 //!
 //! [`read`] turns a file into batches of writes, and [`Exporter`] turns a view of a database into a file. Their memory
 //! use does not depend on the size of the file.

@@ -11,7 +11,7 @@
 //! | `execute`, `output` | runs a plan, and turns rows into pages and messages |
 //! | `meter`, `scheduler` | the limits of one query, and of all queries on a node |
 //!
-//! This module does not authorize callers or choose snapshots, and never writes.
+//! This crate does not authorize callers or choose snapshots, and never writes.
 //!
 //! **Invariant:** the rows and their order do not depend on the plan. An index only yields candidates, and each of them
 //! is tested against the whole condition. Bounds may therefore be too wide, but never too narrow.

@@ -10,15 +10,35 @@ use std::{
 
 /// Files that exceed the line limit (excluding tests), and the reason.
 const LONG_FILES: &[(&str, &str)] = &[
-    ("config.rs", "all settings with their defaults and checks"),
-    ("consensus/groups/peer_service.rs", "one session from its first frame to its end"),
-    ("storage/rocks.rs", "all code that uses the engine's options and handles"),
+    ("base/src/config.rs", "all settings with their defaults and checks"),
+    ("raft/src/peer_service.rs", "one session from its first frame to its end"),
+    ("storage/src/rocks.rs", "all code that uses the engine's options and handles"),
 ];
 
 /// Files that may contain `unsafe` code, for calls to C functions.
-const UNSAFE: &[&str] =
-    &["storage/env.rs", "crypto/memory.rs", "clock.rs", "os.rs", "os/allocator.rs"];
+const UNSAFE: &[&str] = &[
+    "storage/src/env.rs",
+    "crypto/src/memory.rs",
+    "base/src/clock.rs",
+    "base/src/os.rs",
+    "base/src/os/allocator.rs",
+];
 
+/// Returns the root of the repository.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
+
+/// Returns the folders of the node's crates. `fuzz` is a separate workspace.
+fn crates() -> Vec<PathBuf> {
+    let folders = fs::read_dir(root().join("node")).unwrap().map(|entry| entry.unwrap().path());
+    let crates: Vec<PathBuf> =
+        folders.filter(|it| it.join("Cargo.toml").is_file() && !it.ends_with("fuzz")).collect();
+    assert!(crates.len() > 15, "found only {} crates", crates.len());
+    crates
+}
+
+/// Returns the source files of all crates, by their path below `node`.
 fn sources() -> BTreeMap<PathBuf, String> {
     fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, String>) {
         for entry in fs::read_dir(folder).unwrap() {
@@ -30,9 +50,11 @@ fn sources() -> BTreeMap<PathBuf, String> {
             }
         }
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let root = root().join("node");
     let mut found = BTreeMap::new();
-    walk(&root, &mut found);
+    for folder in crates() {
+        walk(&folder.join("src"), &mut found);
+    }
     found
         .into_iter()
         .map(|(path, text)| (path.strip_prefix(&root).unwrap().to_owned(), text))
@@ -48,19 +70,31 @@ fn code(text: &str) -> String {
 fn is_test(path: &Path) -> bool {
     path.components().any(|part| {
         let name = part.as_os_str().to_str().unwrap_or_default();
-        // The `fuzzing` module counts as test code, because it is compiled only for tests and fuzz targets.
-        name == "tests" || name == "tests.rs" || name.ends_with("_tests.rs") || name == "fuzzing"
+        // The `fuzzing` modules count as test code, because they are compiled only for tests and fuzz targets.
+        matches!(name.trim_end_matches(".rs"), "tests" | "fuzzing") || name.ends_with("_tests.rs")
     })
 }
 
 fn architecture() -> String {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = root();
     fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap()
 }
 
 #[test]
+fn the_architecture_describes_every_crate() {
+    let text = architecture();
+    for folder in crates() {
+        let name = folder.file_name().unwrap().to_str().unwrap();
+        assert!(
+            text.contains(&format!("**`{name}`**")),
+            "ARCHITECTURE.md has no paragraph for {name}"
+        );
+    }
+}
+
+#[test]
 fn files_and_functions_of_the_architecture_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = root();
     let text = architecture();
     let quoted: Vec<&str> = text.split('`').collect();
     let mut files = 0;
@@ -69,7 +103,7 @@ fn files_and_functions_of_the_architecture_exist() {
             continue;
         }
         files += 1;
-        let file = [root.join("node/src").join(path), root.join(path)];
+        let file = [root.join("node").join(path.replacen('/', "/src/", 1)), root.join(path)];
         let Some(file) = file.iter().find(|file| file.is_file()) else {
             panic!("ARCHITECTURE.md names {path}, which does not exist")
         };
@@ -120,6 +154,17 @@ fn unsafe_code_is_confined_and_has_safety_comments() {
                 "{place}: {blocks} unsafe blocks, {reasons} SAFETY comments"
             );
         }
+    }
+}
+
+#[test]
+fn crates_without_unsafe_code_forbid_it() {
+    for folder in crates() {
+        let has_unsafe =
+            UNSAFE.iter().any(|file| root().join("node").join(file).starts_with(&folder));
+        let text = fs::read_to_string(folder.join("src/lib.rs")).unwrap();
+        let forbids = text.contains("\n#![forbid(unsafe_code)]");
+        assert!(has_unsafe || forbids, "{}: must forbid unsafe code", folder.display());
     }
 }
 
@@ -185,14 +230,14 @@ fn text_files(folder: &Path, found: &mut Vec<PathBuf>) {
 
 #[test]
 fn no_file_contains_a_banned_phrase() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = root();
     let mut files = Vec::new();
     text_files(root, &mut files);
     assert!(files.len() > 500, "found only {} files in {}", files.len(), root.display());
     files.sort();
     let mut wrong = Vec::new();
     // Skip this file, because it lists the banned phrases.
-    for path in files.iter().filter(|path| !path.ends_with("node/tests/tidy.rs")) {
+    for path in files.iter().filter(|path| !path.ends_with("node/rookery/tests/tidy.rs")) {
         let file = path.strip_prefix(root).unwrap().display();
         let text = fs::read_to_string(path).unwrap();
         for (index, line) in text.lines().enumerate() {
@@ -223,8 +268,7 @@ fn banned_phrases_match_only_whole_words() {
 
 #[test]
 fn pinned_libraries_include_their_security_fixes() {
-    let lock =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.lock")).unwrap();
+    let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
     let least = [
         ("rustls", [0, 23, 45]),
         ("rustls-webpki", [0, 103, 13]),
@@ -245,9 +289,16 @@ fn pinned_libraries_include_their_security_fixes() {
 
 #[test]
 fn release_builds_have_no_fault_points() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let manifest = fs::read_to_string(root.join("node/Cargo.toml")).unwrap();
-    assert!(!manifest.contains("\ndefault = "), "node/Cargo.toml: a default feature");
+    let root = root();
+    for path in crates().iter().map(|folder| folder.join("Cargo.toml")) {
+        let manifest = fs::read_to_string(&path).unwrap();
+        assert!(!manifest.contains("\ndefault = "), "{}: a default feature", path.display());
+        let dependencies = manifest.split("\n[").find(|it| it.starts_with("dependencies]"));
+        for feature in ["\"fault-points\"", "\"testing\""] {
+            let is_enabled = dependencies.is_some_and(|it| it.contains(feature));
+            assert!(!is_enabled, "{}: a dependency always has {feature}", path.display());
+        }
+    }
     let mut scripts: Vec<_> =
         fs::read_dir(root.join("deploy")).unwrap().map(|entry| entry.unwrap().path()).collect();
     scripts.push(root.join("dev"));

@@ -2,7 +2,7 @@
 //!
 //! The Studio is a client of the gRPC API. Its pages make the same calls as any other client. [`contract::Calls`]
 //! passes them to the in-process gRPC router with the identity of the browser's connection, so the same handlers,
-//! permission checks, limits and auditing apply. This module has no permissions of its own: it imports neither `authz`
+//! permission checks, limits and auditing apply. This crate has no permissions of its own: it uses neither `authz`
 //! nor `consensus`.
 //!
 //! | file | content |

@@ -1,6 +1,8 @@
 //! The fuzz targets, which check properties that must hold for any input from a disk, a peer or a client.
 //!
-//! Each target takes a byte slice and panics if a property does not hold. `fuzz/` builds a libFuzzer program from each.
+//! Each target takes a byte slice and panics if a property does not hold. `node/fuzz` builds a libFuzzer program from
+//! each. Most bodies are in the `fuzzing` module of the crate that they test.
+//!
 //! The tests here run all of them on arbitrary bytes and on mutated valid input (`FUZZ_SEED` repeats a run,
 //! `FUZZ_CASES` runs more cases). The targets check more than the absence of panics:
 //!
@@ -29,7 +31,7 @@ use rookery_raft::fuzzing::snapshots;
 
 /// A fuzz target and its seed inputs.
 pub struct Target {
-    /// Name of the target and of its program in `fuzz/`.
+    /// Name of the target and of its program in `node/fuzz`.
     pub name: &'static str,
     /// Runs the target on one input. Returns whether the input passed initial validation, so that tests can detect runs
     /// in which every input was rejected.
