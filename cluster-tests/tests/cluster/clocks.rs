@@ -121,7 +121,7 @@ async fn one_wrong_clock_deletes_nothing_while_another_node_is_down() -> Result<
 async fn expired_certificate_stays_expired_when_all_clocks_go_back() -> Result<()> {
     let Some((mut cluster, clocks)) = start(1).await? else { return Ok(()) };
     cluster.expect_in_logs("the cluster time has jumped");
-    cluster.expect_in_logs(DISAGREEMENT);
+    cluster.expect_in_logs("log_time_floor");
     let admin = cluster.admin(0)?;
     let mut users = Vec::new();
     for (name, seconds) in [("first", 3600), ("second", 7200)] {
@@ -145,8 +145,10 @@ async fn expired_certificate_stays_expired_when_all_clocks_go_back() -> Result<(
         let is_expired = refusal.as_ref().is_some_and(|it| reason(it) == "CERTIFICATE_EXPIRED");
         ensure!(is_expired, "{refusal:?}");
     }
-    // With the time of the log, documents would expire four hours early.
-    wait_for_metric(&cluster, 0, "rookery_time_confirmed 0").await?;
     wait_for_log(&cluster, 0, "log_time_floor").await?;
+    // The checkpoint is four hours ahead of the clock, but it must not expire documents.
+    let db = Database::create(&cluster, "sessions").await?;
+    db.write(writes::put_expiring("kept", now_unix_ms() + 3_600_000)).await?;
+    only_the_due_document_expires(&db, 0, -7200).await?;
     cluster.finish().await
 }

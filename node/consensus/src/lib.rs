@@ -264,24 +264,25 @@ impl Consensus {
     /// Returns the cluster time, which determines when certificates and tokens expire. Only valid while this node leads
     /// the cluster group.
     fn time_as_leader(&self) -> freshness::cluster_time::Moment {
+        let mut moment = self.agreed_time();
+        moment.time = self.apply_time_floor(moment.time);
+        moment
+    }
+
+    /// Same as [`Self::time_as_leader`], but without the floor. Each node applies that itself.
+    fn agreed_time(&self) -> freshness::cluster_time::Moment {
         let group = self.groups.find(GroupId::CLUSTER);
-        if self.config.authorization.log_time_floor
-            && let Some(group) = &group
-            && let Ok(Some(head)) = group.state.read(rookery_cluster::audit_head)
-        {
-            self.cluster_time.not_before(Timestamp(head.checkpoint_unix_ms));
-        }
         let voters = group.map_or(usize::MAX, |group| group.raft.voter_ids().count());
         self.cluster_time.now(self.clock.wall(), self.clock.boot(), voters)
     }
 
-    /// Returns the result of [`Self::time_as_leader`] if the leader is ready to announce it to other nodes.
+    /// Returns the result of [`Self::agreed_time`] if the leader is ready to announce it to other nodes.
     ///
     /// # Errors
     /// [`Error::Stale`] for a short time after a full cluster restart, while the time may depend on a single wrong
     /// clock.
     fn time_to_tell(&self) -> Result<freshness::cluster_time::Moment, Error> {
-        let moment = self.time_as_leader();
+        let moment = self.agreed_time();
         let told = self.cluster_time.may_be_told(moment, self.clock.boot());
         told.then_some(moment).ok_or(Error::Stale)
     }

@@ -264,7 +264,7 @@ impl Consensus {
         // that lease.
         let commit_index = self.lead_read_index(&group).await?;
         let lease_ms = u32::try_from(self.lease().as_millis()).unwrap_or(u32::MAX);
-        let now = self.time_as_leader();
+        let now = self.agreed_time();
         Ok(peer::FreshnessResponse {
             commit_index,
             leader_unix_ms: now.time.0,

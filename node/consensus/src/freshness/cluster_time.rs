@@ -1,6 +1,5 @@
 //! The cluster time, which determines the expiry of certificates and tokens, and the timestamps of log entries. It is
-//! the cluster leader's wall clock, clamped to the median of the members' clocks, and never earlier than the last audit
-//! log checkpoint.
+//! the cluster leader's wall clock, clamped to the median of the members' clocks.
 //!
 //! One clock may be wrong by years, and the leader's clock is no better than the others. Members send a clock reading
 //! with every freshness request, so the leader knows all clocks. It clamps its own clock to the range between the two
@@ -19,9 +18,9 @@
 //! ([`Consensus::check_time`]).
 //!
 //! If all clocks were set back, for example because their batteries died, expired certificates would be accepted again.
-//! Therefore the time is never earlier than the last audit log checkpoint (`authorization.log_time_floor`), and the
-//! leader writes a checkpoint whenever a certificate expires. If the clocks agree on a much earlier time, either they
-//! or the checkpoint are wrong, so no time is confirmed.
+//! Therefore the last audit log checkpoint is a *floor* for the time of certificates and of the cluster group
+//! (`authorization.log_time_floor`), and the leader writes a checkpoint whenever a certificate expires. Databases ignore
+//! the floor: after clocks that were ahead are corrected, new documents must not expire at once.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +29,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rookery_base::names::{NodeId, Timestamp};
+use rookery_base::names::{GroupId, NodeId, Timestamp};
 use rookery_proto::log::v1::{Proposal, cluster_command::Command, proposal};
 
 use crate::{Consensus, Error, limits};
@@ -39,7 +38,7 @@ use crate::{Consensus, Error, limits};
 #[derive(Debug)]
 pub(crate) struct ClusterTime {
     heard: Mutex<BTreeMap<NodeId, ClockSample>>,
-    /// The last confirmed time.
+    /// The last confirmed time. Once set, it is only ever replaced.
     confirmed: Mutex<Option<ClockSample>>,
     floor: AtomicI64,
     /// The last state that was logged.
@@ -62,6 +61,8 @@ enum Health {
     Good,
     /// The clock differs from the confirmed time.
     Wrong,
+    /// The clocks agree on a time long before the floor.
+    BehindFloor,
     /// The clocks disagree, and there is no confirmed time to compare them with.
     Unconfirmed,
 }
@@ -128,16 +129,22 @@ impl ClusterTime {
         self.confirmed.lock().get_or_insert(ClockSample::now(confirmed, boot));
     }
 
-    /// Records the time announced by the leader while this node is a follower. The leader has adopted any confirmed time
-    /// of this node, so an unconfirmed one means that it has discarded that time.
+    /// Records the time announced by the leader while this node is a follower.
     pub(crate) fn follow(&self, moment: Moment, boot: Duration) {
-        *self.confirmed.lock() = moment.is_confirmed.then(|| ClockSample::now(moment.time, boot));
+        if moment.is_confirmed {
+            *self.confirmed.lock() = Some(ClockSample::now(moment.time, boot));
+        }
         *self.telling.lock() = Announcement::No;
     }
 
-    /// Sets the earliest time that may be announced. It never decreases.
-    pub(crate) fn not_before(&self, seen: Timestamp) {
+    /// Raises the floor. It never decreases.
+    fn not_before(&self, seen: Timestamp) {
         self.floor.fetch_max(seen.0, Ordering::Relaxed);
+    }
+
+    /// Returns `time`, or the floor if that is later.
+    pub(crate) fn floored(&self, time: Timestamp) -> Timestamp {
+        Timestamp(time.0.max(self.floor.load(Ordering::Relaxed)))
     }
 
     /// Returns the confirmed time, if this node has learned it since it started.
@@ -178,12 +185,7 @@ impl ClusterTime {
         let median = carried.unwrap_or(own.0).clamp(low, high);
         let agreeing = clocks.iter().filter(|clock| agree(**clock, median)).count();
         let is_agreed = agreeing >= voters.min(2) && agreeing * 2 > clocks.len();
-        let time = if is_agreed { median } else { carried.unwrap_or(median) };
-        let time = Timestamp(time.max(self.floor.load(Ordering::Relaxed)));
-        if is_agreed && !agree(median, time.0) {
-            *confirmed = None;
-            return Moment { time, is_confirmed: false };
-        }
+        let time = Timestamp(if is_agreed { median } else { carried.unwrap_or(median) });
         if is_agreed {
             *confirmed = Some(ClockSample::now(time, boot));
         }
@@ -202,9 +204,12 @@ impl ClusterTime {
     pub(crate) fn report(&self, moment: Moment, own: Timestamp, is_leader: bool) {
         let offset_ms = own.0.saturating_sub(moment.time.0);
         let is_off = Duration::from_millis(offset_ms.unsigned_abs()) > limits::CLOCK_OFFSET_WARNING;
-        let health = if moment.is_confirmed {
-            if is_off { Health::Wrong } else { Health::Good }
-        } else if is_leader && !is_off && self.heard.lock().is_empty() {
+        let health = if moment.is_confirmed && is_off {
+            Health::Wrong
+        } else if moment.is_confirmed {
+            let is_behind = !agree(moment.time.0, self.floored(moment.time).0);
+            if is_behind { Health::BehindFloor } else { Health::Good }
+        } else if is_leader && self.heard.lock().is_empty() {
             return; // No other member has reported its clock yet.
         } else {
             Health::Unconfirmed
@@ -218,14 +223,17 @@ impl ClusterTime {
                 offset_seconds = offset_ms / 1000,
                 "this node's clock differs from the cluster time; check its time synchronization"
             ),
+            Health::BehindFloor => tracing::warn!(
+                "the clocks are behind the last audit checkpoint, so certificates are checked against its time; \
+                 correct the clocks. If they were ahead and are right now, set `authorization.log_time_floor = false`"
+            ),
             Health::Unconfirmed => tracing::warn!("{UNCONFIRMED}"),
         }
     }
 }
 
-const UNCONFIRMED: &str = "the clocks of the nodes disagree with each other or with the log, so writes are refused to \
-                           protect data that expires; correct the wrong clock, or start the nodes that are down. If \
-                           the clocks were ahead and are right now, set `authorization.log_time_floor = false`";
+const UNCONFIRMED: &str = "the clocks of the nodes disagree, so writes are refused to protect data that expires; \
+                           correct the wrong clock, or start the nodes that are down";
 
 fn agree(first_ms: i64, second_ms: i64) -> bool {
     Duration::from_millis(first_ms.abs_diff(second_ms)) <= limits::CLOCKS_AGREE
@@ -246,6 +254,17 @@ impl Consensus {
     pub(crate) fn clock_offset_ms(&self) -> i64 {
         let time = self.confirmed_time().or_else(|| self.is_fresh().then(|| self.leader_time()));
         time.map_or(0, |time| self.clock.wall().0.saturating_sub(time.0))
+    }
+
+    /// Updates the floor from the last checkpoint, and applies it to `time`.
+    pub(crate) fn apply_time_floor(&self, time: Timestamp) -> Timestamp {
+        if self.config.authorization.log_time_floor
+            && let Some(group) = self.groups.find(GroupId::CLUSTER)
+            && let Ok(Some(head)) = group.state.read(rookery_cluster::audit_head)
+        {
+            self.cluster_time.not_before(Timestamp(head.checkpoint_unix_ms));
+        }
+        self.cluster_time.floored(time)
     }
 
     /// Returns the timestamp of a new entry: the confirmed time. It does not follow small steps back, but it does follow
@@ -374,18 +393,14 @@ mod tests {
         let time = ClusterTime::default();
         time.not_before(Timestamp(RIGHT));
         time.not_before(Timestamp(RIGHT - YEAR));
-        assert_eq!(look(&time, Duration::ZERO, 1, &[-1_000]), (0, true));
-        assert_eq!(look(&time, Duration::ZERO, 1, &[-YEAR]), (0, false));
+        assert_eq!(time.floored(Timestamp(RIGHT - YEAR)), Timestamp(RIGHT));
     }
 
     #[test]
-    fn future_checkpoint_confirms_no_time_after_the_clocks_are_corrected() {
-        let (leader, follower) = (ClusterTime::default(), ClusterTime::default());
-        for (error, is_confirmed) in [(YEAR, true), (0, false)] {
-            assert_eq!(look(&leader, Duration::ZERO, 3, &[error; 3]), (YEAR, is_confirmed));
-            leader.not_before(Timestamp(RIGHT + YEAR));
-            follower.follow(Moment { time: Timestamp(RIGHT + YEAR), is_confirmed }, Duration::ZERO);
-            assert_eq!(follower.confirmed(Duration::ZERO).is_some(), is_confirmed);
-        }
+    fn confirmed_time_follows_corrected_clocks_below_a_future_checkpoint() {
+        let time = ClusterTime::default();
+        assert_eq!(look(&time, Duration::ZERO, 3, &[YEAR; 3]), (YEAR, true));
+        time.not_before(Timestamp(RIGHT + YEAR));
+        assert_eq!(look(&time, Duration::ZERO, 3, &[0; 3]), (0, true));
     }
 }

@@ -68,7 +68,7 @@ impl Consensus {
         self.cluster_time.report(now, self.clock.wall(), leader == self.node_id());
         group.wait_applied(index, deadline).await?;
         if self.registry().is_formed() {
-            self.freshness.renew(t0, lease, now.time, heard);
+            self.freshness.renew(t0, lease, self.apply_time_floor(now.time), heard);
             self.introductions.expire(t0);
         }
         Ok(())

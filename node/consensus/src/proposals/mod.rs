@@ -365,12 +365,16 @@ impl Consensus {
             Author::Internal(reason) => (Vec::new(), reason.to_owned()),
             Author::Anonymous => (Vec::new(), String::new()),
         };
+        let mut at = Timestamp(self.entry_time());
+        if GroupId(proposal.group) == GroupId::CLUSTER {
+            at = self.cluster_time.floored(at);
+        }
         log::Command {
             version: registry.command_version(),
             request_id: proposal.request_id,
             author,
             internal_reason,
-            at_unix_ms: self.entry_time(),
+            at_unix_ms: at.0,
             registry_revision: proposal.registry_revision,
             origin_node_id: proposal.origin_node_id,
             size_bytes_max: database.map_or(0, |record| record.size_bytes_max),
