@@ -408,8 +408,8 @@ mod tests {
             let start = dice.below(now + 4);
             (dice.below(2) as usize, start, start + 1 + dice.below(4), dice.below(2) == 0)
         };
-        let asked: Vec<_> = (0..dice.below(5)).map(|_| request(dice)).collect();
-        (versions(&made), requests(&asked))
+        let requested: Vec<_> = (0..dice.below(5)).map(|_| request(dice)).collect();
+        (versions(&made), requests(&requested))
     }
 
     #[test]

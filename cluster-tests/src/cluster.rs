@@ -236,7 +236,7 @@ impl Cluster {
     fn check_no_node_died(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             if let Some(status) = node.died() {
-                anyhow::bail!(node.told_death(status));
+                anyhow::bail!(node.describe_death(status));
             }
         }
         Ok(())

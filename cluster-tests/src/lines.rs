@@ -316,11 +316,11 @@ impl Watch {
     /// A session panicked.
     pub async fn finish(self) -> Result<Vec<SessionResult>> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut told = Vec::new();
+        let mut result = Vec::new();
         for task in self.tasks {
-            told.push(task.await?);
+            result.push(task.await?);
         }
-        Ok(told)
+        Ok(result)
     }
 }
 
@@ -332,7 +332,7 @@ async fn repeat(
     stop: &AtomicBool,
     pause: Duration,
 ) -> SessionResult {
-    let mut told = SessionResult { line: session.line, requests: Vec::new(), last: None };
+    let mut result = SessionResult { line: session.line, requests: Vec::new(), last: None };
     while !stop.load(Ordering::Relaxed) {
         let start = began.elapsed();
         let made = tokio::time::timeout(ANSWER_LIMIT, session.make(target)).await;
@@ -346,18 +346,18 @@ async fn repeat(
             Decision::Denied(_) | Decision::Unauthenticated(_) => Some(false),
             Decision::None(_) => None,
         };
-        told.requests.extend(allowed.map(|allowed| Request { node, start, end, allowed }));
-        told.last = outcome.err().or(told.last);
+        result.requests.extend(allowed.map(|allowed| Request { node, start, end, allowed }));
+        result.last = outcome.err().or(result.last);
         tokio::time::sleep(pause).await;
     }
-    told
+    result
 }
 
 /// Groups the requests of all sessions by [`Line`].
 #[must_use]
-pub fn by_line(told: Vec<SessionResult>) -> BTreeMap<Line, Vec<Request>> {
+pub fn by_line(result: Vec<SessionResult>) -> BTreeMap<Line, Vec<Request>> {
     let mut lines: BTreeMap<Line, Vec<Request>> = BTreeMap::new();
-    for one in told {
+    for one in result {
         lines.entry(one.line).or_default().extend(one.requests);
     }
     lines

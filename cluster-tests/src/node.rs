@@ -233,19 +233,19 @@ impl Node {
         let mut deaths = std::mem::take(&mut self.deaths);
         if let Some(status) = self.died() {
             self.process = None;
-            deaths.push(self.told_death(status));
+            deaths.push(self.describe_death(status));
         }
         deaths
     }
 
     fn note_death(&mut self, status: ExitStatus) {
         if !self.meant_to_die {
-            self.deaths.push(self.told_death(status));
+            self.deaths.push(self.describe_death(status));
         }
     }
 
     /// Describes an unexpected exit, with the last lines of the log.
-    pub(crate) fn told_death(&self, status: ExitStatus) -> String {
+    pub(crate) fn describe_death(&self, status: ExitStatus) -> String {
         let tail = logs::tail(&self.log(), LAST_WORDS);
         format!("{} ended by itself ({status}), with the last words\n{tail}", self.name)
     }
@@ -272,7 +272,7 @@ impl Node {
     /// The process is not running, has already exited, or is still running after [`STOP_LIMIT`].
     pub async fn stop(&mut self) -> Result<i32> {
         if let Some(status) = self.died() {
-            anyhow::bail!(self.told_death(status));
+            anyhow::bail!(self.describe_death(status));
         }
         self.signal("TERM")?;
         self.ended(STOP_LIMIT).await
@@ -414,8 +414,8 @@ mod tests {
         let mut node = dead(folder.path());
         assert_eq!(node.died().unwrap().code(), Some(1));
         assert!(node.stop().await.is_err());
-        let told = node.take_deaths();
-        assert!(told.len() == 1 && told[0].contains("n1 ended by itself"), "{told:?}");
+        let deaths = node.take_deaths();
+        assert!(deaths.len() == 1 && deaths[0].contains("n1 ended by itself"), "{deaths:?}");
         assert_eq!(node.take_deaths(), Vec::<String>::new());
         let mut node = dead(folder.path());
         node.kill().unwrap(); // The process has already exited.

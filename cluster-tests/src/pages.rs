@@ -32,7 +32,7 @@ pub struct Page {
     pub headers: HeaderMap,
     /// The body.
     pub text: String,
-    asked: String,
+    request: String,
 }
 
 impl Page {
@@ -47,9 +47,9 @@ impl Page {
     /// # Errors
     /// The status differs, or the body does not contain `part`.
     pub fn has(self, status: u16, part: &str) -> Result<Self> {
-        let (asked, text) = (&self.asked, &self.text);
-        anyhow::ensure!(self.status == status, "{asked}: {}, not {status}:\n{text}", self.status);
-        anyhow::ensure!(text.contains(part), "{asked}: no {part:?} in\n{text}");
+        let (request, text) = (&self.request, &self.text);
+        anyhow::ensure!(self.status == status, "{request}: {}, not {status}:\n{text}", self.status);
+        anyhow::ensure!(text.contains(part), "{request}: no {part:?} in\n{text}");
         Ok(self)
     }
 
@@ -59,7 +59,7 @@ impl Page {
     /// The response is not a redirect to `location`.
     pub fn leads_to(self, location: &str) -> Result<Self> {
         let found = (self.status, self.header("location"));
-        anyhow::ensure!(found == (303, location), "{}: {found:?}, not to {location}", self.asked);
+        anyhow::ensure!(found == (303, location), "{}: {found:?}, not to {location}", self.request);
         Ok(self)
     }
 
@@ -139,7 +139,7 @@ impl Browser {
             status: head.status.as_u16(),
             headers: head.headers,
             text: String::from_utf8(content.to_vec())?,
-            asked: format!("{method} {path}"),
+            request: format!("{method} {path}"),
         })
     }
 }

@@ -140,12 +140,12 @@ pub async fn through(
         }
     }
     tokio::time::sleep(BEFORE).await;
-    let asked = Instant::now();
+    let started = Instant::now();
     revoke.await?;
     let acknowledged = Instant::now();
     tokio::time::sleep(AFTER).await;
     stop.store(true, Ordering::Relaxed);
-    let mut seen = ProbeResult { took: acknowledged - asked, ..ProbeResult::default() };
+    let mut seen = ProbeResult { took: acknowledged - started, ..ProbeResult::default() };
     for (node, call, prober) in probers {
         let probes = prober.await?;
         let who = format!("n{}, {}", node + 1, call.name());
@@ -180,7 +180,7 @@ fn judge(
     reasons: &[&str],
     seen: &mut ProbeResult,
 ) -> Result<()> {
-    let mut told = false;
+    let mut is_reported = false;
     for probe in probes {
         if probe.start <= acknowledged {
             seen.before += usize::from(probe.outcome.is_ok());
@@ -192,12 +192,12 @@ fn judge(
             anyhow::bail!("{who}: allowed, {late:?} after the acknowledgement");
         };
         let expected = reasons.contains(&reason(status).as_str());
-        told |= expected;
+        is_reported |= expected;
         // The node may close the connection during a call. That also counts as a refusal.
         let cut = matches!(Decision::of(&probe.outcome), Decision::None(_));
         anyhow::ensure!(expected || cut, "{who}: answered {status:?}");
     }
-    if let Some(last) = probes.last().filter(|_| !told) {
+    if let Some(last) = probes.last().filter(|_| !is_reported) {
         let (start, took) = (acknowledged.duration_since(last.start), last.end - last.start);
         anyhow::bail!(
             "{who}: never told why, in {} calls; the last started {start:?} before the acknowledgement, took {took:?} \

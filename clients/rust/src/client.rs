@@ -265,14 +265,14 @@ impl Client {
         let mut ambiguous = false;
         let mut attempt = 0;
         // The last error that a node returned. It is more useful to the caller than a later timeout.
-        let mut told = None;
+        let mut last_failure = None;
         // Nodes that cannot serve this call at all. They are not tried again.
         let mut unfit = BTreeSet::new();
         loop {
             let mut candidates = self.candidates();
             candidates.retain(|address| !unfit.contains(address));
             if candidates.is_empty() {
-                let last = told.unwrap_or_else(|| {
+                let last = last_failure.unwrap_or_else(|| {
                     Attempt::no_address("no node addresses are configured in this context")
                 });
                 return Err(give_up(kind, ambiguous, last));
@@ -290,7 +290,7 @@ impl Client {
                 self.note_failure(address, &ended);
                 ambiguous |= ended.is_ambiguous();
                 if !ended.is_silence() {
-                    told = Some(ended.clone());
+                    last_failure = Some(ended.clone());
                 }
                 if ended.is_unfit() {
                     unfit.insert(Arc::clone(address));
@@ -300,7 +300,8 @@ impl Client {
                     || left(deadline) <= pause
                     || !may_repeat(kind, ambiguous, &ended)
                 {
-                    let last = if ended.is_silence() { told.unwrap_or(ended) } else { ended };
+                    let last =
+                        if ended.is_silence() { last_failure.unwrap_or(ended) } else { ended };
                     return Err(give_up(kind, ambiguous, last));
                 }
                 tokio::time::sleep(pause).await;

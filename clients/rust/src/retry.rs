@@ -40,11 +40,11 @@ impl Policy {
     /// scaling the delay to between 50% and 100%. A longer delay requested by the node takes precedence, up to
     /// `asked_pause_max`.
     #[must_use]
-    pub fn pause(&self, attempt: u32, asked: Option<Duration>, fraction: f64) -> Duration {
+    pub fn pause(&self, attempt: u32, retry_after: Option<Duration>, fraction: f64) -> Duration {
         let doubled = self.pause_min.saturating_mul(1 << attempt.saturating_sub(1).min(16));
         let whole = doubled.min(self.pause_max);
         let jittered = whole.mul_f64(0.5 + fraction.clamp(0.0, 1.0) / 2.0);
-        jittered.max(asked.unwrap_or_default().min(self.asked_pause_max))
+        jittered.max(retry_after.unwrap_or_default().min(self.asked_pause_max))
     }
 }
 
@@ -55,8 +55,8 @@ mod tests {
     #[test]
     fn backoff_is_exponential_jittered_and_bounded() {
         let ms = Duration::from_millis;
-        let check = |attempt, asked, fraction, expected| {
-            assert_eq!(Policy::default().pause(attempt, asked, fraction), expected);
+        let check = |attempt, retry_after, fraction, expected| {
+            assert_eq!(Policy::default().pause(attempt, retry_after, fraction), expected);
         };
         check(1, None, 1.0, ms(25));
         check(1, None, 0.0, Duration::from_micros(12_500));

@@ -130,8 +130,9 @@ async fn measure(arguments: &Arguments) -> Result<()> {
             cluster.nodes[still].resume()?;
         }
         tokio::time::sleep(AFTER).await;
-        let told = watch.finish().await?;
-        let requests: Vec<Request> = told.into_iter().flat_map(|told| told.requests).collect();
+        let results = watch.finish().await?;
+        let requests: Vec<Request> =
+            results.into_iter().flat_map(|results| results.requests).collect();
         figures.add(&requests, invoked, acknowledged).with_context(|| format!("round {round}"))?;
         cluster.ready().await?;
     }

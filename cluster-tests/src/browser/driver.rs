@@ -230,8 +230,8 @@ impl Browser {
         let size = self.script(size).await?;
         let height = size[1].as_u64().unwrap_or_default().clamp(100, SHOT_HEIGHT_MAX);
         let clip = json!({ "x": 0, "y": 0, "width": size[0], "height": height, "scale": 1 });
-        let asked = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
-        let answer = self.tools("Page.captureScreenshot", asked).await?;
+        let request = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
+        let answer = self.tools("Page.captureScreenshot", request).await?;
         let picture = answer["data"].as_str().context("a picture")?;
         let picture = base64::engine::general_purpose::STANDARD.decode(picture)?;
         fs::write(path, picture).with_context(|| format!("writing {}", path.display()))
@@ -337,7 +337,7 @@ impl Processes {
     /// Returns the port that the driver chose. The driver prints it when it starts.
     fn port(&mut self) -> Result<u16> {
         let output = self.driver.stdout.take().context("the output of chromedriver")?;
-        let (tell, told) = mpsc::channel();
+        let (tell, receiver) = mpsc::channel();
         // Keeps reading to the end, so that the driver never blocks on a full pipe.
         std::thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -349,7 +349,7 @@ impl Processes {
                 }
             }
         });
-        told.recv_timeout(START_LIMIT).context("chromedriver does not tell its port")
+        receiver.recv_timeout(START_LIMIT).context("chromedriver does not tell its port")
     }
 }
 

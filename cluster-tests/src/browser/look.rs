@@ -27,10 +27,10 @@ impl Browser {
     ///
     /// # Errors
     /// The browser does not respond.
-    pub async fn look(&self, size: Size, theme: Theme) -> Result<Findings> {
+    pub async fn inspect(&self, size: Size, theme: Theme) -> Result<Findings> {
         let answer = self.script_that_waits(include_str!("look.js")).await?;
-        let told: Vec<String> = serde_json::from_value(answer["problems"].clone())?;
-        let mut problems: Vec<String> = told;
+        let reported: Vec<String> = serde_json::from_value(answer["problems"].clone())?;
+        let mut problems: Vec<String> = reported;
         let shift = answer["shift"].as_f64().context("the layout shift")?;
         if shift >= SHIFT_MAX {
             problems.push(format!("what was shown moved while it loaded: {shift:.3}"));
@@ -73,8 +73,8 @@ impl Browser {
     pub async fn console(&self) -> Result<Vec<String>> {
         let lines = bounded("the console", self.driver.browser_log()).await?;
         // Lower log levels only contain advice, such as adding a user name field to a password form.
-        let told =
+        let problems =
             lines.into_iter().filter(|line| matches!(line.level.as_str(), "SEVERE" | "WARNING"));
-        Ok(told.map(|line| format!("{} {}", line.level, line.message)).collect())
+        Ok(problems.map(|line| format!("{} {}", line.level, line.message)).collect())
     }
 }

@@ -64,7 +64,7 @@ pub struct Refusals {
 impl Refusals {
     /// Returns the number of calls that a node explicitly refused, excluding client-side failures.
     #[must_use]
-    pub fn told(&self) -> usize {
+    pub fn refused_calls(&self) -> usize {
         self.unavailable + self.deadline
     }
 
@@ -99,7 +99,7 @@ pub fn judge(
     let (mut judged, mut violations) = (Coverage::default(), Vec::new());
     let mut acknowledged: Vec<(Instant, usize)> = {
         let writes = seen.writes.lock();
-        let served = writes.iter().filter(|write| write.told == Outcome::Served);
+        let served = writes.iter().filter(|write| write.outcome == Outcome::Served);
         served.map(|write| (write.end, write.node)).collect()
     };
     acknowledged.sort_unstable();
@@ -123,7 +123,7 @@ pub fn judge(
     for run in runs(intervals, |interval| interval.health.isolated()) {
         let refusals = alone(&run, seen, began, &mut violations);
         judged.refusals.add(refusals);
-        judged.refused.push((run.step, refusals.told()));
+        judged.refused.push((run.step, refusals.refused_calls()));
     }
     let (_, differ) = seen.states();
     violations.extend(differ.into_iter().map(|(at, what)| {
@@ -185,34 +185,34 @@ fn alone(
     violations: &mut Vec<Violation>,
 ) -> Refusals {
     let mut refusals = Refusals::default();
-    let mut broken = |asked: &Sample, what: String| {
+    let mut broken = |sample: &Sample, what: String| {
         violations.push(Violation {
             promise: "L3",
             step: run.step.clone(),
-            at: asked.start - began,
-            what: format!("n{}, {}: {what}", asked.node + 1, asked.call.name()),
+            at: sample.start - began,
+            what: format!("n{}, {}: {what}", sample.node + 1, sample.call.name()),
         });
     };
     let (writes, probes) = (seen.writes.lock(), seen.probes.lock());
-    for asked in writes.iter().chain(probes.iter()) {
-        let is_of_run = run.nodes.contains(&asked.node) && asked.start >= run.from + GRACE;
+    for sample in writes.iter().chain(probes.iter()) {
+        let is_of_run = run.nodes.contains(&sample.node) && sample.start >= run.from + GRACE;
         // A call that outlasted the isolation may have been served after the node reconnected.
-        if !is_of_run || asked.end > run.to {
+        if !is_of_run || sample.end > run.to {
             continue;
         }
-        match asked.told {
+        match sample.outcome {
             Outcome::Served => {
                 broken(
-                    asked,
-                    format!("served {:.2?} after it was cut off", asked.start - run.from),
+                    sample,
+                    format!("served {:.2?} after it was cut off", sample.start - run.from),
                 );
             }
             Outcome::Nothing => {
-                broken(asked, format!("no answer in {:?}", asked.end - asked.start))
+                broken(sample, format!("no answer in {:?}", sample.end - sample.start))
             }
             Outcome::Refused(Code::Unavailable) => refusals.unavailable += 1,
             Outcome::Refused(Code::DeadlineExceeded) => refusals.deadline += 1,
-            Outcome::Refused(code) => broken(asked, format!("refused with {code:?}")),
+            Outcome::Refused(code) => broken(sample, format!("refused with {code:?}")),
             Outcome::TooLate => refusals.too_late += 1,
             Outcome::Broken => refusals.broken += 1,
         }
@@ -235,14 +235,15 @@ mod tests {
     /// Isolates n1 for `seconds` and checks that exactly the given `promises` are broken. `served` contains the time in
     /// seconds and the node of each successful write.
     fn check(seconds: u32, served: &[(u32, usize)], promises: &[&str]) {
-        let told: Vec<_> = served.iter().map(|(at, node)| (*at, *node, Outcome::Served)).collect();
-        let (_, broken) = judged(seconds, &told);
+        let outcome: Vec<_> =
+            served.iter().map(|(at, node)| (*at, *node, Outcome::Served)).collect();
+        let (_, broken) = judged(seconds, &outcome);
         assert_eq!(broken, promises, "{seconds} s, {served:?}");
     }
 
-    /// Isolates n1 for `seconds` and returns the broken promises. `told` contains the time in seconds, the node and the
-    /// outcome of each write.
-    fn judged(seconds: u32, told: &[(u32, usize, Outcome)]) -> (Refusals, Vec<&'static str>) {
+    /// Isolates n1 for `seconds` and returns the broken promises. `outcome` contains the time in seconds, the node and
+    /// the outcome of each write.
+    fn judged(seconds: u32, outcome: &[(u32, usize, Outcome)]) -> (Refusals, Vec<&'static str>) {
         let began = Instant::now();
         let mut health = Health::of(&[0, 1, 2]);
         for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
@@ -251,10 +252,10 @@ mod tests {
         let interval =
             Interval { from: began, to: began + seconds * SECOND, health, step: "x".into() };
         let seen = Observations::default();
-        for &(second, node, told) in told {
+        for &(second, node, outcome) in outcome {
             let start = began + second * SECOND;
             let (end, call) = (start + SECOND / 10, Call::Write);
-            seen.writes.lock().push(Sample { node, start, end, told, call });
+            seen.writes.lock().push(Sample { node, start, end, outcome, call });
         }
         let (judged, violations) = judge(&[interval], &seen, began, 1);
         let broken = violations.iter().map(|violation| violation.promise).collect();
@@ -274,9 +275,9 @@ mod tests {
 
     #[test]
     fn isolated_node_must_refuse_with_one_of_two_codes() {
-        let check = |told: Outcome, refusals: Refusals, promises: &[&str]| {
-            let seen = judged(3, &[(1, 1, Outcome::Served), (2, 0, told)]);
-            assert_eq!(seen, (refusals, promises.to_vec()), "{told:?}");
+        let check = |outcome: Outcome, refusals: Refusals, promises: &[&str]| {
+            let seen = judged(3, &[(1, 1, Outcome::Served), (2, 0, outcome)]);
+            assert_eq!(seen, (refusals, promises.to_vec()), "{outcome:?}");
         };
         let none = Refusals::default();
         check(Outcome::Refused(Code::Unavailable), Refusals { unavailable: 1, ..none }, &[]);

@@ -15,7 +15,7 @@ pub const LOG_LEVEL: &str = "info,openraft=error,openraft::raft=off,openraft::co
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Number of requests.
-    pub asked: usize,
+    pub requested: usize,
     /// Number of acknowledgements.
     pub took_place: usize,
 }
@@ -23,7 +23,7 @@ pub struct Tally {
 impl Tally {
     /// Counts a request, and whether it succeeded.
     pub fn note(&mut self, took_place: bool) {
-        self.asked += 1;
+        self.requested += 1;
         self.took_place += usize::from(took_place);
     }
 }
@@ -57,10 +57,10 @@ impl Effects {
     /// Returns a summary as text.
     #[must_use]
     pub fn text(&self) -> String {
-        let told = |(what, Tally { asked, took_place }): &(&str, Tally)| {
-            format!("{took_place} of {asked} {what}")
+        let describe = |(what, Tally { requested, took_place }): &(&str, Tally)| {
+            format!("{took_place} of {requested} {what}")
         };
-        let tallies: Vec<_> = self.tallies().iter().map(told).collect();
+        let tallies: Vec<_> = self.tallies().iter().map(describe).collect();
         format!("completed: {}; {} snapshots installed", tallies.join(", "), self.snapshots)
     }
 
@@ -68,10 +68,11 @@ impl Effects {
     /// also lists types that were never requested.
     #[must_use]
     pub fn lacks(&self, full: bool) -> Vec<String> {
-        let never = |tally: Tally| tally.took_place == 0 && (full || tally.asked > 0);
+        let never = |tally: Tally| tally.took_place == 0 && (full || tally.requested > 0);
         let lacking = self.tallies().into_iter().filter(|(_, tally)| never(*tally));
-        let mut lacks: Vec<_> =
-            lacking.map(|(what, tally)| format!("0 of {} {what} completed", tally.asked)).collect();
+        let mut lacks: Vec<_> = lacking
+            .map(|(what, tally)| format!("0 of {} {what} completed", tally.requested))
+            .collect();
         if full && self.snapshots == 0 {
             lacks.push("no snapshot was installed".to_owned());
         }

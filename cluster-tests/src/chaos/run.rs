@@ -272,7 +272,7 @@ impl Run<'_> {
         let (compared, _) = seen.states();
         report.totals = Totals {
             majorities: judged.majorities as u64,
-            refusals: judged.refusals.told() as u64,
+            refusals: judged.refusals.refused_calls() as u64,
             states: compared,
             ..verdict.totals
         };

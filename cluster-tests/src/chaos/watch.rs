@@ -57,7 +57,7 @@ pub struct Sample {
     /// Time just after the response arrived, or the client gave up.
     pub end: Instant,
     /// Outcome.
-    pub told: Outcome,
+    pub outcome: Outcome,
     /// Type of the request.
     pub call: Call,
 }
@@ -239,8 +239,8 @@ async fn canary(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<
         let mut documents = caller.documents();
         let answer = documents.put_document(request);
         let answer = tokio::time::timeout(CANARY_LIMIT + CANARY_MARGIN, answer).await;
-        let (end, told, call) = (Instant::now(), Outcome::of(&answer), Call::Write);
-        seen.writes.lock().push(Sample { node, start, end, told, call });
+        let (end, outcome, call) = (Instant::now(), Outcome::of(&answer), Call::Write);
+        seen.writes.lock().push(Sample { node, start, end, outcome, call });
         tokio::time::sleep(CANARY_PAUSE).await;
     }
 }
@@ -256,8 +256,8 @@ async fn probe(
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         let answer = tokio::time::timeout(REFUSAL_LIMIT, call.make(&caller, target)).await;
-        let (end, told) = (Instant::now(), Outcome::of(&answer));
-        seen.probes.lock().push(Sample { node, start, end, told, call });
+        let (end, outcome) = (Instant::now(), Outcome::of(&answer));
+        seen.probes.lock().push(Sample { node, start, end, outcome, call });
         tokio::time::sleep(PROBE_PAUSE).await;
     }
 }
@@ -304,19 +304,19 @@ async fn ready(node: usize, caller: &Caller, since: Instant) -> (bool, Vec<Strin
     let mut next_note = HEAL_LIMIT / 2;
     while since.elapsed() < GIVE_UP * HEAL_LIMIT {
         let mut doing = "status";
-        let asked =
+        let request =
             tokio::time::timeout(READY_LOOK_LIMIT, is_ready(node, caller, &mut doing)).await;
-        let why = match asked {
+        let why = match request {
             Ok(Ok(())) => return (true, notes),
             Ok(Err(why)) => format!("{why:#}"),
             Err(_) => format!("no answer within {READY_LOOK_LIMIT:?}"),
         };
         if since.elapsed() > next_note {
             next_note += HEAL_LIMIT / 5;
-            let told = tokio::time::timeout(CANARY_LIMIT, progress(caller)).await;
-            let told = told.unwrap_or_else(|_| "no status".to_owned());
+            let outcome = tokio::time::timeout(CANARY_LIMIT, progress(caller)).await;
+            let outcome = outcome.unwrap_or_else(|_| "no status".to_owned());
             let after = since.elapsed().as_secs_f64();
-            notes.push(format!("n{} after {after:.1} s, {doing}: {why}; {told}", node + 1));
+            notes.push(format!("n{} after {after:.1} s, {doing}: {why}; {outcome}", node + 1));
         }
         tokio::time::sleep(READY_PAUSE).await;
     }
@@ -372,12 +372,13 @@ mod tests {
         // responds.
         let port = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = port.local_addr().unwrap();
-        assert_eq!(asked(address).await, Outcome::Nothing); // The deadline only starts once the connection is established.
+        // The deadline only starts once the connection is established.
+        assert_eq!(probe_outcome(address).await, Outcome::Nothing);
         drop(port);
-        assert_eq!(asked(address).await, Outcome::Broken);
+        assert_eq!(probe_outcome(address).await, Outcome::Broken);
     }
 
-    async fn asked(address: std::net::SocketAddr) -> Outcome {
+    async fn probe_outcome(address: std::net::SocketAddr) -> Outcome {
         let identity = crate::identity::Identity::new("n1").unwrap();
         let caller =
             Caller { channel: connection::channel(address, identity.leaf(), None).unwrap() };

@@ -168,8 +168,9 @@ impl Verdict {
             history::Verdict::Passed(_) => {}
             history::Verdict::Rejected { reasons, .. } => self.rejected.extend(reasons),
             history::Verdict::Violated { violations, .. } => {
-                let told = violations.iter().map(|violation| ("S1/S2/S4", violation.to_string()));
-                self.violations.extend(told);
+                let reported =
+                    violations.iter().map(|violation| ("S1/S2/S4", violation.to_string()));
+                self.violations.extend(reported);
             }
         }
     }

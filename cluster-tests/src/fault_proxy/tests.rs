@@ -165,8 +165,8 @@ async fn a_disabled_proxy_refuses_and_comes_back_at_its_address() -> Result<()> 
 async fn invalid_api_requests_return_the_right_status() -> Result<()> {
     let fixture = Fixture::start().await?;
     let check = |outcome: Result<()>, status: &str| {
-        let told = outcome.map_err(|error| format!("{error:#}")).err().unwrap_or_default();
-        assert!(told.contains(&format!("answered {status}")), "{told}");
+        let message = outcome.map_err(|error| format!("{error:#}")).err().unwrap_or_default();
+        assert!(message.contains(&format!("answered {status}")), "{message}");
     };
     check(fixture.toxiproxy.remove("echo", "nothing").await, "404");
     check(fixture.toxiproxy.remove("missing", "nothing").await, "404");

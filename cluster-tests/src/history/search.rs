@@ -108,8 +108,8 @@ impl Call<'_> {
             Act::Read { seen, .. } => (state == seen.map(|seen| seen.value), state),
             Act::Stale { .. } => (true, state),
             Act::Applied { change, condition, existed, .. } => {
-                let as_told = change != Change::Delete || existed == state.is_some();
-                (as_told && holds(condition), change.state())
+                let is_as_expected = change != Change::Delete || existed == state.is_some();
+                (is_as_expected && holds(condition), change.state())
             }
             Act::Refused { condition, .. } => (!holds(condition), state),
             Act::Unknown { change, condition, .. } => (holds(condition), change.state()),

@@ -140,35 +140,35 @@ fn found_by(history: &History) -> Vec<&'static str> {
 
 #[test]
 fn each_injected_anomaly_is_found_by_the_expected_checkers() {
-    let told = HistoryBuilder::new;
-    let two = |told: HistoryBuilder| {
-        told.wrote(10, 20, put(A, 1), applied(1)).wrote(30, 40, put(A, 2), applied(2))
+    let builder = HistoryBuilder::new;
+    let two = |builder: HistoryBuilder| {
+        builder.wrote(10, 20, put(A, 1), applied(1)).wrote(30, 40, put(A, 2), applied(2))
     };
     let both = |number| [put(LEFT, number), put(RIGHT, number)];
-    let batches = |told: HistoryBuilder| {
-        told.batch(10, 20, &both(1), applied(1)).batch(30, 90, &both(2), applied(2))
+    let batches = |builder: HistoryBuilder| {
+        builder.batch(10, 20, &both(1), applied(1)).batch(30, 90, &both(2), applied(2))
     };
     let table: Vec<(&str, &[&str], HistoryBuilder)> = vec![
         (
             "a read after two writes",
             &[],
-            two(told()).read(50, 60, A, Some(seen(2, 2))).ends(0, A, Some(seen(2, 2))),
+            two(builder()).read(50, 60, A, Some(seen(2, 2))).ends(0, A, Some(seen(2, 2))),
         ),
-        ("a stale read", &["witness", "zone"], two(told()).read(50, 60, A, Some(seen(1, 1)))),
+        ("a stale read", &["witness", "zone"], two(builder()).read(50, 60, A, Some(seen(1, 1)))),
         (
             "a stale read at a revision that is made up",
             &["order", "witness", "zone"],
-            two(told()).read(50, 60, A, Some(seen(1, 3))),
+            two(builder()).read(50, 60, A, Some(seen(1, 3))),
         ),
         (
             "a read of nothing after a write",
             &["witness", "zone"],
-            two(told()).read(50, 60, A, None),
+            two(builder()).read(50, 60, A, None),
         ),
         (
             "reads that go back while the write is under way",
             &["witness", "zone"],
-            told()
+            builder()
                 .wrote(10, 20, put(A, 1), applied(1))
                 .wrote(30, 90, put(A, 2), applied(2))
                 .read(40, 50, A, Some(seen(2, 2)))
@@ -177,7 +177,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "reads that go back from a write with unknown outcome",
             &["witness", "zone"],
-            told()
+            builder()
                 .wrote(10, 20, put(A, 1), applied(1))
                 .lost(30, put(A, 2))
                 .read(40, 50, A, Some(seen(2, 2)))
@@ -186,7 +186,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a write with unknown outcome, seen late",
             &[],
-            told()
+            builder()
                 .wrote(10, 20, put(A, 1), applied(1))
                 .lost(30, put(A, 2))
                 .read(40, 50, A, Some(seen(1, 1)))
@@ -195,12 +195,12 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a read from the future",
             &["witness", "zone"],
-            told().read(10, 20, A, Some(seen(1, 1))).wrote(30, 40, put(A, 1), applied(1)),
+            builder().read(10, 20, A, Some(seen(1, 1))).wrote(30, 40, put(A, 1), applied(1)),
         ),
         (
             "bytes that were never written",
             &["order", "witness", "zone"],
-            told().read(
+            builder().read(
                 10,
                 20,
                 A,
@@ -210,43 +210,48 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "the value of another document",
             &["order", "search", "witness"],
-            two(told()).wrote(50, 60, create(B, 3), applied(3)).read(70, 80, B, Some(seen(2, 2))),
+            two(builder()).wrote(50, 60, create(B, 3), applied(3)).read(
+                70,
+                80,
+                B,
+                Some(seen(2, 2)),
+            ),
         ),
         (
             "writes in an order that time rules out",
             &["witness"],
-            told().wrote(10, 20, put(A, 1), applied(2)).wrote(30, 40, put(A, 2), applied(1)),
+            builder().wrote(10, 20, put(A, 1), applied(2)).wrote(30, 40, put(A, 2), applied(1)),
         ),
         (
             "two writes at one revision",
             &["order"],
-            told().wrote(10, 20, put(A, 1), applied(1)).wrote(30, 40, put(B, 2), applied(1)),
+            builder().wrote(10, 20, put(A, 1), applied(1)).wrote(30, 40, put(B, 2), applied(1)),
         ),
-        ("a stale read of an old copy", &[], two(told()).stale(50, 60, A, seen(1, 1), 1)),
+        ("a stale read of an old copy", &[], two(builder()).stale(50, 60, A, seen(1, 1), 1)),
         (
             "a stale read that shows less than it says",
             &["witness"],
-            two(told()).stale(50, 60, A, seen(1, 1), 2),
+            two(builder()).stale(50, 60, A, seen(1, 1), 2),
         ),
         (
             "a write that is lost at the end",
             &["final", "witness", "zone"],
-            two(told()).ends(0, A, Some(seen(1, 1))).ends(1, A, Some(seen(1, 1))),
+            two(builder()).ends(0, A, Some(seen(1, 1))).ends(1, A, Some(seen(1, 1))),
         ),
         (
             "everything is lost at the end",
             &["final", "witness", "zone"],
-            two(told()).ends(0, A, None).ends(1, A, None),
+            two(builder()).ends(0, A, None).ends(1, A, None),
         ),
         (
             "a final value that was never written",
             &["final", "order", "witness", "zone"],
-            two(told()).ends(0, A, Some(seen(9, 9))),
+            two(builder()).ends(0, A, Some(seen(9, 9))),
         ),
         (
             "nodes that differ at the end",
             &["final"],
-            told()
+            builder()
                 .wrote(10, 0, put(A, 1), Outcome::Unknown)
                 .ends(0, A, Some(seen(1, 1)))
                 .ends(1, A, None),
@@ -254,22 +259,22 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "states that differ after the same entries",
             &["final"],
-            two(told()).state(0, 7, "x").state(1, 7, "y"),
+            two(builder()).state(0, 7, "x").state(1, 7, "y"),
         ),
         (
             "states that differ after other entries",
             &[],
-            two(told()).state(0, 7, "x").state(1, 8, "y"),
+            two(builder()).state(0, 7, "x").state(1, 8, "y"),
         ),
         (
             "a write that was applied once more when it was sent again",
             &["order"],
-            told().wrote(10, 20, put(A, 1), applied(1)).again(30, 40, put(A, 1), applied(5)),
+            builder().wrote(10, 20, put(A, 1), applied(1)).again(30, 40, put(A, 1), applied(5)),
         ),
         (
             "a write without an answer that has two revisions",
             &["order", "witness"],
-            told().lost(10, put(A, 1)).read(20, 30, A, Some(seen(1, 1))).read(
+            builder().lost(10, put(A, 1)).read(20, 30, A, Some(seen(1, 1))).read(
                 40,
                 50,
                 A,
@@ -279,12 +284,12 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a write that was sent again and got its first answer",
             &[],
-            two(told()).again(50, 60, put(A, 2), applied(2)),
+            two(builder()).again(50, 60, put(A, 2), applied(2)),
         ),
         (
             "two writes that expected the same",
             &["search", "witness"],
-            told()
+            builder()
                 .wrote(10, 20, create(B, 1), applied(1))
                 .wrote(30, 50, swap(B, 2, seen(1, 1)), applied(2))
                 .wrote(30, 50, swap(B, 3, seen(1, 1)), applied(3)),
@@ -292,12 +297,17 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "two creations",
             &["search", "witness"],
-            told().wrote(10, 30, create(B, 1), applied(1)).wrote(10, 30, create(B, 2), applied(2)),
+            builder().wrote(10, 30, create(B, 1), applied(1)).wrote(
+                10,
+                30,
+                create(B, 2),
+                applied(2),
+            ),
         ),
         (
             "a refusal although the condition held",
             &["search", "witness"],
-            told().wrote(10, 20, create(B, 1), applied(1)).wrote(
+            builder().wrote(10, 20, create(B, 1), applied(1)).wrote(
                 30,
                 40,
                 swap(B, 2, seen(1, 1)),
@@ -307,7 +317,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a refused write that took effect",
             &["order", "search", "witness"],
-            told()
+            builder()
                 .wrote(10, 20, create(B, 1), applied(1))
                 .wrote(
                     30,
@@ -320,7 +330,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a deleted document that comes back",
             &["search", "witness"],
-            told()
+            builder()
                 .wrote(10, 20, create(B, 1), applied(1))
                 .wrote(30, 40, delete(B), deleted(2))
                 .read(50, 60, B, Some(seen(1, 1))),
@@ -328,7 +338,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a deleted document that comes back at the end",
             &["final", "search", "witness"],
-            told()
+            builder()
                 .wrote(10, 20, create(B, 1), applied(1))
                 .wrote(30, 40, delete(B), deleted(2))
                 .ends(0, B, Some(seen(1, 1))),
@@ -336,12 +346,12 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a deletion that missed an existing document",
             &["search", "witness"],
-            told().wrote(10, 20, create(B, 1), applied(1)).wrote(30, 40, delete(B), applied(2)),
+            builder().wrote(10, 20, create(B, 1), applied(1)).wrote(30, 40, delete(B), applied(2)),
         ),
         (
             "gone without a deletion",
             &["search", "witness"],
-            told().wrote(10, 20, create(B, 1), applied(1)).read(30, 40, B, None).wrote(
+            builder().wrote(10, 20, create(B, 1), applied(1)).read(30, 40, B, None).wrote(
                 50,
                 60,
                 delete(B),
@@ -351,7 +361,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "deleted without a response, then re-created",
             &[],
-            told()
+            builder()
                 .wrote(10, 20, create(B, 1), applied(1))
                 .lost(30, delete(B))
                 .read(40, 50, B, None)
@@ -361,7 +371,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "deleted without a response, then reappears",
             &["search", "witness"],
-            told()
+            builder()
                 .wrote(10, 20, create(B, 1), applied(1))
                 .lost(30, delete(B))
                 .read(40, 50, B, None)
@@ -370,7 +380,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "whole batches",
             &[],
-            batches(told()).listed(40, 50, [Some(seen(1, 1)), Some(seen(1, 1))], 1).listed(
+            batches(builder()).listed(40, 50, [Some(seen(1, 1)), Some(seen(1, 1))], 1).listed(
                 60,
                 70,
                 [Some(seen(2, 2)), Some(seen(2, 2))],
@@ -380,17 +390,17 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "half of a batch while it is under way",
             &["batches"],
-            batches(told()).listed(40, 50, [Some(seen(2, 2)), Some(seen(1, 1))], 1),
+            batches(builder()).listed(40, 50, [Some(seen(2, 2)), Some(seen(1, 1))], 1),
         ),
         (
             "half of a batch, at revisions that hide it",
             &["batches", "order", "witness"],
-            batches(told()).listed(40, 50, [Some(seen(2, 1)), Some(seen(1, 1))], 1),
+            batches(builder()).listed(40, 50, [Some(seen(2, 1)), Some(seen(1, 1))], 1),
         ),
         (
             "half of a batch with unknown outcome",
             &["batches"],
-            told()
+            builder()
                 .batch(10, 20, &both(1), applied(1))
                 .batch(30, 0, &both(2), Outcome::Unknown)
                 .listed(40, 50, [Some(seen(2, 2)), Some(seen(1, 1))], 1),
@@ -398,7 +408,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "half of a batch with unknown outcome, document by document",
             &["witness"],
-            told()
+            builder()
                 .batch(10, 20, &both(1), applied(1))
                 .batch(30, 0, &both(2), Outcome::Unknown)
                 .read(40, 50, LEFT, Some(seen(2, 2)))
@@ -408,7 +418,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "half of a batch is lost at the end",
             &["final", "witness", "zone"],
-            told()
+            builder()
                 .batch(10, 20, &both(1), applied(1))
                 .batch(30, 40, &both(2), applied(2))
                 .ends(0, LEFT, Some(seen(2, 2)))
@@ -417,7 +427,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "half of a batch with unknown outcome is lost at the end",
             &["final"],
-            told()
+            builder()
                 .batch(10, 20, &both(1), applied(1))
                 .batch(30, 0, &both(2), Outcome::Unknown)
                 .ends(0, LEFT, Some(seen(2, 2)))
@@ -426,7 +436,7 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
         (
             "a deletion of a batch that did not happen",
             &["batches"],
-            told()
+            builder()
                 .batch(10, 20, &both(1), applied(1))
                 .batch(
                     30,
@@ -437,8 +447,8 @@ fn each_injected_anomaly_is_found_by_the_expected_checkers() {
                 .listed(40, 50, [Some(seen(2, 2)), Some(seen(1, 1))], 1),
         ),
     ];
-    for (what, expected, told) in table {
-        assert_eq!(found_by(&told.0), expected, "{what}");
+    for (what, expected, builder) in table {
+        assert_eq!(found_by(&builder.0), expected, "{what}");
     }
 }
 
@@ -672,8 +682,9 @@ fn late_outcomes_and_unknown_ones_keep_searches_small() {
 #[test]
 fn run_with_insufficient_coverage_is_rejected() {
     let history = |change: &dyn Fn(&mut History)| {
-        let told = HistoryBuilder::new().wrote(10, 20, put(A, 1), applied(1)).lost(30, put(A, 2));
-        let mut history = told.0;
+        let builder =
+            HistoryBuilder::new().wrote(10, 20, put(A, 1), applied(1)).lost(30, put(A, 2));
+        let mut history = builder.0;
         history.keys.truncate(2);
         history.groups.clear();
         for (node, key) in [(0, A), (1, A), (0, B), (1, B)] {

@@ -243,10 +243,11 @@ impl Builder<'_> {
         let refused = written.refused;
         let both = [&[operation], by.as_slice()].concat();
         let place = operation as usize;
-        let asked = self.history.operations.get(place).map(Operation::writes).unwrap_or_default();
+        let description =
+            self.history.operations.get(place).map(Operation::writes).unwrap_or_default();
         if refused {
             self.report(key, format!("{value} was refused but still {how}"), &both);
-        } else if !asked.iter().any(|w| w.key == key && w.change == Change::Put(value)) {
+        } else if !description.iter().any(|w| w.key == key && w.change == Change::Put(value)) {
             self.report(key, format!("{value} was {how}, but written to another document"), &both);
         } else if known != revision {
             let what = format!(

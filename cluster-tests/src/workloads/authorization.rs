@@ -133,7 +133,7 @@ pub(crate) struct CertificateHistory {
     pub name: String,
     pub database: String,
     pub changes: Vec<RightsChange>,
-    pub asked: Vec<DecidedRequest>,
+    pub requests: Vec<DecidedRequest>,
     pub lost: Vec<UnknownWrite>,
 }
 
@@ -213,14 +213,14 @@ impl Administrators {
     /// A change was refused permanently, or the outcome of a write cannot be determined.
     pub async fn finish(self) -> Result<Decisions> {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let mut told = Vec::new();
+        let mut histories = Vec::new();
         for worker in self.workers {
-            told.extend(worker.await??);
+            histories.extend(worker.await??);
         }
-        for one in &mut told {
+        for one in &mut histories {
             requester::look_up(&self.shared, one).await?;
         }
-        Ok(Decisions { told, holders: self.holders, nodes: self.shared.doors.len() })
+        Ok(Decisions { histories, holders: self.holders, nodes: self.shared.doors.len() })
     }
 }
 

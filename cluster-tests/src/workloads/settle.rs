@@ -71,7 +71,7 @@ pub(super) async fn resolve(
     let until = Instant::now() + RESOLVE_LIMIT;
     let mut resolved = 0;
     for some in unresolved.chunks(AT_ONCE) {
-        let asked = some.iter().enumerate().map(async |(at, one)| {
+        let requests = some.iter().enumerate().map(async |(at, one)| {
             for node in at..at + nodes.len() {
                 let (_, caller) = nodes.at(node);
                 if Instant::now() > until {
@@ -85,7 +85,7 @@ pub(super) async fn resolve(
             }
             0
         });
-        resolved += futures::future::join_all(asked).await.into_iter().sum::<usize>();
+        resolved += futures::future::join_all(requests).await.into_iter().sum::<usize>();
     }
     resolved
 }

@@ -277,8 +277,8 @@ async fn without_its_master_key_a_node_refuses_and_changes_nothing() -> Result<(
         }
         let output = node.run(&["start", "--config", "rookery.toml"]).await?;
         anyhow::ensure!(output.code != 0, "it started with {what}");
-        let told = output.stderr.to_lowercase();
-        anyhow::ensure!(told.contains("master"), "{what}: {told}");
+        let stderr = output.stderr.to_lowercase();
+        anyhow::ensure!(stderr.contains("master"), "{what}: {stderr}");
         anyhow::ensure!(digests(&node.data())? == before, "{what}: the data folder changed");
         anyhow::ensure!(content_is_not_new(&key_file, what)?, "{what}: a key was made silently");
     }

@@ -206,8 +206,8 @@ async fn every_kind_of_denial_is_recorded_within_seconds() -> Result<()> {
     topology(on(Some(&stranger))?).await?;
     topology(on(Some(&expiring))?).await?;
     // The caller chooses the database name, so it may contain anything.
-    let odd = "sa\u{1b}[31m<b>les\n";
-    anyhow::ensure!(on(Some(&user))?.get(odd, "a").await.is_err());
+    let unusual = "sa\u{1b}[31m<b>les\n";
+    anyhow::ensure!(on(Some(&user))?.get(unusual, "a").await.is_err());
     anyhow::ensure!(on(Some(&user))?.create_database("mine", 3).await.is_err());
     let admin = cluster.administrator.thumbprint();
     anyhow::ensure!(on(Some(&operator))?.revoke(&admin).await.is_err());
@@ -245,8 +245,8 @@ async fn every_kind_of_denial_is_recorded_within_seconds() -> Result<()> {
             let is = |it: &&AuditRecord| it.reason == *reason && hex::encode(&it.actor) == actor;
             let record =
                 found.iter().find(is).with_context(|| format!("no {reason}: {found:#?}"))?;
-            let told = (record.remote.as_str(), record.count > 0, record.rule.is_empty());
-            let right = matches!(told, ("127.0.0.1" | "", true, false));
+            let actual = (record.remote.as_str(), record.count > 0, record.rule.is_empty());
+            let right = matches!(actual, ("127.0.0.1" | "", true, false));
             anyhow::ensure!(right || record.operation.contains(operation), "{record:?}");
         }
         Ok(found)
@@ -254,8 +254,8 @@ async fn every_kind_of_denial_is_recorded_within_seconds() -> Result<()> {
     .await?;
     anyhow::ensure!(began.elapsed() <= DENIAL_LIMIT, "after {:?}", began.elapsed());
     let escaped = "sa\\u{1b}[31m\\u{3c}b\\u{3e}les\\u{a}";
-    let odd = found.iter().find(|it| it.database == escaped).context("the odd name")?;
-    anyhow::ensure!(odd.actor_name == "user" && odd.node_id == 1, "{odd:?}");
+    let unusual = found.iter().find(|it| it.database == escaped).context("the odd name")?;
+    anyhow::ensure!(unusual.actor_name == "user" && unusual.node_id == 1, "{unusual:?}");
     let mut studio = Browser::new(&cluster.nodes[2], Some(&cluster.administrator))?;
     let page = studio.get("/studio/audit?outcome=denied").await?;
     page.has(200, &format!("<dt>Database</dt><dd>{escaped}</dd>"))?;

@@ -350,9 +350,9 @@ fn bad_certificates() -> Result<Vec<(&'static str, Vec<u8>)>> {
             p.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
         })?,
         with("with an unknown critical extension", |p| {
-            let mut odd = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
-            odd.set_criticality(true);
-            p.custom_extensions = vec![odd];
+            let mut unusual = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+            unusual.set_criticality(true);
+            p.custom_extensions = vec![unusual];
         })?,
         with("4,000 names", |p| {
             let name = |n| format!("h{n}.example").try_into().map(rcgen::SanType::DnsName);

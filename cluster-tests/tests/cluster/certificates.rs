@@ -80,13 +80,13 @@ async fn generated_package_works_on_every_node_immediately(cluster: &mut Cluster
         let addresses = context.get("addresses").and_then(toml::Value::as_array);
         anyhow::ensure!(addresses.is_some_and(|a| a.len() == 3), "{context:?}");
     }
-    let (odd, package, _) = generate(&admin, "../../etc/x\\y:ü", Clearance::User, &[]).await?;
+    let (unusual, package, _) = generate(&admin, "../../etc/x\\y:ü", Clearance::User, &[]).await?;
     let archive = zip::ZipArchive::new(std::io::Cursor::new(package))?;
     for entry in archive.file_names() {
         let plain = !entry.contains(['/', '\\', ':']) && !entry.contains("..");
         anyhow::ensure!(plain, "an entry is named {entry:?}");
     }
-    admin.revoke(&odd.thumbprint()).await?;
+    admin.revoke(&unusual.thumbprint()).await?;
     Ok(())
 }
 

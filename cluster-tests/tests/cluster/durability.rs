@@ -282,8 +282,8 @@ impl Ordeal {
             let Ok(to_id) = self.node_id(to).await else { return };
             let request = TransferLeaderRequest { group: DATABASE.to_owned(), node_id: to_id };
             let mut cluster = self.everywhere[at].cluster();
-            let asked = cluster.transfer_leader(request);
-            if matches!(tokio::time::timeout(Duration::from_secs(2), asked).await, Ok(Ok(_))) {
+            let requested = cluster.transfer_leader(request);
+            if matches!(tokio::time::timeout(Duration::from_secs(2), requested).await, Ok(Ok(_))) {
                 return;
             }
         }
@@ -304,15 +304,15 @@ impl Ordeal {
     async fn register_somebody(&mut self, victim: usize) {
         let Ok(identity) = Identity::new("somebody") else { return };
         let admin = &self.everywhere[(victim + 1) % 3];
-        let asked = admin.register(&identity, Clearance::User, &[(DATABASE, Access::Read)]);
-        let _in_time = tokio::time::timeout(Duration::from_secs(2), asked).await;
+        let request = admin.register(&identity, Clearance::User, &[(DATABASE, Access::Read)]);
+        let _in_time = tokio::time::timeout(Duration::from_secs(2), request).await;
     }
 
     async fn create_database(&mut self, victim: usize) {
         let name = format!("extra-{}", uuid::Uuid::new_v4().simple());
         let admin = &self.everywhere[(victim + 1) % 3];
-        let asked = admin.create_database(&name, 3);
-        let _in_time = tokio::time::timeout(Duration::from_secs(2), asked).await;
+        let request = admin.create_database(&name, 3);
+        let _in_time = tokio::time::timeout(Duration::from_secs(2), request).await;
     }
 
     /// Registers and revokes a certificate while a node is down.

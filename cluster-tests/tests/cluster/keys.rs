@@ -371,8 +371,12 @@ async fn only_the_correct_passphrase_unlocks_a_node() -> Result<()> {
     node.kill()?;
     let start = ["start", "--config", "rookery.toml"];
     private(&node.folder.join("passphrase"), b"another passphrase\n")?;
-    let wrong = node.run(&start).await?;
-    assert!(wrong.code != 0 && wrong.stderr.contains("passphrase is wrong"), "{}", wrong.stderr);
+    let refused = node.run(&start).await?;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("passphrase is wrong"),
+        "{}",
+        refused.stderr
+    );
     private(&node.folder.join("passphrase"), b"a passphrase for a test\n")?;
     let kdf = node.data().join("master.kdf");
     fs::rename(&kdf, node.folder.join("kept"))?;

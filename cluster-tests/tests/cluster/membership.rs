@@ -395,8 +395,9 @@ async fn a_wiped_node_neither_elects_itself_nor_forms_a_cluster_and_says_why() -
     eventually("the wiped node says why it does not serve", HEAL_LIMIT, async || {
         let state = node_state(this, 0).await?;
         anyhow::ensure!(state.state != "member", "it is a member again");
-        let told = state.reason.contains("empty") && state.reason.contains("different data folder");
-        anyhow::ensure!(told, "its reason is {:?}", state.reason);
+        let is_explained =
+            state.reason.contains("empty") && state.reason.contains("different data folder");
+        anyhow::ensure!(is_explained, "its reason is {:?}", state.reason);
         Ok(())
     })
     .await?;
@@ -449,8 +450,8 @@ async fn join_token_is_single_use_expires_and_is_bound_to_its_cluster() -> Resul
     let other_secret = if secret.starts_with('a') { "b" } else { "a" }.to_owned() + &secret[1..];
     let other_pin = "A".repeat(43); // 32 zero bytes, which match no member's certificate.
     for (secret, pins) in [(other_secret.as_str(), pins), (secret, &other_pin)] {
-        let wrong = format!("{version}.{id}.{secret}.{pins}");
-        let output = cluster.join(node, 0, &wrong).await?;
+        let bad_token = format!("{version}.{id}.{secret}.{pins}");
+        let output = cluster.join(node, 0, &bad_token).await?;
         anyhow::ensure!(output.code != 0, "joined with a changed token");
         anyhow::ensure!(node_state(&cluster, node).await?.state == "passive");
     }

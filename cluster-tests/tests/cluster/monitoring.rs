@@ -109,12 +109,13 @@ async fn unresponsive_node_is_reported_and_does_not_block_the_call() -> Result<(
     let admin = cluster.admin(leader)?;
     let began = std::time::Instant::now();
     let listed = list_all(&admin, 0, "").await?;
-    let told = listed.nodes.iter().find(|node| node.node == name).context("it is left out")?;
-    anyhow::ensure!(!told.answered && !told.why.is_empty(), "{told:?}");
+    let response = listed.nodes.iter().find(|node| node.node == name).context("it is left out")?;
+    anyhow::ensure!(!response.answered && !response.why.is_empty(), "{response:?}");
     let metrics = admin.monitoring().get_metrics(GetMetricsRequest::default()).await?.into_inner();
     anyhow::ensure!(metrics.nodes.len() == 3, "{metrics:?}");
-    let told = metrics.nodes.iter().filter_map(|node| node.node.as_ref());
-    let silent_ones: Vec<_> = told.filter(|node| !node.answered).map(|node| &node.node).collect();
+    let response = metrics.nodes.iter().filter_map(|node| node.node.as_ref());
+    let silent_ones: Vec<_> =
+        response.filter(|node| !node.answered).map(|node| &node.node).collect();
     anyhow::ensure!(silent_ones == [&name], "{silent_ones:?}");
     let took = began.elapsed();
     anyhow::ensure!(took < Duration::from_secs(8), "two questions took {took:?}");
@@ -140,9 +141,10 @@ async fn samples_contain_the_calls_and_outcomes_of_every_node() -> Result<()> {
     let samples_limit = Duration::from_secs(30); // The first sample takes up to 15 seconds.
     let third = cluster.admin(2)?;
     eventually("samples of all nodes", samples_limit, async || {
-        let told = third.monitoring().get_metrics(GetMetricsRequest::default()).await?.into_inner();
+        let response =
+            third.monitoring().get_metrics(GetMetricsRequest::default()).await?.into_inner();
         let mut seen = Vec::new();
-        for node in &told.nodes {
+        for node in &response.nodes {
             let of = node.node.as_ref().context("a node without a name")?;
             anyhow::ensure!(of.answered, "{of:?}");
             let sum = |field: fn(&rookery_proto::monitoring::v1::Sample) -> u64| {
@@ -165,8 +167,8 @@ async fn samples_contain_the_calls_and_outcomes_of_every_node() -> Result<()> {
 }
 
 async fn tail(caller: &Caller) -> Result<Streaming<TailRecordsResponse>, Status> {
-    let asked = TailRecordsRequest::default();
-    Ok(caller.audit().tail_records(asked).await?.into_inner())
+    let request = TailRecordsRequest::default();
+    Ok(caller.audit().tail_records(request).await?.into_inner())
 }
 
 /// Waits for the server to close a stream, and checks the reason.
@@ -213,13 +215,13 @@ async fn list(
     page_size: u32,
     token: &str,
 ) -> Result<ListConnectionsResponse, Status> {
-    let asked = ListConnectionsRequest {
+    let request = ListConnectionsRequest {
         thumbprint: whose.thumbprint(),
         page_size,
         page_token: token.to_owned(),
         local_only: false,
     };
-    Ok(caller.monitoring().list_connections(asked).await?.into_inner())
+    Ok(caller.monitoring().list_connections(request).await?.into_inner())
 }
 
 async fn list_all(
@@ -227,9 +229,9 @@ async fn list_all(
     page_size: u32,
     token: &str,
 ) -> Result<ListConnectionsResponse, Status> {
-    let asked =
+    let request =
         ListConnectionsRequest { page_size, page_token: token.to_owned(), ..Default::default() };
-    Ok(caller.monitoring().list_connections(asked).await?.into_inner())
+    Ok(caller.monitoring().list_connections(request).await?.into_inner())
 }
 
 async fn close(
@@ -238,13 +240,13 @@ async fn close(
     node: &str,
     connection_id: u64,
 ) -> Result<CloseConnectionsResponse, Status> {
-    let asked = CloseConnectionsRequest {
+    let request = CloseConnectionsRequest {
         thumbprint: whose.thumbprint(),
         node: node.to_owned(),
         connection_id,
         request_id: request_id(),
     };
-    Ok(caller.monitoring().close_connections(asked).await?.into_inner())
+    Ok(caller.monitoring().close_connections(request).await?.into_inner())
 }
 
 fn answered(nodes: &[NodeAnswer]) -> Vec<&str> {
@@ -318,9 +320,9 @@ async fn records(caller: &Caller, whose: &Identity) -> Result<Vec<AuditRecord>> 
         target: whose.thumbprint(),
         ..Filter::default()
     };
-    let asked =
+    let request =
         ListRecordsRequest { filter: Some(filter), oldest_first: true, ..Default::default() };
-    Ok(caller.audit().list_records(asked).await?.into_inner().records)
+    Ok(caller.audit().list_records(request).await?.into_inner().records)
 }
 
 /// Checks the audit records of closed connections: who closed them, whose connections they were, and how many.
@@ -374,8 +376,8 @@ async fn operators_cannot_close_admin_connections(
             outcome: AuditOutcome::Denied.into(),
             ..Filter::default()
         };
-        let asked = ListRecordsRequest { filter: Some(filter), ..Default::default() };
-        let records = admin.audit().list_records(asked).await?.into_inner().records;
+        let request = ListRecordsRequest { filter: Some(filter), ..Default::default() };
+        let records = admin.audit().list_records(request).await?.into_inner().records;
         let reasons: BTreeSet<_> = records.iter().map(|it| it.reason.as_str()).collect();
         let expected = BTreeSet::from(["MANAGE_FORBIDDEN", "OWN_CERTIFICATE"]);
         anyhow::ensure!(reasons == expected, "{records:#?}");
@@ -424,14 +426,14 @@ async fn forwarded_request_is_authorized_again(
         (operator, &look, ""),
         (operator, &figures, ""),
     ] {
-        let told = forward_as_member(cluster, author, call).await?;
-        let reason = match told {
+        let response = forward_as_member(cluster, author, call).await?;
+        let reason = match response {
             forward_response::Result::Refused(refusal) => refusal.reason,
             forward_response::Result::Local(_) => String::new(),
             forward_response::Result::Applied(_)
             | forward_response::Result::Read(_)
             | forward_response::Result::Led(_)
-            | forward_response::Result::Error(_) => anyhow::bail!("{told:?}"),
+            | forward_response::Result::Error(_) => anyhow::bail!("{response:?}"),
         };
         anyhow::ensure!(reason == expected, "{}: {call:?}: {reason}", author.name);
     }
@@ -449,11 +451,11 @@ async fn recorded_for_every_caller(
     let admin = cluster.admin(0)?;
     let lead = TransferLeaderRequest { group: "cluster".to_owned(), node_id: 1 };
     admin.cluster().transfer_leader(lead).await?;
-    let told = forward_as_member(cluster, administrator, promote).await?;
-    anyhow::ensure!(matches!(told, forward_response::Result::Led(_)), "{told:?}");
+    let response = forward_as_member(cluster, administrator, promote).await?;
+    anyhow::ensure!(matches!(response, forward_response::Result::Led(_)), "{response:?}");
     let filter = Filter { operation: "promote-node".to_owned(), ..Filter::default() };
-    let asked = ListRecordsRequest { filter: Some(filter), ..Default::default() };
-    let records = admin.audit().list_records(asked).await?.into_inner().records;
+    let request = ListRecordsRequest { filter: Some(filter), ..Default::default() };
+    let records = admin.audit().list_records(request).await?.into_inner().records;
     let by_member = |it: &AuditRecord| {
         it.outcome() == AuditOutcome::Started && it.node_id == 2 && it.target == "node 1"
     };

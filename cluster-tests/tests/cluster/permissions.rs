@@ -659,8 +659,8 @@ async fn a_caller_without_a_grant_cannot_tell_missing_from_forbidden(
                 let status = caller.get(database, "planted").await.err().context("was allowed")?;
                 let info = status.get_details_error_info().context("no ErrorInfo")?;
                 let metadata: BTreeMap<_, _> = info.metadata.into_iter().collect();
-                let told = format!("{:?} {} {metadata:?}", status.code(), status.message());
-                seen.insert(told.replace(database, "DATABASE"));
+                let description = format!("{:?} {} {metadata:?}", status.code(), status.message());
+                seen.insert(description.replace(database, "DATABASE"));
             }
             anyhow::ensure!(seen.len() == 1, "{name} can tell them apart: {seen:#?}");
         }

@@ -184,8 +184,8 @@ impl Client<'_> {
         let open = ["pkcs12", "-in", &pfx, "-passin", &pass, "-nodes", "-out", "opened.pem"];
         let legacy: &[&str] = if compatible { &["-legacy"] } else { &[] };
         tool(self.folder, "openssl", &[&open, legacy].concat()).await?;
-        let wrong = ["pkcs12", "-in", &pfx, "-passin", "pass:wrong", "-nodes"];
-        let refused = tool(self.folder, "openssl", &[&wrong, legacy].concat()).await;
+        let bad_password = ["pkcs12", "-in", &pfx, "-passin", "pass:wrong", "-nodes"];
+        let refused = tool(self.folder, "openssl", &[&bad_password, legacy].concat()).await;
         anyhow::ensure!(refused.is_err(), "the PFX opened under another password");
         std::fs::write(self.folder.join("request"), WHO_AM_I)?;
         let address = self.cluster.nodes[0].addresses.client;

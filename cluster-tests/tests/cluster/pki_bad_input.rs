@@ -103,9 +103,9 @@ fn judge(
     (code, blamed, says): (Code, &str, &str),
 ) -> Option<String> {
     let Err(status) = outcome else { return Some(format!("{what}: was accepted")) };
-    let as_told =
+    let is_as_expected =
         status.code() == code && field(&status) == blamed && status.message().contains(says);
-    if !as_told {
+    if !is_as_expected {
         return Some(format!("{what}: {status:?}, expected {code:?} for {blamed:?}: {says:?}"));
     }
     (took > TIME_MAX).then(|| format!("{what}: took {took:?}"))

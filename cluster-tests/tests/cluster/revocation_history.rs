@@ -135,8 +135,8 @@ impl Change {
     async fn make(&self, admins: &[Caller], first: usize) -> Result<()> {
         let began = Instant::now();
         for attempt in first.. {
-            let asked = self.ask(&admins[attempt % admins.len()]);
-            let status = match tokio::time::timeout(ATTEMPT_LIMIT, asked).await {
+            let request = self.ask(&admins[attempt % admins.len()]);
+            let status = match tokio::time::timeout(ATTEMPT_LIMIT, request).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(status)) => Some(status),
                 Err(_) => None,

@@ -183,14 +183,14 @@ async fn check(cluster: &mut Cluster, through: usize, row: &Row) -> Result<(Iden
     row.taken.from(&admin, &holder.thumbprint()).await?;
     let acknowledged = watch.now();
     tokio::time::sleep(AFTER).await;
-    for told in watch.finish().await? {
-        judge(&told, row.reasons, invoked, acknowledged)?;
+    for session_result in watch.finish().await? {
+        judge(&session_result, row.reasons, invoked, acknowledged)?;
     }
     Ok((holder, acknowledged - invoked))
 }
 
 fn judge(
-    told: &SessionResult,
+    session_result: &SessionResult,
     reasons: &[&str],
     invoked: Duration,
     acknowledged: Duration,
@@ -199,17 +199,18 @@ fn judge(
         Version { invoked: Duration::ZERO, acknowledged: Some(Duration::ZERO), allows: true },
         Version { invoked, acknowledged: Some(acknowledged), allows: false },
     ];
-    let line = told.line;
-    authorization_history::check(&versions, &told.requests)
+    let line = session_result.line;
+    authorization_history::check(&versions, &session_result.requests)
         .with_context(|| format!("{line:?}, revoked at {invoked:.1?} to {acknowledged:.1?}"))?;
-    let late = told.requests.iter().filter(|request| request.start > acknowledged).count();
+    let late =
+        session_result.requests.iter().filter(|request| request.start > acknowledged).count();
     anyhow::ensure!(
         late > 0,
         "{line:?}: no request started after the acknowledgement; {:?}",
-        told.last
+        session_result.last
     );
-    let last = told.last.as_ref().map(reason).unwrap_or_default();
-    anyhow::ensure!(reasons.contains(&last.as_str()), "{line:?}: told {:?}", told.last);
+    let last = session_result.last.as_ref().map(reason).unwrap_or_default();
+    anyhow::ensure!(reasons.contains(&last.as_str()), "{line:?}: told {:?}", session_result.last);
     Ok(())
 }
 
@@ -303,8 +304,8 @@ async fn a_certificate_that_expires_is_refused_and_its_streams_end() -> Result<(
         anyhow::ensure!(reason(&status) == "CERTIFICATE_EXPIRED", "told {status:?}");
     }
     tokio::time::sleep(AFTER).await;
-    for told in watch.finish().await? {
-        judge(&told, &["CERTIFICATE_EXPIRED"], expires - TOLERANCE, expires + TOLERANCE)?;
+    for session_result in watch.finish().await? {
+        judge(&session_result, &["CERTIFICATE_EXPIRED"], expires - TOLERANCE, expires + TOLERANCE)?;
     }
     cluster.finish().await
 }

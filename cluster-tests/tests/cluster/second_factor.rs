@@ -168,7 +168,7 @@ async fn calls(client: &Client) -> Vec<(&'static str, Result<(), Error>)> {
 }
 
 /// Checks that all calls on all running nodes succeed (if `reason` is empty), or that all fail with `reason`.
-async fn all_told(
+async fn check_all_nodes(
     cluster: &mut Cluster,
     identity: &Identity,
     session: Option<&Session>,
@@ -176,8 +176,8 @@ async fn all_told(
 ) -> Result<()> {
     for at in cluster.running() {
         for (what, outcome) in calls(&client(cluster, identity, at, session)?).await {
-            let told = outcome.as_ref().err().map_or("", Error::reason);
-            anyhow::ensure!(told == reason, "{what} on n{}: {outcome:?}", at + 1);
+            let actual = outcome.as_ref().err().map_or("", Error::reason);
+            anyhow::ensure!(actual == reason, "{what} on n{}: {outcome:?}", at + 1);
             if reason == "SECOND_FACTOR_REQUIRED" {
                 let failure = outcome.err().and_then(|error| error.failure().cloned());
                 let failure = failure.context("a refusal")?;
@@ -204,38 +204,39 @@ async fn login_and_logout_apply_to_every_node() -> Result<()> {
     let mut cluster = with_sales(3).await?;
     let alice = Holder::enrolled(&mut cluster, "alice", 1).await?;
     // The second factor becomes active once its first code is confirmed. Until then, the certificate alone is enough.
-    all_told(&mut cluster, &alice.identity, None, "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, None, "").await?;
     let first = alice.code(0)?;
     let confirmed = alice.confirm(&cluster, 0, &first).await?;
-    all_told(&mut cluster, &alice.identity, None, "SECOND_FACTOR_REQUIRED").await?;
-    all_told(&mut cluster, &alice.identity, Some(&confirmed), "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, None, "SECOND_FACTOR_REQUIRED").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&confirmed), "").await?;
     let forged = Session::new(&"ab".repeat(32), i64::MAX);
-    all_told(&mut cluster, &alice.identity, Some(&forged), "SECOND_FACTOR_REQUIRED").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&forged), "SECOND_FACTOR_REQUIRED").await?;
 
     // A code that was used on one node must be refused on all nodes.
     for at in 0..3 {
         let replayed = alice.log_in(&cluster, at, code(&first)).await;
-        let told = replayed.as_ref().err().map_or("", Error::reason);
-        anyhow::ensure!(told == "SECOND_FACTOR_CODE_USED", "n{}: {replayed:?}", at + 1);
+        let actual = replayed.as_ref().err().map_or("", Error::reason);
+        anyhow::ensure!(actual == "SECOND_FACTOR_CODE_USED", "n{}: {replayed:?}", at + 1);
     }
     // Another login replaces the session, and the old token becomes invalid.
     let opened = alice.log_in(&cluster, 1, code(&alice.code(1)?)).await?;
     let second = session(&opened);
-    all_told(&mut cluster, &alice.identity, Some(&second), "").await?;
-    all_told(&mut cluster, &alice.identity, Some(&confirmed), "SECOND_FACTOR_REQUIRED").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&second), "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&confirmed), "SECOND_FACTOR_REQUIRED")
+        .await?;
 
     // A new leader must accept the session too.
     let leader = cluster.leader("cluster").await?;
     cluster.nodes[leader].kill()?;
     cluster.leader("cluster").await?;
     cluster.ready().await?;
-    all_told(&mut cluster, &alice.identity, Some(&second), "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&second), "").await?;
     cluster.nodes[leader].start()?;
     cluster.ready().await?;
-    all_told(&mut cluster, &alice.identity, Some(&second), "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&second), "").await?;
 
     logout_is_strict(&cluster, &alice, &second).await?;
-    all_told(&mut cluster, &alice.identity, Some(&second), "SECOND_FACTOR_REQUIRED").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&second), "SECOND_FACTOR_REQUIRED").await?;
     let mut shown = alice.shown.clone();
     shown.push(opened.session_token);
     nothing_is_found(&cluster, &alice, &shown)?;
@@ -326,15 +327,15 @@ async fn wrong_codes_lock_a_second_factor_on_every_node() -> Result<()> {
     let alice = Holder::enrolled(&mut cluster, "alice", 0).await?;
     let confirmed = alice.confirm(&cluster, 0, &alice.code(0)?).await?;
     let right = alice.code(1)?;
-    let wrong = if right == "000000" { "000001" } else { "000000" };
+    let wrong_code = if right == "000000" { "000001" } else { "000000" };
     // A stolen certificate alone must not be enough. Five wrong codes lock the login, even if they were sent to
     // different nodes.
-    all_told(&mut cluster, &alice.identity, None, "SECOND_FACTOR_REQUIRED").await?;
+    check_all_nodes(&mut cluster, &alice.identity, None, "SECOND_FACTOR_REQUIRED").await?;
     for (place, at) in [0, 1, 2, 0, 1].into_iter().enumerate() {
         let proof = if place == 3 {
             log_in_request::Proof::RecoveryCode("AAAA-AAAA-AAAA-AAAA".into())
         } else {
-            code(wrong)
+            code(wrong_code)
         };
         let refused = alice.log_in(&cluster, at, proof).await.err().context("a wrong code")?;
         anyhow::ensure!(refused.reason() == "SECOND_FACTOR_WRONG_CODE", "{refused:?}");
@@ -342,7 +343,7 @@ async fn wrong_codes_lock_a_second_factor_on_every_node() -> Result<()> {
         anyhow::ensure!(left == Some((4 - place).to_string()), "{place}: {left:?}");
     }
     for at in 0..3 {
-        for proof in [code(&right), code(wrong), alice.recovery(0)] {
+        for proof in [code(&right), code(wrong_code), alice.recovery(0)] {
             let refused = alice.log_in(&cluster, at, proof).await.err().context("a locked one")?;
             anyhow::ensure!(refused.reason() == "SECOND_FACTOR_LOCKED", "{refused:?}");
             let after = refused.failure().and_then(|failure| failure.retry_after);
@@ -351,7 +352,7 @@ async fn wrong_codes_lock_a_second_factor_on_every_node() -> Result<()> {
         }
     }
     // The existing session must stay valid, so that a thief cannot lock the owner out.
-    all_told(&mut cluster, &alice.identity, Some(&confirmed), "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&confirmed), "").await?;
     // Malformed codes must be reported as malformed, and must not count as wrong codes.
     let malformed = alice.log_in(&cluster, 0, code("12345")).await.err().context("no code")?;
     anyhow::ensure!(malformed.reason() == "INVALID_ARGUMENT", "{malformed:?}");
@@ -363,7 +364,7 @@ async fn wrong_codes_lock_a_second_factor_on_every_node() -> Result<()> {
     };
     let admin = cluster.admin(1)?;
     SecondFactorServiceClient::new(admin.channel.clone()).remove(request).await?;
-    all_told(&mut cluster, &alice.identity, None, "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, None, "").await?;
     cluster.finish().await
 }
 
@@ -377,13 +378,13 @@ async fn session_expires_and_its_streams_end() -> Result<()> {
     anyhow::ensure!(opened.session_token.is_empty() && opened.recovery_codes_left == 9);
     let caller = cluster.nodes[2].caller(Some(&alice.identity))?;
     let stream = tokio::spawn(open_stream(caller.channel.clone()));
-    all_told(&mut cluster, &alice.identity, None, "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, None, "").await?;
     let used = alice.log_in(&cluster, 2, alice.recovery(4)).await.err().context("used")?;
     anyhow::ensure!(used.reason() == "SECOND_FACTOR_CODE_USED", "{used:?}");
     let ended = tokio::time::timeout(Duration::from_secs(12), stream).await??;
     anyhow::ensure!(ended.code() == Code::Unauthenticated, "{ended:?}");
     anyhow::ensure!(reason(&ended) == "RIGHTS_CHANGED", "{ended:?}");
-    all_told(&mut cluster, &alice.identity, None, "SECOND_FACTOR_REQUIRED").await?;
+    check_all_nodes(&mut cluster, &alice.identity, None, "SECOND_FACTOR_REQUIRED").await?;
     let status = status(&cluster, &alice.identity, 0, None).await?;
     anyhow::ensure!(status.enrolled && !status.logged_in && status.recovery_codes_left == 9);
     let too_long = alice.log_in_for(&cluster, 0, alice.recovery(5), 86_401, false).await;
@@ -434,7 +435,7 @@ async fn joining_nodes_verify_codes_and_removed_nodes_keep_no_current_secret() -
         Ok(alice.log_in(this, fourth, alice.recovery(0)).await?)
     })
     .await?;
-    all_told(&mut cluster, &alice.identity, Some(&session(&opened)), "").await?;
+    check_all_nodes(&mut cluster, &alice.identity, Some(&session(&opened)), "").await?;
 
     let id = cluster.status(fourth).await?.node.context("a node")?.id;
     let request =
@@ -450,7 +451,7 @@ async fn joining_nodes_verify_codes_and_removed_nodes_keep_no_current_secret() -
     .await?;
     for (place, at) in [(1, 0), (2, 1), (3, 2)] {
         let opened = alice.log_in(&cluster, at, alice.recovery(place)).await?;
-        all_told(&mut cluster, &alice.identity, Some(&session(&opened)), "").await?;
+        check_all_nodes(&mut cluster, &alice.identity, Some(&session(&opened)), "").await?;
     }
     cluster.finish().await
 }

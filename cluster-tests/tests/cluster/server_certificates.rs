@@ -410,12 +410,15 @@ async fn future_certificates_are_activated_when_they_become_valid() -> Result<()
     let (mut waits, mut installed) = (0, false);
     loop {
         let status = status(&admin).await?;
-        let asked = wall_ms(); // Read the clock last, so that the status is no newer than this time.
+        let requested_at = wall_ms(); // Read the clock last, so that the status is no newer than this time.
         if status.phase != "installing" {
-            anyhow::ensure!(asked >= begins, "at {asked}, before {begins}: {status:?}");
+            anyhow::ensure!(
+                requested_at >= begins,
+                "at {requested_at}, before {begins}: {status:?}"
+            );
             break;
         }
-        anyhow::ensure!(asked < begins + 5_000, "it does not begin: {status:?}");
+        anyhow::ensure!(requested_at < begins + 5_000, "it does not begin: {status:?}");
         installed = status.nodes.iter().all(|node| node.installed_unix_ms != 0);
         let swapped = status.nodes.iter().any(|node| node.swapped_unix_ms != 0);
         anyhow::ensure!(!swapped, "{status:?}");
@@ -531,8 +534,9 @@ async fn valid_files_are_reloaded_with_open_connections_and_invalid_ones_ignored
 
     std::fs::write(folder.join("node.crt"), "no certificate")?;
     eventually("the broken file is complained of", HEAL_LIMIT, async || {
-        let told = cluster.nodes[0].logged("cannot load the server certificate from its source");
-        anyhow::ensure!(told, "nothing in the log");
+        let reported =
+            cluster.nodes[0].logged("cannot load the server certificate from its source");
+        anyhow::ensure!(reported, "nothing in the log");
         Ok(())
     })
     .await?;
@@ -575,11 +579,11 @@ async fn node_with_an_expired_certificate_refuses_clients_until_it_is_replaced()
     now(&mut cluster, &[&short, &short, &short]).await?;
     let admin = cluster.admin(0)?;
     admin.get("sales", "first").await?;
-    let told = eventually("it expires", Duration::from_secs(15), async || {
+    let reported = eventually("it expires", Duration::from_secs(15), async || {
         admin.get("sales", "first").await.err().context("it is served")
     })
     .await?;
-    anyhow::ensure!(reason(&told) == "SERVER_CERTIFICATE_EXPIRED", "{told:?}");
+    anyhow::ensure!(reason(&reported) == "SERVER_CERTIFICATE_EXPIRED", "{reported:?}");
     let health = cluster.nodes[0].run(&["health"]).await?;
     anyhow::ensure!(
         health.code == 8 && health.stdout.contains("SERVER_CERTIFICATE_EXPIRED"),

@@ -100,11 +100,11 @@ async fn revocation_applies_to_the_next_request_and_ends_live_updates() -> Resul
     admin.post("/studio/certificate/state", &form).await?.leads_to(&page)?;
     for browser in &mut at {
         // The permission change closes the connection. The response on the next connection contains the reason.
-        let told = match browser.get("/studio").await {
-            Ok(told) => told,
+        let response = match browser.get("/studio").await {
+            Ok(response) => response,
             Err(_) => browser.get("/studio").await?,
         };
-        told.has(403, "Disabled certificate")?;
+        response.has(403, "Disabled certificate")?;
     }
     let ended = tokio::time::timeout(Duration::from_secs(5), live).await;
     anyhow::ensure!(ended.is_ok(), "the live stream goes on after the revocation");
@@ -161,11 +161,15 @@ async fn replacement_is_monitored_and_aborted_while_a_node_is_down() -> Result<(
     admin.post("/studio/certificates/server/abort", "").await?.leads_to(server)?;
     let page = admin.get(server).await?.has(200, "aborted")?;
     anyhow::ensure!(!page.text.contains("http-equiv=\"refresh\""), "{}", page.text);
-    let told = tokio::time::timeout(Duration::from_secs(10), live).await???;
-    anyhow::ensure!(told.header("content-type") == "text/event-stream", "{:?}", told.headers);
-    let first = told.text.find("Waiting for n3").context("the step before")?;
-    let last = told.text.find("aborted").context("the end")?;
-    anyhow::ensure!(first < last && told.text.contains("event: ended"), "{}", told.text);
+    let response = tokio::time::timeout(Duration::from_secs(10), live).await???;
+    anyhow::ensure!(
+        response.header("content-type") == "text/event-stream",
+        "{:?}",
+        response.headers
+    );
+    let first = response.text.find("Waiting for n3").context("the step before")?;
+    let last = response.text.find("aborted").context("the end")?;
+    anyhow::ensure!(first < last && response.text.contains("event: ended"), "{}", response.text);
     admin
         .post("/studio/certificates/server/abort", "")
         .await?

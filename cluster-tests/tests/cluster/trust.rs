@@ -172,20 +172,20 @@ async fn explanations_depend_on_the_caller(
         format!("{missing:?}").replace("absent", "DATABASE")
     );
     let admin = cluster.admin(2)?;
-    let told = explain(&admin, "", "read-document", "absent").await.unwrap_err();
-    assert_eq!(reason(&told), "NOT_FOUND");
+    let reported = explain(&admin, "", "read-document", "absent").await.unwrap_err();
+    assert_eq!(reason(&reported), "NOT_FOUND");
     // Explanations are also available for unregistered certificates.
     let stranger = Identity::new("stranger")?;
-    let told = explain(&admin, &stranger.thumbprint(), "view-topology", "").await?;
-    assert_eq!((told.allowed, told.reason.as_str()), (false, "CERTIFICATE_UNKNOWN"));
-    assert_eq!(told.remedies, ["register the certificate"]);
+    let reported = explain(&admin, &stranger.thumbprint(), "view-topology", "").await?;
+    assert_eq!((reported.allowed, reported.reason.as_str()), (false, "CERTIFICATE_UNKNOWN"));
+    assert_eq!(reported.remedies, ["register the certificate"]);
     let unknown = cluster.nodes[0].caller(Some(&stranger))?;
     let refused = explain(&unknown, "", "view-topology", "").await.unwrap_err();
     assert_eq!(reason(&refused), "CERTIFICATE_UNKNOWN");
     // If the request does not name an operation, the response explains all operations.
     let request = ExplainRequest { database: "sales".into(), ..Default::default() };
     let all = user.trust().explain(request).await?.into_inner();
-    let databases = all.explanations.iter().filter(|told| told.scope == "database").count();
+    let databases = all.explanations.iter().filter(|reported| reported.scope == "database").count();
     assert!(databases >= 50 && all.explanations.len() - databases >= 100);
     assert_eq!((all.name.as_str(), all.state.as_str()), ("reader", "valid"));
     Ok(())
@@ -194,9 +194,9 @@ async fn explanations_depend_on_the_caller(
 /// Follows the remedy that the explanation suggests. After that, the call must be allowed.
 async fn suggested_remedy_allows_the_call(cluster: &Cluster, reader: &Identity) -> Result<()> {
     let user = cluster.nodes[2].caller(Some(reader))?;
-    let told = explain(&user, "", "put-document", "sales").await?;
-    assert_eq!(told.remedies, ["grant Read/Write on sales to reader"]);
-    assert_eq!((told.have.as_str(), told.rule.as_str()), ("Read access", "B2.4a"));
+    let reported = explain(&user, "", "put-document", "sales").await?;
+    assert_eq!(reported.remedies, ["grant Read/Write on sales to reader"]);
+    assert_eq!((reported.have.as_str(), reported.rule.as_str()), ("Read access", "B2.4a"));
     let grants = [("sales", Access::ReadWrite)];
     cluster.admin(0)?.set_grants(&reader.thumbprint(), &grants).await?;
     assert!(explain(&user, "", "put-document", "sales").await?.allowed);
@@ -258,20 +258,20 @@ async fn who_am_i_answers_every_kind_of_caller() -> Result<()> {
     assert_eq!(me.days_left, -1);
 
     // Notifications must list the same certificates. An Operator gets all of them, a User only their own.
-    let told = async |identity: &Identity| -> Result<Vec<(String, String)>> {
+    let reported = async |identity: &Identity| -> Result<Vec<(String, String)>> {
         let caller = cluster.nodes[0].caller(Some(identity))?;
         let request = ListNotificationsRequest::default();
         let answer = caller.trust().list_notifications(request).await?.into_inner();
-        let mut told: Vec<_> =
+        let mut reported: Vec<_> =
             answer.notifications.into_iter().map(|it| (it.name, it.severity)).collect();
-        told.sort();
-        Ok(told)
+        reported.sort();
+        Ok(reported)
     };
     let pair = |name: &str, severity: &str| (name.to_owned(), severity.to_owned());
     let all = [pair("expired", "error"), pair("soon", "warning")];
-    assert_eq!(told(&operator).await?, all);
-    assert_eq!(told(&soon).await?, [pair("soon", "warning")]);
-    assert_eq!(told(&user).await?, []);
+    assert_eq!(reported(&operator).await?, all);
+    assert_eq!(reported(&soon).await?, [pair("soon", "warning")]);
+    assert_eq!(reported(&user).await?, []);
     cluster.finish().await
 }
 
@@ -407,10 +407,10 @@ async fn a_well_known_admin_works_everywhere_while_a_node_declares_it() -> Resul
     for caller in callers.iter().chain(&cluster.everywhere(Some(&breakglass))?) {
         eventually("the withdrawal is known", HEAL_LIMIT, async || {
             let outcome = topology(caller).await;
-            let told = outcome.as_ref().err().map(reason).unwrap_or_default();
+            let reported = outcome.as_ref().err().map(reason).unwrap_or_default();
             // The connection to the restarted node is closed.
             let gone = outcome.as_ref().is_err_and(|e| e.code() == tonic::Code::Unavailable);
-            anyhow::ensure!(told == "CERTIFICATE_UNKNOWN" || gone, "{outcome:?}");
+            anyhow::ensure!(reported == "CERTIFICATE_UNKNOWN" || gone, "{outcome:?}");
             Ok(())
         })
         .await?;

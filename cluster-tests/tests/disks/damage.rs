@@ -70,7 +70,7 @@ async fn judge_all(specimen: Specimen, cases: Vec<Case>) -> Result<()> {
 
 fn report(verdicts: &[(&'static str, String, bool, Verdict)]) -> Result<()> {
     let mut classes: BTreeMap<&str, [usize; 4]> = BTreeMap::new();
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for (class, what, fatal, verdict) in verdicts {
         let column = match verdict {
             Verdict::Refused(line) => {
@@ -82,12 +82,12 @@ fn report(verdicts: &[(&'static str, String, bool, Verdict)]) -> Result<()> {
                 1
             }
             Verdict::Whole if *fatal => {
-                wrong.push(format!("{class}: {what}: it runs, and must not"));
+                problems.push(format!("{class}: {what}: it runs, and must not"));
                 3
             }
             Verdict::Whole => 2,
             Verdict::Wrong(why) => {
-                wrong.push(format!("{class}: {what}: {why}"));
+                problems.push(format!("{class}: {what}: {why}"));
                 3
             }
         };
@@ -101,7 +101,7 @@ fn report(verdicts: &[(&'static str, String, bool, Verdict)]) -> Result<()> {
         table.add_row(std::iter::once(class.to_owned()).chain(counts));
     }
     println!("{table}");
-    anyhow::ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
 }
 

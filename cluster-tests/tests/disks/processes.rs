@@ -66,7 +66,7 @@ async fn paused_leader_returns_no_stale_data_after_resuming() -> Result<()> {
     })
     .await?;
     cluster.nodes[0].resume()?;
-    let mut told = std::collections::BTreeMap::new();
+    let mut reported = std::collections::BTreeMap::new();
     for (who, what, task) in waiting {
         let outcome = task.await?;
         let stale = match (who, what, &outcome) {
@@ -75,10 +75,10 @@ async fn paused_leader_returns_no_stale_data_after_resuming() -> Result<()> {
             _ => false,
         };
         let outcome = outcome.map_or_else(|code| format!("{code:?}"), |_| "Ok".to_owned());
-        *told.entry(format!("{who} {what}: {outcome}")).or_insert(0) += 1;
+        *reported.entry(format!("{who} {what}: {outcome}")).or_insert(0) += 1;
         anyhow::ensure!(!stale, "a {what} of {who} that had waited was answered {outcome}");
     }
-    println!("requests that waited in the socket of a paused leader: {told:?}");
+    println!("requests that waited in the socket of a paused leader: {reported:?}");
     cluster.ready_within(HEAL_LIMIT).await?;
     let stored = cluster_tests::workload::read_all(&cluster.admin(0)?, "ledger", "user/").await?;
     anyhow::ensure!(stored.is_empty(), "writes of the revoked certificate: {stored:?}");
@@ -208,11 +208,11 @@ async fn folders_and_keys_that_others_may_read_are_refused() -> Result<()> {
         );
         let output = start.await.map_err(|_| anyhow::anyhow!("{file} {mode:o}: it runs"))??;
         fs::set_permissions(&path, before)?;
-        let told = output.stderr.lines().last().unwrap_or_default().to_owned();
-        println!("{file} {mode:o}: {told}");
+        let reported = output.stderr.lines().last().unwrap_or_default().to_owned();
+        println!("{file} {mode:o}: {reported}");
         anyhow::ensure!(output.code != 0, "{file} {mode:o}: it ended with 0");
         let name = path.file_name().context("a name")?.to_string_lossy().into_owned();
-        anyhow::ensure!(told.contains(&name), "{file} {mode:o}: {told}");
+        anyhow::ensure!(reported.contains(&name), "{file} {mode:o}: {reported}");
     }
     node.start()?;
     cluster.ready().await?;
@@ -239,8 +239,8 @@ async fn node_memory_cannot_be_dumped_or_read() -> Result<()> {
             for file in ["mem", "maps", "environ"] {
                 let path = format!("/proc/{pid}/{file}");
                 let read = run("setpriv", &[&arguments[..], &[&path]].concat());
-                let told = read.err().map(|error| error.to_string()).unwrap_or_default();
-                anyhow::ensure!(told.contains("ermission denied"), "{path}: {told}");
+                let reported = read.err().map(|error| error.to_string()).unwrap_or_default();
+                anyhow::ensure!(reported.contains("ermission denied"), "{path}: {reported}");
             }
         }
     }

@@ -79,14 +79,14 @@ async fn planted(world: &World) -> Result<Vec<String>> {
     let mut paths: Vec<String> =
         ["/studio", "/studio/certificates", "/studio/audit"].map(str::to_owned).to_vec();
     let (mut taken, mut refused) = (0, 0);
-    for (at, odd) in ODD.into_iter().enumerate() {
+    for (at, input) in ODD.into_iter().enumerate() {
         let pem = Identity::new(&format!("odd {at}"))?.certificate_pem();
         let fields = [
             ("pem", pem.as_str()),
-            ("name", odd),
+            ("name", input),
             ("clearance", "user"),
-            ("note", odd),
-            ("owner", odd),
+            ("note", input),
+            ("owner", input),
             ("grant:sales", "read"),
         ];
         let answer = site.post("/studio/certificates/register", &fields).await?;
@@ -94,25 +94,27 @@ async fn planted(world: &World) -> Result<Vec<String>> {
         match answer.status {
             200 => taken += 1,
             400 => refused += 1,
-            status => anyhow::bail!("{odd:?} as a name: {status}"),
+            status => anyhow::bail!("{input:?} as a name: {status}"),
         }
         // These forms are invalid, so the response shows them again with the submitted values. The values must be
         // escaped.
         for path in
             ["/studio/certificates/generate", "/studio/databases/create", "/studio/document"]
         {
-            let fields = [("name", odd), ("db", "sales"), ("id", ""), ("json", odd), ("days", odd)];
+            let fields =
+                [("name", input), ("db", "sales"), ("id", ""), ("json", input), ("days", input)];
             let answer = site.post(path, &fields).await?;
-            anyhow::ensure!(answer.status == 400, "{path} with {odd:?}: {}", answer.status);
+            anyhow::ensure!(answer.status == 400, "{path} with {input:?}: {}", answer.status);
             foreign(path, &answer.text())?;
         }
-        let json = serde_json::json!({ odd: odd, "list": [odd], "customer": odd }).to_string();
-        let id = format!("odd/{at}/{}", odd.replace(|it: char| it.is_control(), ""));
+        let json =
+            serde_json::json!({ input: input, "list": [input], "customer": input }).to_string();
+        let id = format!("odd/{at}/{}", input.replace(|it: char| it.is_control(), ""));
         if put(&admin, "sales", &id, "odd", &json).await.is_ok() {
             taken += 1;
             paths.push(document(&id));
         }
-        let query: String = form_urlencoded::byte_serialize(odd.as_bytes()).collect();
+        let query: String = form_urlencoded::byte_serialize(input.as_bytes()).collect();
         paths.push(format!("/studio/certificates?q={query}&database={query}"));
         paths.push(format!("/studio/documents?db=sales&prefix={query}&columns={query}"));
         paths.push(format!("/studio/documents/create?db={query}&collection={query}"));
@@ -304,8 +306,8 @@ async fn forged_fields(world: &World) -> Result<()> {
         let status = answer.status;
         anyhow::ensure!(expected.contains(&status), "{name} {path} {fields:?}: {status}");
         let page = Html::read(&answer.text());
-        let told = page.text.contains(if status == 200 { NOT_SAVED } else { NOT_CHANGED });
-        anyhow::ensure!(told, "{name} {path} {fields:?}: it says {:?}", page.text);
+        let is_explained = page.text.contains(if status == 200 { NOT_SAVED } else { NOT_CHANGED });
+        anyhow::ensure!(is_explained, "{name} {path} {fields:?}: it says {:?}", page.text);
     }
     // Sending a field twice must not bypass the checks.
     let mut site = world.site("operator")?;

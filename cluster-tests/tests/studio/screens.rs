@@ -75,7 +75,7 @@ impl Album {
                 browser.resize(size).await?;
                 browser.goto(url).await?;
             }
-            let problems = self.look(browser, name, size, theme).await?;
+            let problems = self.inspect(browser, name, size, theme).await?;
             self.note(name, problems);
         }
         self.keyboard(browser, name).await
@@ -85,7 +85,7 @@ impl Album {
     pub(crate) async fn shown(&mut self, browser: &Browser, name: &str) -> Result<()> {
         for (size, theme) in self.variants() {
             browser.resize(size).await?;
-            let mut problems = self.look(browser, name, size, theme).await?;
+            let mut problems = self.inspect(browser, name, size, theme).await?;
             // The page was loaded in the wide window. Later layout shifts are caused by resizing it.
             problems.retain(|problem| size == WIDE || !problem.contains("moved while"));
             self.note(name, problems);
@@ -95,7 +95,7 @@ impl Album {
     }
 
     /// Takes a screenshot and returns the problems of the page.
-    async fn look(
+    async fn inspect(
         &mut self,
         browser: &Browser,
         name: &str,
@@ -103,7 +103,7 @@ impl Album {
         theme: Theme,
     ) -> Result<Vec<String>> {
         browser.prefer(theme).await?;
-        let found = browser.look(size, theme).await.with_context(|| name.to_owned())?;
+        let found = browser.inspect(size, theme).await.with_context(|| name.to_owned())?;
         self.contrast_lowest = self.contrast_lowest.min(found.contrast_lowest);
         self.texts += found.texts;
         self.shoot(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;

@@ -72,9 +72,9 @@ async fn explained(world: &World, name: &str) -> Result<BTreeMap<(String, String
             Err(status) if status.code() == tonic::Code::Unauthenticated => continue,
             Err(status) => return Err(status.into()),
         };
-        for told in answer.explanations {
-            let scope = if told.scope == "server" { "" } else { database };
-            all.insert((scope.to_owned(), told.operation.clone()), told);
+        for explanation in answer.explanations {
+            let scope = if explanation.scope == "server" { "" } else { database };
+            all.insert((scope.to_owned(), explanation.operation.clone()), explanation);
         }
     }
     Ok(all)
@@ -84,7 +84,7 @@ async fn explained(world: &World, name: &str) -> Result<BTreeMap<(String, String
 async fn every_page_and_form_agrees_with_the_permission_table_for_everybody() -> Result<()> {
     let world = World::start().await?.with_history().await?;
     let rights = Rights::ask(&world).await?;
-    let mut walk = Walk { rights, problems: Vec::new(), told: LEGEND.to_owned() };
+    let mut walk = Walk { rights, problems: Vec::new(), report: LEGEND.to_owned() };
     walk.row("", PEOPLE.map(str::to_owned))?;
     let place = pages::paths(&world).await?;
     let mut sites: BTreeMap<&str, Site> = BTreeMap::new();
@@ -97,30 +97,30 @@ async fn every_page_and_form_agrees_with_the_permission_table_for_everybody() ->
     for (path, needs) in FILES {
         walk.file(path, &place(path), *needs, &mut sites).await?;
     }
-    writeln!(walk.told, "\n== forms")?;
+    writeln!(walk.report, "\n== forms")?;
     for form in FORMS {
         walk.form(form, &world, &mut sites).await?;
     }
     let count = walk.problems.len();
     anyhow::ensure!(count == 0, "{count} problems:\n{}", walk.problems.join("\n"));
-    golden::check("golden/studio.txt", &walk.told)?;
+    golden::check("golden/studio.txt", &walk.report)?;
     world.cluster.finish().await
 }
 
 struct Walk {
     rights: Rights,
     problems: Vec<String>,
-    told: String,
+    report: String,
 }
 
 impl Walk {
     fn row(&mut self, label: &str, cells: [String; PEOPLE.len()]) -> Result<()> {
-        write!(self.told, "{label:<46}")?;
+        write!(self.report, "{label:<46}")?;
         for cell in cells {
-            write!(self.told, " {cell:<14}")?;
+            write!(self.report, " {cell:<14}")?;
         }
-        self.told.truncate(self.told.trim_end().len());
-        self.told.push('\n');
+        self.report.truncate(self.report.trim_end().len());
+        self.report.push('\n');
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl Walk {
                 shown.insert(name, html);
             }
         }
-        writeln!(self.told, "\n== {}  {}", page.name, page.path)?;
+        writeln!(self.report, "\n== {}  {}", page.name, page.path)?;
         self.row("(the page)", statuses)?;
         self.unknown_controls(page, &shown);
         for (label, needs) in page.controls {
@@ -241,9 +241,9 @@ impl Walk {
             }
             return "403 !".to_owned();
         }
-        let told = self.rights.of(name, needs);
+        let explanation = self.rights.of(name, needs);
         let (reason, required) =
-            told.map_or(("", ""), |it| (it.reason.as_str(), it.required.as_str()));
+            explanation.map_or(("", ""), |it| (it.reason.as_str(), it.required.as_str()));
         // When a rejected form is shown again, it explains the denial in prose instead of with a reason code. If the
         // user may not manage the target, the text mentions the target's clearance.
         let above = reason == "CLEARANCE_TOO_LOW"
@@ -287,7 +287,7 @@ impl Walk {
                 self.problems.push(format!("{path} by {name}: {}", cells[at]));
             }
         }
-        writeln!(self.told, "\n== file  {label}")?;
+        writeln!(self.report, "\n== file  {label}")?;
         self.row("(the file)", cells)
     }
 

@@ -185,8 +185,9 @@ struct End {
 
 impl From<&AuditRecord> for Record {
     fn from(record: &AuditRecord) -> Self {
-        let asked = record.asked.iter();
-        let asked = asked.map(|it| Field { name: it.name.clone(), value: it.value.clone() });
+        let request_fields = record.asked.iter();
+        let request_fields =
+            request_fields.map(|it| Field { name: it.name.clone(), value: it.value.clone() });
         let fields = |change: &AuditChange| {
             let fields = change.fields.iter().map(|it| Difference {
                 name: it.name.clone(),
@@ -216,7 +217,7 @@ impl From<&AuditRecord> for Record {
             count: record.count,
             first_unix_ms: record.first_unix_ms,
             last_unix_ms: record.last_unix_ms,
-            asked: asked.collect(),
+            asked: request_fields.collect(),
             changes,
             changes_left_out: record.changes_left_out,
             details: record.details.clone(),
@@ -239,7 +240,7 @@ impl From<Record> for AuditRecord {
             });
             fields.collect()
         };
-        let asked = line.asked.into_iter();
+        let request_fields = line.asked.into_iter();
         let changes = line.changes.into_iter();
         Self {
             sequence: line.sequence,
@@ -260,7 +261,7 @@ impl From<Record> for AuditRecord {
             count: line.count,
             first_unix_ms: line.first_unix_ms,
             last_unix_ms: line.last_unix_ms,
-            asked: asked.map(|it| AuditField { name: it.name, value: it.value }).collect(),
+            asked: request_fields.map(|it| AuditField { name: it.name, value: it.value }).collect(),
             changes: changes
                 .map(|it| AuditChange { record: it.record, fields: differences(it.fields) })
                 .collect(),
@@ -429,8 +430,8 @@ fn ended(
     certificates: &BTreeMap<Thumbprint, Vec<u8>>,
 ) -> Result<Verification, ChainError> {
     let walked = chain.end(end.sequence, &end.hash)?;
-    let told = (end.records, end.older, end.checkpoints);
-    if told != (walked.records, walked.older, walked.checkpoints) {
+    let claimed = (end.records, end.older, end.checkpoints);
+    if claimed != (walked.records, walked.older, walked.checkpoints) {
         let why = format!(
             "the last line declares {} records, {} older records and {} checkpoints, but the export contains {}, {} \
              and {}",
@@ -501,11 +502,11 @@ impl<R: BufRead> Lines<R> {
             return Ok(None);
         }
         self.number += 1;
-        let wrong = |why: String| ChainError::at(0, format!("line {} {why}", self.number));
+        let malformed = |why: String| ChainError::at(0, format!("line {} {why}", self.number));
         if bytes.pop() != Some(b'\n') {
-            return Err(wrong(format!("is truncated or longer than {bound} bytes")).into());
+            return Err(malformed(format!("is truncated or longer than {bound} bytes")).into());
         }
         let line = serde_json::from_slice(&bytes);
-        Ok(Some(line.map_err(|error| wrong(format!("is malformed: {error}")))?))
+        Ok(Some(line.map_err(|error| malformed(format!("is malformed: {error}")))?))
     }
 }

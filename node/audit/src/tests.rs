@@ -222,7 +222,7 @@ fn certificates(of: &[&TlsIdentity]) -> BTreeMap<Thumbprint, Vec<u8>> {
 fn verified(lines: &[String], of: &[&TlsIdentity]) -> Result<lines::Verification, ChainError> {
     let text = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     lines::verify(Cursor::new(text), &certificates(of)).map_err(|error| match error {
-        Verify::ChainError(wrong) => wrong,
+        Verify::ChainError(problem) => problem,
         Verify::Read(error) => panic!("{error}"),
     })
 }
@@ -250,8 +250,8 @@ fn tampered_export_fails_at_the_first_bad_record() {
     };
     let check = |what: &str, bad: u64, tampered: Vec<String>| {
         for certificates in [&[&node][..], &[]] {
-            let wrong = verified(&tampered, certificates).expect_err(what);
-            assert_eq!(wrong.sequence, bad, "{what}: {wrong}");
+            let error = verified(&tampered, certificates).expect_err(what);
+            assert_eq!(error.sequence, bad, "{what}: {error}");
         }
     };
     let change = |change: &dyn Fn(&mut Vec<String>)| {
@@ -298,16 +298,16 @@ fn forged_chain_fails_signature_verification() {
         let (of, node) = (other.thumbprint().to_string(), node.thumbprint().to_string());
         *line = line.replace(&of, &node);
     }
-    let wrong = verified(&claimed, &[&node]).unwrap_err();
-    assert_eq!(wrong.sequence, 10, "{wrong}");
+    let error = verified(&claimed, &[&node]).unwrap_err();
+    assert_eq!(error.sequence, 10, "{error}");
     // An export that was truncated before the first checkpoint, with a forged end.
     let honest = export(25, &node);
     let mut cut = honest[..9].to_vec();
     let mut ending = export(8, &other).pop().unwrap();
     ending = ending.replace(&other.thumbprint().to_string(), &node.thumbprint().to_string());
     cut.push(ending);
-    let wrong = verified(&cut, &[&node]).unwrap_err();
-    assert!(wrong.why.contains("not signed"), "{wrong}");
+    let error = verified(&cut, &[&node]).unwrap_err();
+    assert!(error.why.contains("not signed"), "{error}");
 }
 
 #[test]
@@ -328,6 +328,6 @@ fn chain_of_another_cluster_or_with_an_unsigned_anchor_fails() {
     super::lines::begin(CLUSTER, start, &mut begin);
     let mut lines = vec![String::from_utf8(begin).unwrap().trim_end().to_owned()];
     lines.extend_from_slice(&honest[twelfth + 1..]);
-    let wrong = verified(&lines, &[&node]).unwrap_err();
-    assert!(wrong.why.contains("checkpoint for the last pruned"), "{wrong}");
+    let error = verified(&lines, &[&node]).unwrap_err();
+    assert!(error.why.contains("checkpoint for the last pruned"), "{error}");
 }

@@ -139,20 +139,20 @@ pub fn operation(action: Action, target: &Target) -> ServerOperation {
 /// Returns a denial if a rule forbids the action. Rules are checked in this order: the actor's clearance, rules for all
 /// callers, protection of the last Cluster Admin.
 pub fn decide(actor: Clearance, action: Action, target: &Target) -> Result<(), Denied> {
-    let asked = Attempt { actor, action, target };
+    let attempt = Attempt { actor, action, target };
     match actor {
-        Clearance::User => return Err(asked.too_low()),
-        Clearance::Operator => asked.within_operators_reach()?,
+        Clearance::User => return Err(attempt.too_low()),
+        Clearance::Operator => attempt.within_operators_reach()?,
         Clearance::ClusterAdmin | Clearance::ClusterNode => {}
     }
     match action {
-        Action::Generate => asked.generate(),
-        Action::Upload => asked.upload(),
-        Action::Edit => asked.edit(),
-        Action::Delete => asked.delete(),
-        Action::Disable => asked.disable(),
-        Action::Enable => asked.enable(),
-        Action::Cut => asked.cut(),
+        Action::Generate => attempt.generate(),
+        Action::Upload => attempt.upload(),
+        Action::Edit => attempt.edit(),
+        Action::Delete => attempt.delete(),
+        Action::Disable => attempt.disable(),
+        Action::Enable => attempt.enable(),
+        Action::Cut => attempt.cut(),
     }
 }
 

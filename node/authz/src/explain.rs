@@ -333,20 +333,23 @@ mod tests {
 
     fn check_server(caller: Caller<'_>, who: Option<&Registration>) -> usize {
         for operation in ServerOperation::ALL.iter().copied() {
-            let told = explain_server(caller, operation, NOW);
+            let explanation = explain_server(caller, operation, NOW);
             let decided = decide_server(caller, operation, NOW, 0);
-            assert_eq!(told.allowed, decided.is_ok(), "{}: {who:?}", operation.name());
-            assert_eq!(told.rule, operation.rule_id());
+            assert_eq!(explanation.allowed, decided.is_ok(), "{}: {who:?}", operation.name());
+            assert_eq!(explanation.rule, operation.rule_id());
             let Err(denied) = decided else {
-                assert!(told.remedies.is_empty() && told.reason.is_none());
+                assert!(explanation.remedies.is_empty() && explanation.reason.is_none());
                 continue;
             };
-            assert_eq!((told.reason, &told.have), (Some(denied.reason), &denied.have));
+            assert_eq!(
+                (explanation.reason, &explanation.have),
+                (Some(denied.reason), &denied.have)
+            );
             match operation.rule() {
-                ServerRule::SetupOnly => assert_eq!(told.remedies, []),
+                ServerRule::SetupOnly => assert_eq!(explanation.remedies, []),
                 // Authorization accepts any certificate here, because the join token is checked later, in `apply`.
                 ServerRule::JoinToken => {
-                    assert_eq!(told.remedies.last(), Some(&Remedy::ShowToken));
+                    assert_eq!(explanation.remedies.last(), Some(&Remedy::ShowToken));
                 }
                 ServerRule::Public
                 | ServerRule::Registered
@@ -355,10 +358,15 @@ mod tests {
                 | ServerRule::OperatorFiltered
                 | ServerRule::ClusterAdmin
                 | ServerRule::Member => {
-                    assert!(!told.remedies.is_empty(), "{}: {who:?}", operation.name());
-                    let cured = cured(who, &told.remedies);
+                    assert!(!explanation.remedies.is_empty(), "{}: {who:?}", operation.name());
+                    let cured = cured(who, &explanation.remedies);
                     let again = decide_server(Caller::Registered(&cured), operation, NOW, 0);
-                    assert!(again.is_ok(), "{}: {who:?} {:?}", operation.name(), told.remedies);
+                    assert!(
+                        again.is_ok(),
+                        "{}: {who:?} {:?}",
+                        operation.name(),
+                        explanation.remedies
+                    );
                 }
             }
         }
@@ -367,17 +375,20 @@ mod tests {
 
     fn check_database(caller: Caller<'_>, who: Option<&Registration>) -> usize {
         for operation in DatabaseOperation::ALL.iter().copied() {
-            let told = explain_database(caller, operation, Some(DATABASE), NOW);
+            let explanation = explain_database(caller, operation, Some(DATABASE), NOW);
             let decided = decide_database(caller, operation, DATABASE, NOW, 0);
-            assert_eq!(told.allowed, decided.is_ok(), "{}: {who:?}", operation.name());
+            assert_eq!(explanation.allowed, decided.is_ok(), "{}: {who:?}", operation.name());
             let Err(denied) = decided else {
-                assert!(told.remedies.is_empty() && told.reason.is_none());
+                assert!(explanation.remedies.is_empty() && explanation.reason.is_none());
                 continue;
             };
-            assert_eq!((told.reason, &told.have), (Some(denied.reason), &denied.have));
-            let cured = cured(who, &told.remedies);
+            assert_eq!(
+                (explanation.reason, &explanation.have),
+                (Some(denied.reason), &denied.have)
+            );
+            let cured = cured(who, &explanation.remedies);
             let again = decide_database(Caller::Registered(&cured), operation, DATABASE, NOW, 0);
-            assert!(again.is_ok(), "{}: {who:?} {:?}", operation.name(), told.remedies);
+            assert!(again.is_ok(), "{}: {who:?} {:?}", operation.name(), explanation.remedies);
         }
         DatabaseOperation::ALL.len()
     }
@@ -416,14 +427,14 @@ mod tests {
             not_after: Timestamp(0),
             ..registration(Clearance::User, Some(Access::Read), false)
         };
-        let told = explain_database(
+        let explanation = explain_database(
             Caller::Registered(&expired),
             DatabaseOperation::PutDocument,
             Some(DATABASE),
             NOW,
         );
         let words: Vec<String> =
-            told.remedies.iter().map(|remedy| remedy.words("alice", "sales")).collect();
+            explanation.remedies.iter().map(|remedy| remedy.words("alice", "sales")).collect();
         assert_eq!(
             words,
             [
@@ -433,8 +444,9 @@ mod tests {
             ]
         );
         let user = registration(Clearance::User, None, false);
-        let told = explain_server(Caller::Registered(&user), ServerOperation::CreateDatabase, NOW);
-        let words = told.remedies[0].words("alice", "");
+        let explanation =
+            explain_server(Caller::Registered(&user), ServerOperation::CreateDatabase, NOW);
+        let words = explanation.remedies[0].words("alice", "");
         assert_eq!(words, "grant Operator clearance to alice");
 
         let admin = registration(Clearance::ClusterAdmin, None, false);
@@ -452,11 +464,11 @@ mod tests {
                 "set up a second factor for alice and confirm it with a code",
             ),
         ] {
-            let told = explain_server(caller, ServerOperation::CreateDatabase, NOW);
-            assert_eq!(told.reason, Some(reason));
-            let told: Vec<String> =
-                told.remedies.iter().map(|remedy| remedy.words("alice", "")).collect();
-            assert_eq!(told, [words]);
+            let explanation = explain_server(caller, ServerOperation::CreateDatabase, NOW);
+            assert_eq!(explanation.reason, Some(reason));
+            let explanation: Vec<String> =
+                explanation.remedies.iter().map(|remedy| remedy.words("alice", "")).collect();
+            assert_eq!(explanation, [words]);
         }
     }
 }

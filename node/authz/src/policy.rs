@@ -52,20 +52,20 @@ pub fn decide_server(
     at: Timestamp,
     revision: u64,
 ) -> Result<Permit, Denied> {
-    let asked = Requirement::server(operation, revision);
+    let requirement = Requirement::server(operation, revision);
     let caller = AccessRequest { caller, demand: demand(operation), at };
     let author = match operation.rule() {
         ServerRule::Public => anyone(caller.caller),
-        ServerRule::JoinToken => presented(&caller).map_err(|why| asked.certificate(why))?,
+        ServerRule::JoinToken => presented(&caller).map_err(|why| requirement.certificate(why))?,
         ServerRule::Registered | ServerRule::RegisteredFiltered => {
-            proven(&caller).map_err(|why| asked.certificate(why))?.author()
+            proven(&caller).map_err(|why| requirement.certificate(why))?.author()
         }
         ServerRule::Operator | ServerRule::OperatorFiltered => {
-            cleared(&caller, Clearance::Operator, &asked)?
+            cleared(&caller, Clearance::Operator, &requirement)?
         }
-        ServerRule::ClusterAdmin => cleared(&caller, Clearance::ClusterAdmin, &asked)?,
-        ServerRule::Member => member(&caller, &asked)?,
-        ServerRule::SetupOnly => return Err(asked.setup_over()),
+        ServerRule::ClusterAdmin => cleared(&caller, Clearance::ClusterAdmin, &requirement)?,
+        ServerRule::Member => member(&caller, &requirement)?,
+        ServerRule::SetupOnly => return Err(requirement.setup_over()),
     };
     Ok(Permit::new(operation, author, revision))
 }
@@ -82,12 +82,12 @@ pub fn decide_database(
     at: Timestamp,
     revision: u64,
 ) -> Result<DatabasePermit, Denied> {
-    let asked = Requirement::database(operation, revision);
-    let who =
-        proven(&AccessRequest::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
+    let requirement = Requirement::database(operation, revision);
+    let who = proven(&AccessRequest::of_database(caller, at))
+        .map_err(|why| requirement.certificate(why))?;
     let have = who.0.access(database);
     if have.is_none_or(|have| have < operation.required()) {
-        return Err(asked.access_denied(have.map(|have| have.label())));
+        return Err(requirement.access_denied(have.map(|have| have.label())));
     }
     Ok(DatabasePermit::new(operation, database, who.author(), revision))
 }
@@ -120,13 +120,13 @@ pub fn decide_missing_database(
     at: Timestamp,
     revision: u64,
 ) -> Result<(), Denied> {
-    let asked = Requirement::database(operation, revision);
-    let who =
-        proven(&AccessRequest::of_database(caller, at)).map_err(|why| asked.certificate(why))?;
+    let requirement = Requirement::database(operation, revision);
+    let who = proven(&AccessRequest::of_database(caller, at))
+        .map_err(|why| requirement.certificate(why))?;
     if who.0.clearance.covers(Clearance::Operator) {
         Ok(())
     } else {
-        Err(asked.access_denied(None))
+        Err(requirement.access_denied(None))
     }
 }
 
@@ -254,27 +254,31 @@ fn presented<'a>(asking: &AccessRequest<'a>) -> Result<Author, CertificateFault<
 fn cleared(
     asking: &AccessRequest<'_>,
     required: Clearance,
-    asked: &Requirement,
+    requirement: &Requirement,
 ) -> Result<Author, Denied> {
-    let who = proven(asking).map_err(|why| asked.certificate(why))?;
+    let who = proven(asking).map_err(|why| requirement.certificate(why))?;
     if who.0.clearance.covers(required) {
         Ok(who.author())
     } else {
-        Err(asked.clearance_too_low(who.0.clearance))
+        Err(requirement.clearance_too_low(who.0.clearance))
     }
 }
 
 /// Accepts members. Ignores the dates of their node certificates: otherwise, a cluster whose certificates have all
 /// expired could never agree on new ones. A removed node or a replaced certificate is no longer in the registry.
-fn member(asking: &AccessRequest<'_>, asked: &Requirement) -> Result<Author, Denied> {
+fn member(asking: &AccessRequest<'_>, requirement: &Requirement) -> Result<Author, Denied> {
     if let Caller::Registered(who) = asking.caller
         && who.is_member()
         && !who.disabled
     {
         return Ok(AuthenticatedCaller(who).author());
     }
-    let who = proven(asking).map_err(|why| asked.certificate(why))?;
-    if who.0.is_member() { Ok(who.author()) } else { Err(asked.not_a_member(who.0.clearance)) }
+    let who = proven(asking).map_err(|why| requirement.certificate(why))?;
+    if who.0.is_member() {
+        Ok(who.author())
+    } else {
+        Err(requirement.not_a_member(who.0.clearance))
+    }
 }
 
 /// An operation's requirement, for use in denial messages.

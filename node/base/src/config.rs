@@ -713,7 +713,7 @@ impl Config {
     /// [`Error::Invalid`], listing all problems, if any check fails.
     pub fn check_files(&self, loaded_from: &Path) -> Result<(), Error> {
         let mut problems = Vec::new();
-        let mut look = |key: &str, path: &Path, secret: bool| {
+        let mut check_file = |key: &str, path: &Path, secret: bool| {
             let opened =
                 if secret { secret_file::open(path) } else { secret_file::open_regular(path) };
             if let Err(why) = opened {
@@ -726,27 +726,27 @@ impl Config {
             }
         };
         if self.tls.certificate_exec.is_none() && self.tls.pfx.is_none() {
-            look("tls.certificate", &self.tls.certificate, false);
-            look("tls.key", &self.tls.key, true);
+            check_file("tls.certificate", &self.tls.certificate, false);
+            check_file("tls.key", &self.tls.key, true);
         }
         for (key, file) in
             [("tls.pfx", &self.tls.pfx), ("tls.pfx_password_file", &self.tls.pfx_password_file)]
         {
             if let Some(file) = file {
-                look(key, file, true);
+                check_file(key, file, true);
             }
         }
         if let Some(ca) = &self.tls.ca {
-            look("tls.ca", ca, false);
+            check_file("tls.ca", ca, false);
         }
         // If `[encryption.next]` is set, the data folder may already use the next master key. This is not known until
         // startup, so the current key file is allowed to be missing.
         let current = self.encryption.files().filter(|_| self.encryption.next.is_none());
         for (key, file) in current {
-            look(key, file, true);
+            check_file(key, file, true);
         }
         if let Some(file) = &self.formation.file {
-            look("formation.file", file, false);
+            check_file("formation.file", file, false);
         }
         let socket = self.admin_socket();
         if std::os::unix::net::SocketAddr::from_pathname(&socket).is_err() {

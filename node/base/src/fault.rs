@@ -123,19 +123,19 @@ pub fn reached(name: &'static str) -> io::Result<()> {
 /// # Errors
 /// Fails if a fault point is unknown, or an action is invalid.
 pub fn arm() -> Result<(), String> {
-    let Ok(asked) = std::env::var("FAILPOINTS") else { return Ok(()) };
+    let Ok(setting) = std::env::var("FAILPOINTS") else { return Ok(()) };
     if cfg!(not(feature = "fault-points")) {
         tracing::warn!("FAILPOINTS is set, but this binary was built without fault points");
         return Ok(());
     }
-    for point in asked.split(';').map(str::trim).filter(|point| !point.is_empty()) {
+    for point in setting.split(';').map(str::trim).filter(|point| !point.is_empty()) {
         let (name, actions) = point.split_once('=').unwrap_or((point, ""));
         if !is_known(name) {
             return Err(format!("FAILPOINTS contains the unknown fault point `{name}`"));
         }
         configure(name, actions).map_err(|why| format!("FAILPOINTS, `{name}`: {why}"))?;
     }
-    tracing::warn!(points = asked, "FAILPOINTS is set: fault injection is enabled on this node");
+    tracing::warn!(points = setting, "FAILPOINTS is set: fault injection is enabled on this node");
     Ok(())
 }
 

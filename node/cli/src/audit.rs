@@ -282,13 +282,13 @@ fn verify_file(session: &mut Session, file: &Path, certs: &[PathBuf]) -> Result<
             session.out.one("intact", &verified_row(&verified))
         }
         Err(Verify::Read(error)) => Err(CommandError::file(file, &error)),
-        Err(Verify::ChainError(wrong)) => {
+        Err(Verify::ChainError(problem)) => {
             let row = Row::new()
                 .with("intact", false)
-                .with("bad_sequence", wrong.sequence)
-                .with("why", wrong.why.clone());
+                .with("bad_sequence", problem.sequence)
+                .with("why", problem.why.clone());
             session.out.one("intact", &row)?;
-            Err(CommandError::check(wrong.to_string()))
+            Err(CommandError::check(problem.to_string()))
         }
     }
 }
@@ -363,7 +363,7 @@ fn row(record: &AuditRecord) -> Row {
         .with("remote", record.remote.clone())
         .with("request_id", request_id.map_or_else(|_| String::new(), |id| id.to_string()))
         .with("index", record.index)
-        .with("asked", asked(record))
+        .with("asked", request_fields(record))
         .with("changes", changes(record))
         .with("changes_left_out", record.changes_left_out)
         .with("details", record.details.clone())
@@ -372,7 +372,7 @@ fn row(record: &AuditRecord) -> Row {
         .with("hash", hex::encode(&record.hash))
 }
 
-fn asked(record: &AuditRecord) -> Value {
+fn request_fields(record: &AuditRecord) -> Value {
     let fields = record.asked.iter().map(|it| (it.name.clone(), Value::from(it.value.clone())));
     fields.collect::<serde_json::Map<_, _>>().into()
 }

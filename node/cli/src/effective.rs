@@ -70,8 +70,8 @@ impl Effective {
         let rows: Vec<Row> = answer
             .explanations
             .iter()
-            .filter(|told| !self.denied || !told.allowed)
-            .map(|told| row(&answer, told))
+            .filter(|explanation| !self.denied || !explanation.allowed)
+            .map(|explanation| row(&answer, explanation))
             .collect();
         match (one, rows.as_slice()) {
             (true, [row]) => session.out.one("operation", row),
@@ -90,23 +90,23 @@ fn headline(answer: &proto::ExplainResponse) -> String {
     format!("{name} ({}), {}", answer.thumbprint, answer.state)
 }
 
-fn row(answer: &proto::ExplainResponse, told: &proto::Explanation) -> Row {
-    let told = told.clone();
+fn row(answer: &proto::ExplainResponse, explanation: &proto::Explanation) -> Row {
+    let explanation = explanation.clone();
     Row::new()
         .with("name", answer.name.clone())
         .with("thumbprint", answer.thumbprint.clone())
         .with("clearance", clearance_name(answer.clearance))
         .with("state", answer.state.clone())
-        .with("scope", told.scope)
-        .with("operation", told.operation)
-        .with("summary", told.summary)
-        .with("allowed", told.allowed)
-        .with("rule", told.rule)
-        .with("required", told.required)
-        .with("have", told.have)
-        .with("reason", told.reason)
-        .with("remedies", told.remedies)
-        .with("note", told.note)
+        .with("scope", explanation.scope)
+        .with("operation", explanation.operation)
+        .with("summary", explanation.summary)
+        .with("allowed", explanation.allowed)
+        .with("rule", explanation.rule)
+        .with("required", explanation.required)
+        .with("have", explanation.have)
+        .with("reason", explanation.reason)
+        .with("remedies", explanation.remedies)
+        .with("note", explanation.note)
 }
 
 async fn who_may(

@@ -538,7 +538,8 @@ mod tests {
             let plan = Plan { listen, ..plan(&[], folder.path()) };
             let text = plan.configuration(&node, true).unwrap();
             let config: toml::Value = toml::from_str(&text).unwrap();
-            let found = ["client", "peer"].map(|which| config["listen"][which].as_str().unwrap());
+            let found =
+                ["client", "peer"].map(|listener| config["listen"][listener].as_str().unwrap());
             assert_eq!(found, expected, "{}", node.client);
         };
         check("n1=127.0.0.1:1,127.0.0.2:2", None, ["127.0.0.1:1", "127.0.0.2:2"]);

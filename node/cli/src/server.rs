@@ -210,7 +210,7 @@ impl Health {
         let (serving, status) = match serving(&address, &state, session.global.timeout).await? {
             // Either the handshake fails, or the node rejects every caller.
             _ if days_left < 0 => (false, "SERVER_CERTIFICATE_EXPIRED".to_owned()),
-            told => told,
+            response => response,
         };
         warn_of_expiry(&state.node_name, days_left);
         let row = Row::new()

@@ -129,8 +129,9 @@ fn commands_in_the_documents_exist() {
                 words.pop(); // The text omits the value of the option.
             }
             if let Err(error) = parse(words) {
-                let wrong = [InvalidSubcommand, InvalidValue, UnknownArgument, ValueValidation];
-                assert!(!wrong.contains(&error.kind()), "{file}: `{span}`: {error}");
+                let usage_errors =
+                    [InvalidSubcommand, InvalidValue, UnknownArgument, ValueValidation];
+                assert!(!usage_errors.contains(&error.kind()), "{file}: `{span}`: {error}");
             }
         }
     }

@@ -144,17 +144,17 @@ async fn notifications(session: &mut Session) -> Result<()> {
     session.out.list(NOTIFICATIONS, "thumbprint", &rows)
 }
 
-fn notification(told: proto::Notification) -> Row {
+fn notification(notice: proto::Notification) -> Row {
     Row::new()
-        .with("severity", told.severity)
-        .with("kind", told.kind)
-        .with("name", told.name)
-        .with("clearance", clearance_name(told.clearance))
-        .with("days_left", told.days_left)
-        .with("expires", time(told.not_after_unix_ms))
-        .with("since", time(told.since_unix_ms))
-        .with("thumbprint", told.thumbprint)
-        .with("message", told.message)
+        .with("severity", notice.severity)
+        .with("kind", notice.kind)
+        .with("name", notice.name)
+        .with("clearance", clearance_name(notice.clearance))
+        .with("days_left", notice.days_left)
+        .with("expires", time(notice.not_after_unix_ms))
+        .with("since", time(notice.since_unix_ms))
+        .with("thumbprint", notice.thumbprint)
+        .with("message", notice.message)
 }
 
 impl Policy {

@@ -95,18 +95,18 @@ impl Witness {
         cluster: &ClusterCommand,
         registry: &Registry,
     ) -> Self {
-        let asked = changes::asked(cluster);
+        let summary = changes::summarize(cluster);
         let mut record = AuditRecord {
             at_unix_ms: command.at_unix_ms,
             index,
             node_id: command.origin_node_id,
-            operation: operation_name(cluster, &asked.kind),
-            target: asked.target,
+            operation: operation_name(cluster, &summary.kind),
+            target: summary.target,
             actor: command.author.iter().copied().take(32).collect(),
             actor_name: actor_name(command, registry),
             request_id: command.request_id.iter().copied().take(16).collect(),
             count: 1,
-            asked: asked.fields,
+            asked: summary.fields,
             ..AuditRecord::default()
         };
         if let Some(cluster_command::Command::RecordAction(action)) = &cluster.command {
@@ -121,7 +121,7 @@ impl Witness {
         let is_unprivileged = Thumbprint::from_bytes(&command.author)
             .is_ok_and(|author| is_unprivileged(registry, &author, cluster));
         let trace = typed(cluster).map_or(Trace::Administrative, Command::trace);
-        Self { record, kind: asked.kind, trace, is_unprivileged }
+        Self { record, kind: summary.kind, trace, is_unprivileged }
     }
 
     /// Writes the record of a command that was applied.

@@ -67,13 +67,13 @@ impl AuditView {
     /// Fails if the chain head is malformed.
     pub fn start(&self) -> Result<Start, ChainError> {
         let hash = |bytes: &[u8]| {
-            let wrong = |_| {
+            let malformed = |_| {
                 ChainError::at(
                     self.head.anchor_sequence,
                     "the hash saved when the audit log was pruned is not a valid SHA-256 hash",
                 )
             };
-            Hash::try_from(bytes).map_err(wrong)
+            Hash::try_from(bytes).map_err(malformed)
         };
         let older = self.head.older_anchor.clone().unwrap_or_default();
         Ok(Start {

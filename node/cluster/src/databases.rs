@@ -180,12 +180,12 @@ impl ApplyContext<'_, '_> {
             self.registry.nodes().map(|node| (node.id, 0)).collect();
         let replicas = match usize::try_from(replicas).unwrap_or(usize::MAX) {
             0 => REPLICAS_DEFAULT.min(used.len()),
-            asked if asked > used.len() => {
+            request if request > used.len() => {
                 let message =
                     format!("cannot exceed the number of nodes in the cluster ({})", used.len());
                 return Err(check::invalid("replicas", message));
             }
-            asked => asked,
+            request => request,
         };
         for database in self.registry.databases() {
             for id in &database.node_ids {

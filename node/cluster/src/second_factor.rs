@@ -294,7 +294,7 @@ impl Command for NoteWrongCode {
         let mut record = state.factor_in_force(&self.thumbprint)?;
         let now = state.entry.at.0;
         let counts_from = now.saturating_sub(millis(limits::WRONG_CODE_WINDOW));
-        record.wrong_unix_ms.retain(|wrong| *wrong > counts_from);
+        record.wrong_unix_ms.retain(|failed_at| *failed_at > counts_from);
         record.wrong_unix_ms.push(now);
         let left = limits::WRONG_CODES_MAX.saturating_sub(record.wrong_unix_ms.len());
         if left == 0 {

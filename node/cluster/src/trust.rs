@@ -104,7 +104,7 @@ pub struct LastUse {
     /// The node that last accepted the certificate.
     pub node: NodeId,
     /// The threshold of the last expiry notice, in days.
-    pub told: Option<u32>,
+    pub notified_days: Option<u32>,
 }
 
 impl LastUse {
@@ -112,7 +112,7 @@ impl LastUse {
         Self {
             at: Timestamp(record.at_unix_ms),
             node: NodeId(record.node_id),
-            told: record.told.checked_sub(1),
+            notified_days: record.told.checked_sub(1),
         }
     }
 
@@ -121,7 +121,7 @@ impl LastUse {
             thumbprint: thumbprint.as_bytes().to_vec(),
             at_unix_ms: self.at.0,
             node_id: self.node.0,
-            told: self.told.map_or(0, |days| days + 1),
+            told: self.notified_days.map_or(0, |days| days + 1),
         }
     }
 }

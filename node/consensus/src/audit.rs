@@ -76,12 +76,12 @@ impl Consensus {
     pub async fn audit_heads(&self, view: &AuditView) -> Vec<PeerHead> {
         let me = self.node_id();
         let others = view.registry().nodes().filter(|node| node.id != me.0).cloned();
-        let asked = others.map(|node| async move {
+        let requests = others.map(|node| async move {
             let node_id = NodeId(node.id);
             let hash = self.audit_hash_of(node_id, view.head().sequence).await;
             PeerHead { node: node_id, name: node.name.clone(), hash }
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
     /// Returns another node's hash of a record. If the node has not applied the record yet, asks again until

@@ -166,7 +166,7 @@ impl Consensus {
         match self.room.level() {
             Level::Enough => true,
             Level::Low if group == GroupId::CLUSTER => true,
-            Level::Low => !self.room.is_last_quarter_reached() && !self.others_do_without(group),
+            Level::Low => !self.room.is_last_quarter_reached() && !self.majority_has_space(group),
             Level::None => false,
         }
     }
@@ -174,7 +174,7 @@ impl Consensus {
     /// Returns whether a majority of a group's voters has space. If not, voters with full disks must accept the
     /// leader's remaining entries. Otherwise nothing could be committed, and even reads would fail. The leader then
     /// accepts only commands that free space.
-    fn others_do_without(&self, group: GroupId) -> bool {
+    fn majority_has_space(&self, group: GroupId) -> bool {
         let Some(group) = self.groups.find(group) else { return true };
         let voters: BTreeSet<NodeId> = group.raft.voter_ids().map(NodeId).collect();
         let full = self.full_nodes().intersection(&voters).count();
@@ -182,7 +182,7 @@ impl Consensus {
     }
 
     /// If this node's disk is full, transfers leadership of all its groups to other nodes.
-    pub(super) async fn hand_over_for_want_of_room(&self) {
+    pub(super) async fn hand_over_if_disk_full(&self) {
         if !self.is_full() {
             return;
         }

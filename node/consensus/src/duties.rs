@@ -101,7 +101,7 @@ impl Consensus {
     /// Runs the leader's periodic tasks once: creates the registry of a new cluster, adds new nodes, removes former
     /// nodes, and writes audit checkpoints.
     pub(crate) async fn lead_once(&self) -> Result<(), Error> {
-        self.hand_over_for_want_of_room().await;
+        self.hand_over_if_disk_full().await;
         let registry = self.registry();
         let cluster = self.group(GroupId::CLUSTER)?;
         if cluster.is_leader() && !registry.is_formed() {
@@ -112,7 +112,7 @@ impl Consensus {
         }
         for group in self.groups.all() {
             if group.is_leader()
-                && let Err(error) = self.let_go(&group, &registry).await
+                && let Err(error) = self.remove_former_members(&group, &registry).await
             {
                 tracing::info!(group = %group.id, %error, "removed nodes are still in the group");
             }
@@ -121,7 +121,7 @@ impl Consensus {
             let known: BTreeSet<u64> = members_of(&cluster);
             let new = registry.nodes().map(|record| record.id).find(|id| !known.contains(id));
             if let Some(id) = new {
-                self.take_in(&cluster, &registry, NodeId(id)).await?;
+                self.add_learner(&cluster, &registry, NodeId(id)).await?;
             }
             self.promote_caught_up(&cluster).await?;
             if !self.is_full() {

@@ -244,10 +244,10 @@ mod tests {
     fn promise_outlasts_the_freshness_it_grants() {
         let promises = Promises::default();
         promises.lead(3, at(0));
-        let (asked, received) = (at(10_000), at(10_030));
+        let (requested_at, received) = (at(10_000), at(10_030));
         promises.promise(NodeId(2), received, L);
         assert!(promises.over(NodeId(2), L) >= received + L + limits::DRIFT_MARGIN);
-        assert!(promises.over(NodeId(2), L) > asked + L);
+        assert!(promises.over(NodeId(2), L) > requested_at + L);
     }
 
     #[test]

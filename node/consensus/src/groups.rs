@@ -570,7 +570,7 @@ impl Consensus {
 
     /// Runs `work` on a database, and cancels it if the database is deleted in the meantime, because a deleted group
     /// no longer responds.
-    pub(super) async fn while_it_stands<T>(
+    pub(super) async fn cancel_if_deleted<T>(
         &self,
         id: DatabaseId,
         work: impl Future<Output = Result<T, Error>>,
@@ -625,9 +625,9 @@ impl Consensus {
         if group.is_founding.load(Ordering::Relaxed) {
             return Err(Error::NotLeader);
         }
-        let asked = group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        let request = group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         let timeout = self.config.raft.leader_lease();
-        match tokio::time::timeout(timeout, asked).await {
+        match tokio::time::timeout(timeout, request).await {
             Err(_) => Err(Error::NoQuorum),
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             Ok(Err(RaftError::Fatal(e))) => Err(Error::Stopped(e.to_string())),

@@ -35,7 +35,7 @@ pub const JOBS: &[Job<Consensus>] = jobs! {
     "lost leaders" "every 50 ms" replace_lost_leaders;
     "idle databases" "every second" rest_idle_databases;
     "state scrub" "every 6 hours" scrub;
-    "age of the data folder" "every second" grow_old;
+    "age of the data folder" "every second" advance_folder_age;
     "ages of other data folders" "when an age increases" remember_ages;
     "introductions of unknown members" "when an unknown node was refused" learn_members;
     "denials for the audit log" "every second" write_denials;

@@ -67,8 +67,8 @@ impl Consensus {
         }
         let author = forwarding::client(permit.author())?;
         *sent = true;
-        let asked = forward_request::Call::Lead(call.clone());
-        let given = self.forward(leader, author, asked, deadline).await?;
+        let request = forward_request::Call::Lead(call.clone());
+        let given = self.forward(leader, author, request, deadline).await?;
         let forward_response::Result::Led(_) = given else {
             return Err(Error::unexpected_answer());
         };

@@ -281,10 +281,10 @@ impl Consensus {
     /// # Errors
     /// [`Error::Stale`] for a short time after a full cluster restart, while the time may depend on a single wrong
     /// clock.
-    fn time_to_tell(&self) -> Result<freshness::cluster_time::Moment, Error> {
+    fn time_to_announce(&self) -> Result<freshness::cluster_time::Moment, Error> {
         let moment = self.agreed_time();
-        let told = self.cluster_time.may_be_told(moment, self.clock.boot());
-        told.then_some(moment).ok_or(Error::Stale)
+        let may_announce = self.cluster_time.may_announce(moment, self.clock.boot());
+        may_announce.then_some(moment).ok_or(Error::Stale)
     }
 
     /// Returns this node's estimate of the cluster time, even if the registry is stale. Until a leader first responds,

@@ -239,14 +239,14 @@ impl Consensus {
             node_name: self.config.node.name.clone(),
             incarnation: self.identity().incarnation.as_bytes().to_vec(),
         };
-        let asked = async {
+        let requested = async {
             let address = self.dial_address(id, member);
             let pin = Thumbprint::from_bytes(&member.thumbprint).map_err(std::io::Error::other)?;
             let connection = channel::connect(&address, self.tls.load(), &[pin]).await?;
             let answer = channel::client(connection).probe(request).await;
             answer.map(tonic::Response::into_inner).map_err(std::io::Error::other)
         };
-        match tokio::time::timeout(limits::PEER_ANSWER_TIMEOUT, asked).await {
+        match tokio::time::timeout(limits::PEER_ANSWER_TIMEOUT, requested).await {
             Ok(Ok(answer)) => Some(answer),
             Ok(Err(error)) => {
                 tracing::debug!(node = member.name, %error, "no response to a probe");
@@ -288,13 +288,13 @@ impl Consensus {
             request_id,
             command_version: rookery_state::results::COMMAND_VERSION,
         };
-        let asked = async {
+        let requested = async {
             let connection = channel::connect(address, self.tls.load(), pins).await;
             let connection = connection.map_err(|error| not_connected(address, &error))?;
             let answer = ClusterServiceClient::new(connection).join(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| join_refused(&status))
         };
-        let answered = tokio::time::timeout_at(deadline.into(), asked).await;
+        let answered = tokio::time::timeout_at(deadline.into(), requested).await;
         let response: JoinResponse = answered.map_err(|_| Error::Timeout)??;
         let peers = response
             .members

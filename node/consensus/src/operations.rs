@@ -91,7 +91,7 @@ impl Consensus {
             rookery_authz::decide_server(own, ServerOperation::PeerCall, at, registry.revision)?;
         let report = ReportOperation { runner: self.config.node.name.clone(), ..report };
         let proposal = self.operation_proposal(database.into(), Command::ReportOperation(report));
-        self.while_it_stands(database, pin!(self.propose(permit.author(), proposal, deadline)))
+        self.cancel_if_deleted(database, pin!(self.propose(permit.author(), proposal, deadline)))
             .await
     }
 

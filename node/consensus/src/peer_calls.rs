@@ -258,7 +258,7 @@ impl Consensus {
             return Err(Error::NotLeader);
         }
         self.note_leadership(GroupId::CLUSTER);
-        self.time_to_tell()?;
+        self.time_to_announce()?;
         self.promises.promise(from, received, self.lease());
         // This node granted the lease above, so it must confirm the index itself. Another leader would not know about
         // that lease.

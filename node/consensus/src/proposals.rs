@@ -126,7 +126,7 @@ impl Consensus {
             origin_node_id: self.node_id().0,
         };
         let work = pin!(self.propose(permit.author(), proposal, deadline));
-        self.while_it_stands(permit.database(), work).await
+        self.cancel_if_deleted(permit.database(), work).await
     }
 
     pub(super) async fn propose(

@@ -125,7 +125,7 @@ impl Consensus {
             }
             self.query_here(&group, permit, request, deadline)
         };
-        self.while_it_stands(permit.database(), std::pin::pin!(work)).await
+        self.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
     }
 
     fn query_here(

@@ -40,7 +40,7 @@ impl Consensus {
             }
             self.read_here(&group, permit, read).await
         });
-        self.while_it_stands(permit.database(), work).await
+        self.cancel_if_deleted(permit.database(), work).await
     }
 
     /// Returns this node's replica, unless it may lag behind because the disk is full. A node with free space then

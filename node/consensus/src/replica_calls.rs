@@ -169,7 +169,7 @@ impl Consensus {
         deadline: Instant,
         scan: impl FnOnce(&dyn Read, Space, u64) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let work = self.while_it_stands(DatabaseId(group.id.0), async {
+        let work = self.cancel_if_deleted(DatabaseId(group.id.0), async {
             self.linearize(group, deadline).await?;
             let (applied, _) = group.state.applied();
             // An entry can be applied before this node has written it to its own log.

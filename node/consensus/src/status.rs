@@ -16,8 +16,8 @@ impl Consensus {
     /// unreachable.
     pub async fn status_all(&self) -> Vec<NodeStatus> {
         let registry = self.registry();
-        let asked = registry.nodes().map(|record| self.status_of(NodeId(record.id)));
-        join_all(asked).await
+        let requests = registry.nodes().map(|record| self.status_of(NodeId(record.id)));
+        join_all(requests).await
     }
 
     pub(super) async fn status_of(&self, id: NodeId) -> NodeStatus {

@@ -146,7 +146,7 @@ impl Log {
 /// A freshness request that the leader has received. It is pending until a quorum confirms the leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Pending {
-    asked: u8,
+    requested_at: u8,
     index: u8,
 }
 
@@ -201,8 +201,8 @@ impl Node {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Message {
-    Question { from: usize, to: usize, asked: u8 },
-    Answer { to: usize, asked: u8, index: u8 },
+    Question { from: usize, to: usize, requested_at: u8 },
+    Answer { to: usize, requested_at: u8, index: u8 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -243,7 +243,7 @@ impl std::hash::Hash for State {
             put(node.since);
             for at in 0..NODES {
                 put(node.promised[at]);
-                put(node.pending[at].map_or(0, |pending| 16 * pending.asked + pending.index));
+                put(node.pending[at].map_or(0, |pending| 16 * pending.requested_at + pending.index));
                 put(node
                     .waiting
                     .map_or(99, |waiting| waiting.over[at] * 2 + u8::from(waiting.confirmed[at])));
@@ -254,13 +254,13 @@ impl std::hash::Hash for State {
         }
         for message in &self.network {
             match *message {
-                Message::Question { from, to, asked } => {
+                Message::Question { from, to, requested_at } => {
                     put(1 + from as u8 * 16 + to as u8 * 4);
-                    put(asked);
+                    put(requested_at);
                 }
-                Message::Answer { to, asked, index } => {
+                Message::Answer { to, requested_at, index } => {
                     put(2 + to as u8 * 4);
-                    put(asked * 16 + index);
+                    put(requested_at * 16 + index);
                 }
             }
         }
@@ -426,7 +426,7 @@ impl Protocol {
     /// End of step 3: a quorum has confirmed the leader, which now sends the response.
     fn answer(&self, next: &mut State, leader: usize, asker: usize, pending: Pending) {
         let now = next.clock(leader);
-        let Pending { asked, index } = pending;
+        let Pending { requested_at, index } = pending;
         next.nodes[leader].pending[asker] = None;
         if self.has(Fault::PromiseAfterIndex) {
             let promised = &mut next.nodes[leader].promised[asker];
@@ -434,14 +434,14 @@ impl Protocol {
         }
         if asker == leader {
             let until = &mut next.nodes[leader].fresh_until;
-            *until = (*until).max(asked + LEASE);
+            *until = (*until).max(requested_at + LEASE);
         } else {
-            next.send(Message::Answer { to: asker, asked, index });
+            next.send(Message::Answer { to: asker, requested_at, index });
         }
     }
 
     /// Steps 2 and 3: the leader records the promised lease and its commit index.
-    fn receive(&self, next: &mut State, from: usize, to: usize, asked: u8) -> Option<()> {
+    fn receive(&self, next: &mut State, from: usize, to: usize, requested_at: u8) -> Option<()> {
         let now = next.clock(to);
         let leader = &mut next.nodes[to];
         // The leader can serve a read index only after an entry of its own term is committed.
@@ -456,7 +456,7 @@ impl Protocol {
         if from != to && !self.has(Fault::PromiseAfterIndex) {
             leader.promised[from] = leader.promised[from].max(now + LEASE);
         }
-        let pending = Pending { asked, index: leader.commit };
+        let pending = Pending { requested_at, index: leader.commit };
         if self.has(Fault::LeaderNotConfirmed) {
             self.answer(next, to, from, pending);
         } else {
@@ -466,13 +466,13 @@ impl Protocol {
     }
 
     /// Step 4: the node receives the response. Its registry is fresh if it has applied the log up to `index`.
-    fn hear(&self, next: &mut State, to: usize, asked: u8, index: u8) -> Option<()> {
+    fn hear(&self, next: &mut State, to: usize, requested_at: u8, index: u8) -> Option<()> {
         let now = next.clock(to);
         let node = &mut next.nodes[to];
         if node.commit < index && !self.has(Fault::FreshBeforeApplied) {
             return None;
         }
-        let from = if self.has(Fault::LeaseFromAnswer) { now } else { asked };
+        let from = if self.has(Fault::LeaseFromAnswer) { now } else { requested_at };
         let lease = if self.has(Fault::OwnLease) { 2 * LEASE } else { LEASE };
         let until = node.fresh_until.max(from + lease);
         (until > node.fresh_until).then(|| node.fresh_until = until)
@@ -564,12 +564,13 @@ impl Protocol {
     /// promises, freshness requests whose response would arrive too late, the state of step 5 after the
     /// acknowledgement, and the freshness of nodes that have applied the revocation.
     fn forget(&self, state: &mut State) {
-        let late =
-            |clock: u8, asked: u8| asked + LEASE <= clock && !self.has(Fault::LeaseFromAnswer);
+        let late = |clock: u8, requested_at: u8| {
+            requested_at + LEASE <= clock && !self.has(Fault::LeaseFromAnswer)
+        };
         let clocks: [u8; NODES] = std::array::from_fn(|node| state.clock(node));
         state.network.retain(|message| match *message {
-            Message::Question { from: node, asked, .. }
-            | Message::Answer { to: node, asked, .. } => !late(clocks[node], asked),
+            Message::Question { from: node, requested_at, .. }
+            | Message::Answer { to: node, requested_at, .. } => !late(clocks[node], requested_at),
         });
         let revoked: [bool; NODES] = std::array::from_fn(|node| self.is_out(&state.nodes[node]));
         state.network.retain(|message| match *message {
@@ -589,7 +590,7 @@ impl Protocol {
             for asker in 0..NODES {
                 let (clock, revoked) = (clocks[asker], revoked[asker]);
                 let pending = &mut node.pending[asker];
-                *pending = pending.filter(|pending| !revoked && !late(clock, pending.asked));
+                *pending = pending.filter(|pending| !revoked && !late(clock, pending.requested_at));
                 if revoked {
                     node.promised[asker] = 0;
                 }
@@ -678,18 +679,19 @@ impl Model for Protocol {
             }
             Action::Ask { node, leader } => {
                 next.questions += 1;
-                let asked = next.clock(node);
+                let requested_at = next.clock(node);
                 match node == leader {
-                    true => self.receive(&mut next, node, node, asked)?,
-                    false => next.send(Message::Question { from: node, to: leader, asked }),
+                    true => self.receive(&mut next, node, node, requested_at)?,
+                    false => next.send(Message::Question { from: node, to: leader, requested_at }),
                 }
             }
-            Action::Receive { message: Message::Question { from, to, asked } } => {
-                next.network.retain(|message| *message != Message::Question { from, to, asked });
-                self.receive(&mut next, from, to, asked)?;
+            Action::Receive { message: Message::Question { from, to, requested_at } } => {
+                next.network
+                    .retain(|message| *message != Message::Question { from, to, requested_at });
+                self.receive(&mut next, from, to, requested_at)?;
             }
-            Action::Hear { message: Message::Answer { to, asked, index } } => {
-                self.hear(&mut next, to, asked, index)?;
+            Action::Hear { message: Message::Answer { to, requested_at, index } } => {
+                self.hear(&mut next, to, requested_at, index)?;
             }
             Action::Receive { message: Message::Answer { .. } }
             | Action::Hear { message: Message::Question { .. } } => return None,

@@ -661,19 +661,19 @@ mod tests {
     fn wrong_master_key_is_reported_with_its_id_and_changes_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("data");
-        let (right, wrong) = (MasterKey::random().unwrap(), MasterKey::random().unwrap());
+        let (right, wrong_key) = (MasterKey::random().unwrap(), MasterKey::random().unwrap());
         drop(Keyring::open(&folder, &right).unwrap());
         let before = fs::read(folder.join(KEYRING_FILE)).unwrap();
-        let error = refused(&folder, &wrong).to_string();
+        let error = refused(&folder, &wrong_key).to_string();
         assert!(error.contains(&right.id().to_string()), "{error}");
-        assert!(error.contains(&wrong.id().to_string()), "{error}");
+        assert!(error.contains(&wrong_key.id().to_string()), "{error}");
         assert_eq!(fs::read(folder.join(KEYRING_FILE)).unwrap(), before);
         let keyring = Keyring::open(&folder, &right).unwrap();
-        keyring.rewrap(&wrong).unwrap();
-        assert_eq!(keyring.master_key_id(), wrong.id());
+        keyring.rewrap(&wrong_key).unwrap();
+        assert_eq!(keyring.master_key_id(), wrong_key.id());
         drop(keyring);
         assert!(matches!(refused(&folder, &right), Error::WrongMasterKey { .. }));
-        Keyring::open(&folder, &wrong).unwrap();
+        Keyring::open(&folder, &wrong_key).unwrap();
     }
 
     #[test]

@@ -365,8 +365,8 @@ mod tests {
             let error = of(source).unwrap_err().to_string();
             assert!(error.contains(part) && !error.contains("horse"), "{error}");
         };
-        let wrong = ["echo", "correct horse batterz"].map(str::to_owned).to_vec();
-        refused(PassphraseSource::Command(wrong), "the passphrase is wrong");
+        let wrong_command = ["echo", "correct horse batterz"].map(str::to_owned).to_vec();
+        refused(PassphraseSource::Command(wrong_command), "the passphrase is wrong");
         let short = ["echo", "horse"].map(str::to_owned).to_vec();
         refused(PassphraseSource::Command(short), "12 to 1024 bytes");
         let failing = ["false"].map(str::to_owned).to_vec();

@@ -104,8 +104,8 @@ static LOCKED_BYTES: AtomicU64 = AtomicU64::new(0);
 fn limit(resource: libc::__rlimit_resource_t) -> Option<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` outlives the call, which writes to it.
-    let told = unsafe { libc::getrlimit(resource, &raw mut limit) } == 0;
-    (told && limit.rlim_cur != libc::RLIM_INFINITY).then_some(limit.rlim_cur)
+    let result = unsafe { libc::getrlimit(resource, &raw mut limit) } == 0;
+    (result && limit.rlim_cur != libc::RLIM_INFINITY).then_some(limit.rlim_cur)
 }
 
 /// Memory pages that contain only keys, between two guard pages. The pages are locked if the limit allows it, excluded
@@ -211,8 +211,8 @@ impl Drop for LockedBytes {
 
 fn page_bytes() -> usize {
     // SAFETY: `sysconf` takes an integer and accesses no memory of this process.
-    let told = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    usize::try_from(told).ok().filter(|bytes| bytes.is_power_of_two()).unwrap_or(4096)
+    let result = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    usize::try_from(result).ok().filter(|bytes| bytes.is_power_of_two()).unwrap_or(4096)
 }
 
 fn warn_unlocked(error: &io::Error) {

@@ -153,7 +153,7 @@ fn delete(
 ) -> Result<(), Stop> {
     let ForeignVersion { id, collection, .. } = version;
     match old {
-        Some(old) => documents::delete_stamped(context, id, old, context.author.clone(), stamp),
+        Some(old) => documents::delete_with_stamp(context, id, old, context.author.clone(), stamp),
         None => Ok(changes::replace_tombstone(context, id, collection, stamp)?),
     }
 }

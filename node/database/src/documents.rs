@@ -110,11 +110,11 @@ pub(super) fn store(
     content: Content,
 ) -> Result<Position, Stop> {
     let stamp = Stamp::local(context, id, old.as_ref().map(|old| &old.record))?;
-    store_stamped(context, id, old, content, stamp)
+    store_with_stamp(context, id, old, content, stamp)
 }
 
 /// Like [`store`], for a version that results from a merge or resolves a conflict.
-pub(super) fn store_stamped(
+pub(super) fn store_with_stamp(
     context: &mut Context<'_, '_>,
     id: &str,
     old: Option<StoredDocument>,
@@ -162,7 +162,7 @@ pub(super) fn delete(
     author: Vec<u8>,
 ) -> Result<(), Stop> {
     let stamp = Stamp::local(context, id, Some(&old.record))?;
-    delete_stamped(context, id, old, author, stamp)
+    delete_with_stamp(context, id, old, author, stamp)
 }
 
 /// Like [`delete`], for an expired document. The deletion has no author.
@@ -172,11 +172,11 @@ fn delete_expired(
     old: StoredDocument,
 ) -> Result<(), Stop> {
     let stamp = Stamp::expiry(context, id, &old.record)?;
-    delete_stamped(context, id, old, Vec::new(), stamp)
+    delete_with_stamp(context, id, old, Vec::new(), stamp)
 }
 
 /// Like [`delete`], for a deletion that results from a merge or resolves a conflict.
-pub(super) fn delete_stamped(
+pub(super) fn delete_with_stamp(
     context: &mut Context<'_, '_>,
     id: &str,
     old: StoredDocument,

@@ -36,8 +36,8 @@ pub enum TokenError {
 ///
 /// # Errors
 /// Fails if the size exceeds the limit. The caller must prefix the message with the field name.
-pub fn page_size(asked: u32) -> Result<usize, String> {
-    match asked as usize {
+pub fn page_size(request: u32) -> Result<usize, String> {
+    match request as usize {
         0 => Ok(limits::PAGE_SIZE_DEFAULT),
         size if size <= limits::PAGE_SIZE_MAX => Ok(size),
         _ => Err(format!(

@@ -104,8 +104,8 @@ impl ListQuery {
     }
 }
 
-fn page_or_default(asked: usize) -> usize {
-    match asked {
+fn page_or_default(request: usize) -> usize {
+    match request {
         0 => limits::PAGE_SIZE_DEFAULT,
         size => size.min(limits::PAGE_SIZE_MAX),
     }

@@ -283,8 +283,8 @@ impl Paging {
 }
 
 /// Validates the page size.
-fn page_size(asked: u32) -> Result<usize, Refusal> {
-    page_token::page_size(asked).map_err(|why| invalid("page_size", why))
+fn page_size(request: u32) -> Result<usize, Refusal> {
+    page_token::page_size(request).map_err(|why| invalid("page_size", why))
 }
 
 impl ReadRequest for GetDocumentRequest {

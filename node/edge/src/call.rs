@@ -122,7 +122,7 @@ fn time_allowed(headers: &HeaderMap) -> Duration {
     headers
         .get("grpc-timeout")
         .and_then(|value| timeout_value(value.as_bytes()))
-        .map_or(limits::DEADLINE_DEFAULT, |asked| asked.min(limits::DEADLINE_MAX))
+        .map_or(limits::DEADLINE_DEFAULT, |requested| requested.min(limits::DEADLINE_MAX))
 }
 
 /// Parses one to eight digits and a unit (gRPC over HTTP/2, "Timeout").
@@ -149,7 +149,7 @@ fn own_status(response: Response) -> Response {
     if !status.details().is_empty() {
         return response;
     }
-    let told = match status.code() {
+    let actual = match status.code() {
         Code::Internal => convert::malformed(),
         Code::OutOfRange | Code::ResourceExhausted => convert::too_large(limits::MESSAGE_BYTES_MAX),
         Code::Ok
@@ -167,7 +167,7 @@ fn own_status(response: Response) -> Response {
         | Code::DataLoss
         | Code::Unauthenticated => return response,
     };
-    told.into_http()
+    actual.into_http()
 }
 
 /// Returns the gRPC code of a response. For pages: OK, or the closest match to the HTTP status.
@@ -372,8 +372,8 @@ mod tests {
             end(&connections, &connection);
             let last = body.frame().await.unwrap().unwrap();
             let status = Status::from_header_map(last.trailers_ref().unwrap()).unwrap();
-            let told = tonic_types::StatusExt::get_details_error_info(&status).unwrap().reason;
-            assert_eq!(told, reason);
+            let actual = tonic_types::StatusExt::get_details_error_info(&status).unwrap().reason;
+            assert_eq!(actual, reason);
             assert!(body.frame().await.is_none(), "{reason}: nothing follows");
             let lived = began.elapsed() >= LIFE;
             assert_eq!(lived, reason == "STREAM_LIFE_ENDED");

@@ -357,15 +357,15 @@ mod tests {
 
     /// Checks the code, the reason and whether a retry is advised.
     fn check(error: Error, code: Code, reason: &str, retry: bool) {
-        let told = status(error);
-        let details = told.get_error_details();
+        let response = status(error);
+        let details = response.get_error_details();
         let info = details.error_info().unwrap();
-        assert_eq!((told.code(), info.reason.as_str()), (code, reason));
+        assert_eq!((response.code(), info.reason.as_str()), (code, reason));
         assert_eq!(info.domain, DOMAIN);
         assert_eq!(details.retry_info().is_some(), retry, "{reason}");
-        assert!(!told.message().is_empty());
+        assert!(!response.message().is_empty());
         for secret in ["/var/lib", "sst", "panicked"] {
-            assert!(!told.message().contains(secret), "{reason}: {}", told.message());
+            assert!(!response.message().contains(secret), "{reason}: {}", response.message());
         }
     }
 
@@ -427,8 +427,8 @@ mod tests {
         let at = Timestamp(0);
         let stranger = rookery_authz::Caller::Unknown(Thumbprint::of(b"stranger"));
         let denied = rookery_authz::decide_server(stranger, ServerOperation::ViewTopology, at, 7);
-        let told = status(denied.unwrap_err().into());
-        let info = told.get_error_details().error_info().unwrap().clone();
+        let response = status(denied.unwrap_err().into());
+        let info = response.get_error_details().error_info().unwrap().clone();
         assert_eq!(info.reason, "CERTIFICATE_UNKNOWN");
         assert!(info.metadata.contains_key("rule") && info.metadata.contains_key("required"));
         assert!(
@@ -470,12 +470,12 @@ mod tests {
         for n in 0..1_000 {
             why.metadata.insert(format!("key{n}"), "y".repeat(10_000));
         }
-        let told = refusal(why);
-        let details = told.get_error_details();
+        let response = refusal(why);
+        let details = response.get_error_details();
         assert_eq!(details.bad_request().unwrap().field_violations[0].field, "writes[3].json");
-        assert_eq!(told.message().len(), MESSAGE_CHARS_MAX);
+        assert_eq!(response.message().len(), MESSAGE_CHARS_MAX);
         assert_eq!(details.error_info().unwrap().metadata.len(), METADATA_MAX);
-        assert!(told.details().len() < limits_of_a_header());
+        assert!(response.details().len() < limits_of_a_header());
     }
 
     fn limits_of_a_header() -> usize {
@@ -490,9 +490,9 @@ mod tests {
             (State::Removed, "NODE_REMOVED"),
             (State::Member, "AUTHORIZATION_STALE"),
         ] {
-            let told = not_serving(&state);
-            assert_eq!(told.get_error_details().error_info().unwrap().reason, reason);
-            assert!(!told.message().contains("n2"));
+            let response = not_serving(&state);
+            assert_eq!(response.get_error_details().error_info().unwrap().reason, reason);
+            assert!(!response.message().contains("n2"));
         }
     }
 }

@@ -232,7 +232,7 @@ impl Edge {
         };
         let record = match found {
             Ok(record) => record,
-            Err(told) => {
+            Err(status) => {
                 let decided = rookery_authz::decide_missing_database(
                     context.caller(),
                     operation,
@@ -240,7 +240,7 @@ impl Edge {
                     revision,
                 );
                 self.recorded(decided, operation.name(), context, name)?;
-                return Err(told);
+                return Err(status);
             }
         };
         let id = DatabaseId(record.id);

@@ -361,17 +361,17 @@ async fn http_connection(
     stream: TlsStream<TcpStream>,
     is_stranger: bool,
 ) {
-    let asked = Arc::new(Notify::new());
+    let requested = Arc::new(Notify::new());
     let service = {
-        let (router, connection, asked) =
-            (shared.router.clone(), connection.clone(), asked.clone());
+        let (router, connection, requested) =
+            (shared.router.clone(), connection.clone(), requested.clone());
         let shutdown = super::database_streams::Shutdown(Arc::new(shared.shutdown.clone()));
         let owner = connection.certificate.as_ref().filter(|_| !is_stranger);
         // A peer acts for many certificates, and charges each forwarded call to its author.
         let account = (shared.surface == Surface::Client)
             .then(|| Account::of(owner.map(|it| it.thumbprint).into()));
         hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
-            asked.notify_one();
+            requested.notify_one();
             connection.called();
             request.extensions_mut().insert(connection.clone());
             request.extensions_mut().insert(shutdown.clone());
@@ -392,7 +392,7 @@ async fn http_connection(
     // 1. Wait for the first request, with a timeout.
     tokio::select! {
         _ended = serving.as_mut() => return,
-        () = asked.notified() => {}
+        () = requested.notified() => {}
         () = sleep(first_request_timeout) => return,
         () = shared.shutdown.cancelled() => return,
     }

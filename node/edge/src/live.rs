@@ -28,16 +28,16 @@ pub struct Live {
 }
 
 impl Local for Live {
-    fn connections(&self, _: &Permit, asked: &LocalConnections) -> LocalConnectionsAnswer {
-        let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
+    fn connections(&self, _: &Permit, request: &LocalConnections) -> LocalConnectionsAnswer {
+        let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
         let limit = limit.min(limits::PAGE_SIZE_MAX + 1); // One extra item reveals if there is a next page.
-        let Ok(whose) = node_calls::thumbprints(&asked.thumbprints) else {
+        let Ok(whose) = node_calls::thumbprints(&request.thumbprints) else {
             return LocalConnectionsAnswer::default();
         };
         let mut total = 0;
         let mut connections = Vec::new();
         for (surface, open) in [(Surface::Client, &self.client), (Surface::Peer, &self.peer)] {
-            let (page, all) = open.list(&whose, asked.after, limit);
+            let (page, all) = open.list(&whose, request.after, limit);
             total += all;
             connections.extend(page.iter().map(|connection| shown(connection, surface)));
         }

@@ -297,7 +297,7 @@ impl Metrics {
         self.applied.clear(); // Removes deleted databases.
         self.leader.clear();
         for group in &status.groups {
-            let label = Group { group: told_to_anybody(group.group_id) };
+            let label = Group { group: group_label(group.group_id) };
             self.applied.get_or_create(&label).set(gauge_value(group.applied_index));
             self.leader.get_or_create(&label).set(i64::from(group.role == "leader"));
         }
@@ -312,7 +312,7 @@ impl Metrics {
 
 /// Returns the label of a group. It uses the database ID rather than the name, because the metrics can be read without
 /// permissions.
-fn told_to_anybody(group: u64) -> String {
+fn group_label(group: u64) -> String {
     if group == 0 { "cluster".to_owned() } else { format!("database {group}") }
 }
 

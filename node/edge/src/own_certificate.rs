@@ -114,7 +114,7 @@ pub struct OwnCertificate {
     /// same revision would only fail again.
     refused: Mutex<Option<(Thumbprint, u64, String)>>,
     /// The last certificate update error, kept so that the same error is logged only once.
-    told: Mutex<Option<String>>,
+    last_error: Mutex<Option<String>>,
     /// Whether the configured certificate source was valid when it was last read.
     sound: AtomicBool,
     wake: Notify,
@@ -144,7 +144,7 @@ impl OwnCertificate {
             candidate: Mutex::default(),
             looking: tokio::sync::Mutex::default(),
             refused: Mutex::default(),
-            told: Mutex::default(),
+            last_error: Mutex::default(),
             sound: AtomicBool::new(true),
             wake: Notify::new(),
         })
@@ -158,7 +158,7 @@ impl OwnCertificate {
             let stepped = self.step().await;
             let failed = stepped.is_err();
             match stepped {
-                Ok(()) => drop(self.told.lock().take()),
+                Ok(()) => drop(self.last_error.lock().take()),
                 Err(Error::Waits) => {}
                 Err(error) => self.tell(&error.to_string()),
             }
@@ -179,7 +179,7 @@ impl OwnCertificate {
     ///
     /// # Errors
     /// The source cannot be read, or its certificate cannot be used for this node. The old certificate stays in use.
-    pub async fn look(&self) -> Result<(Thumbprint, PollResult), Error> {
+    pub async fn poll_source(&self) -> Result<(Thumbprint, PollResult), Error> {
         // One read at a time, so that an older result does not replace a newer one.
         let _alone = self.looking.lock().await;
         let source = self.source.clone();
@@ -208,10 +208,10 @@ impl OwnCertificate {
     }
 
     fn tell(&self, why: &str) {
-        let mut told = self.told.lock();
-        if told.as_deref() != Some(why) {
+        let mut last_error = self.last_error.lock();
+        if last_error.as_deref() != Some(why) {
             tracing::warn!(why, "failed to update the server certificate; retrying");
-            *told = Some(why.to_owned());
+            *last_error = Some(why.to_owned());
         }
     }
 

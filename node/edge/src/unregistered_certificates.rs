@@ -32,7 +32,7 @@ pub struct Recognition {
     renewals: Semaphore,
     /// The minute in which renewal was last requested for each key. Requests must be rate-limited: each one adds a log
     /// entry, and a key holder can create any number of certificates for the same key.
-    asked: Mutex<BTreeMap<KeyDigest, i64>>,
+    last_requests: Mutex<BTreeMap<KeyDigest, i64>>,
 }
 
 impl Default for Recognition {
@@ -40,7 +40,7 @@ impl Default for Recognition {
         Self {
             uses: Uses::default(),
             renewals: Semaphore::new(limits::RENEWALS_AT_ONCE_MAX),
-            asked: Mutex::default(),
+            last_requests: Mutex::default(),
         }
     }
 }
@@ -49,12 +49,12 @@ impl Recognition {
     /// Returns whether a renewal may be requested for this key now, and records the request. Each key is limited to one
     /// request per minute.
     fn may_ask(&self, key: KeyDigest, minute: i64) -> bool {
-        let mut asked = self.asked.lock();
-        if asked.len() >= limits::RENEWAL_KEYS_REMEMBERED_MAX {
-            asked.retain(|_, last| *last == minute);
+        let mut last_requests = self.last_requests.lock();
+        if last_requests.len() >= limits::RENEWAL_KEYS_REMEMBERED_MAX {
+            last_requests.retain(|_, last| *last == minute);
         }
-        let full = asked.len() >= limits::RENEWAL_KEYS_REMEMBERED_MAX;
-        !full && asked.insert(key, minute) != Some(minute)
+        let full = last_requests.len() >= limits::RENEWAL_KEYS_REMEMBERED_MAX;
+        !full && last_requests.insert(key, minute) != Some(minute)
     }
 }
 

@@ -55,9 +55,9 @@ impl KnownFolder {
             return true; // The session predates all reported ones, so the check is inconclusive.
         };
         let at = usize::try_from(at).unwrap_or(usize::MAX);
-        age.sessions
-            .get(at)
-            .is_some_and(|told| told.id == self.session.id && told.ticks >= self.session.ticks)
+        age.sessions.get(at).is_some_and(|reported| {
+            reported.id == self.session.id && reported.ticks >= self.session.ticks
+        })
     }
 
     fn is_newer_than(&self, other: &Self) -> bool {
@@ -172,7 +172,7 @@ impl Ages {
         incarnation: &[u8],
         age: Option<&FolderAge>,
     ) -> Result<(), KnownFolder> {
-        let Some(told) = age.and_then(|age| KnownFolder::of(incarnation, age)) else {
+        let Some(reported) = age.and_then(|age| KnownFolder::of(incarnation, age)) else {
             return Ok(());
         };
         let mut seen = self.seen.lock();
@@ -181,11 +181,11 @@ impl Ages {
             if !known.is_known_to(age) {
                 return Err(known.clone());
             }
-            if !told.is_newer_than(known) {
+            if !reported.is_newer_than(known) {
                 return Ok(());
             }
         }
-        seen.insert(node, told);
+        seen.insert(node, reported);
         drop(seen);
         self.changed.lock().insert(node);
         self.wanted.notify_one();
@@ -305,10 +305,10 @@ mod tests {
 
     #[test]
     fn rollback_claim_is_accepted_only_if_the_folder_cannot_refute_it() {
-        let told = Arc::new(Mutex::new(Vec::new()));
+        let reported = Arc::new(Mutex::new(Vec::new()));
         let own = session(session(FolderAge::default(), 1), 2);
         let mut ages = Ages::fresh();
-        let heard = told.clone();
+        let heard = reported.clone();
         let inner = Arc::get_mut(&mut ages).unwrap();
         inner.own = Mutex::new(own.clone());
         inner.on_rolled_back = Box::new(move |why| heard.lock().push(why));
@@ -320,13 +320,13 @@ mod tests {
         accuse(&own);
         accuse(&session(FolderAge::default(), 1));
         ages.accused(NodeId(3), b"no proof", incarnation);
-        assert!(told.lock().is_empty());
+        assert!(reported.lock().is_empty());
         accuse(&session(own.clone(), 3));
-        assert_eq!(told.lock().len(), 1);
+        assert_eq!(reported.lock().len(), 1);
         assert!(
-            told.lock()[0].contains("node 3 has seen a newer state of it (start 2"),
+            reported.lock()[0].contains("node 3 has seen a newer state of it (start 2"),
             "{:?}",
-            told.lock()
+            reported.lock()
         );
     }
 }

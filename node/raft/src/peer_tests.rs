@@ -85,7 +85,7 @@ pub(crate) struct Fake {
     pub(crate) identity: Arc<PeerIdentity>,
     pub(crate) members: Mutex<BTreeMap<Thumbprint, NodeId>>,
     pub(crate) group: Mutex<Option<(Raft, Arc<GroupState>)>>,
-    raft_asked: AtomicUsize,
+    raft_requests: AtomicUsize,
     read_indexes: AtomicUsize,
 }
 
@@ -98,7 +98,7 @@ impl Fake {
             identity,
             members: Mutex::new(members.into_iter().collect()),
             group: Mutex::default(),
-            raft_asked: AtomicUsize::new(0),
+            raft_requests: AtomicUsize::new(0),
             read_indexes: AtomicUsize::new(0),
         })
     }
@@ -107,7 +107,7 @@ impl Fake {
 #[async_trait]
 impl PeerHandler for Fake {
     fn raft(&self, _: GroupId) -> Option<Raft> {
-        self.raft_asked.fetch_add(1, Ordering::Relaxed);
+        self.raft_requests.fetch_add(1, Ordering::Relaxed);
         self.group.lock().as_ref().map(|(raft, _)| raft.clone())
     }
 
@@ -195,7 +195,7 @@ impl PeerHandler for Fake {
     }
 
     fn snapshot_sink(&self, _: GroupId) -> Option<SnapshotSink> {
-        self.raft_asked.fetch_add(1, Ordering::Relaxed);
+        self.raft_requests.fetch_add(1, Ordering::Relaxed);
         let group = self.group.lock();
         SnapshotSink::begin(&group.as_ref()?.1).ok()
     }
@@ -401,7 +401,7 @@ async fn non_members_are_refused_before_reaching_consensus() {
         ("the member itself", own.as_ref().clone(), hello.clone(), None),
     ];
     for (name, tls, hello, expected) in cases {
-        let asked = pair.fake.raft_asked.load(Ordering::Relaxed);
+        let requests = pair.fake.raft_requests.load(Ordering::Relaxed);
         let frames = vec![frame(0, Ask::Hello(hello)), frame(1, Ask::Vote(vote_request(1, false)))];
         let result = pair.stream(tls, frames).await;
         assert_eq!(result.as_ref().err().map(Status::code), expected, "{name}");
@@ -410,8 +410,8 @@ async fn non_members_are_refused_before_reaching_consensus() {
                 answers.message().await.unwrap().unwrap();
             }
         }
-        let asked = pair.fake.raft_asked.load(Ordering::Relaxed) - asked;
-        assert_eq!(asked, usize::from(expected.is_none()), "{name}");
+        let requests = pair.fake.raft_requests.load(Ordering::Relaxed) - requests;
+        assert_eq!(requests, usize::from(expected.is_none()), "{name}");
     }
 }
 
@@ -480,9 +480,9 @@ async fn snapshots_from_non_members_are_refused_before_reaching_consensus() {
     for (name, tls, header, expected) in cases {
         assert_eq!(send(tls, header).await, expected, "{name}");
     }
-    assert_eq!(pair.fake.raft_asked.load(Ordering::Relaxed), 0);
+    assert_eq!(pair.fake.raft_requests.load(Ordering::Relaxed), 0);
     assert_eq!(send(own(), header.clone()).await, Code::NotFound, "a member, but no such group");
-    assert_eq!(pair.fake.raft_asked.load(Ordering::Relaxed), 1);
+    assert_eq!(pair.fake.raft_requests.load(Ordering::Relaxed), 1);
 }
 
 fn log_id(term: u64, index: u64) -> log::LogId {
@@ -560,7 +560,7 @@ async fn malformed_calls_are_rejected_before_reaching_consensus() {
     for (name, body) in malformed {
         assert_eq!(kind(body).await, Kind::Malformed, "{name}");
     }
-    assert_eq!(pair.fake.raft_asked.load(Ordering::Relaxed), 0);
+    assert_eq!(pair.fake.raft_requests.load(Ordering::Relaxed), 0);
     let well_formed = [
         append(&[], |_| {}),
         append(&[(2, 11), (3, 12)], |_| {}),
@@ -573,7 +573,7 @@ async fn malformed_calls_are_rejected_before_reaching_consensus() {
     for body in well_formed {
         assert_eq!(kind(body).await, Kind::NoGroup);
     }
-    assert_eq!(pair.fake.raft_asked.load(Ordering::Relaxed), count);
+    assert_eq!(pair.fake.raft_requests.load(Ordering::Relaxed), count);
 }
 
 #[tokio::test]
@@ -971,5 +971,5 @@ async fn an_unreachable_peer_grants_nothing() {
     let mut network = network.new_client(2, &member).await;
     let option = RPCOption::new(SOON);
     assert!(network.pre_vote(VoteRequest::new(vote, None), option).await.is_err());
-    assert_eq!(pair.fake.raft_asked.load(Ordering::Relaxed), 1);
+    assert_eq!(pair.fake.raft_requests.load(Ordering::Relaxed), 1);
 }

@@ -438,10 +438,10 @@ async fn the_first_failed_write_is_final() {
     let data = Data::new();
     let watched = SpyStore::new(data.open());
     let store: Arc<dyn Store> = Arc::clone(&watched) as Arc<dyn Store>;
-    let told = Arc::new(Mutex::new(Vec::new()));
+    let reported = Arc::new(Mutex::new(Vec::new()));
     let committer = {
-        let told = Arc::clone(&told);
-        Committer::start(Arc::clone(&store), (), move |why| told.lock().push(why)).unwrap()
+        let reported = Arc::clone(&reported);
+        Committer::start(Arc::clone(&store), (), move |why| reported.lock().push(why)).unwrap()
     };
     let mut log = LogStore::open(Arc::clone(&store), GROUP, Arc::clone(&committer)).unwrap();
     append(&mut log, vec![blank(1, 0)]).await.unwrap();
@@ -454,7 +454,7 @@ async fn the_first_failed_write_is_final() {
     log.save_vote(&Vote::new(3, 1)).await.unwrap_err();
     log.truncate_after(None).await.unwrap_err();
     assert_eq!(watched.count(), written, "nothing is retried");
-    assert_eq!(*told.lock(), ["storage failed: injected"]);
+    assert_eq!(*reported.lock(), ["storage failed: injected"]);
     assert_eq!(committer.failure(), Some("storage failed: injected"));
 }
 
@@ -656,8 +656,8 @@ async fn an_append_that_leaves_a_hole_or_overwrites_is_refused() {
     let store: Arc<dyn Store> = data.open();
     let mut log = open_log(&store);
     append(&mut log, vec![blank(1, 0), blank(1, 1)]).await.unwrap();
-    for wrong in [vec![blank(1, 3)], vec![blank(1, 1)], vec![blank(1, 2), blank(1, 4)]] {
-        append(&mut log, wrong).await.unwrap_err();
+    for invalid in [vec![blank(1, 3)], vec![blank(1, 1)], vec![blank(1, 2), blank(1, 4)]] {
+        append(&mut log, invalid).await.unwrap_err();
     }
     append(&mut log, vec![blank(1, 2)]).await.unwrap();
     assert_eq!(entries(&mut log).await.unwrap().len(), 3);
@@ -756,10 +756,10 @@ async fn restarted_state_machine_resumes_where_it_stopped() {
         let (state, mut machine) = open_state(&store);
         assert_eq!(state.applied(), (0, StateHash::default()));
         assert!(machine.get_current_snapshot().await.unwrap().is_none());
-        let mut told = state.subscribe();
+        let mut reported = state.subscribe();
         apply(&mut machine, first.clone()).await.unwrap();
-        assert!(told.has_changed().unwrap());
-        assert_eq!(told.borrow_and_update().log_id, Some(log_id(1, 2)));
+        assert!(reported.has_changed().unwrap());
+        assert_eq!(reported.borrow_and_update().log_id, Some(log_id(1, 2)));
     }
     let store: Arc<dyn Store> = data.open();
     let (state, mut machine) = open_state(&store);

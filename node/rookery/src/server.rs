@@ -154,7 +154,7 @@ fn end_in_time() {
 ///
 /// # Errors
 /// The signal handlers cannot be installed.
-pub fn told_to_stop() -> std::io::Result<impl Future<Output = ()>> {
+pub fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;

@@ -235,18 +235,18 @@ fn no_file_contains_a_banned_phrase() {
     text_files(root, &mut files);
     assert!(files.len() > 500, "found only {} files in {}", files.len(), root.display());
     files.sort();
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     // Skip this file, because it lists the banned phrases.
     for path in files.iter().filter(|path| !path.ends_with("node/rookery/tests/tidy.rs")) {
         let file = path.strip_prefix(root).unwrap().display();
         let text = fs::read_to_string(path).unwrap();
         for (index, line) in text.lines().enumerate() {
             if let Some((phrase, better)) = banned_phrase(line) {
-                wrong.push(format!("{file}:{}: avoid {phrase:?} (try: {better})", index + 1));
+                problems.push(format!("{file}:{}: avoid {phrase:?} (try: {better})", index + 1));
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
 #[test]

@@ -64,11 +64,11 @@ impl Service {
     }
 
     /// Forms a new cluster with this node as its only member.
-    pub async fn bootstrap(&self, asked: BootstrapRequest) -> Result<BootstrapResponse, Status> {
-        let name = CertificateName::parse(&asked.admin_name)
+    pub async fn bootstrap(&self, request: BootstrapRequest) -> Result<BootstrapResponse, Status> {
+        let name = CertificateName::parse(&request.admin_name)
             .map_err(|why| convert::invalid("admin_name", why))?;
         let refused = |why: certificates::InputError| convert::invalid("admin_certificate", why);
-        let given = zeroize::Zeroizing::new(asked.admin_certificate);
+        let given = zeroize::Zeroizing::new(request.admin_certificate);
         if certificates::is_pkcs12(&given) {
             // Do not ask for the PKCS#12 password. The owner can extract the certificate and send only that.
             let why = "must be a certificate in PEM or DER format, not a PKCS#12 file";
@@ -98,26 +98,26 @@ impl Service {
     /// Joins an existing cluster with a join token.
     pub async fn join_cluster(
         &self,
-        asked: JoinClusterRequest,
+        request: JoinClusterRequest,
     ) -> Result<JoinClusterResponse, Status> {
-        rookery_base::config::host_and_port(&asked.address)
+        rookery_base::config::host_and_port(&request.address)
             .map_err(|why| convert::invalid("address", why))?;
-        let text = zeroize::Zeroizing::new(asked.token);
+        let text = zeroize::Zeroizing::new(request.token);
         let token = text.parse().map_err(|why| convert::invalid("token", why))?;
-        let joined = self.0.engine.join(asked.address, token).await.map_err(convert::status)?;
+        let joined = self.0.engine.join(request.address, token).await.map_err(convert::status)?;
         Ok(JoinClusterResponse { cluster_id: joined.cluster_id, node_id: joined.node_id.0 })
     }
 
     /// Registers a certificate on behalf of the node's owner.
     pub async fn trust_certificate(
         &self,
-        asked: TrustCertificateRequest,
+        request: TrustCertificateRequest,
     ) -> Result<TrustCertificateResponse, Status> {
         let name =
-            CertificateName::parse(&asked.name).map_err(|why| convert::invalid("name", why))?;
-        let clearance = parse::clearance(asked.clearance)?;
-        let grants = parse::grants(&asked.grants, clearance)?;
-        let given = zeroize::Zeroizing::new(asked.certificate);
+            CertificateName::parse(&request.name).map_err(|why| convert::invalid("name", why))?;
+        let clearance = parse::clearance(request.clearance)?;
+        let grants = parse::grants(&request.grants, clearance)?;
+        let given = zeroize::Zeroizing::new(request.certificate);
         let refused = |why: certificates::InputError| convert::invalid("certificate", why);
         let upload = certificates::from_upload(&given, None).map_err(refused)?;
         let private_key_dropped = upload.private_key_dropped;
@@ -151,22 +151,22 @@ impl Service {
     /// Deletes a certificate on behalf of the node's owner.
     pub async fn revoke_certificate(
         &self,
-        asked: RevokeCertificateRequest,
+        request: RevokeCertificateRequest,
     ) -> Result<RevokeCertificateResponse, Status> {
-        let thumbprint = complete(&self.0.engine.registry(), &asked.thumbprint)?;
+        let thumbprint = complete(&self.0.engine.registry(), &request.thumbprint)?;
         let delete =
-            log::OwnerDelete { thumbprint: thumbprint.as_bytes().to_vec(), force: asked.force };
+            log::OwnerDelete { thumbprint: thumbprint.as_bytes().to_vec(), force: request.force };
         self.by_owner(owner_command::Command::Delete(delete)).await?;
-        tracing::warn!(%thumbprint, force = asked.force, "a certificate was deleted over the admin socket");
+        tracing::warn!(%thumbprint, force = request.force, "a certificate was deleted over the admin socket");
         Ok(RevokeCertificateResponse { thumbprint: thumbprint.to_string() })
     }
 
     /// Exports the recovery file of this node.
     pub async fn export_recovery(
         &self,
-        asked: ExportRecoveryRequest,
+        request: ExportRecoveryRequest,
     ) -> Result<ExportRecoveryResponse, Status> {
-        let force = asked.force;
+        let force = request.force;
         let keys = self.0.keys.clone().ok_or_else(node_keys::no_keys)?;
         let before = keys.exported().map_err(|error| node_keys::status(&error))?;
         if before.is_some() && !force {

@@ -59,19 +59,19 @@ impl Service {
         &self,
         call: Call<ListRecordsRequest>,
     ) -> Result<ListRecordsResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let wanted = asked.filter.unwrap_or_default();
+        let Call { message: request, permit, context, .. } = call;
+        let wanted = request.filter.unwrap_or_default();
         let filter = Filter::parse(&wanted)?;
-        let size = page_size(asked.page_size)?;
+        let size = page_size(request.page_size)?;
         let binding = Binding::new(context.thumbprint(), "audit")
             .field(&wanted.encode_to_vec())
-            .field(&[u8::from(asked.oldest_first)]);
-        let start = page_start(&binding, &asked.page_token)?;
+            .field(&[u8::from(request.oldest_first)]);
+        let start = page_start(&binding, &request.page_token)?;
         let start = start.map(|position| sequence(&position)).transpose()?;
         let view = self.services.engine.audit(permit, context.deadline).await;
         let view = view.map_err(convert::status)?;
-        let page = Page { size, filter, oldest_first: asked.oldest_first };
-        let looked = spawn_blocking(move || page.look(&view, start)).await;
+        let page = Page { size, filter, oldest_first: request.oldest_first };
+        let looked = spawn_blocking(move || page.read_records(&view, start)).await;
         let (records, next) = looked.map_err(lost)?.map_err(convert::status)?;
         let next = next.map(|sequence| binding.encode(&sequence.to_be_bytes()));
         Ok(ListRecordsResponse { records, next_page_token: next.unwrap_or_default() })
@@ -82,11 +82,11 @@ impl Service {
         call: Call<TailRecordsRequest>,
     ) -> Result<Answers<TailRecordsResponse>, Status> {
         let extensions = call.extensions().clone();
-        let Call { message: asked, permit, context, .. } = call;
+        let Call { message: request, permit, context, .. } = call;
         let place = self.tails.clone().try_acquire_owned();
         let place = place.map_err(|_| busy("audit log streams"))?;
-        let filter = Filter::parse(asked.filter.as_ref().unwrap_or(&Default::default()))?;
-        let after = match asked.after_sequence {
+        let filter = Filter::parse(request.filter.as_ref().unwrap_or(&Default::default()))?;
+        let after = match request.after_sequence {
             0 => {
                 let view = self.services.engine.audit(permit, context.deadline).await;
                 view.map_err(convert::status)?.head().sequence
@@ -122,7 +122,7 @@ impl Service {
         let heads = self.services.engine.audit_heads(&view).await;
         let own = self.services.node.identity.load().thumbprint();
         let node_id = context.registry.member(&own).map_or(0, |node| node.id);
-        Ok(walks::told(node_id, walked, heads))
+        Ok(walks::verify_response(node_id, walked, heads))
     }
 
     pub(crate) async fn export(
@@ -130,8 +130,8 @@ impl Service {
         call: Call<ExportRequest>,
     ) -> Result<Answers<ExportResponse>, Status> {
         let operation = ServerOperation::ExportAudit;
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         let walk = self.walks.clone().try_acquire_owned();
         let walk = walk.map_err(|_| busy("audit log scans"))?;
         self.services.audited_as(&context, Some(id), operation, "audit log", "").await?;
@@ -208,7 +208,7 @@ struct Page {
 impl Page {
     /// Returns the records of the page, and the position at which the next page begins. `start` is exclusive: the page
     /// contains the records before it (newest first) or after it (oldest first).
-    fn look(
+    fn read_records(
         &self,
         view: &AuditView,
         start: Option<u64>,

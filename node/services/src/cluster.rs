@@ -56,8 +56,8 @@ impl Service {
         &self,
         call: Call<GetStatusRequest>,
     ) -> Result<GetStatusResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        let nodes = if asked.local_only {
+        let Call { message: request, context, .. } = call;
+        let nodes = if request.local_only {
             vec![self.0.engine.status_local().await]
         } else {
             self.0.engine.status_all(context.deadline).await
@@ -84,9 +84,9 @@ impl Service {
         &self,
         call: Call<CreateJoinTokenRequest>,
     ) -> Result<CreateJoinTokenResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let expires = context.at.0.saturating_add(token_life(asked.lifetime_seconds)?);
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let expires = context.at.0.saturating_add(token_life(request.lifetime_seconds)?);
         let own = self.0.node.identity.load().thumbprint();
         let token = JoinToken::random([own].into_iter().chain(presented(&context.registry)))
             .map_err(|error| convert::internal("Could not create a join token", error))?;
@@ -126,17 +126,17 @@ impl Service {
         &self,
         call: Call<RevokeJoinTokenRequest>,
     ) -> Result<RevokeJoinTokenResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let revoke = log::RevokeJoinToken { id: asked.id };
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let revoke = log::RevokeJoinToken { id: request.id };
         propose(&self.0, permit, &context, id, Command::RevokeJoinToken(revoke)).await?;
         Ok(RevokeJoinTokenResponse {})
     }
 
     pub(crate) async fn join(&self, call: Call<JoinRequest>) -> Result<JoinResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let node = joining(asked, &context)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let node = joining(request, &context)?;
         let outcome = propose(&self.0, permit, &context, id, Command::JoinNode(node)).await?;
         let log::cluster_outcome::Outcome::Node(joined) = outcome else {
             return Err(unexpected_outcome());
@@ -153,13 +153,13 @@ impl Service {
         &self,
         call: Call<RemoveNodeRequest>,
     ) -> Result<RemoveNodeResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         // If the node is already removed, this may be a retry, whose result the state machine has kept.
-        if !context.registry.is_removed(NodeId(asked.node_id)) {
-            member(asked.node_id, &context)?;
+        if !context.registry.is_removed(NodeId(request.node_id)) {
+            member(request.node_id, &context)?;
         }
-        let remove = log::RemoveNode { node_id: asked.node_id };
+        let remove = log::RemoveNode { node_id: request.node_id };
         propose(&self.0, permit, &context, id, Command::RemoveNode(remove)).await?;
         Ok(RemoveNodeResponse {})
     }
@@ -168,13 +168,13 @@ impl Service {
         &self,
         call: Call<PromoteNodeRequest>,
     ) -> Result<PromoteNodeResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?; // A retry is harmless, because promoting a voter has no effect.
-        let node = member(asked.node_id, &context)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?; // A retry is harmless, because promoting a voter has no effect.
+        let node = member(request.node_id, &context)?;
         let (group, action) = (GroupId::CLUSTER, Action::Promote(node.0));
         let engine = &self.0.engine;
         let promoted = engine.ask_leader(permit, group, action, Some(id), context.deadline).await;
-        self.told(promoted, group).await?;
+        self.with_leader_hint(promoted, group).await?;
         Ok(PromoteNodeResponse {})
     }
 
@@ -182,13 +182,13 @@ impl Service {
         &self,
         call: Call<DemoteNodeRequest>,
     ) -> Result<DemoteNodeResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?; // A retry is harmless, because demoting a learner has no effect.
-        let node = member(asked.node_id, &context)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?; // A retry is harmless, because demoting a learner has no effect.
+        let node = member(request.node_id, &context)?;
         let (group, action) = (GroupId::CLUSTER, Action::Demote(node.0));
         let engine = &self.0.engine;
         let demoted = engine.ask_leader(permit, group, action, Some(id), context.deadline).await;
-        self.told(demoted, group).await?;
+        self.with_leader_hint(demoted, group).await?;
         Ok(DemoteNodeResponse {})
     }
 
@@ -196,12 +196,12 @@ impl Service {
         &self,
         call: Call<TransferLeaderRequest>,
     ) -> Result<TransferLeaderResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let group = group(&asked.group, &context)?;
-        let to = member(asked.node_id, &context)?;
+        let Call { message: request, permit, context, .. } = call;
+        let group = group(&request.group, &context)?;
+        let to = member(request.node_id, &context)?;
         let (engine, action) = (&self.0.engine, Action::Transfer(to.0));
         let moved = engine.ask_leader(permit, group, action, None, context.deadline).await;
-        self.told(moved, group).await?;
+        self.with_leader_hint(moved, group).await?;
         Ok(TransferLeaderResponse {})
     }
 
@@ -210,8 +210,8 @@ impl Service {
         call: Call<TriggerSnapshotRequest>,
     ) -> Result<TriggerSnapshotResponse, Status> {
         let operation = ServerOperation::TriggerSnapshot;
-        let Call { message: asked, permit, context, .. } = call;
-        let group = group(&asked.group, &context)?;
+        let Call { message: request, permit, context, .. } = call;
+        let group = group(&request.group, &context)?;
         self.0.audited(&context, operation, &format!("group {group}"), "").await?;
         let built = self.0.engine.trigger_snapshot(permit, group, context.deadline).await;
         let snapshot_index = built.map_err(convert::status)?;
@@ -258,7 +258,7 @@ impl Service {
         groups.filter(|status| status.group_id == group.0).map(|status| status.leader_id).sum()
     }
 
-    async fn told<T>(
+    async fn with_leader_hint<T>(
         &self,
         result: Result<T, rookery_consensus::Error>,
         group: GroupId,
@@ -280,22 +280,22 @@ fn presented(registry: &Registry) -> impl Iterator<Item = Thumbprint> {
 
 /// Returns the command for a node that wants to join. The certificate is taken from the connection, and the log
 /// contains only a digest of the secret.
-fn joining(asked: JoinRequest, context: &CallContext) -> Result<log::JoinNode, Status> {
-    if asked.token_secret.len() != SECRET_BYTES {
-        let why = format!("must be {SECRET_BYTES} bytes, not {}", asked.token_secret.len());
+fn joining(request: JoinRequest, context: &CallContext) -> Result<log::JoinNode, Status> {
+    if request.token_secret.len() != SECRET_BYTES {
+        let why = format!("must be {SECRET_BYTES} bytes, not {}", request.token_secret.len());
         return Err(convert::invalid("token_secret", why));
     }
     let certificate = context.connection.certificate.as_ref();
     let certificate = certificate.map_or_else(Vec::new, |certificate| certificate.der.to_vec());
-    let secret = zeroize::Zeroizing::new(asked.token_secret);
+    let secret = zeroize::Zeroizing::new(request.token_secret);
     Ok(log::JoinNode {
-        token_id: asked.token_id,
+        token_id: request.token_id,
         secret_digest: secret_digest(&secret).to_vec(),
-        name: asked.node_name,
-        client_address: asked.client_address,
-        peer_address: asked.peer_address,
-        incarnation: asked.incarnation,
-        command_version: asked.command_version,
+        name: request.node_name,
+        client_address: request.client_address,
+        peer_address: request.peer_address,
+        incarnation: request.incarnation,
+        command_version: request.command_version,
         certificate,
     })
 }

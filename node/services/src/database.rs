@@ -48,13 +48,13 @@ impl Service {
         &self,
         call: Call<CreateDatabaseRequest>,
     ) -> Result<CreateDatabaseResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         let create = log::CreateDatabase {
-            name: name(&asked.name)?.as_str().to_owned(),
-            nodes: asked.nodes,
-            replicas: asked.replicas,
-            size_bytes_max: asked.size_bytes_max.unwrap_or(limits::DATABASE_BYTES_DEFAULT),
+            name: name(&request.name)?.as_str().to_owned(),
+            nodes: request.nodes,
+            replicas: request.replicas,
+            size_bytes_max: request.size_bytes_max.unwrap_or(limits::DATABASE_BYTES_DEFAULT),
         };
         let command = log::cluster_command::Command::CreateDatabase(create);
         let outcome = propose(&self.0, permit, &context, id, command).await?;
@@ -68,11 +68,11 @@ impl Service {
         &self,
         call: Call<ListDatabasesRequest>,
     ) -> Result<ListDatabasesResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        let most = page_size(asked.page_size)?;
+        let Call { message: request, context, .. } = call;
+        let most = page_size(request.page_size)?;
         let binding = Binding::new(context.thumbprint(), "databases");
         let after =
-            page_start(&binding, &asked.page_token)?.map(String::from_utf8).transpose().map_err(
+            page_start(&binding, &request.page_token)?.map(String::from_utf8).transpose().map_err(
                 |_| convert::invalid("page_token", "must come from the previous page of this list"),
             )?;
         let registry = &context.registry;
@@ -108,8 +108,8 @@ impl Service {
         &self,
         call: Call<GetDatabaseRecordRequest>,
     ) -> Result<GetDatabaseRecordResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        let name = name(&asked.name)?;
+        let Call { message: request, context, .. } = call;
+        let name = name(&request.name)?;
         let record = context.registry.database(&name);
         let record = record.ok_or_else(|| convert::not_found("database", &name))?;
         let nodes = self.0.engine.status_all(context.deadline).await;
@@ -123,8 +123,9 @@ impl Service {
         &self,
         call: Call<EnableDatabaseRequest>,
     ) -> Result<EnableDatabaseResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let record = self.switch(permit, &context, &asked.name, &asked.request_id, true).await?;
+        let Call { message: request, permit, context, .. } = call;
+        let record =
+            self.switch(permit, &context, &request.name, &request.request_id, true).await?;
         Ok(EnableDatabaseResponse { record: Some(record) })
     }
 
@@ -132,8 +133,9 @@ impl Service {
         &self,
         call: Call<DisableDatabaseRequest>,
     ) -> Result<DisableDatabaseResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let record = self.switch(permit, &context, &asked.name, &asked.request_id, false).await?;
+        let Call { message: request, permit, context, .. } = call;
+        let record =
+            self.switch(permit, &context, &request.name, &request.request_id, false).await?;
         Ok(DisableDatabaseResponse { record: Some(record) })
     }
 
@@ -141,11 +143,11 @@ impl Service {
         &self,
         call: Call<SetDatabaseLimitRequest>,
     ) -> Result<SetDatabaseLimitResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         let set = log::SetDatabaseLimit {
-            name: name(&asked.name)?.as_str().to_owned(),
-            size_bytes_max: asked.size_bytes_max,
+            name: name(&request.name)?.as_str().to_owned(),
+            size_bytes_max: request.size_bytes_max,
         };
         let command = log::cluster_command::Command::SetDatabaseLimit(set);
         let outcome = propose(&self.0, permit, &context, id, command).await?;
@@ -193,11 +195,11 @@ impl Service {
         &self,
         call: Call<DeleteDatabaseRequest>,
     ) -> Result<DeleteDatabaseResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         let delete = log::DeleteDatabase {
-            name: name(&asked.name)?.as_str().to_owned(),
-            keep_seconds: asked.keep_seconds,
+            name: name(&request.name)?.as_str().to_owned(),
+            keep_seconds: request.keep_seconds,
         };
         let command = log::cluster_command::Command::DeleteDatabase(delete);
         let outcome = propose(&self.0, permit, &context, id, command).await?;

@@ -8,7 +8,7 @@ use rookery_cluster::Registry;
 use rookery_edge::{convert, decision::Call};
 use rookery_proto::security::v1::{
     GetKeyStatusRequest, GetKeyStatusResponse, RotateDataKeyRequest, RotateDataKeyResponse,
-    RotateMasterKeyRequest, RotateMasterKeyResponse, rotate_data_key_request as asked,
+    RotateMasterKeyRequest, RotateMasterKeyResponse, rotate_data_key_request as rotation,
 };
 use rookery_storage::Subject;
 use tonic::{Code, Status};
@@ -49,9 +49,9 @@ impl Service {
         call: Call<RotateDataKeyRequest>,
     ) -> Result<RotateDataKeyResponse, Status> {
         let operation = ServerOperation::RotateKey;
-        let Call { message: asked, context, .. } = call;
+        let Call { message: request, context, .. } = call;
         let keys = self.keys()?;
-        let (subject, words) = subject(&asked, &context.registry)?;
+        let (subject, words) = subject(&request, &context.registry)?;
         if let Subject::Group(group) = subject
             && !keys.holds(group)
         {
@@ -95,7 +95,7 @@ fn subject(
     registry: &Registry,
 ) -> Result<(Subject, String), Status> {
     match &request.subject {
-        Some(asked::Subject::Database(name)) => {
+        Some(rotation::Subject::Database(name)) => {
             let name =
                 DatabaseName::parse(name).map_err(|why| convert::invalid("database", why))?;
             let record = registry.database(&name);
@@ -103,11 +103,11 @@ fn subject(
             let group = GroupId::from(DatabaseId(record.id));
             Ok((Subject::Group(group), format!("data key of the database {name}")))
         }
-        Some(asked::Subject::Cluster(true)) => {
+        Some(rotation::Subject::Cluster(true)) => {
             Ok((Subject::Group(GroupId::CLUSTER), "data key of the cluster group".to_owned()))
         }
-        Some(asked::Subject::Files(true)) => Ok((Subject::Files, "storage file key".to_owned())),
-        Some(asked::Subject::Cluster(false) | asked::Subject::Files(false)) | None => {
+        Some(rotation::Subject::Files(true)) => Ok((Subject::Files, "storage file key".to_owned())),
+        Some(rotation::Subject::Cluster(false) | rotation::Subject::Files(false)) | None => {
             let why = "is required: set database, cluster or files";
             Err(convert::invalid("subject", why))
         }

@@ -178,8 +178,8 @@ fn request_id(text: &str) -> Result<RequestId, Status> {
 }
 
 /// Returns the number of records per page.
-fn page_size(asked: u32) -> Result<usize, Status> {
-    page_token::page_size(asked).map_err(|why| convert::invalid("page_size", why))
+fn page_size(request: u32) -> Result<usize, Status> {
+    page_token::page_size(request).map_err(|why| convert::invalid("page_size", why))
 }
 
 /// Returns the position in a page token, or `None` for the first page.

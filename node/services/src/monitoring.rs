@@ -41,18 +41,18 @@ impl Service {
         &self,
         call: Call<ListConnectionsRequest>,
     ) -> Result<ListConnectionsResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let whose = match asked.thumbprint.as_str() {
+        let Call { message: request, permit, context, .. } = call;
+        let whose = match request.thumbprint.as_str() {
             "" => Vec::new(),
             text => entry(&parse::thumbprint(text)?, &context.registry),
         };
-        let size = page_size(asked.page_size)?;
+        let size = page_size(request.page_size)?;
         let binding = Binding::new(context.thumbprint(), "connections")
             .field(whose.first().map_or(&[][..], |first| &first.as_bytes()[..]))
-            .field(&[u8::from(asked.local_only)]);
-        let after = page_start(&binding, &asked.page_token)?;
+            .field(&[u8::from(request.local_only)]);
+        let after = page_start(&binding, &request.page_token)?;
         let after = after.map_or(Ok(Place::default()), |place| Place::parse(&place))?;
-        let nodes = self.nodes(&context, asked.local_only);
+        let nodes = self.nodes(&context, request.local_only);
         let nodes = nodes.into_iter().filter(|node| *node >= after.node).collect();
         let listing = |node| LocalConnections {
             thumbprints: whose.iter().map(|it| it.as_bytes().to_vec()).collect(),
@@ -60,10 +60,10 @@ impl Service {
             limit: u32::try_from(size + 1).unwrap_or(u32::MAX),
         };
         let asking = |node| Ask::Connections(listing(node));
-        let told = self.ask(&permit, &context, nodes, asking).await;
+        let response = self.ask(&permit, &context, nodes, asking).await;
         let mut page = Page { size, ..Page::default() };
-        for (node, told) in told {
-            page.add(self.node_answer(node, &context.registry), told, &context.registry);
+        for (node, response) in response {
+            page.add(self.node_answer(node, &context.registry), response, &context.registry);
         }
         Ok(page.finish(&binding))
     }
@@ -75,44 +75,47 @@ impl Service {
         call: Call<CloseConnectionsRequest>,
     ) -> Result<CloseConnectionsResponse, Status> {
         let operation = ServerOperation::CloseConnections;
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let thumbprint = parse::thumbprint(&asked.thumbprint)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let thumbprint = parse::thumbprint(&request.thumbprint)?;
         self.0.allowed(&context, Action::Cut, &self.target(&thumbprint, &context))?;
-        let nodes = self.nodes_of(&asked, &context)?;
+        let nodes = self.nodes_of(&request, &context)?;
         let whose = entry(&thumbprint, &context.registry);
-        let details = self.open(&permit, &context, &nodes, &whose, asked.connection_id).await;
+        let details = self.open(&permit, &context, &nodes, &whose, request.connection_id).await;
         let target = format!("certificate {thumbprint}"); // The same format as in the audit records of commands.
         self.0.audited_as(&context, Some(id), operation, &target, &details).await?;
         let cut = |_| {
             Ask::Cut(LocalCut {
                 thumbprints: whose.iter().map(|it| it.as_bytes().to_vec()).collect(),
-                connection_id: asked.connection_id,
+                connection_id: request.connection_id,
             })
         };
-        let told = self.ask(&permit, &context, nodes, cut).await.into_iter().map(|(node, told)| {
-            let answer = self.node_answer(node, &context.registry);
-            match told {
-                Ok(Answer::Cut(done)) => NodeAnswer { connections: done.cut, ..answer },
-                Ok(Answer::Connections(_) | Answer::Metrics(_)) => silent(answer, &Silence::Failed),
-                Err(silence) => silent(answer, &silence),
-            }
-        });
+        let response =
+            self.ask(&permit, &context, nodes, cut).await.into_iter().map(|(node, response)| {
+                let answer = self.node_answer(node, &context.registry);
+                match response {
+                    Ok(Answer::Cut(done)) => NodeAnswer { connections: done.cut, ..answer },
+                    Ok(Answer::Connections(_) | Answer::Metrics(_)) => {
+                        silent(answer, &Silence::Failed)
+                    }
+                    Err(silence) => silent(answer, &silence),
+                }
+            });
         let note = note(&thumbprint, &context);
-        Ok(CloseConnectionsResponse { nodes: told.collect(), note: note.to_owned() })
+        Ok(CloseConnectionsResponse { nodes: response.collect(), note: note.to_owned() })
     }
 
     pub(crate) async fn get_metrics(
         &self,
         call: Call<GetMetricsRequest>,
     ) -> Result<GetMetricsResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let nodes = self.nodes(&context, asked.local_only);
-        let told = self.ask(&permit, &context, nodes, |_| Ask::Metrics(LocalMetrics {})).await;
-        let nodes = told.into_iter().map(|(node, told)| {
+        let Call { message: request, permit, context, .. } = call;
+        let nodes = self.nodes(&context, request.local_only);
+        let response = self.ask(&permit, &context, nodes, |_| Ask::Metrics(LocalMetrics {})).await;
+        let nodes = response.into_iter().map(|(node, response)| {
             let answer = self.node_answer(node, &context.registry);
-            let (answer, samples) = match told {
-                Ok(Answer::Metrics(told)) => (answer, told.samples),
+            let (answer, samples) = match response {
+                Ok(Answer::Metrics(response)) => (answer, response.samples),
                 Ok(Answer::Connections(_) | Answer::Cut(_)) => {
                     (silent(answer, &Silence::Failed), Vec::new())
                 }
@@ -136,17 +139,17 @@ impl Service {
     /// Returns the nodes on which to close connections.
     fn nodes_of(
         &self,
-        asked: &CloseConnectionsRequest,
+        request: &CloseConnectionsRequest,
         context: &CallContext,
     ) -> Result<Vec<NodeId>, Status> {
-        if asked.node.is_empty() {
-            return match asked.connection_id {
+        if request.node.is_empty() {
+            return match request.connection_id {
                 0 => Ok(self.nodes(context, false)),
                 _ => Err(convert::invalid("node", "is required when connection_id is set")),
             };
         }
-        let node = context.registry.node_by_name(&asked.node);
-        let node = node.ok_or_else(|| convert::not_found("node", &asked.node))?;
+        let node = context.registry.node_by_name(&request.node);
+        let node = node.ok_or_else(|| convert::not_found("node", &request.node))?;
         Ok(vec![NodeId(node.id)])
     }
 
@@ -161,17 +164,17 @@ impl Service {
         let own = self.0.engine.node_id();
         let others = nodes.iter().filter(|node| **node != own);
         let others = others.map(|node| (*node, LocalCall { call: Some(call(*node)) })).collect();
-        let told = self.0.engine.ask_nodes(permit, others, context.deadline).await;
-        let mut told = told.into_iter();
+        let response = self.0.engine.ask_nodes(permit, others, context.deadline).await;
+        let mut response = response.into_iter();
         let answer = |node: NodeId| {
-            let told = match node == own {
+            let response = match node == own {
                 true => node_calls::serve(&*self.0.live, permit, &call(node)).ok(),
-                false => match told.next() {
+                false => match response.next() {
                     Some(Err(silence)) => return (node, Err(silence)),
-                    told => told.and_then(Result::ok),
+                    response => response.and_then(Result::ok),
                 },
             };
-            (node, told.and_then(|told| told.answer).ok_or(Silence::Failed))
+            (node, response.and_then(|response| response.answer).ok_or(Silence::Failed))
         };
         nodes.into_iter().map(answer).collect()
     }
@@ -208,8 +211,8 @@ impl Service {
         };
         let mut total = 0;
         let mut silent = Vec::new();
-        for (node, told) in self.ask(permit, context, nodes.to_vec(), counting).await {
-            match told {
+        for (node, response) in self.ask(permit, context, nodes.to_vec(), counting).await {
+            match response {
                 Ok(Answer::Connections(open)) => total += open.total,
                 Ok(Answer::Cut(_) | Answer::Metrics(_)) | Err(_) => silent.push(node),
             }
@@ -301,22 +304,22 @@ struct Page {
 }
 
 impl Page {
-    fn add(&mut self, node: NodeAnswer, told: Result<Answer, Silence>, registry: &Registry) {
-        let told: LocalConnectionsAnswer = match told {
-            Ok(Answer::Connections(told)) => told,
+    fn add(&mut self, node: NodeAnswer, response: Result<Answer, Silence>, registry: &Registry) {
+        let response: LocalConnectionsAnswer = match response {
+            Ok(Answer::Connections(response)) => response,
             Ok(Answer::Cut(_) | Answer::Metrics(_)) => {
                 return self.nodes.push(silent(node, &Silence::Failed));
             }
             Err(silence) => return self.nodes.push(silent(node, &silence)),
         };
-        let named = told.connections.into_iter().map(|connection| Connection {
+        let named = response.connections.into_iter().map(|connection| Connection {
             node_id: node.node_id,
             node: node.node.clone(),
             name: name_of(&connection.thumbprint, registry),
             ..connection
         });
         self.connections.extend(named);
-        self.nodes.push(NodeAnswer { connections: told.total, ..node });
+        self.nodes.push(NodeAnswer { connections: response.total, ..node });
     }
 
     fn finish(mut self, binding: &Binding) -> ListConnectionsResponse {
@@ -383,13 +386,13 @@ mod tests {
         page.add(answer(1), open(&[4], 1), &Registry::default());
         page.add(answer(2), Err(Silence::Late), &Registry::default());
         let page = page.finish(&Binding::new(None, "connections"));
-        let told: Vec<_> = page
+        let response: Vec<_> = page
             .nodes
             .iter()
             .map(|it| (it.node.as_str(), it.answered, it.connections, it.why.as_str()))
             .collect();
         assert_eq!(
-            told,
+            response,
             [("n1", true, 1, ""), ("n2", false, 0, "the node did not respond in time")]
         );
     }

@@ -93,7 +93,7 @@ impl NodeKeys {
     /// Fails if the rotation thread cannot be started, or the configuration names no master key.
     pub fn start(parts: Parts) -> Result<Arc<Self>, Error> {
         let Parts { config, store, keyring, by_next, sealing, sentinel, own } = parts;
-        tell_of_memory();
+        log_locked_memory();
         let (current, next) = sources(&config.encryption)?;
         let folder = config.node.data.clone();
         let source = if by_next { next.unwrap_or(current) } else { current };
@@ -334,7 +334,7 @@ fn memory_status() -> MemoryStatus {
 }
 
 /// Logs at startup how much memory is locked and what limit is needed.
-fn tell_of_memory() {
+fn log_locked_memory() {
     let now = Protection::now();
     if now.all_locked() {
         tracing::info!(

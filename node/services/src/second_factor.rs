@@ -43,9 +43,9 @@ impl Service {
     /// Creates a second factor. The plaintext secret exists only in the response, which cannot be replayed. If the
     /// response is lost, enroll again to replace the unconfirmed second factor.
     pub(crate) async fn enrol(&self, call: Call<EnrolRequest>) -> Result<EnrolResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let target = managed(&context, &asked.thumbprint)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let target = managed(&context, &request.thumbprint)?;
         let (thumbprint, account) = (target.primary, target.registration.name.clone());
         let mut random = Zeroizing::new([0; Enrolment::RANDOM_BYTES]);
         rookery_crypto::random(&mut *random)
@@ -73,12 +73,12 @@ impl Service {
         &self,
         call: Call<ConfirmRequest>,
     ) -> Result<ConfirmResponse, Status> {
-        let Call { message: asked, context, .. } = call;
+        let Call { message: request, context, .. } = call;
         let wish = SessionRequest {
-            proof: code(asked.code)?,
+            proof: code(request.code)?,
             confirms: true,
-            duration_ms: duration_ms(asked.session_seconds)?,
-            no_limits: asked.no_limits,
+            duration_ms: duration_ms(request.session_seconds)?,
+            no_limits: request.no_limits,
         };
         let opened = self.open(&context, wish).await?;
         Ok(ConfirmResponse {
@@ -88,8 +88,8 @@ impl Service {
     }
 
     pub(crate) async fn log_in(&self, call: Call<LogInRequest>) -> Result<LogInResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        let proof = match asked.proof {
+        let Call { message: request, context, .. } = call;
+        let proof = match request.proof {
             Some(log_in_request::Proof::Code(text)) => code(text)?,
             Some(log_in_request::Proof::RecoveryCode(text)) => recovery_code(text)?,
             None => {
@@ -102,8 +102,8 @@ impl Service {
         let wish = SessionRequest {
             proof,
             confirms: false,
-            duration_ms: duration_ms(asked.session_seconds)?,
-            no_limits: asked.no_limits,
+            duration_ms: duration_ms(request.session_seconds)?,
+            no_limits: request.no_limits,
         };
         let opened = self.open(&context, wish).await?;
         Ok(LogInResponse {
@@ -117,8 +117,8 @@ impl Service {
         &self,
         call: Call<LogOutRequest>,
     ) -> Result<LogOutResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         // Authorization has already verified that the call's token belongs to this session.
         let session = context.registration().and_then(|it| it.second_factor?.session);
         let token_digest = session.and_then(|session| session.token_digest);
@@ -129,9 +129,9 @@ impl Service {
     }
 
     pub(crate) async fn remove(&self, call: Call<RemoveRequest>) -> Result<RemoveResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let thumbprint = managed(&context, &asked.thumbprint)?.primary.as_bytes().to_vec();
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let thumbprint = managed(&context, &request.thumbprint)?.primary.as_bytes().to_vec();
         let remove = Command::RemoveSecondFactor(log::RemoveSecondFactor { thumbprint });
         propose(&self.0, permit, &context, id, remove).await?;
         Ok(RemoveResponse {})

@@ -55,24 +55,24 @@ impl Service {
         &self,
         call: Call<GenerateCertificateRequest>,
     ) -> Result<GenerateCertificateResponse, Status> {
-        let Call { message: mut asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let name = parse::certificate_name(&asked.name)?;
-        let clearance = parse::clearance(asked.clearance)?;
-        let grants = parse::grants(&asked.grants, clearance)?;
-        parse::remarks(&asked.note, &asked.owner)?;
+        let Call { message: mut request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let name = parse::certificate_name(&request.name)?;
+        let clearance = parse::clearance(request.clearance)?;
+        let grants = parse::grants(&request.grants, clearance)?;
+        parse::remarks(&request.note, &request.owner)?;
         let wish = package::PackageRequest {
             name: name.clone(),
-            not_after: package::not_after(&asked, context.at)?,
-            key: package::key(&mut asked)?,
+            not_after: package::not_after(&request, context.at)?,
+            key: package::key(&mut request)?,
         };
         let put = log::PutCertificate {
             name: name.as_str().to_owned(),
             clearance: clearance.number(),
             grants,
             generated: true,
-            note: asked.note,
-            owner: asked.owner,
+            note: request.note,
+            owner: request.owner,
             ..log::PutCertificate::default()
         };
         let (certificate, made) = self.generate(permit, &context, id, put, wish).await?;
@@ -90,13 +90,13 @@ impl Service {
         &self,
         call: Call<CloneCertificateRequest>,
     ) -> Result<CloneCertificateResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let source = find(&parse::thumbprint(&asked.thumbprint)?, &context)?;
-        let name = parse::certificate_name(&asked.name)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let source = find(&parse::thumbprint(&request.thumbprint)?, &context)?;
+        let name = parse::certificate_name(&request.name)?;
         let mut terms = GenerateCertificateRequest {
-            lifetime_seconds: asked.lifetime_seconds,
-            password: asked.password,
+            lifetime_seconds: request.lifetime_seconds,
+            password: request.password,
             ..GenerateCertificateRequest::default()
         };
         let wish = package::PackageRequest {
@@ -131,8 +131,8 @@ impl Service {
         &self,
         call: Call<InspectCertificateRequest>,
     ) -> Result<InspectCertificateResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        let upload = upload::read(&self.0, asked.certificate, asked.password).await?;
+        let Call { message: request, context, .. } = call;
+        let upload = upload::read(&self.0, request.certificate, request.password).await?;
         let certificates =
             upload.certificates.iter().map(|der| certificate_view::inspected(der, context.at));
         Ok(InspectCertificateResponse {
@@ -148,26 +148,26 @@ impl Service {
         &self,
         call: Call<UploadCertificateRequest>,
     ) -> Result<UploadCertificateResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let name = parse::certificate_name(&asked.name)?;
-        let clearance = parse::clearance(asked.clearance)?;
-        let grants = parse::grants(&asked.grants, clearance)?;
-        parse::remarks(&asked.note, &asked.owner)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let name = parse::certificate_name(&request.name)?;
+        let clearance = parse::clearance(request.clearance)?;
+        let grants = parse::grants(&request.grants, clearance)?;
+        parse::remarks(&request.note, &request.owner)?;
         let usage = match clearance {
             Clearance::ClusterNode => Usage::Node,
             Clearance::User | Clearance::Operator | Clearance::ClusterAdmin => Usage::Client,
         };
-        let expected_revision = parse::revision(&asked.expected_etag)?;
-        if expected_revision != 0 && !asked.overwrite {
+        let expected_revision = parse::revision(&request.expected_etag)?;
+        if expected_revision != 0 && !request.overwrite {
             return Err(convert::invalid("expected_etag", "can be used only with overwrite"));
         }
-        let upload = upload::read(&self.0, asked.certificate, asked.password).await?;
+        let upload = upload::read(&self.0, request.certificate, request.password).await?;
         let parsed = upload::judge(&upload, usage, context.at)?;
-        let target = self.upload_target(&parsed, asked.overwrite, &context);
+        let target = self.upload_target(&parsed, request.overwrite, &context);
         let target = Target { requested: Some(clearance), ..target };
         self.0.allowed(&context, Action::Upload, &target)?;
-        rookery_cluster::confirmed(&target, asked.confirm_self_demotion)
+        rookery_cluster::confirmed(&target, request.confirm_self_demotion)
             .map_err(convert::refusal)?;
         let thumbprints = parsed.iter().map(|parsed| parsed.thumbprint.to_string()).collect();
         let mut ders = parsed.into_iter().map(|parsed| parsed.der);
@@ -178,10 +178,10 @@ impl Service {
             clearance: clearance.number(),
             grants,
             generated: false,
-            note: asked.note,
-            owner: asked.owner,
-            overwrite: asked.overwrite,
-            confirm_self_demotion: asked.confirm_self_demotion,
+            note: request.note,
+            owner: request.owner,
+            overwrite: request.overwrite,
+            confirm_self_demotion: request.confirm_self_demotion,
             expected_revision,
         };
         let command = Command::PutCertificate(put);
@@ -198,24 +198,24 @@ impl Service {
         &self,
         call: Call<ExportServerCertificatesRequest>,
     ) -> Result<ExportServerCertificatesResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        export::server_certificates(&self.0, &context, asked).await
+        let Call { message: request, context, .. } = call;
+        export::server_certificates(&self.0, &context, request).await
     }
 
     pub(crate) async fn list_certificates(
         &self,
         call: Call<ListCertificatesRequest>,
     ) -> Result<ListCertificatesResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        list::page(&asked, &context)
+        let Call { message: request, context, .. } = call;
+        list::page(&request, &context)
     }
 
     pub(crate) async fn get_certificate(
         &self,
         call: Call<GetCertificateRequest>,
     ) -> Result<GetCertificateResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        let found = find(&parse::thumbprint(&asked.thumbprint)?, &context)?;
+        let Call { message: request, context, .. } = call;
+        let found = find(&parse::thumbprint(&request.thumbprint)?, &context)?;
         let certificate = certificate_view::entry(&found, &context.registry, context.at);
         Ok(GetCertificateResponse { certificate })
     }
@@ -224,41 +224,41 @@ impl Service {
         &self,
         call: Call<EditCertificateRequest>,
     ) -> Result<EditCertificateResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let thumbprint = parse::thumbprint(&asked.thumbprint)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let thumbprint = parse::thumbprint(&request.thumbprint)?;
         let named = self.find_to_change(&thumbprint, Action::Edit, &context)?;
-        let requested = match asked.clearance {
+        let requested = match request.clearance {
             0 => None,
             number => Some(parse::clearance(number)?),
         };
         let target = Target {
             requested,
-            sets_grants: asked.set_grants,
-            sets_remarks: asked.note.is_some() || asked.owner.is_some(),
+            sets_grants: request.set_grants,
+            sets_remarks: request.note.is_some() || request.owner.is_some(),
             ..self.target(&named, &context)
         };
         self.0.allowed(&context, Action::Edit, &target)?;
         rookery_cluster::is_primary(&named).map_err(convert::refusal)?;
-        rookery_cluster::confirmed(&target, asked.confirm_self_demotion)
+        rookery_cluster::confirmed(&target, request.confirm_self_demotion)
             .map_err(convert::refusal)?;
         let clearance = requested.or(target.clearance).unwrap_or(Clearance::User);
-        let name = match asked.name.as_str() {
+        let name = match request.name.as_str() {
             "" => None,
             name => Some(parse::certificate_name(name)?.as_str().to_owned()),
         };
-        let (note, owner) = (asked.note.as_deref(), asked.owner.as_deref());
+        let (note, owner) = (request.note.as_deref(), request.owner.as_deref());
         parse::remarks(note.unwrap_or_default(), owner.unwrap_or_default())?;
         let edit = log::EditCertificate {
             thumbprint: named.primary.as_bytes().to_vec(),
             name,
             clearance: requested.map(Clearance::number),
-            set_grants: asked.set_grants,
-            grants: parse::grants(&asked.grants, clearance)?,
-            expected_revision: parse::revision(&asked.expected_etag)?,
-            note: asked.note,
-            owner: asked.owner,
-            confirm_self_demotion: asked.confirm_self_demotion,
+            set_grants: request.set_grants,
+            grants: parse::grants(&request.grants, clearance)?,
+            expected_revision: parse::revision(&request.expected_etag)?,
+            note: request.note,
+            owner: request.owner,
+            confirm_self_demotion: request.confirm_self_demotion,
         };
         let outcome =
             propose(&self.0, permit, &context, id, Command::EditCertificate(edit)).await?;
@@ -270,9 +270,9 @@ impl Service {
         &self,
         call: Call<DisableCertificateRequest>,
     ) -> Result<DisableCertificateResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let set = state_command(&asked.thumbprint, &asked.expected_etag, true)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let set = state_command(&request.thumbprint, &request.expected_etag, true)?;
         let certificate = Some(self.set_state(permit, &context, id, set).await?);
         Ok(DisableCertificateResponse { certificate })
     }
@@ -281,9 +281,9 @@ impl Service {
         &self,
         call: Call<EnableCertificateRequest>,
     ) -> Result<EnableCertificateResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let set = state_command(&asked.thumbprint, &asked.expected_etag, false)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let set = state_command(&request.thumbprint, &request.expected_etag, false)?;
         let certificate = Some(self.set_state(permit, &context, id, set).await?);
         Ok(EnableCertificateResponse { certificate })
     }
@@ -292,9 +292,9 @@ impl Service {
         &self,
         call: Call<DeleteCertificateRequest>,
     ) -> Result<DeleteCertificateResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let thumbprint = parse::thumbprint(&asked.thumbprint)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let thumbprint = parse::thumbprint(&request.thumbprint)?;
         // Do not fail if the certificate is unknown: an earlier attempt with this request ID may have deleted it. Only
         // `apply` can tell.
         if context.registry.is_well_known(&thumbprint) {
@@ -320,9 +320,9 @@ impl Service {
         &self,
         call: Call<PurgeCertificatesRequest>,
     ) -> Result<PurgeCertificatesResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
-        let limit = match asked.limit {
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        let limit = match request.limit {
             0 => u32::try_from(limits::PURGED_MAX).unwrap_or(u32::MAX),
             limit => limit,
         };

@@ -61,20 +61,20 @@ impl Service {
         &self,
         call: Call<ReplaceServerCertificatesRequest>,
     ) -> Result<ReplaceServerCertificatesResponse, Status> {
-        let Call { message: mut asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id);
-        let given = std::mem::take(&mut asked.certificates);
+        let Call { message: mut request, permit, context, .. } = call;
+        let id = request_id(&request.request_id);
+        let given = std::mem::take(&mut request.certificates);
         let at = context.at;
         // Opening a PKCS#12 file is slow, so this runs on a worker thread.
         let taken = self.0.work.run(move || take_all(given, at)).await??;
         let id = id?;
         let registry = &context.registry;
         let new = for_each_node(registry, &taken)?;
-        if !asked.force {
+        if !request.force {
             covered(registry, &new)?;
         }
         let identities = new.values().map(|new| &new.identity);
-        let server_cas = check_issuers(registry, identities, asked.confirm_untrusted, at)?;
+        let server_cas = check_issuers(registry, identities, request.confirm_untrusted, at)?;
         let running = registry.replacement().filter(|it| rookery_cluster::is_running(it));
         let unchanged = new.iter().all(|(node, new)| is_in_force(registry, *node, new));
         if unchanged && running.is_none() {
@@ -83,9 +83,9 @@ impl Service {
         let start = log::StartCertificateReplacement {
             id: id.as_bytes().to_vec(),
             nodes: sealed(registry, &id, &new)?,
-            immediately: asked.immediately,
-            forced: asked.force,
-            supersede: asked.supersede,
+            immediately: request.immediately,
+            forced: request.force,
+            supersede: request.supersede,
             server_cas,
         };
         // The encrypted keys differ in each attempt. A retry is therefore recognised by the replacement ID, not by a
@@ -110,8 +110,8 @@ impl Service {
         &self,
         call: Call<AbortServerCertificateReplacementRequest>,
     ) -> Result<AbortServerCertificateReplacementResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let id = request_id(&asked.request_id)?;
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
         let running = context.registry.replacement().filter(|it| rookery_cluster::is_running(it));
         let running = running.ok_or_else(|| {
             let message = "No server certificate replacement is in progress.";

@@ -73,8 +73,8 @@ impl Service {
         &self,
         call: Call<SetSecurityPolicyRequest>,
     ) -> Result<SetSecurityPolicyResponse, Status> {
-        let Call { message: asked, permit, context, .. } = call;
-        let policy = policy::set(&self.0, permit, &context, asked).await?;
+        let Call { message: request, permit, context, .. } = call;
+        let policy = policy::set(&self.0, permit, &context, request).await?;
         Ok(SetSecurityPolicyResponse { policy: Some(policy) })
     }
 
@@ -82,7 +82,7 @@ impl Service {
         &self,
         call: Call<ListNotificationsRequest>,
     ) -> Result<ListNotificationsResponse, Status> {
-        let Call { message: asked, context, .. } = call;
-        lists::notifications(&asked, &context)
+        let Call { message: request, context, .. } = call;
+        lists::notifications(&request, &context)
     }
 }

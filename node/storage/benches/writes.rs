@@ -91,8 +91,8 @@ impl Database {
 
 /// Returns the CPU time of this thread, so that other programs do not affect the results.
 fn on_processor() -> Duration {
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-    Duration::from_nanos(told.split(' ').next().unwrap().parse().unwrap())
+    let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+    Duration::from_nanos(statistics.split(' ').next().unwrap().parse().unwrap())
 }
 
 fn writes(c: &mut Criterion) {
@@ -114,12 +114,12 @@ fn writes(c: &mut Criterion) {
                     let mut spent = Duration::ZERO;
                     for _ in 0..times {
                         // Alternate between the two variants, so that other load on the machine affects both.
-                        for (which, more) in mores.into_iter().enumerate() {
+                        for (position, more) in mores.into_iter().enumerate() {
                             let before = on_processor();
                             for _ in 0..batches {
-                                databases[which].write(entries, more, Durability::Buffered);
+                                databases[position].write(entries, more, Durability::Buffered);
                             }
-                            if which == counted {
+                            if position == counted {
                                 spent += on_processor().saturating_sub(before);
                             }
                         }

@@ -10,7 +10,7 @@ type FailureCallback = Box<dyn FnOnce(&str) + Send>;
 #[derive(Default)]
 pub(crate) struct FailureLatch {
     why: OnceLock<String>,
-    told: Mutex<Option<FailureCallback>>,
+    callback: Mutex<Option<FailureCallback>>,
 }
 
 impl FailureLatch {
@@ -24,29 +24,29 @@ impl FailureLatch {
     /// Sets the callback for the first failure. It is called once, on another thread, or immediately if a failure has
     /// already occurred.
     pub(crate) fn on_failure(&self, callback: impl FnOnce(&str) + Send + 'static) {
-        let mut told = self.told.lock();
+        let mut registered = self.callback.lock();
         match self.why.get() {
             Some(why) => {
-                drop(told);
+                drop(registered);
                 callback(why);
             }
-            None => *told = Some(Box::new(callback)),
+            None => *registered = Some(Box::new(callback)),
         }
     }
 
     /// Records a failure and calls the callback. Does nothing if a failure has already been recorded.
     pub(crate) fn fail(&self, why: &str) {
-        let told = {
-            let mut told = self.told.lock();
+        let callback = {
+            let mut callback = self.callback.lock();
             if self.why.set(why.to_owned()).is_err() {
                 return;
             }
-            told.take()
+            callback.take()
         };
-        if let Some(told) = told {
+        if let Some(callback) = callback {
             let why = why.to_owned();
             // Runs on its own thread, because the callback may block or call this object.
-            thread::spawn(move || told(&why));
+            thread::spawn(move || callback(&why));
         }
     }
 }

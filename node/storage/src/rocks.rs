@@ -466,7 +466,7 @@ impl Drop for Watch {
 /// Checks the free space, and looks for failed background jobs. `compacts` says whether automatic compaction is on.
 fn watch(inner: &Inner, compacts: &mut bool) {
     inner.count_unflushed();
-    match inner.room.look() {
+    match inner.room.measure() {
         Ok(look) => {
             let enough = look.level == Level::Enough
                 && reclaim::fits_automatic_compaction(inner, look.free_bytes);

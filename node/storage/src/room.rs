@@ -58,7 +58,7 @@ impl Level {
     }
 }
 
-/// The result of [`Room::look`].
+/// The result of [`Room::measure`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Look {
     /// The writes that are allowed.
@@ -134,7 +134,7 @@ impl Room {
             claimed_bytes: Arc::default(),
             probe,
         };
-        room.look()?;
+        room.measure()?;
         Ok(room)
     }
 
@@ -166,11 +166,11 @@ impl Room {
     ///
     /// # Errors
     /// [`Error::Engine`] if the file system fails.
-    pub fn look(&self) -> Result<Look> {
+    pub fn measure(&self) -> Result<Look> {
         self.look_for(0)
     }
 
-    /// Same as [`Room::look`], but also releases the reserve if fewer than `wanted` bytes are free.
+    /// Same as [`Room::measure`], but also releases the reserve if fewer than `wanted` bytes are free.
     fn look_for(&self, wanted: u64) -> Result<Look> {
         if self.reserve_bytes == 0 {
             let level = Level::Enough;
@@ -217,7 +217,7 @@ impl Room {
     /// write.
     ///
     /// # Errors
-    /// Same as for [`Room::look`].
+    /// Same as for [`Room::measure`].
     pub fn make_room(&self, bytes: usize) -> Result<()> {
         if self.reserve_bytes == 0 {
             return Ok(());
@@ -412,7 +412,7 @@ mod tests {
         ];
         for (step, (mib, level, held)) in steps.into_iter().enumerate() {
             used.store(mib * MIB, Ordering::Relaxed);
-            let look = room.look().unwrap();
+            let look = room.measure().unwrap();
             assert_eq!((look.level, look.reserve_held), (level, held), "step {step}: {mib} MiB");
             assert_eq!(folder.path().join(RESERVE_FILE).exists(), held, "step {step}");
         }

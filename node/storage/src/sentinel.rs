@@ -756,10 +756,10 @@ mod tests {
     fn failure_is_permanent_and_reported_once() {
         let (_parent, folder, keyring) = data();
         let (sentinel, _) = Sentinel::open(&folder, &keyring).unwrap();
-        let (sender, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         sentinel.on_failure(move |why| sender.send(why.to_owned()).unwrap());
         let _ = Shared::fail(&mut sentinel.shared.state.lock(), "injected");
-        assert_eq!(told.recv_timeout(Duration::from_secs(5)).unwrap(), "injected");
+        assert_eq!(receiver.recv_timeout(Duration::from_secs(5)).unwrap(), "injected");
         assert!(sentinel.failed());
         for result in
             [sentinel.record([]), sentinel.record_durably([]), sentinel.forget(GroupId(1))]

@@ -63,38 +63,38 @@ pub(crate) struct ErrorMessage(pub &'static str);
 
 /// Returns an error page with a short message, inside the shared page layout.
 pub(crate) fn in_frame(frame: &Frame, status: StatusCode, title: &str, why: &str) -> Response {
-    let wrong = FormError::plain(frame, why, !status.is_server_error());
-    page_with(status, &RefusedPage { frame, title, wrong })
+    let error = FormError::plain(frame, why, !status.is_server_error());
+    page_with(status, &RefusedPage { frame, title, error })
 }
 
 /// The error page for a rejected or failed call.
 pub struct ErrorPage {
     frame: Frame,
     code: Code,
-    wrong: FormError,
+    error: FormError,
 }
 
 impl ErrorPage {
     /// Returns a `map_err` adapter that turns an RPC error into an error page.
     pub fn on(frame: &Frame) -> impl Fn(Status) -> Box<Self> + '_ {
-        move |status| Self::told(frame, &status, FormError::of(frame, &status, ""))
+        move |status| Self::with_error(frame, &status, FormError::of(frame, &status, ""))
     }
 
     /// Returns a `map_err` adapter for read-only calls. If such a call fails while preparing a change, the error page
     /// says that nothing was changed.
     pub fn before_change(frame: &Frame) -> impl Fn(Status) -> Box<Self> + '_ {
-        move |status| Self::told(frame, &status, FormError::of(frame, &status, "").unsent())
+        move |status| Self::with_error(frame, &status, FormError::of(frame, &status, "").unsent())
     }
 
     /// Returns a `map_err` adapter for form submissions. The request ID lets the user resubmit the form without
     /// applying the change twice.
     pub fn of_form<'a>(frame: &'a Frame, request_id: &'a str) -> impl Fn(Status) -> Box<Self> + 'a {
-        move |status| Self::told(frame, &status, FormError::of(frame, &status, request_id))
+        move |status| Self::with_error(frame, &status, FormError::of(frame, &status, request_id))
     }
 
     /// Creates an error page from a gRPC status and the error to show.
-    pub fn told(frame: &Frame, status: &Status, wrong: FormError) -> Box<Self> {
-        Box::new(Self { frame: frame.clone(), code: status.code(), wrong })
+    pub fn with_error(frame: &Frame, status: &Status, error: FormError) -> Box<Self> {
+        Box::new(Self { frame: frame.clone(), code: status.code(), error })
     }
 }
 
@@ -103,15 +103,15 @@ impl ErrorPage {
 struct RefusedPage<'a> {
     frame: &'a Frame,
     title: &'a str,
-    wrong: FormError,
+    error: FormError,
 }
 
 impl IntoResponse for Box<ErrorPage> {
     fn into_response(self) -> Response {
         let (status, title) = as_http(self.code);
-        let ErrorPage { frame, wrong, .. } = *self;
-        let wrong = wrong.without_field(); // This page has no form.
-        page_with(status, &RefusedPage { frame: &frame, title, wrong })
+        let ErrorPage { frame, error, .. } = *self;
+        let error = error.without_field(); // This page has no form.
+        page_with(status, &RefusedPage { frame: &frame, title, error })
     }
 }
 

@@ -275,7 +275,7 @@ const OUTCOMES: [(&str, &str); 5] = [
 #[template(path = "audit/list.html")]
 struct List {
     frame: Frame,
-    asked: PageRequest,
+    request: PageRequest,
     rows: Vec<Row>,
     next: String,
     /// The path of the live update stream, starting after the newest record; empty except on the first page.
@@ -301,35 +301,35 @@ struct Rows {
 }
 
 /// `GET /studio/audit`.
-pub(crate) async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
-    list(visit, asked, None).await
+pub(crate) async fn page(visit: Visit, Query(request): Query<PageRequest>) -> Answer {
+    list(visit, request, None).await
 }
 
-async fn list(visit: Visit, asked: PageRequest, verified: Option<VerifyResponse>) -> Answer {
+async fn list(visit: Visit, requested: PageRequest, verified: Option<VerifyResponse>) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::before_change(&frame); // Listing and verifying change nothing.
     // The newest sequence number is read before the list. Otherwise live updates would skip records that are added
     // between the two calls.
-    let end = match asked.page.is_empty() {
+    let end = match requested.page.is_empty() {
         true => Some(end(&calls).await.map_err(&refused)?),
         false => None,
     };
     let request = ListRecordsRequest {
-        filter: Some(asked.filter()),
+        filter: Some(requested.filter()),
         oldest_first: false,
         page_size: PAGE_SIZE,
-        page_token: asked.page.clone(),
+        page_token: requested.page.clone(),
     };
     let found = calls.audit().list_records(request).await.map_err(&refused)?.into_inner();
     drop(refused);
     let next = match found.next_page_token.as_str() {
         "" => String::new(),
-        token => asked.at("/studio/audit", token),
+        token => requested.at("/studio/audit", token),
     };
     let newest = found.records.first().map_or(0, |record| record.sequence);
-    let live = end.map_or_else(String::new, |end| asked.live(end.max(newest)));
+    let live = end.map_or_else(String::new, |end| requested.live(end.max(newest)));
     let rows = found.records.into_iter().map(Row::of).collect();
-    Ok(answer::page(&List { frame, asked, rows, next, live, verified }))
+    Ok(answer::page(&List { frame, request: requested, rows, next, live, verified }))
 }
 
 /// Returns the sequence number of the newest record.
@@ -340,17 +340,17 @@ async fn end(calls: &Calls) -> Result<u64, Status> {
 }
 
 /// `POST /studio/audit/verify`: shows the result above the same list as before.
-pub(crate) async fn verify(visit: Visit, FormBody(asked): FormBody<PageRequest>) -> Answer {
+pub(crate) async fn verify(visit: Visit, FormBody(request): FormBody<PageRequest>) -> Answer {
     let verified = visit.calls.audit().verify(VerifyRequest {}).await;
     let verified = verified.map_err(ErrorPage::before_change(&visit.frame))?.into_inner();
-    list(visit, asked, Some(verified)).await
+    list(visit, request, Some(verified)).await
 }
 
 /// Returns the sequence number of the last record that the browser received. When a browser reconnects, it sends the ID
 /// of the last event (WHATWG HTML 9.2). Otherwise the number comes from the page.
-fn last_seen(headers: &HeaderMap, asked: &PageRequest) -> Option<u64> {
+fn last_seen(headers: &HeaderMap, request: &PageRequest) -> Option<u64> {
     let sent = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
-    sent.or_else(|| asked.after.parse().ok())
+    sent.or_else(|| request.after.parse().ok())
 }
 
 /// `GET /studio/audit/live`: new rows as server-sent events. The ID of each event is the sequence number of its last
@@ -359,14 +359,14 @@ fn last_seen(headers: &HeaderMap, asked: &PageRequest) -> Option<u64> {
 pub(crate) async fn live(
     visit: Visit,
     headers: HeaderMap,
-    Query(asked): Query<PageRequest>,
+    Query(requested): Query<PageRequest>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let after_sequence = match last_seen(&headers, &asked) {
+    let after_sequence = match last_seen(&headers, &requested) {
         Some(sequence) => sequence,
         None => end(&calls).await.map_err(ErrorPage::on(&frame))?,
     };
-    let request = TailRecordsRequest { filter: Some(asked.filter()), after_sequence };
+    let request = TailRecordsRequest { filter: Some(requested.filter()), after_sequence };
     let tail =
         calls.audit().tail_records(request).await.map_err(ErrorPage::on(&frame))?.into_inner();
     Ok(Sse::new(events(tail)).keep_alive(axum::response::sse::KeepAlive::default()).into_response())
@@ -432,21 +432,21 @@ mod tests {
             if let Some(header) = header {
                 headers.insert("last-event-id", HeaderValue::from_static(header));
             }
-            let asked = PageRequest { after: after.to_owned(), ..PageRequest::default() };
-            assert_eq!(last_seen(&headers, &asked), expected, "{header:?} {after}");
+            let request = PageRequest { after: after.to_owned(), ..PageRequest::default() };
+            assert_eq!(last_seen(&headers, &request), expected, "{header:?} {after}");
         }
     }
 
     #[test]
     fn live_stream_uses_the_filters_of_the_page() {
-        let asked = PageRequest {
+        let request = PageRequest {
             outcome: "denied".into(),
             page: "token".into(),
             ..PageRequest::default()
         };
-        assert_eq!(asked.live(7), "/studio/audit/live?outcome=denied&after=7");
+        assert_eq!(request.live(7), "/studio/audit/live?outcome=denied&after=7");
         assert!(
-            asked.is_filtered()
+            request.is_filtered()
                 && !PageRequest { page: "x".into(), ..PageRequest::default() }.is_filtered()
         );
     }
@@ -454,7 +454,7 @@ mod tests {
     #[test]
     fn audit_records_use_display_names() {
         let disabled = AuditField { name: "disabled".into(), value: "true".into() };
-        for (operation, asked, outcome, expected) in [
+        for (operation, request, outcome, expected) in [
             ("disable-certificate", vec![disabled], AuditOutcome::Applied, "disable-certificate"),
             ("disable-certificate", vec![], AuditOutcome::Applied, "enable-certificate"),
             ("disable-certificate", vec![], AuditOutcome::Denied, "disable-certificate"),
@@ -462,8 +462,12 @@ mod tests {
             ("create-database", vec![], AuditOutcome::Applied, "create-database"),
         ] {
             let operation = operation.to_owned();
-            let it =
-                AuditRecord { operation, asked, outcome: outcome.into(), ..Default::default() };
+            let it = AuditRecord {
+                operation,
+                asked: request,
+                outcome: outcome.into(),
+                ..Default::default()
+            };
             assert_eq!(Row::of(it).operation(), expected);
         }
         for (entered, expected) in [
@@ -471,8 +475,8 @@ mod tests {
             ("enable-certificate", "disable-certificate"),
             ("create-database", "create-database"),
         ] {
-            let asked = PageRequest { operation: entered.into(), ..PageRequest::default() };
-            assert_eq!(asked.filter().operation, expected);
+            let request = PageRequest { operation: entered.into(), ..PageRequest::default() };
+            assert_eq!(request.filter().operation, expected);
         }
         for (target, expected) in [
             ("trust \\u{0}", "security policy"),

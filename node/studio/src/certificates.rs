@@ -77,9 +77,9 @@ async fn found(
     frame: &Frame,
     thumbprint: &str,
 ) -> Result<CertificateView, Box<ErrorPage>> {
-    let asked = GetCertificateRequest { thumbprint: thumbprint.to_owned() };
+    let request = GetCertificateRequest { thumbprint: thumbprint.to_owned() };
     let found =
-        calls.security().get_certificate(asked).await.map_err(ErrorPage::before_change(frame))?;
+        calls.security().get_certificate(request).await.map_err(ErrorPage::before_change(frame))?;
     let certificate = found.into_inner().certificate.unwrap_or_default();
     CertificateView::new(certificate, frame)
         .asked_of_nodes(calls)

@@ -136,7 +136,7 @@ impl Hour {
     #[must_use]
     pub(crate) fn rates(self, nodes: &[NodeMetrics]) -> Chart {
         let calls = self.values(nodes, |it| per_second(it, it.calls), |a, b| a + b);
-        let wrong = self.values(
+        let errors = self.values(
             nodes,
             |it| per_second(it, it.failed.saturating_add(it.denied)),
             |a, b| a + b,
@@ -150,7 +150,7 @@ impl Hour {
             words::count(self.sum(nodes, |it| it.failed)),
         );
         let about = Caption { id: "rates", title: "Calls per second", unit: "", summary };
-        Chart::new(about, [("calls", "line-a", calls), ("denied or failed", "line-b", wrong)])
+        Chart::new(about, [("calls", "line-a", calls), ("denied or failed", "line-b", errors)])
     }
 
     /// Returns the latency chart (median and p99) for the slowest node.
@@ -324,14 +324,14 @@ mod tests {
 
     #[test]
     fn denied_and_failed_calls_have_a_separate_line() {
-        let wrong = Sample { denied: 3, failed: 2, ..sample(0, 10, 1) };
-        let chart = Hour::until(NOW).rates(&[node(&[wrong])]);
+        let errors = Sample { denied: 3, failed: 2, ..sample(0, 10, 1) };
+        let chart = Hour::until(NOW).rates(&[node(&[errors])]);
         assert_eq!(drawn(&chart), ["M359 0h.01", "M359 50h.01"]);
         assert!(chart.summary.ends_with("3 denied, 2 failed."), "{}", chart.summary);
         let one = Sample { denied: 1, ..sample(0, 1, 1) };
         let chart = Hour::until(NOW).rates(&[node(&[one])]);
-        let told = "Last hour: 1 call, peak 0.1 per second, 1 denied, 0 failed.";
-        assert_eq!(chart.summary, told);
+        let summary = "Last hour: 1 call, peak 0.1 per second, 1 denied, 0 failed.";
+        assert_eq!(chart.summary, summary);
     }
 
     #[test]
@@ -346,11 +346,11 @@ mod tests {
 
     #[test]
     fn extreme_values_still_render() {
-        let odd = Sample { calls: u64::MAX, p99_us: u64::MAX, ..sample(0, 1, 1) };
+        let extreme = Sample { calls: u64::MAX, p99_us: u64::MAX, ..sample(0, 1, 1) };
         let none = Sample { duration_ms: 0, ..sample(1, 1, 1) };
         let far = Sample { from_unix_ms: i64::MIN, ..sample(1, 1, 1) };
         let ahead = Sample { from_unix_ms: i64::MAX, ..sample(1, 1, 1) };
-        let nodes = [node(&[odd, none, far, ahead])];
+        let nodes = [node(&[extreme, none, far, ahead])];
         for now in [i64::MIN, 0, NOW, i64::MAX] {
             let hour = Hour::until(now);
             for chart in [hour.rates(&nodes), hour.latencies(&nodes)] {

@@ -103,8 +103,8 @@ impl Page {
 pub(super) async fn members(calls: &Calls, frame: &Frame) -> Result<(String, Members), Status> {
     let mut cluster = calls.cluster();
     if frame.may("view-cluster-status") {
-        let asked = GetStatusRequest { local_only: false };
-        let status = cluster.get_status(asked).await?.into_inner();
+        let request = GetStatusRequest { local_only: false };
+        let status = cluster.get_status(request).await?.into_inner();
         return Ok((status.cluster_id, Members { nodes: status.nodes, seen: true }));
     }
     let topology = cluster.get_topology(GetTopologyRequest {}).await?.into_inner();
@@ -121,8 +121,8 @@ pub(crate) async fn page(visit: Visit) -> Answer {
     let (cluster_id, members) = members(&calls, &frame).await.map_err(&refused)?;
     let tokens = match frame.may("list-join-tokens") {
         true => {
-            let asked = ListJoinTokensRequest {};
-            calls.cluster().list_join_tokens(asked).await.map_err(&refused)?.into_inner().tokens
+            let request = ListJoinTokensRequest {};
+            calls.cluster().list_join_tokens(request).await.map_err(&refused)?.into_inner().tokens
         }
         false => Vec::new(),
     };
@@ -154,11 +154,11 @@ pub(crate) async fn create_token(visit: Visit, FormBody(form): FormBody<NewToken
     let topology = calls.cluster().get_topology(GetTopologyRequest {}).await;
     let topology = topology.map_err(ErrorPage::before_change(&frame))?.into_inner();
     let here = topology.nodes.into_iter().find(|node| node.id == topology.answering_node_id);
-    let asked = CreateJoinTokenRequest {
+    let request = CreateJoinTokenRequest {
         lifetime_seconds: form.minutes.saturating_mul(60),
         request_id: form.request_id.clone(),
     };
-    let made = calls.cluster().create_join_token(asked).await;
+    let made = calls.cluster().create_join_token(request).await;
     let made = made.map_err(|status| no_token(&frame, &status, &form.request_id))?.into_inner();
     Ok(answer::page(&TokenPage {
         expires: words::date(made.expires_unix_ms),
@@ -171,8 +171,8 @@ pub(crate) async fn create_token(visit: Visit, FormBody(form): FormBody<NewToken
 /// Returns the error page if there is no token to show. A token is shown only once, so submitting the form again cannot
 /// return it.
 fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<ErrorPage> {
-    let wrong = FormError::of(frame, status, request_id);
-    let why: &str = match (is_reused(status), wrong.is_unknown()) {
+    let error = FormError::of(frame, status, request_id);
+    let why: &str = match (is_reused(status), error.is_unknown()) {
         (true, _) => {
             "This form was already submitted. If a token was created, it cannot be shown again. Revoke it on the cluster \
              page, and create a new one."
@@ -181,10 +181,10 @@ fn no_token(frame: &Frame, status: &Status, request_id: &str) -> Box<ErrorPage> 
             "The cluster did not respond in time. If a token was created, it is listed on the cluster page and can be \
              revoked there, but it cannot be shown again. Create a new one."
         }
-        (false, false) => &wrong.why,
+        (false, false) => &error.why,
     };
     let why = why.to_owned(); // Sending the same form again would not show the token.
-    ErrorPage::told(frame, status, wrong.in_words(why))
+    ErrorPage::with_error(frame, status, error.in_words(why))
 }
 
 /// The token to revoke.
@@ -198,11 +198,12 @@ pub(crate) struct RevokeTokenForm {
 /// `POST /studio/cluster/token/revoke`.
 pub(crate) async fn revoke_token(
     visit: Visit,
-    FormBody(which): FormBody<RevokeTokenForm>,
+    FormBody(document): FormBody<RevokeTokenForm>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let asked = RevokeJoinTokenRequest { id: which.id, request_id: which.request_id.clone() };
-    let revoked = calls.cluster().revoke_join_token(asked).await;
-    revoked.map_err(ErrorPage::of_form(&frame, &which.request_id))?;
+    let request =
+        RevokeJoinTokenRequest { id: document.id, request_id: document.request_id.clone() };
+    let revoked = calls.cluster().revoke_join_token(request).await;
+    revoked.map_err(ErrorPage::of_form(&frame, &document.request_id))?;
     Ok(notice::done("/studio/cluster", Notice::TokenRevoked, ""))
 }

@@ -57,8 +57,8 @@ pub(crate) fn mark(headers: &mut HeaderMap) {
 }
 
 /// Compresses a page if the resulting size cannot leak secrets (BREACH). Returns other responses unchanged.
-pub(crate) async fn where_harmless(asked: &Parts, response: Response) -> Response {
-    if !is_harmless(asked, &response) {
+pub(crate) async fn where_harmless(request: &Parts, response: Response) -> Response {
+    if !is_harmless(request, &response) {
         return response;
     }
     let (mut head, body) = response.into_parts();
@@ -76,12 +76,12 @@ pub(crate) async fn where_harmless(asked: &Parts, response: Response) -> Respons
     }
 }
 
-fn is_harmless(asked: &Parts, response: &Response) -> bool {
-    let site = asked.headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
+fn is_harmless(request: &Parts, response: &Response) -> bool {
+    let site = request.headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
     let kind = response.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-    asked.method == Method::GET
+    request.method == Method::GET
         && matches!(site, Some(b"same-origin" | b"none"))
-        && accepts_gzip(&asked.headers)
+        && accepts_gzip(&request.headers)
         && response.status() == StatusCode::OK
         && kind.is_some_and(|kind| kind.starts_with(b"text/html"))
         && !response.headers().contains_key(header::CONTENT_ENCODING)
@@ -101,8 +101,8 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let (asked, ()) = request.body(()).unwrap().into_parts();
-        let answer = where_harmless(&asked, response).await;
+        let (requested, ()) = request.body(()).unwrap().into_parts();
+        let answer = where_harmless(&requested, response).await;
         let is = answer.headers().get(header::CONTENT_ENCODING).is_some();
         let content = axum::body::to_bytes(answer.into_body(), usize::MAX).await.unwrap();
         if is {

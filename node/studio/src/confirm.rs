@@ -17,7 +17,7 @@ pub(crate) struct Confirm {
     /// The consequences, one sentence each.
     pub consequences: Vec<String>,
     /// The error from the last attempt.
-    pub wrong: Option<FormError>,
+    pub error: Option<FormError>,
     /// The form's action URL.
     pub action: &'static str,
     /// The form fields.

@@ -167,16 +167,16 @@ mod tests {
 
     #[tokio::test]
     async fn call_timeout_is_capped_below_the_page_timeout() {
-        let told = axum::routing::any(|headers: HeaderMap| async move {
+        let echo = axum::routing::any(|headers: HeaderMap| async move {
             headers.get(TIMEOUT_HEADER).unwrap().to_str().unwrap().to_owned()
         });
-        let contract = Contract::new(Router::new().route("/a", told));
+        let contract = Contract::new(Router::new().route("/a", echo));
         let mut calls = contract.calls(&Extensions::new(), &HeaderMap::new());
-        for (asked, expected) in [(None, "25S"), (Some("2000000u"), "2000000u")] {
+        for (timeout, expected) in [(None, "25S"), (Some("2000000u"), "2000000u")] {
             let mut request = http::Request::new(tonic::body::Body::empty());
             *request.uri_mut() = http::Uri::from_static("/a");
-            if let Some(asked) = asked {
-                request.headers_mut().insert(TIMEOUT_HEADER, HeaderValue::from_static(asked));
+            if let Some(timeout) = timeout {
+                request.headers_mut().insert(TIMEOUT_HEADER, HeaderValue::from_static(timeout));
             }
             let answer = calls.call(request).await.unwrap();
             let bytes = axum::body::to_bytes(answer.into_body(), 100).await.unwrap();

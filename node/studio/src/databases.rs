@@ -153,9 +153,9 @@ fn name(status: &NodeStatus) -> String {
 /// Loads a database's statistics, timing out after [`PATIENCE`].
 async fn counted(
     calls: &Calls,
-    asked: GetDatabaseStatisticsRequest,
+    requested: GetDatabaseStatisticsRequest,
 ) -> Result<GetDatabaseStatisticsResponse, Status> {
-    let mut request = Request::new(asked);
+    let mut request = Request::new(requested);
     request.set_timeout(PATIENCE);
     Ok(calls.databases().get_database_statistics(request).await?.into_inner())
 }

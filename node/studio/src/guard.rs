@@ -68,14 +68,14 @@ pub(crate) async fn guard(
         return with_headers(answer::alone(StatusCode::FORBIDDEN, "Request refused", why));
     }
     let (parts, body) = request.into_parts();
-    let asked = parts.clone();
+    let request_parts = parts.clone();
     let response = next.run(Request::from_parts(parts, body)).await;
     let mut response = match BareError::of(&response) {
-        Some(bare) => bare.page(asked.clone(), &contract).await,
+        Some(bare) => bare.page(request_parts.clone(), &contract).await,
         None => response,
     };
-    notice::remove(&asked.headers, &mut response);
-    with_headers(compress::where_harmless(&asked, response).await)
+    notice::remove(&request_parts.headers, &mut response);
+    with_headers(compress::where_harmless(&request_parts, response).await)
 }
 
 /// Returns whether another site is loading this page as an image, a script or a frame, or in the background.
@@ -105,8 +105,8 @@ impl BareError {
     }
 
     /// Returns the page for this error. Users without access get the page that explains why.
-    async fn page(self, mut asked: Parts, contract: &Contract) -> Response {
-        let mut page = match Visit::from_request_parts(&mut asked, contract).await {
+    async fn page(self, mut request_parts: Parts, contract: &Contract) -> Response {
+        let mut page = match Visit::from_request_parts(&mut request_parts, contract).await {
             Err(refusal) => refusal,
             Ok(visit) => {
                 let (title, why) = words(self.status);

@@ -207,9 +207,9 @@ mod tests {
     }
 
     fn check(nodes: &[NodeStatus], expected: &[(Grade, &str)]) {
-        let told = troubles(nodes, NOW);
-        assert_eq!(told.len(), expected.len(), "{told:#?}");
-        for (trouble, (grade, part)) in told.iter().zip(expected) {
+        let reported = troubles(nodes, NOW);
+        assert_eq!(reported.len(), expected.len(), "{reported:#?}");
+        for (trouble, (grade, part)) in reported.iter().zip(expected) {
             assert_eq!(trouble.grade, *grade, "{trouble:?}");
             assert!(trouble.words.contains(part), "{trouble:?} has no {part:?}");
         }

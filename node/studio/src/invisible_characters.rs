@@ -14,7 +14,7 @@ pub(crate) struct Piece {
     /// The text to show.
     pub text: String,
     /// Whether this segment is a placeholder, such as `U+202E`, for an invisible character.
-    pub odd: bool,
+    pub is_invisible: bool,
 }
 
 /// Splits text into pieces, truncating it to `chars_max` characters.
@@ -32,12 +32,12 @@ pub(crate) fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
             continue;
         }
         if !plain.is_empty() {
-            out.push(Piece { text: std::mem::take(&mut plain), odd: false });
+            out.push(Piece { text: std::mem::take(&mut plain), is_invisible: false });
         }
-        out.push(Piece { text: code(c), odd: true });
+        out.push(Piece { text: code(c), is_invisible: true });
     }
     if !plain.is_empty() {
-        out.push(Piece { text: plain, odd: false });
+        out.push(Piece { text: plain, is_invisible: false });
     }
     out
 }
@@ -46,7 +46,7 @@ pub(crate) fn pieces(text: &str, chars_max: usize) -> Vec<Piece> {
 /// such as `⟨U+202E⟩`.
 #[must_use]
 pub(crate) fn plain(text: &str, chars_max: usize) -> String {
-    let show = |piece: Piece| match piece.odd {
+    let show = |piece: Piece| match piece.is_invisible {
         true => format!("⟨{}⟩", piece.text),
         false => piece.text,
     };
@@ -117,8 +117,8 @@ mod tests {
             );
         }
         // Text that only looks like a marker is left alone.
-        assert_eq!(pieces("⟨U+202E⟩", 99).iter().filter(|piece| piece.odd).count(), 0);
-        assert_eq!(pieces("a\u{202e}", 99).iter().filter(|piece| piece.odd).count(), 1);
+        assert_eq!(pieces("⟨U+202E⟩", 99).iter().filter(|piece| piece.is_invisible).count(), 0);
+        assert_eq!(pieces("a\u{202e}", 99).iter().filter(|piece| piece.is_invisible).count(), 1);
     }
 
     #[test]

@@ -59,7 +59,7 @@ struct Page {
     name: String,
     to: String,
     why: String,
-    wrong: Option<String>,
+    error: Option<String>,
     locked_until: Option<String>,
     recovery_codes_left: String,
     lengths: [(&'static str, &'static str); 4],
@@ -123,7 +123,7 @@ fn back(to: &str) -> &str {
 }
 
 /// `GET /studio/log-in?to=`.
-pub(crate) async fn form(arrival: Arrival, Query(asked): Query<LogInQuery>) -> Response {
+pub(crate) async fn form(arrival: Arrival, Query(request): Query<LogInQuery>) -> Response {
     let status = match status(&arrival).await {
         Ok(status) => status,
         Err(refused) => return failed(&refused),
@@ -132,21 +132,21 @@ pub(crate) async fn form(arrival: Arrival, Query(asked): Query<LogInQuery>) -> R
         return answer::see(second_factor::PATH);
     }
     if status.logged_in || !status.enrolled {
-        return answer::see(back(&asked.to));
+        return answer::see(back(&request.to));
     }
-    page(&arrival, &asked, &status, None)
+    page(&arrival, &request, &status, None)
 }
 
 async fn status(arrival: &Arrival) -> Result<GetSecondFactorStatusResponse, Status> {
-    let asked = GetSecondFactorStatusRequest {};
-    Ok(arrival.calls.second_factor().get_second_factor_status(asked).await?.into_inner())
+    let request = GetSecondFactorStatusRequest {};
+    Ok(arrival.calls.second_factor().get_second_factor_status(request).await?.into_inner())
 }
 
 fn page(
     arrival: &Arrival,
-    asked: &LogInQuery,
+    request: &LogInQuery,
     status: &GetSecondFactorStatusResponse,
-    wrong: Option<&Status>,
+    error: Option<&Status>,
 ) -> Response {
     let (style, _, icon) = answer::files();
     let locked = status.locked_until_unix_ms;
@@ -155,15 +155,15 @@ fn page(
         icon,
         title: "Log in",
         name: arrival.who.name.clone(),
-        to: back(&asked.to).to_owned(),
-        why: asked.why.clone(),
-        wrong: wrong.map(|status| answer::field(status).1),
+        to: back(&request.to).to_owned(),
+        why: request.why.clone(),
+        error: error.map(|status| answer::field(status).1),
         locked_until: (locked != 0).then(|| words::date(locked)),
         recovery_codes_left: codes_left(status.recovery_codes_left),
         lengths: LENGTHS,
         length: "120".to_owned(),
     };
-    let code = wrong.map_or(StatusCode::OK, |status| answer::as_http(status.code()).0);
+    let code = error.map_or(StatusCode::OK, |status| answer::as_http(status.code()).0);
     answer::page_with(code, &page)
 }
 
@@ -209,12 +209,12 @@ pub(crate) fn seconds(minutes: &str) -> u64 {
 
 /// `POST /studio/log-in`.
 pub(crate) async fn submit(arrival: Arrival, FormBody(entered): FormBody<LogInForm>) -> Response {
-    let asked = LogInQuery { to: entered.to.clone(), why: String::new() };
+    let request = LogInQuery { to: entered.to.clone(), why: String::new() };
     let by_recovery = !entered.recovery.trim().is_empty();
     match arrival.calls.second_factor().log_in(entered.request()).await {
         Ok(opened) => {
             let opened = opened.into_inner();
-            let to = back(&asked.to);
+            let to = back(&request.to);
             let response = match by_recovery {
                 true => used_up(to, opened.recovery_codes_left),
                 false => answer::see(to),
@@ -222,7 +222,7 @@ pub(crate) async fn submit(arrival: Arrival, FormBody(entered): FormBody<LogInFo
             with_session(response, &opened.session_token, opened.expires_unix_ms)
         }
         Err(refused) => match status(&arrival).await {
-            Ok(status) => page(&arrival, &asked, &status, Some(&refused)),
+            Ok(status) => page(&arrival, &request, &status, Some(&refused)),
             Err(_) => failed(&refused),
         },
     }
@@ -272,8 +272,8 @@ pub(crate) fn without_session(response: Response) -> Response {
 
 /// `POST /studio/log-out`: ends the session on every node.
 pub(crate) async fn log_out(arrival: Arrival) -> Response {
-    let asked = LogOutRequest { request_id: String::new() };
-    match arrival.calls.second_factor().log_out(asked).await {
+    let request = LogOutRequest { request_id: String::new() };
+    match arrival.calls.second_factor().log_out(request).await {
         Ok(_done) => {
             let next = format!("{PATH}{}", words::query(&[("why", "out")]));
             without_session(answer::see(&next))
@@ -346,8 +346,8 @@ mod tests {
 
     #[test]
     fn recovery_codes_are_counted() {
-        let told = [0, 1].map(codes_left);
-        assert_eq!(told, ["You have 0 recovery codes left", "You have 1 recovery code left"]);
+        let messages = [0, 1].map(codes_left);
+        assert_eq!(messages, ["You have 0 recovery codes left", "You have 1 recovery code left"]);
     }
 
     #[test]

@@ -298,10 +298,10 @@ mod tests {
         ];
         let members = Members { nodes, seen: true };
         let groups = members.groups();
-        let told: Vec<_> =
+        let actual: Vec<_> =
             groups.iter().map(|it| (&*it.name, &*it.leader, it.term, it.lag, it.same)).collect();
         assert_eq!(
-            told,
+            actual,
             [("cluster", "n1", 3, 0, Agreement::Equal), ("sales", "n1", 3, 2, Agreement::Alone)]
         );
         assert!(members.leads(&members.nodes[0]) && !members.leads(&members.nodes[1]));

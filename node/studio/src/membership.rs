@@ -149,51 +149,51 @@ impl Action {
     fn consequences(self, node: &NodeStatus, members: &Members) -> Vec<String> {
         let votes = members.votes();
         let then = self.votes_then(node, votes);
-        let mut told = Vec::new();
+        let mut consequences = Vec::new();
         if votes.decides() && !then.decides() {
-            told.push(format!(
+            consequences.push(format!(
                 "Only {} of {} voters would be online: the cluster would lose its quorum.",
                 then.answering, then.all
             ));
         }
         if members.leads(node) && self != Self::Transfer {
-            told.push(
+            consequences.push(
                 "This node is the leader. Leadership is transferred to another voter first, which briefly delays calls."
                     .to_owned(),
             );
         }
         match self {
             Self::Promote => {
-                told.push("The node becomes a voter when it has caught up.".to_owned());
-                told.push(then.words("The cluster will have"));
+                consequences.push("The node becomes a voter when it has caught up.".to_owned());
+                consequences.push(then.words("The cluster will have"));
                 if then.all.is_multiple_of(2) && then.may_fail() == votes.may_fail() {
-                    told.push(
+                    consequences.push(
                         "Growing to an even number of voters does not improve fault tolerance."
                             .to_owned(),
                     );
                 }
             }
             Self::Demote => {
-                told.push(
+                consequences.push(
                     "The node keeps its replicas and serves calls, but no longer votes.".to_owned(),
                 );
-                told.push(then.remaining());
+                consequences.push(then.remaining());
             }
-            Self::Transfer => told.push(
+            Self::Transfer => consequences.push(
                 "Calls are delayed by a few tens of milliseconds during the transfer. No data is lost."
                     .to_owned(),
             ),
             Self::Remove => {
-                told.push(
+                consequences.push(
                     "Its certificate will be revoked and its connections closed. To join again, it needs an empty \
                      data folder and a new join token."
                         .to_owned(),
                 );
-                told.push(then.remaining());
-                told.push(replicas(node, members));
+                consequences.push(then.remaining());
+                consequences.push(replicas(node, members));
             }
         }
-        told
+        consequences
     }
 }
 
@@ -250,13 +250,13 @@ fn shown(
     frame: &Frame,
     members: &Members,
     change: &Change,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 ) -> Option<Confirm> {
     let (action, node) = (change.action, members.node(change.node)?);
     let name = members.name(change.node);
     let idle = action.why_idle(node, members, &name);
-    let sent = |wrong: &FormError| wrong.request_id(frame, &change.request_id);
-    let request_id = wrong.as_ref().map_or_else(|| frame.request_id(), sent);
+    let sent = |error: &FormError| error.request_id(frame, &change.request_id);
+    let request_id = error.as_ref().map_or_else(|| frame.request_id(), sent);
     Some(Confirm {
         above: vec![(PATH.to_owned(), "Cluster".to_owned())],
         title: action.title(&name),
@@ -278,7 +278,7 @@ fn shown(
             ("name", name),
             ("request_id", request_id),
         ],
-        wrong,
+        error,
         back: PATH.to_owned(),
     })
 }
@@ -292,15 +292,15 @@ pub(crate) async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> 
     // Only removals are deduplicated by request ID. Resubmitting any other change would reapply it, even if it has
     // since been reverted.
     let once = if change.action == Action::Remove { change.request_id.as_str() } else { "" };
-    let wrong = FormError::of(&frame, &status, once);
+    let error = FormError::of(&frame, &status, once);
     // Show the original error even if the page cannot be loaded.
     let page = match members(&calls, &frame).await {
-        Ok((_, members)) => shown(&frame, &members, &change, Some(wrong.clone())),
+        Ok((_, members)) => shown(&frame, &members, &change, Some(error.clone())),
         Err(_) => None,
     };
     match page {
         Some(page) => Ok(answer::page_with(answer::as_http(status.code()).0, &page)),
-        None => Err(ErrorPage::told(&frame, &status, wrong)),
+        None => Err(ErrorPage::with_error(&frame, &status, error)),
     }
 }
 
@@ -318,8 +318,8 @@ async fn done(calls: &Calls, change: &Change) -> Result<(), Status> {
             cluster.remove_node(RemoveNodeRequest { node_id, request_id }).await.map(drop)
         }
         Action::Transfer => {
-            let asked = TransferLeaderRequest { group: CLUSTER.to_owned(), node_id };
-            cluster.transfer_leader(asked).await.map(drop)
+            let request = TransferLeaderRequest { group: CLUSTER.to_owned(), node_id };
+            cluster.transfer_leader(request).await.map(drop)
         }
     }
 }
@@ -354,12 +354,16 @@ mod tests {
         let one_down = [("voter", true), ("voter", true), ("voter", false)];
         let check = |roles: &[(&str, bool)], action: Action, node: usize, expected: &[&str]| {
             let members = cluster(roles);
-            let told = action.consequences(&members.nodes[node], &members).join(" ");
+            let consequences = action.consequences(&members.nodes[node], &members).join(" ");
             for part in expected {
-                assert!(told.contains(part), "{action:?} of n{}: no {part:?} in {told}", node + 1);
+                assert!(
+                    consequences.contains(part),
+                    "{action:?} of n{}: no {part:?} in {consequences}",
+                    node + 1
+                );
             }
-            let loses_quorum = told.contains("lose its quorum");
-            assert_eq!(loses_quorum, expected.contains(&"lose its quorum"), "{told}");
+            let loses_quorum = consequences.contains("lose its quorum");
+            assert_eq!(loses_quorum, expected.contains(&"lose its quorum"), "{consequences}");
         };
         check(
             &three,

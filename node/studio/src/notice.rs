@@ -123,11 +123,11 @@ pub(crate) fn read(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Removes the notice cookie if the response is a page.
-pub(crate) fn remove(asked: &HeaderMap, response: &mut Response) {
+pub(crate) fn remove(request: &HeaderMap, response: &mut Response) {
     let kind = response.headers().get(header::CONTENT_TYPE);
     let is_page = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     if is_page
-        && cookie::read(asked, COOKIE).is_some()
+        && cookie::read(request, COOKIE).is_some()
         && let Some(cookie) = cookie::write(COOKIE, "", 0)
     {
         response.headers_mut().append(header::SET_COOKIE, cookie);

@@ -61,7 +61,7 @@ pub(crate) fn is_unknown(status: &Status) -> bool {
     Outcome::of(status) == Outcome::Unknown
 }
 
-/// An error formatted for display (`wrong.html`).
+/// An error formatted for display (`error.html`).
 #[derive(Debug, Clone)]
 pub struct FormError {
     /// The field that caused the error; empty if none.
@@ -187,18 +187,18 @@ mod tests {
             (Code::Internal, "INTERNAL", false),
             (Code::Cancelled, "", false),
         ] {
-            let wrong = FormError::of(&change, &status(code, reason), "id");
-            assert_eq!((wrong.is_refused(), wrong.is_unknown()), (refused, !refused), "{reason}");
-            let next = wrong.request_id(&change, "id");
+            let error = FormError::of(&change, &status(code, reason), "id");
+            assert_eq!((error.is_refused(), error.is_unknown()), (refused, !refused), "{reason}");
+            let next = error.request_id(&change, "id");
             assert_eq!(next == "id", !refused, "{reason}: {next}");
-            assert!(!wrong.request_id(&change, "").is_empty());
-            assert!(wrong.unsent().is_refused(), "{reason}: the request was read-only");
-            let wrong = FormError::of(&Frame::for_tests(), &status(code, reason), "");
+            assert!(!error.request_id(&change, "").is_empty());
+            assert!(error.unsent().is_refused(), "{reason}: the request was read-only");
+            let error = FormError::of(&Frame::for_tests(), &status(code, reason), "");
             assert!(
-                !wrong.is_refused() && !wrong.is_unknown(),
+                !error.is_refused() && !error.is_unknown(),
                 "{reason}: no change was requested"
             );
-            assert!(!wrong.unsent().is_refused(), "{reason}: no change was requested");
+            assert!(!error.unsent().is_refused(), "{reason}: no change was requested");
         }
     }
 
@@ -209,8 +209,8 @@ mod tests {
         {
             let details = ErrorDetails::with_error_info(reason, "rookery", []);
             let status = Status::with_error_details(code, "the same request_id", details);
-            let wrong = FormError::of(&Frame::of_a_change(), &status, "");
-            assert!(!wrong.why.contains("request_id"), "{}", wrong.why);
+            let error = FormError::of(&Frame::of_a_change(), &status, "");
+            assert!(!error.why.contains("request_id"), "{}", error.why);
         }
     }
 }

@@ -86,11 +86,14 @@ struct Row {
 impl Row {
     fn of(it: NodeStatus, metrics: &[NodeMetrics], hour: Hour, now: i64) -> Self {
         let node = it.node.clone().unwrap_or_default();
-        let own =
-            metrics.iter().find(|told| told.node.as_ref().is_some_and(|it| it.node_id == node.id));
+        let own = metrics
+            .iter()
+            .find(|reported| reported.node.as_ref().is_some_and(|it| it.node_id == node.id));
         let leads =
             it.groups.iter().any(|group| group.group == "cluster" && group.role == "leader");
-        let spark = own.filter(|told| !told.samples.is_empty()).map(|told| hour.spark(told));
+        let spark = own
+            .filter(|reported| !reported.samples.is_empty())
+            .map(|reported| hour.spark(reported));
         Self {
             it,
             name: node.name,
@@ -229,7 +232,8 @@ fn urgency(notice: &Notification, now: i64) -> (bool, u64) {
 }
 
 fn activity(metrics: &[NodeMetrics], hour: Hour) -> Activity {
-    let silent = metrics.iter().filter_map(|told| told.node.as_ref()).filter(|it| !it.answered);
+    let silent =
+        metrics.iter().filter_map(|reported| reported.node.as_ref()).filter(|it| !it.answered);
     Activity {
         rates: hour.rates(metrics),
         latencies: hour.latencies(metrics),
@@ -240,8 +244,8 @@ fn activity(metrics: &[NodeMetrics], hour: Hour) -> Activity {
 /// Returns all nodes, with their status if the user may see it.
 async fn nodes(calls: &Calls, frame: &Frame) -> Result<Vec<NodeStatus>, Status> {
     if frame.may("view-cluster-status") {
-        let asked = GetStatusRequest { local_only: false };
-        return Ok(calls.cluster().get_status(asked).await?.into_inner().nodes);
+        let request = GetStatusRequest { local_only: false };
+        return Ok(calls.cluster().get_status(request).await?.into_inner().nodes);
     }
     let topology = calls.cluster().get_topology(GetTopologyRequest {}).await?.into_inner();
     let known = topology.nodes.into_iter();
@@ -253,16 +257,16 @@ async fn metrics(calls: &Calls, frame: &Frame) -> Result<Option<Vec<NodeMetrics>
     if !frame.may("view-metrics") {
         return Ok(None);
     }
-    let told = calls.monitoring().get_metrics(GetMetricsRequest { local_only: false }).await?;
-    Ok(Some(told.into_inner().nodes))
+    let reported = calls.monitoring().get_metrics(GetMetricsRequest { local_only: false }).await?;
+    Ok(Some(reported.into_inner().nodes))
 }
 
 /// Loads a bounded list of databases. Also returns whether the list was truncated.
 async fn databases(calls: &Calls) -> Result<(Vec<Database>, bool), Status> {
     let (mut all, mut page_token) = (Vec::new(), String::new());
     loop {
-        let asked = ListDatabasesRequest { page_size: PAGE_SIZE, page_token };
-        let found = calls.databases().list_databases(asked).await?.into_inner();
+        let request = ListDatabasesRequest { page_size: PAGE_SIZE, page_token };
+        let found = calls.databases().list_databases(request).await?.into_inner();
         all.extend(found.databases);
         page_token = found.next_page_token;
         if page_token.is_empty() || all.len() >= limits::DATABASES_MAX {
@@ -275,8 +279,8 @@ async fn databases(calls: &Calls) -> Result<(Vec<Database>, bool), Status> {
 async fn notices(calls: &Calls) -> Result<(Vec<Notification>, bool), Status> {
     let (mut all, mut page_token) = (Vec::new(), String::new());
     loop {
-        let asked = ListNotificationsRequest { page_size: PAGE_SIZE, page_token };
-        let found = calls.trust().list_notifications(asked).await?.into_inner();
+        let request = ListNotificationsRequest { page_size: PAGE_SIZE, page_token };
+        let found = calls.trust().list_notifications(request).await?.into_inner();
         all.extend(found.notifications);
         page_token = found.next_page_token;
         if page_token.is_empty() || all.len() >= NOTICES_MAX {
@@ -300,11 +304,12 @@ mod tests {
 
     #[test]
     fn capped_count_has_a_plus_sign() {
-        let told = [(0, false), (1, false), (2, false), (10_000, true)].map(|(number, more)| {
-            let counted = PartialCount { number, more };
-            format!("{} {}", counted.words(), counted.called("database"))
-        });
+        let reported =
+            [(0, false), (1, false), (2, false), (10_000, true)].map(|(number, more)| {
+                let counted = PartialCount { number, more };
+                format!("{} {}", counted.words(), counted.called("database"))
+            });
         let expected = ["0 databases", "1 database", "2 databases", "10\u{202f}000+ databases"];
-        assert_eq!(told, expected);
+        assert_eq!(reported, expected);
     }
 }

@@ -116,8 +116,8 @@ mod tests {
         ];
         let mut seen = std::collections::BTreeSet::new();
         for (who, title, part) in &cases {
-            let (told, why, what_to_do) = refused(who).unwrap_or_default();
-            assert_eq!(told, *title);
+            let (heading, why, what_to_do) = refused(who).unwrap_or_default();
+            assert_eq!(heading, *title);
             assert!(why.contains(part), "{why}");
             assert!(
                 seen.insert(why) && seen.insert(what_to_do.to_owned()),

@@ -17,10 +17,11 @@ impl Rights {
         frame: &Frame,
         database: &str,
     ) -> Result<Self, Box<ErrorPage>> {
-        let asked = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
-        let told = calls.trust().explain(asked).await.map_err(ErrorPage::before_change(frame))?;
+        let request = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
+        let response =
+            calls.trust().explain(request).await.map_err(ErrorPage::before_change(frame))?;
         let of_database =
-            told.into_inner().explanations.into_iter().filter(|it| it.scope == "database");
+            response.into_inner().explanations.into_iter().filter(|it| it.scope == "database");
         Ok(Self::of(of_database.map(|it| {
             let why = format!("Needs {}; you have {} (rule {}).", it.required, it.have, it.rule);
             (it.operation, (!it.allowed).then_some(why))
@@ -68,8 +69,8 @@ mod tests {
     #[test]
     fn unknown_operation_is_denied() {
         let why = "Needs Read/Write access to the database; you have Read access (rule B2.4a).";
-        let told = [("read-document", None), ("put-document", Some(why.to_owned()))];
-        let rights = Rights::of(told.map(|(name, why)| (name.to_owned(), why)).into_iter());
+        let response = [("read-document", None), ("put-document", Some(why.to_owned()))];
+        let rights = Rights::of(response.map(|(name, why)| (name.to_owned(), why)).into_iter());
         for (operation, may, why_not) in [
             ("read-document", true, ""),
             ("put-document", false, why),

@@ -48,9 +48,13 @@ struct FactorView {
 }
 
 impl FactorView {
-    async fn of(which: &FactorQuery, calls: &Calls, frame: &Frame) -> Result<Self, Box<ErrorPage>> {
+    async fn of(
+        document: &FactorQuery,
+        calls: &Calls,
+        frame: &Frame,
+    ) -> Result<Self, Box<ErrorPage>> {
         let own = frame.second_factor();
-        if which.t.is_empty() || which.t == frame.who().thumbprint {
+        if document.t.is_empty() || document.t == frame.who().thumbprint {
             return Ok(Self {
                 thumbprint: String::new(),
                 name: frame.who().name.clone(),
@@ -59,8 +63,8 @@ impl FactorView {
                 operation: "",
             });
         }
-        let asked = GetCertificateRequest { thumbprint: which.t.clone() };
-        let found = calls.security().get_certificate(asked).await;
+        let request = GetCertificateRequest { thumbprint: document.t.clone() };
+        let found = calls.security().get_certificate(request).await;
         let found = found.map_err(ErrorPage::before_change(frame))?;
         let certificate = found.into_inner().certificate.unwrap_or_default();
         let high = [Clearance::ClusterAdmin, Clearance::ClusterNode].map(i32::from);
@@ -96,17 +100,17 @@ impl FactorView {
 struct Page {
     frame: Frame,
     whose: FactorView,
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
 /// `GET /studio/second-factor?t=`.
 pub(crate) async fn page(
     EnrolmentVisit(visit): EnrolmentVisit,
-    Query(which): Query<FactorQuery>,
+    Query(document): Query<FactorQuery>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = FactorView::of(&which, &calls, &frame).await?;
-    Ok(answer::page(&Page { frame, whose, wrong: None }))
+    let whose = FactorView::of(&document, &calls, &frame).await?;
+    Ok(answer::page(&Page { frame, whose, error: None }))
 }
 
 /// A new second factor, which is shown once.
@@ -174,10 +178,10 @@ struct Secret {
 /// `POST /studio/second-factor/enrol`: creates a secret and recovery codes, and shows them once.
 pub(crate) async fn enrol(
     EnrolmentVisit(visit): EnrolmentVisit,
-    FormBody(which): FormBody<FactorQuery>,
+    FormBody(document): FormBody<FactorQuery>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = FactorView::of(&which, &calls, &frame).await?;
+    let whose = FactorView::of(&document, &calls, &frame).await?;
     let made = ask(&calls, &whose.thumbprint).await.map_err(ErrorPage::on(&frame))?;
     Ok(answer::page(&Secret { frame, whose, made }))
 }
@@ -187,8 +191,8 @@ pub(crate) async fn enrol(
 /// # Errors
 /// Returns the gRPC status if the call fails.
 pub(crate) async fn ask(calls: &Calls, thumbprint: &str) -> Result<NewFactor, tonic::Status> {
-    let asked = EnrolRequest { thumbprint: thumbprint.to_owned(), request_id: String::new() };
-    Ok(NewFactor::new(calls.second_factor().enrol(asked).await?.into_inner()))
+    let request = EnrolRequest { thumbprint: thumbprint.to_owned(), request_id: String::new() };
+    Ok(NewFactor::new(calls.second_factor().enrol(request).await?.into_inner()))
 }
 
 /// The form that activates a second factor with its first authenticator code.
@@ -205,13 +209,13 @@ pub(crate) async fn confirm(
     FormBody(first): FormBody<First>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let asked = ConfirmRequest {
+    let request = ConfirmRequest {
         code: digits(&first.code),
         session_seconds: seconds(&first.minutes),
         no_limits: false,
         request_id: String::new(),
     };
-    match calls.second_factor().confirm(asked).await {
+    match calls.second_factor().confirm(request).await {
         Ok(opened) => {
             let opened = opened.into_inner();
             Ok(log_in::with_session(
@@ -223,8 +227,8 @@ pub(crate) async fn confirm(
         Err(status) => {
             let whose = FactorView::of(&FactorQuery::default(), &calls, &frame).await?;
             let (code, _) = answer::as_http(status.code());
-            let wrong = Some(answer::field(&status).1);
-            Ok(answer::page_with(code, &Page { frame, whose, wrong }))
+            let error = Some(answer::field(&status).1);
+            Ok(answer::page_with(code, &Page { frame, whose, error }))
         }
     }
 }
@@ -239,19 +243,19 @@ struct RemovePage {
 /// `GET /studio/second-factor/remove?t=`: shows the consequences.
 pub(crate) async fn remove_form(
     EnrolmentVisit(visit): EnrolmentVisit,
-    Query(which): Query<FactorQuery>,
+    Query(document): Query<FactorQuery>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = FactorView::of(&which, &calls, &frame).await?;
+    let whose = FactorView::of(&document, &calls, &frame).await?;
     Ok(answer::page_with(StatusCode::OK, &RemovePage { frame, whose }))
 }
 
 /// `POST /studio/second-factor/remove`.
-pub(crate) async fn remove(visit: Visit, FormBody(which): FormBody<FactorQuery>) -> Answer {
+pub(crate) async fn remove(visit: Visit, FormBody(document): FormBody<FactorQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let whose = FactorView::of(&which, &calls, &frame).await?;
-    let asked = RemoveRequest { thumbprint: whose.thumbprint.clone(), request_id: String::new() };
-    calls.second_factor().remove(asked).await.map_err(ErrorPage::on(&frame))?;
+    let whose = FactorView::of(&document, &calls, &frame).await?;
+    let request = RemoveRequest { thumbprint: whose.thumbprint.clone(), request_id: String::new() };
+    calls.second_factor().remove(request).await.map_err(ErrorPage::on(&frame))?;
     let gone: Response = notice::done(&whose.path(""), Notice::SecondFactorRemoved, &whose.name);
     Ok(if whose.is_own() { log_in::without_session(gone) } else { gone })
 }

@@ -84,17 +84,17 @@ mod tests {
     #[test]
     fn form_values_are_not_rewritten() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/templates");
-        let (mut seen, mut wrong) = (0, Vec::new());
+        let (mut seen, mut problems) = (0, Vec::new());
         for (name, text) in templates(&folder) {
             for (place, expression) in kept(&text) {
                 seen += 1;
                 if !expression.ends_with("|e(\"value\")") {
-                    wrong.push(format!("{name}: {place}: {{{{ {expression} }}}}"));
+                    problems.push(format!("{name}: {place}: {{{{ {expression} }}}}"));
                 }
             }
         }
         assert!(seen > 40, "only {seen} places were found");
-        assert!(wrong.is_empty(), "these need |e(\"value\"):\n{}", wrong.join("\n"));
+        assert!(problems.is_empty(), "these need |e(\"value\"):\n{}", problems.join("\n"));
         let found = kept(
             "<input value=\"{% if x %}{{ a|e(\"value\") }}{% endif %}{{ b }}\"><p>{{ c }}</p>",
         );

@@ -325,19 +325,19 @@ fn turned_away(parts: &Parts, status: &Status) -> Response {
 
 async fn rights(calls: &Calls) -> Result<BTreeMap<String, Right>, Status> {
     let explained = calls.trust().explain(ExplainRequest::default()).await?.into_inner();
-    let rights = explained.explanations.into_iter().map(|told| {
-        let why_not = match told.allowed {
+    let rights = explained.explanations.into_iter().map(|explanation| {
+        let why_not = match explanation.allowed {
             true => String::new(),
-            false => why_not(&told.rule, &told.required, &told.have),
+            false => why_not(&explanation.rule, &explanation.required, &explanation.have),
         };
-        (told.operation, Right { allowed: told.allowed, why_not })
+        (explanation.operation, Right { allowed: explanation.allowed, why_not })
     });
     Ok(rights.collect())
 }
 
 async fn second_factor_status(calls: &Calls) -> Result<GetSecondFactorStatusResponse, Status> {
-    let asked = GetSecondFactorStatusRequest {};
-    Ok(calls.second_factor().get_second_factor_status(asked).await?.into_inner())
+    let request = GetSecondFactorStatusRequest {};
+    Ok(calls.second_factor().get_second_factor_status(request).await?.into_inner())
 }
 
 async fn frame(

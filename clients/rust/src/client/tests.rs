@@ -151,14 +151,14 @@ async fn put(client: &Client) -> Result<String, Error> {
 
 /// Runs one put against a scripted node. Checks the result, the number of attempts, and that all of them had the same
 /// request ID.
-async fn check(answers: &[&'static str], expected: &str, asked: usize) {
+async fn check(answers: &[&'static str], expected: &str, request: usize) {
     let certificate = made("localhost");
     let node = node(&certificate, answers).await;
     let ended = put(&client(&[&node.address], &certificate.cert.pem(), 1500)).await;
     let ended = ended.as_ref().map_or_else(Error::kind, |_| "ok");
     assert_eq!(ended, expected, "{answers:?}");
     let ids = node.script.request_ids.lock().unwrap().clone();
-    assert_eq!(ids.len(), asked, "{answers:?}");
+    assert_eq!(ids.len(), request, "{answers:?}");
     assert!(ids.iter().all(|id| *id == ids[0] && Uuid::try_parse(id).is_ok()), "{ids:?}");
 }
 
@@ -282,8 +282,8 @@ async fn trust_anchor_is_accepted_regardless_of_its_issuer() {
     ] {
         let node = node(presented, &[]).await;
         let client = client(&[&node.address], &anchor.cert.pem(), 2000);
-        let told = put(&client.with_policy(Policy::once())).await;
-        assert_eq!(told.as_ref().err().map(|error| error.kind()), (!trusted).then_some("tls"));
+        let response = put(&client.with_policy(Policy::once())).await;
+        assert_eq!(response.as_ref().err().map(|error| error.kind()), (!trusted).then_some("tls"));
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) struct Administrator {
     makes_database: bool,
     dice: StdRng,
     requester: Requester,
-    told: CertificateHistory,
+    history: CertificateHistory,
 }
 
 impl Administrator {
@@ -50,19 +50,19 @@ impl Administrator {
         let first =
             RightsChange { rights, invoked: Moment::ZERO, acknowledged: Some(Moment::ZERO) };
         let name = identity.name.clone();
-        let told = CertificateHistory {
+        let history = CertificateHistory {
             name,
             database,
             changes: vec![first],
             ..CertificateHistory::default()
         };
-        Ok(Self { shared, identity, makes_database, dice, requester, told })
+        Ok(Self { shared, identity, makes_database, dice, requester, history })
     }
 
     /// Makes changes until the run ends.
     pub(super) async fn work(mut self) -> Result<Vec<CertificateHistory>> {
-        let database = self.told.database.clone();
-        let mut rights = self.told.changes[0].rights;
+        let database = self.history.database.clone();
+        let mut rights = self.history.changes[0].rights;
         while !self.shared.stopped() {
             self.shared.pace.turn().await;
             // Wait for a random time, so that administrators do not stay synchronised.
@@ -76,19 +76,19 @@ impl Administrator {
             let invoked = self.shared.now();
             let acknowledged = make(&self.shared, &change, first).await;
             let acknowledged =
-                acknowledged.with_context(|| format!("{}: {change:?}", self.told.name));
+                acknowledged.with_context(|| format!("{}: {change:?}", self.history.name));
             if acknowledged.is_ok() {
                 tokio::time::sleep(AFTER).await;
             }
-            self.requester.end(burst, &mut self.told).await?;
+            self.requester.end(burst, &mut self.history).await?;
             let acknowledged = acknowledged?;
-            self.told.changes.push(RightsChange { rights: next, invoked, acknowledged });
+            self.history.changes.push(RightsChange { rights: next, invoked, acknowledged });
             if acknowledged.is_none() {
                 break; // The run ended before an acknowledgement: the outcome is unknown.
             }
             rights = next;
         }
-        Ok(vec![self.told])
+        Ok(vec![self.history])
     }
 }
 

@@ -55,13 +55,14 @@ async fn one(
         invoked: Moment::ZERO,
         acknowledged: Some(Moment::ZERO),
     };
-    let mut told = CertificateHistory {
+    let mut history = CertificateHistory {
         name,
         database,
         changes: vec![unknown],
         ..CertificateHistory::default()
     };
-    let subject = Subject { identity: &identity, database: &told.database, makes_database: false };
+    let subject =
+        Subject { identity: &identity, database: &history.database, makes_database: false };
     let access = Some(Access::ReadWrite);
     let change = subject.register(access);
     let mut requester = Requester::new(shared, &identity)?;
@@ -70,17 +71,17 @@ async fn one(
         administrator::make(shared, &change, dice.random_range(0..shared.admins.len()));
     // If the certificate expires before it is registered, the registration is refused, and there is nothing to test.
     let Ok(Ok(acknowledged)) = tokio::time::timeout(LIFETIME, registering).await else {
-        return Ok(told);
+        return Ok(history);
     };
     let rights = Rights { registered: true, access, ..Rights::NONE };
-    told.changes.push(RightsChange { rights, invoked, acknowledged });
+    history.changes.push(RightsChange { rights, invoked, acknowledged });
     let acknowledged = Some(expires + TOLERANCE);
     let invoked = expires.saturating_sub(TOLERANCE);
-    told.changes.push(RightsChange { rights: Rights::NONE, invoked, acknowledged });
+    history.changes.push(RightsChange { rights: Rights::NONE, invoked, acknowledged });
     while shared.now() < expires + AFTER && !shared.stopped() {
-        let burst = requester.burst(shared, &told.database.clone(), dice);
+        let burst = requester.burst(shared, &history.database.clone(), dice);
         tokio::time::sleep(Duration::from_millis(400)).await;
-        requester.end(burst, &mut told).await?;
+        requester.end(burst, &mut history).await?;
     }
-    Ok(told)
+    Ok(history)
 }

@@ -158,14 +158,14 @@ impl Requester {
     pub(super) async fn end(
         &mut self,
         mut burst: Burst,
-        told: &mut CertificateHistory,
+        history: &mut CertificateHistory,
     ) -> Result<()> {
         burst.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = burst.tasks.join_next().await {
-            let (line, asked, lost) = ended?;
+            let (line, requests, lost) = ended?;
             self.lines.push(line);
-            told.asked.extend(asked);
-            told.lost.extend(lost);
+            history.requests.extend(requests);
+            history.lost.extend(lost);
         }
         Ok(())
     }
@@ -177,7 +177,7 @@ async fn repeat(
     database: String,
     stop: Arc<AtomicBool>,
 ) -> (Connection, Vec<DecidedRequest>, Vec<UnknownWrite>) {
-    let (mut asked, mut lost) = (Vec::new(), Vec::new());
+    let (mut requests, mut lost) = (Vec::new(), Vec::new());
     let mut made = 0;
     while !stop.load(Ordering::Relaxed) {
         let start = shared.now();
@@ -197,7 +197,7 @@ async fn repeat(
         let start = if is_earlier_denial { line.consumed } else { start };
         line.consumed = end;
         match decision {
-            Some(allowed) => asked.push(DecidedRequest { way, node, start, end, allowed }),
+            Some(allowed) => requests.push(DecidedRequest { way, node, start, end, allowed }),
             None if way == Way::Write => {
                 lost.push(UnknownWrite { node, start, id, json });
                 line.retire();
@@ -207,7 +207,7 @@ async fn repeat(
         made += 1;
         tokio::time::sleep(if made < SOON { PAUSE } else { PAUSE_LONG }).await;
     }
-    (line, asked, lost)
+    (line, requests, lost)
 }
 
 /// Returns whether a request was allowed, or `None` if there was no decision.
@@ -277,12 +277,12 @@ impl Connection {
 }
 
 /// Checks which unanswered writes were actually applied. Records them as allowed, with an unknown end time.
-pub(super) async fn look_up(shared: &SharedState, told: &mut CertificateHistory) -> Result<()> {
-    for lost in std::mem::take(&mut told.lost) {
+pub(super) async fn look_up(shared: &SharedState, history: &mut CertificateHistory) -> Result<()> {
+    for lost in std::mem::take(&mut history.lost) {
         let mut found = None;
         crate::wait::eventually("an unknown write is looked up", HEAL_LIMIT, async || {
             let (_, admin) = shared.admins.at(lost.node);
-            found = match admin.get(&told.database, &lost.id).await {
+            found = match admin.get(&history.database, &lost.id).await {
                 Ok(json) => Some(json),
                 Err(status) if status.code() == Code::NotFound => None,
                 Err(status) => return Err(status.into()),
@@ -293,7 +293,7 @@ pub(super) async fn look_up(shared: &SharedState, told: &mut CertificateHistory)
         if found.is_some_and(|json| json == lost.json.as_bytes()) {
             let UnknownWrite { node, start, .. } = lost;
             let (way, end, allowed) = (Way::Write, Moment::MAX, true);
-            told.asked.push(DecidedRequest { way, node, start, end, allowed });
+            history.requests.push(DecidedRequest { way, node, start, end, allowed });
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ const VIOLATIONS_MAX: usize = 20;
 /// All permission changes by administrators, and all decisions on the certificate holders' requests.
 #[derive(Debug)]
 pub struct Decisions {
-    pub(super) told: Vec<CertificateHistory>,
+    pub(super) histories: Vec<CertificateHistory>,
     /// Nodes that hold the database. They authorize reads without forwarding them.
     pub(super) holders: Vec<usize>,
     pub(super) nodes: usize,
@@ -121,19 +121,19 @@ impl Decisions {
     pub fn judge(&self, modes: &[Mode], gate: &Gate) -> Verdict {
         let mut report = Report::default();
         let mut violations = Vec::new();
-        for told in &self.told {
+        for history in &self.histories {
             report.certificates += 1;
-            self.cover(told, modes, &mut report);
+            self.cover(history, modes, &mut report);
             for way in ways() {
-                let found = self.check(told, way, true);
+                let found = self.check(history, way, true);
                 // A check reports only the first violation. If that is a denial caused by a late grant, also look for
                 // requests that were allowed after a revocation, which is more serious.
                 let is_denial = found.as_ref().is_some_and(|what| !what.request.allowed);
-                let hidden = is_denial.then(|| self.check(told, way, false)).flatten();
+                let hidden = is_denial.then(|| self.check(history, way, false)).flatten();
                 let found = found.into_iter().chain(hidden);
                 violations.extend(found.map(|what| UnexplainedDecision {
                     allowed: what.request.allowed,
-                    what: format!("{}, {way:?}: {what}", told.name),
+                    what: format!("{}, {way:?}: {what}", history.name),
                 }));
             }
         }
@@ -155,21 +155,21 @@ impl Decisions {
     /// Checks the decisions for one request type. If `denials` is false, checks only allowed requests.
     fn check(
         &self,
-        told: &CertificateHistory,
+        history: &CertificateHistory,
         way: Way,
         denials: bool,
     ) -> Option<authorization_history::Violation> {
-        let versions = versions(&told.changes, way);
-        let (ordered, apart): (Vec<_>, Vec<_>) = told
-            .asked
+        let versions = versions(&history.changes, way);
+        let (ordered, apart): (Vec<_>, Vec<_>) = history
+            .requests
             .iter()
-            .filter(|asked| asked.way == way && (denials || asked.allowed))
-            .partition(|asked| {
+            .filter(|requested| requested.way == way && (denials || requested.allowed))
+            .partition(|requested| {
                 // Some requests are authorized a second time: writes by the leader, and forwarded requests by the node
                 // they are forwarded to. A replica that is behind forwards linearizable reads.
-                let is_local_read = way == Way::StaleRead && self.holders.contains(&asked.node);
+                let is_local_read = way == Way::StaleRead && self.holders.contains(&requested.node);
                 (is_local_read || way == Way::Stream)
-                    && told.changes.iter().all(|c| c.rights.database)
+                    && history.changes.iter().all(|c| c.rights.database)
             });
         let ordered: Vec<_> = ordered.into_iter().map(request).collect();
         let apart: Vec<_> = apart.into_iter().map(request).collect();
@@ -178,21 +178,21 @@ impl Decisions {
             .or_else(|| authorization_history::check_apart(&versions, &apart).err())
     }
 
-    fn cover(&self, told: &CertificateHistory, modes: &[Mode], report: &mut Report) {
-        let acknowledged = told.changes.iter().skip(1).filter(|c| c.acknowledged.is_some());
+    fn cover(&self, history: &CertificateHistory, modes: &[Mode], report: &mut Report) {
+        let acknowledged = history.changes.iter().skip(1).filter(|c| c.acknowledged.is_some());
         report.changes += acknowledged.count() as u64;
-        for pair in told.changes.windows(2) {
+        for pair in history.changes.windows(2) {
             let is_less = pair[1].rights.is_less_than(pair[0].rights);
             report.revocations += u64::from(is_less && pair[1].acknowledged.is_some());
         }
-        report.requests += told.asked.len() as u64;
-        for asked in &told.asked {
-            report.visible_writes += u64::from(asked.end == Moment::MAX);
+        report.requests += history.requests.len() as u64;
+        for request in &history.requests {
+            report.visible_writes += u64::from(request.end == Moment::MAX);
         }
         for way in ways() {
-            let revocations = revocations(&told.changes, way);
-            for asked in told.asked.iter().filter(|asked| asked.way == way) {
-                near(asked, &revocations, modes, report);
+            let revocations = revocations(&history.changes, way);
+            for request in history.requests.iter().filter(|request| request.way == way) {
+                near(request, &revocations, modes, report);
             }
         }
     }
@@ -221,8 +221,8 @@ impl Decisions {
     }
 }
 
-fn request(asked: &DecidedRequest) -> Request {
-    let DecidedRequest { node, start, end, allowed, .. } = *asked;
+fn request(request: &DecidedRequest) -> Request {
+    let DecidedRequest { node, start, end, allowed, .. } = *request;
     Request { node, start, end, allowed }
 }
 
@@ -260,22 +260,22 @@ fn revocations(changes: &[RightsChange], way: Way) -> Vec<Revocation> {
 }
 
 /// Adds a request to the statistics of the closest revocation.
-fn near(asked: &DecidedRequest, revocations: &[Revocation], modes: &[Mode], report: &mut Report) {
-    let next = revocations.partition_point(|revocation| revocation.from < asked.start);
+fn near(request: &DecidedRequest, revocations: &[Revocation], modes: &[Mode], report: &mut Report) {
+    let next = revocations.partition_point(|revocation| revocation.from < request.start);
     let Some(revocation) = next.checked_sub(1).map(|at| &revocations[at]) else { return };
-    let after = asked.start.as_secs_f64() - revocation.acknowledged.as_secs_f64();
-    if asked.start >= revocation.to || after.abs() > FAR.as_secs_f64() {
+    let after = request.start.as_secs_f64() - revocation.acknowledged.as_secs_f64();
+    if request.start >= revocation.to || after.abs() > FAR.as_secs_f64() {
         return;
     }
     if after.abs() <= NEAR.as_secs_f64() {
-        let mode = mode_at(modes, asked.start).to_owned();
-        *report.near.entry((mode, asked.node)).or_default() += 1;
+        let mode = mode_at(modes, request.start).to_owned();
+        *report.near.entry((mode, request.node)).or_default() += 1;
     }
     // Ignore decisions that may reflect an earlier or later permission change instead of this revocation.
-    if asked.end > revocation.to || !asked.allowed && asked.end < revocation.invoked {
+    if request.end > revocation.to || !request.allowed && request.end < revocation.invoked {
         return;
     }
-    let span = if asked.allowed { &mut report.allowed } else { &mut report.denied };
+    let span = if request.allowed { &mut report.allowed } else { &mut report.denied };
     let ms = after * 1_000.0;
     let known = span.get_or_insert(Span { min_ms: ms, max_ms: ms });
     (known.min_ms, known.max_ms) = (known.min_ms.min(ms), known.max_ms.max(ms));

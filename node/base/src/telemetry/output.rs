@@ -86,7 +86,7 @@ impl Output {
 impl Shared {
     fn run(&self, mut to: impl Write, between: impl Fn()) {
         let mut lines = Vec::new();
-        let mut told = 0;
+        let mut reported = 0;
         loop {
             self.take(&mut lines);
             // Handle a write error like a slow reader: drop the lines.
@@ -96,12 +96,12 @@ impl Shared {
             }
             lines.clear();
             let dropped = self.dropped.load(Ordering::Relaxed);
-            if dropped != told {
+            if dropped != reported {
                 tracing::warn!(
-                    lines = dropped - told,
+                    lines = dropped - reported,
                     "log lines were dropped because the log consumer is too slow"
                 );
-                told = dropped;
+                reported = dropped;
             }
             between();
         }

@@ -63,24 +63,24 @@ fn message_named(name: &str) -> Option<MessageDescriptor> {
 }
 
 /// Describes what a command requests.
-pub(super) fn asked(command: &ClusterCommand) -> CommandSummary {
-    let mut asked =
+pub(super) fn summarize(command: &ClusterCommand) -> CommandSummary {
+    let mut request =
         CommandSummary { kind: String::new(), target: String::new(), fields: Vec::new() };
     let decoded = message_named("rookery.log.v1.ClusterCommand")
         .and_then(|it| DynamicMessage::decode(it, command.encode_to_vec().as_slice()).ok());
-    let Some(decoded) = decoded else { return asked };
+    let Some(decoded) = decoded else { return request };
     if let Some((field, Value::Message(inner))) = decoded.fields().next() {
-        asked.kind = field.name().to_owned();
-        asked.target = target(inner);
+        request.kind = field.name().to_owned();
+        request.target = target(inner);
         let shown = inner.fields().take(limits::AUDIT_FIELDS_MAX);
-        asked.fields = shown
+        request.fields = shown
             .map(|(field, value)| AuditField {
                 name: field.name().to_owned(),
                 value: escaped(&shown_value(&field, value)),
             })
             .collect();
     }
-    asked
+    request
 }
 
 /// Returns a command's target, such as `node 3`. Uses the first of the fields below that is set.

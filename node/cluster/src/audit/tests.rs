@@ -705,8 +705,8 @@ fn tamper(fixture: &Fixture) {
             root: fixture.root.clone(),
         };
         change(&mut tampered.memory);
-        let wrong: ChainError = tampered.walk().outcome.expect_err(what);
-        assert_eq!(wrong.sequence, bad, "{what}: {wrong}");
+        let error: ChainError = tampered.walk().outcome.expect_err(what);
+        assert_eq!(error.sequence, bad, "{what}: {error}");
     };
     let key = |sequence: u64| [&[0x1c], sequence.to_be_bytes().as_slice()].concat();
     let read = |memory: &Memory, sequence: u64| {

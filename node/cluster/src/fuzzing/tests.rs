@@ -58,7 +58,7 @@ fn the_checker_detects_invariant_violations() {
         };
         ClusterCommand { command: Some(C::PutCertificate(put)) }.encode_to_vec()
     };
-    let found = |by: u8, told: u8, clearance: u32, as_refused: bool| {
+    let found = |by: u8, reported: u8, clearance: u32, as_refused: bool| {
         let mut replica = FORMED.clone();
         let cluster = Cluster::load(&replica.memory, replica.space).unwrap();
         let (before, known) = (registered(&replica), cluster.registry());
@@ -66,7 +66,7 @@ fn the_checker_detects_invariant_violations() {
         let mut applied =
             replica.batch(|state| cluster.apply(FIRST_REQUEST, &command, state)).unwrap();
         let registry = cluster.publish();
-        (command.author, command.internal_reason) = author(told);
+        (command.author, command.internal_reason) = author(reported);
         if as_refused {
             let refusal = rookery_proto::refusal::refusal("X", "x");
             applied.outcome = Some(applied::Outcome::Refusal(refusal));
@@ -74,7 +74,7 @@ fn the_checker_detects_invariant_violations() {
         let after = registered(&replica);
         catch_unwind(|| judge(&command, &applied, (&known, &before), (&registry, &after))).is_err()
     };
-    for (by, told, clearance, as_refused, expected) in [
+    for (by, reported, clearance, as_refused, expected) in [
         (2, 2, 3, false, false), // A Cluster Admin may create a Cluster Admin.
         (2, 4, 3, false, true),  // An Operator must not create a Cluster Admin.
         (2, 4, 1, false, false), // An Operator may create a User.
@@ -83,7 +83,7 @@ fn the_checker_detects_invariant_violations() {
         (2, 11, 1, false, true), // A node must not create a User by itself.
         (2, 2, 1, true, true),   // A refused command must not change anything.
     ] {
-        let told = (by, told, clearance, as_refused);
-        assert_eq!(found(told.0, told.1, told.2, told.3), expected, "{told:?}");
+        let reported = (by, reported, clearance, as_refused);
+        assert_eq!(found(reported.0, reported.1, reported.2, reported.3), expected, "{reported:?}");
     }
 }

@@ -300,8 +300,8 @@ fn editing_remarks_revokes_nothing() {
         ..<_>::default()
     };
     let command = edit("alice", remark.clone());
-    let asked = ClusterCommand { command: Some(command.clone()) };
-    assert!(!takes_rights_away(&replica.registry(), &asked));
+    let request = ClusterCommand { command: Some(command.clone()) };
+    assert!(!takes_rights_away(&replica.registry(), &request));
     replica.ok(Cert("op"), command);
     let details = Arc::clone(replica.registry().certificate_details(&thumb("alice")).unwrap());
     let entry = &details.entry;

@@ -59,8 +59,8 @@ fn an_overwrite_replaces_the_entry_and_keeps_its_history() {
     replica.ok(Cert("op"), switch("carol", true));
     let before = replica.cluster.registry();
     let command = over(&["carol", "n4"], OPERATOR);
-    let asked = ClusterCommand { command: Some(command.clone()) };
-    assert!(takes_rights_away(&before, &asked));
+    let request = ClusterCommand { command: Some(command.clone()) };
+    assert!(takes_rights_away(&before, &request));
     let applied = replica.run_at(Cert("root"), NOW + 7, command);
     assert_eq!(refused(&applied), None);
     let registry = replica.registry();

@@ -39,7 +39,7 @@ fn take(name: &str) -> cluster_command::Command {
     cluster_command::Command::RemoveSecondFactor(RemoveSecondFactor { thumbprint: bytes(name) })
 }
 
-fn wrong(name: &str) -> cluster_command::Command {
+fn wrong_code(name: &str) -> cluster_command::Command {
     cluster_command::Command::NoteWrongCode(NoteWrongCode { thumbprint: bytes(name) })
 }
 
@@ -199,12 +199,13 @@ fn five_wrong_codes_in_five_minutes_lock_it_for_five() {
         let NotedWrongCode { attempts_left, .. } = noted;
         attempts_left
     };
-    let noted = |replica: &mut Replica, at| match replica.run_at(Cert("n1"), at, wrong("alice")) {
-        Applied { outcome: Some(applied::Outcome::Cluster(outcome)), .. } => {
-            left(outcome.outcome.unwrap())
-        }
-        other => panic!("{other:?}"),
-    };
+    let noted =
+        |replica: &mut Replica, at| match replica.run_at(Cert("n1"), at, wrong_code("alice")) {
+            Applied { outcome: Some(applied::Outcome::Cluster(outcome)), .. } => {
+                left(outcome.outcome.unwrap())
+            }
+            other => panic!("{other:?}"),
+        };
     // Four wrong codes, then a fifth after the first has aged out.
     for (minute, expected) in [(0, 4), (1, 3), (2, 2), (3, 1), (5, 1)] {
         assert_eq!(noted(&mut replica, NOW + minute * MINUTE), expected, "{minute}");
@@ -223,7 +224,7 @@ fn five_wrong_codes_in_five_minutes_lock_it_for_five() {
     for _ in 0..5 {
         noted(&mut replica, NOW);
     }
-    let refusal = replica.run_at(Cert("n1"), NOW + MINUTE, wrong("alice")).outcome.unwrap();
+    let refusal = replica.run_at(Cert("n1"), NOW + MINUTE, wrong_code("alice")).outcome.unwrap();
     let applied::Outcome::Refusal(refusal) = refusal else { panic!("{refusal:?}") };
     assert_eq!(refusal.reason, "SECOND_FACTOR_LOCKED");
     assert_eq!(refusal.metadata["retry_after_ms"], (4 * MINUTE).to_string());
@@ -331,7 +332,7 @@ fn the_reserve_is_only_for_revoking_existing_rights() {
     check("root", put("x", USER, &[]), false, true);
     // A node proposes these commands on behalf of the certificate holder.
     check("n1", code("alice"), true, false);
-    check("n1", wrong("alice"), true, false);
+    check("n1", wrong_code("alice"), true, false);
     check("n1", code("bob"), false, false);
 }
 
@@ -374,7 +375,7 @@ fn only_members_vouch_for_codes_and_hold_the_secret() {
     let commands = |replica: &Replica| {
         [
             open(replica.session("bob", step(NOW))),
-            wrong("alice"),
+            wrong_code("alice"),
             secret(0, &[1]),
             cluster_command::Command::SealClusterSecret(SealClusterSecret {
                 key_id: 1,

@@ -583,10 +583,11 @@ fn expiry_notices_are_recorded_once_and_keep_the_last_use() {
     let mut replica = Replica::populated();
     replica.ok(Cert("n1"), record(1, &[("alice", NOW)]));
     let revision = replica.registry().revision;
-    let told = |replica: &Replica| replica.registry().last_use(&thumb("alice")).unwrap().told;
+    let notified =
+        |replica: &Replica| replica.registry().last_use(&thumb("alice")).unwrap().notified_days;
     for (days, expected) in [(30, 30), (14, 14), (30, 14), (3, 3), (0, 0), (3, 0)] {
         replica.ok(Cert("n3"), note(&[("alice", days), ("x", days)]));
-        assert_eq!(told(&replica), Some(expected), "after {days}");
+        assert_eq!(notified(&replica), Some(expected), "after {days}");
     }
     assert_eq!(replica.registry().revision, revision);
     assert_eq!(replica.registry().last_use(&thumb("alice")).unwrap().at, Timestamp(NOW));

@@ -105,8 +105,11 @@ impl Command for NoteExpiry {
                 continue;
             }
             let known = state.registry.last_use(&thumbprint).unwrap_or_default();
-            if known.told.is_none_or(|told| notice.days < told) {
-                state.store_use(&thumbprint, LastUse { told: Some(notice.days), ..known })?;
+            if known.notified_days.is_none_or(|notified| notice.days < notified) {
+                state.store_use(
+                    &thumbprint,
+                    LastUse { notified_days: Some(notice.days), ..known },
+                )?;
             }
         }
         Ok(done())

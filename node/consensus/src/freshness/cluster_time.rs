@@ -153,7 +153,7 @@ impl ClusterTime {
     }
 
     /// Returns whether the leader may announce this time to other nodes.
-    pub(crate) fn may_be_told(&self, moment: Moment, boot: Duration) -> bool {
+    pub(crate) fn may_announce(&self, moment: Moment, boot: Duration) -> bool {
         let mut telling = self.telling.lock();
         *telling = match *telling {
             Announcement::Yes => Announcement::Yes,
@@ -312,7 +312,7 @@ mod tests {
 
     /// Returns the error of the cluster time at `boot`, and whether it is confirmed. `errors` are those of the clocks
     /// that answer, starting with the leader's.
-    fn look(time: &ClusterTime, boot: Duration, voters: usize, errors: &[i64]) -> (i64, bool) {
+    fn measure(time: &ClusterTime, boot: Duration, voters: usize, errors: &[i64]) -> (i64, bool) {
         let right = RIGHT + millis(boot);
         for (node, error) in (2..).zip(&errors[1..]) {
             time.hear(NodeId(node), Timestamp(right + error), boot);
@@ -342,7 +342,7 @@ mod tests {
             (5, &[-YEAR, YEAR, 1, 2, 3], (2, true)),
         ];
         for (voters, errors, expected) in cases {
-            let actual = look(&ClusterTime::default(), Duration::ZERO, *voters, errors);
+            let actual = measure(&ClusterTime::default(), Duration::ZERO, *voters, errors);
             assert_eq!(actual, *expected, "{voters} voters with {errors:?}");
         }
     }
@@ -360,7 +360,7 @@ mod tests {
         ];
         for (round, (errors, expected)) in (0_u32..).zip(rounds) {
             let boot = limits::CLOCK_HEARD_FOR * 2 * round;
-            assert_eq!(look(&time, boot, 3, errors), (*expected, true), "{errors:?}");
+            assert_eq!(measure(&time, boot, 3, errors), (*expected, true), "{errors:?}");
         }
     }
 
@@ -370,22 +370,22 @@ mod tests {
         for (is_confirmed, expected) in [(true, (0, true)), (false, (YEAR, false))] {
             let time = ClusterTime::default();
             time.follow(Moment { time: Timestamp(RIGHT), is_confirmed }, start);
-            assert_eq!(look(&time, later, 3, &[YEAR, 0]), expected);
+            assert_eq!(measure(&time, later, 3, &[YEAR, 0]), expected);
         }
         let restarted = ClusterTime::default();
         restarted.adopt(Timestamp(RIGHT), start);
         restarted.adopt(Timestamp(RIGHT + YEAR), start);
-        assert_eq!(look(&restarted, later, 3, &[YEAR, 0]), (0, true));
+        assert_eq!(measure(&restarted, later, 3, &[YEAR, 0]), (0, true));
     }
 
     #[test]
     fn unconfirmed_time_is_announced_only_after_a_wait() {
         let time = ClusterTime::default();
         let moment = |is_confirmed| Moment { time: Timestamp(RIGHT), is_confirmed };
-        assert!(!time.may_be_told(moment(false), Duration::ZERO));
-        assert!(!time.may_be_told(moment(false), limits::CLOCKS_WAITED_FOR / 2));
-        assert!(time.may_be_told(moment(false), limits::CLOCKS_WAITED_FOR));
-        assert!(ClusterTime::default().may_be_told(moment(true), Duration::ZERO));
+        assert!(!time.may_announce(moment(false), Duration::ZERO));
+        assert!(!time.may_announce(moment(false), limits::CLOCKS_WAITED_FOR / 2));
+        assert!(time.may_announce(moment(false), limits::CLOCKS_WAITED_FOR));
+        assert!(ClusterTime::default().may_announce(moment(true), Duration::ZERO));
     }
 
     #[test]
@@ -399,8 +399,8 @@ mod tests {
     #[test]
     fn confirmed_time_follows_corrected_clocks_below_a_future_checkpoint() {
         let time = ClusterTime::default();
-        assert_eq!(look(&time, Duration::ZERO, 3, &[YEAR; 3]), (YEAR, true));
+        assert_eq!(measure(&time, Duration::ZERO, 3, &[YEAR; 3]), (YEAR, true));
         time.not_before(Timestamp(RIGHT + YEAR));
-        assert_eq!(look(&time, Duration::ZERO, 3, &[0; 3]), (0, true));
+        assert_eq!(measure(&time, Duration::ZERO, 3, &[0; 3]), (0, true));
     }
 }

@@ -35,7 +35,7 @@ impl Consensus {
         let leader = group.leader().ok_or(Error::NoLeader)?;
         let (index, now, lease) = if leader == self.node_id() {
             self.note_leadership(GroupId::CLUSTER);
-            (self.lead_read_index(&group).await?, self.time_to_tell()?, self.lease())
+            (self.lead_read_index(&group).await?, self.time_to_announce()?, self.lease())
         } else {
             let body = channel_request::Body::Freshness(FreshnessRequest {
                 applied_index: group.state.applied().0,

@@ -85,7 +85,7 @@ impl ReadRounds {
     /// Fails if the read index request fails, or with [`Error::Timeout`] if the deadline expires.
     pub async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
-        let asked = async {
+        let request = async {
             self.waiting
                 .send(sender)
                 .await
@@ -95,6 +95,6 @@ impl ReadRounds {
                 .map_err(|_| Error::Stopped("the group was shut down".to_owned()))?
                 .map_err(Error::from)
         };
-        tokio::time::timeout_at(deadline.into(), asked).await.map_err(|_| Error::Timeout)?
+        tokio::time::timeout_at(deadline.into(), request).await.map_err(|_| Error::Timeout)?
     }
 }

@@ -46,7 +46,7 @@ impl Consensus {
         let group = state.group();
         let looked = {
             let state = Arc::clone(state);
-            tokio::task::spawn_blocking(move || look(&state))
+            tokio::task::spawn_blocking(move || verify_state(&state))
         };
         let found = match looked.await {
             Ok(found) => found,
@@ -81,7 +81,7 @@ fn fatal(found: &Result<Finding, MachineError>) -> Option<String> {
 
 /// Hashes a group's entire state from a single view and compares the result with the stored hash. Blocks the thread,
 /// and sleeps periodically so that other tasks can use the disk.
-pub(crate) fn look(state: &GroupState) -> Result<Finding, MachineError> {
+pub(crate) fn verify_state(state: &GroupState) -> Result<Finding, MachineError> {
     let (view, space, kept) = state.view_with_record()?;
     let mut hash = StateHash::default();
     let mut records = 0_u64;
@@ -137,10 +137,10 @@ mod tests {
         let state = GroupState::open(store.clone(), GROUP).unwrap();
         let mut applied = AppliedRecord::default();
         apply(&state, &mut applied, b"key", b"value");
-        assert_eq!(fatal(&look(&state)), None);
+        assert_eq!(fatal(&verify_state(&state)), None);
         // Without the group's key, none of its records decrypts.
         store.destroy_key(GROUP).unwrap();
-        let why = fatal(&look(&state)).unwrap();
+        let why = fatal(&verify_state(&state)).unwrap();
         assert!(why.contains("delete the whole data folder"), "{why}");
     }
 
@@ -150,11 +150,11 @@ mod tests {
         let store = open_store(&parent);
         let state = GroupState::open(store.clone(), GROUP).unwrap();
         let mut applied = AppliedRecord::default();
-        assert_eq!(look(&state).unwrap(), Finding::Whole(0));
+        assert_eq!(verify_state(&state).unwrap(), Finding::Whole(0));
         for (key, value) in [(b"right", b"admin"), (b"other", b"value"), (b"right", b"nobdy")] {
             apply(&state, &mut applied, key, value);
         }
-        assert_eq!(look(&state).unwrap(), Finding::Whole(2));
+        assert_eq!(verify_state(&state).unwrap(), Finding::Whole(2));
         let put = |key: &[u8], value: &[u8]| {
             let mut batch = Batch::default();
             batch.put(state.space(), key, value);
@@ -165,13 +165,13 @@ mod tests {
             [(b"right", b"admin", b"nobdy"), (b"other", b"", b"value")];
         for (key, edited, good) in edits {
             put(key, edited);
-            assert_eq!(look(&state).unwrap(), Finding::Other(0));
+            assert_eq!(verify_state(&state).unwrap(), Finding::Other(0));
             put(key, good);
-            assert_eq!(look(&state).unwrap(), Finding::Whole(2));
+            assert_eq!(verify_state(&state).unwrap(), Finding::Whole(2));
         }
         let mut batch = Batch::default();
         batch.delete(state.space(), b"other");
         store.write(batch, Durability::Buffered).unwrap();
-        assert_eq!(look(&state).unwrap(), Finding::Other(0), "a missing record");
+        assert_eq!(verify_state(&state).unwrap(), Finding::Other(0), "a missing record");
     }
 }

@@ -86,7 +86,7 @@ impl Consensus {
             tracing::info!(
                 "this node is the cluster leader but responds too slowly to most other nodes; transferring leadership"
             );
-            match self.hand_over_but(&group, &tried).await {
+            match self.hand_over_excluding(&group, &tried).await {
                 Some(to) => drop(tried.insert(to)),
                 None => tried.clear(), // All were tried: start again.
             }
@@ -129,7 +129,7 @@ impl Consensus {
             );
             for group in led {
                 let before = tried.entry(group.id).or_default();
-                match self.hand_over_but(&group, before).await {
+                match self.hand_over_excluding(&group, before).await {
                     Some(to) => drop(before.insert(to)),
                     None => before.clear(), // All were tried: start again.
                 }

@@ -18,12 +18,16 @@ impl Consensus {
     /// Transfers leadership of a group from this node to another voter. Prefers responsive voters, then voters with a
     /// stable link, then voters with free disk space, then voters that are not behind, then the longest log.
     pub(crate) async fn hand_over(&self, group: &Group) {
-        self.hand_over_but(group, &BTreeSet::new()).await;
+        self.hand_over_excluding(group, &BTreeSet::new()).await;
     }
 
     /// Like [`Consensus::hand_over`], but excludes the nodes in `not`. Returns the selected node, even if the transfer
     /// to it failed.
-    pub(crate) async fn hand_over_but(&self, group: &Group, not: &BTreeSet<u64>) -> Option<u64> {
+    pub(crate) async fn hand_over_excluding(
+        &self,
+        group: &Group,
+        not: &BTreeSet<u64>,
+    ) -> Option<u64> {
         let successors = self.successors(group, not);
         let mut to = *successors.first()?;
         // Entries of the cluster group are small, and its handovers are the most urgent.

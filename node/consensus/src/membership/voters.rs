@@ -15,7 +15,7 @@ use crate::{
 
 impl Consensus {
     /// Adds a registered node to the cluster group as a learner. It becomes a voter once it has caught up.
-    pub(crate) async fn take_in(
+    pub(crate) async fn add_learner(
         &self,
         group: &Group,
         registry: &Registry,
@@ -132,7 +132,11 @@ impl Consensus {
     }
 
     /// Removes nodes that no longer belong to the cluster from a group that this node leads.
-    pub(crate) async fn let_go(&self, group: &Group, registry: &Registry) -> Result<(), Error> {
+    pub(crate) async fn remove_former_members(
+        &self,
+        group: &Group,
+        registry: &Registry,
+    ) -> Result<(), Error> {
         let gone: BTreeSet<u64> =
             members_of(group).into_iter().filter(|id| registry.is_removed(NodeId(*id))).collect();
         if gone.is_empty() {

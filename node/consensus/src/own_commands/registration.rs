@@ -21,12 +21,12 @@ impl Consensus {
     pub async fn known_to_all(&self, index: u64) -> bool {
         let (me, registry) = (self.node_id(), self.registry());
         let others = registry.nodes().map(|record| NodeId(record.id)).filter(|id| *id != me);
-        let asked = others.map(|node| {
+        let requests = others.map(|node| {
             let body =
                 channel_request::Body::Confirm(ConfirmRequest { index, ..Default::default() });
             self.ask_peer(node, body, limits::PEER_ANSWER_TIMEOUT)
         });
-        join_all(asked).await.into_iter().all(|answer| {
+        join_all(requests).await.into_iter().all(|answer| {
             matches!(answer, Ok(channel_response::Body::Confirm(c)) if c.applied_index >= index)
         })
     }

@@ -9,7 +9,7 @@ use crate::{Consensus, limits};
 impl Consensus {
     /// Advances this node's folder age (see `folder_age`) once a second while its Raft logs grow, and reports it to the
     /// peers.
-    pub(crate) async fn grow_old(&self) {
+    pub(crate) async fn advance_folder_age(&self) {
         loop {
             tokio::time::sleep(limits::FOLDER_TICK_INTERVAL).await;
             let sentinel = self.sentinel.clone();

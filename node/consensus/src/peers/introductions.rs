@@ -70,10 +70,10 @@ impl Introductions {
         });
     }
 
-    /// Deletes introductions received before `asked` on the boot clock. The registry is newer than they are, so any
-    /// node missing from it is not a member.
-    pub(crate) fn expire(&self, asked: Duration) {
-        self.members.lock().retain(|_, entry| entry.learned > asked);
+    /// Deletes introductions received before `requested_at` on the boot clock. The registry is newer than they are, so
+    /// any node missing from it is not a member.
+    pub(crate) fn expire(&self, requested_at: Duration) {
+        self.members.lock().retain(|_, entry| entry.learned > requested_at);
     }
 
     fn learn(
@@ -113,8 +113,8 @@ impl Consensus {
             let known = Members::new(&registry, &identity);
             for id in known.all().into_keys().filter(|id| *id != identity.node_id) {
                 let body = channel_request::Body::Status(StatusRequest {});
-                let asked = self.ask_peer(id, body, limits::PEER_ANSWER_TIMEOUT);
-                if let Ok(channel_response::Body::Status(answer)) = asked.await {
+                let request = self.ask_peer(id, body, limits::PEER_ANSWER_TIMEOUT);
+                if let Ok(channel_response::Body::Status(answer)) = request.await {
                     let learned = self.clock.boot();
                     self.introductions.learn(&registry, &known, id, learned, answer.members);
                 }

@@ -157,7 +157,7 @@ mod tests {
         let mut replica =
             Replica { cluster: Cluster::unformed(), memory: Memory::default(), index: 0 };
         // Before this node joined, node 1 replaced its certificate and node 2 was removed.
-        let told = Member {
+        let announced = Member {
             name: "n1".into(),
             peer_address: "n1.example:7444".into(),
             client_address: "n1.example:7443".into(),
@@ -169,7 +169,7 @@ mod tests {
             cluster_id: "0f0e0d0c-0b0a-4908-8706-050403020100".into(),
             node_id: NodeId(3),
             incarnation: Incarnation::from_bytes(&[3; 16]).unwrap(),
-            peers: BTreeMap::from([(NodeId(1), told)]),
+            peers: BTreeMap::from([(NodeId(1), announced)]),
         };
         let (now, before) = (new.thumbprint(), old.thumbprint());
         replica.check(&me, 1, &now, &before);

@@ -33,7 +33,7 @@ use crate::{Consensus, Error, Fresh, limits};
 /// Access to this node's connections and metrics.
 pub trait Local: Send + Sync + 'static {
     /// Returns the open connections.
-    fn connections(&self, permit: &Permit, asked: &LocalConnections) -> LocalConnectionsAnswer;
+    fn connections(&self, permit: &Permit, request: &LocalConnections) -> LocalConnectionsAnswer;
     /// Closes all open connections for the certificates in `whose`, or just the one whose ID is `only`. Returns the
     /// number closed.
     fn cut(&self, permit: &Permit, whose: &[Thumbprint], only: Option<u64>) -> u64;
@@ -102,10 +102,10 @@ impl From<&peer::PeerError> for Silence {
 /// The call contains malformed thumbprints.
 pub fn serve(local: &dyn Local, permit: &Permit, call: &Call) -> Result<LocalAnswer, Error> {
     let answer = match call {
-        Call::Connections(asked) => Answer::Connections(local.connections(permit, asked)),
-        Call::Cut(asked) => {
-            let whose = thumbprints(&asked.thumbprints)?;
-            let only = Some(asked.connection_id).filter(|id| *id != 0);
+        Call::Connections(request) => Answer::Connections(local.connections(permit, request)),
+        Call::Cut(request) => {
+            let whose = thumbprints(&request.thumbprints)?;
+            let only = Some(request.connection_id).filter(|id| *id != 0);
             Answer::Cut(LocalCutAnswer { cut: local.cut(permit, &whose, only) })
         }
         Call::Metrics(_) => Answer::Metrics(LocalMetricsAnswer { samples: local.samples(permit) }),
@@ -180,8 +180,8 @@ impl Consensus {
         let caller = registry.caller(Some(author));
         let permit =
             rookery_authz::decide_server(caller, operation(&call), fresh.at, registry.revision)?;
-        if let (Call::Cut(asked), Some(actor)) = (&call, caller.registration()) {
-            for thumbprint in thumbprints(&asked.thumbprints)? {
+        if let (Call::Cut(request), Some(actor)) = (&call, caller.registration()) {
+            for thumbprint in thumbprints(&request.thumbprints)? {
                 let target = registry.target_of(&thumbprint, Some(author), fresh.at);
                 certificates_rules::decide(actor.clearance, Action::Cut, &target)?;
             }

@@ -59,7 +59,7 @@ impl Consensus {
                 None => export_here(&group, permit, format),
             }
         };
-        self.while_it_stands(permit.database(), std::pin::pin!(work)).await
+        self.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
     }
 
     /// Starts, continues or cancels an export for another node. Cancelling needs no permit.

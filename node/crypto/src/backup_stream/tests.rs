@@ -168,8 +168,8 @@ fn no_content_ends_with_an_empty_chunk() {
     let mut sealed = content(CHUNK);
     let tag = crate::seal::encrypt(key.expose(), nonce(0, false), &[], &mut sealed).unwrap();
     let empty = crate::seal::encrypt(key.expose(), nonce(1, true), &[], &mut []).unwrap();
-    let odd = [&stream[..BACKUP_HEADER_BYTES], &sealed, &tag, &empty].concat();
-    assert_eq!(refused(&odd, &content(CHUNK), "an empty last chunk"), BackupError::Chunk(1));
+    let malformed = [&stream[..BACKUP_HEADER_BYTES], &sealed, &tag, &empty].concat();
+    assert_eq!(refused(&malformed, &content(CHUNK), "an empty last chunk"), BackupError::Chunk(1));
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl Command for ResolveConflict {
         losers.discard_all(context)?;
         match chosen {
             Some(content) => {
-                let position = documents::store_stamped(context, id, old, content, stamp)?;
+                let position = documents::store_with_stamp(context, id, old, content, stamp)?;
                 outcome.resolved_etag = context.etag(position);
             }
             None => delete(context, &current, old, stamp)?,

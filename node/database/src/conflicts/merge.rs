@@ -202,5 +202,5 @@ fn store(
             return documents::restamp(context, &version.id, old, stamp);
         }
     }
-    documents::store_stamped(context, &version.id, old, content, stamp).map(drop)
+    documents::store_with_stamp(context, &version.id, old, content, stamp).map(drop)
 }

@@ -67,7 +67,7 @@ impl OwnCertificate {
         let registry = self.consensus.registry();
         let me = self.consensus.node_id();
         if !self.consensus.identity().is_member() {
-            return self.take_without_a_cluster();
+            return self.switch_before_formation();
         }
         if registry.node(me).is_none() {
             return Ok(());
@@ -86,7 +86,7 @@ impl OwnCertificate {
 
     /// Switches to the configured certificate immediately. The node is not in a cluster yet, so there are no peers to
     /// notify.
-    fn take_without_a_cluster(&self) -> Result<(), Error> {
+    fn switch_before_formation(&self) -> Result<(), Error> {
         let Some(found) = self.candidate.lock().take() else { return Ok(()) };
         self.present(&found, From::Source)
     }

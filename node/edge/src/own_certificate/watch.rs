@@ -36,7 +36,7 @@ pub async fn watch(own: Arc<OwnCertificate>) {
         }
     };
     let mut hangups = signal(SignalKind::hangup()).ok();
-    look(&own).await; // The source may have changed while the node was down.
+    poll_source(&own).await; // The source may have changed while the node was down.
     loop {
         let hangup = async {
             match &mut hangups {
@@ -49,7 +49,7 @@ pub async fn watch(own: Arc<OwnCertificate>) {
             () = hangup => tracing::info!("received SIGHUP; reloading the server certificate"),
             () = sleep(LOOK_INTERVAL), if has_files => {}
         }
-        look(&own).await;
+        poll_source(&own).await;
     }
 }
 
@@ -62,13 +62,13 @@ async fn settle(changes: &mut mpsc::Receiver<()>) {
     }
 }
 
-async fn look(own: &Arc<OwnCertificate>) {
-    if own.look().await.is_ok() {
+async fn poll_source(own: &Arc<OwnCertificate>) {
+    if own.poll_source().await.is_ok() {
         own.sound(true);
         return;
     }
     sleep(SECOND_LOOK).await;
-    match own.look().await {
+    match own.poll_source().await {
         Ok((thumbprint, looked)) => {
             own.sound(true);
             if looked == PollResult::Waiting {

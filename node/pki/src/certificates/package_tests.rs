@@ -270,7 +270,7 @@ fn a_node_certificate_comes_with_its_key_from_pem_or_pkcs12() {
     let longest = format!("{both}{}", certificate.repeat(count_max - 1));
     assert_eq!(server_identity(longest.as_bytes(), "").unwrap().chain.len(), count_max);
     let too_long = format!("{longest}{certificate}");
-    for (wrong, expected) in [
+    for (invalid, expected) in [
         (certificate.as_str(), InputError::NoPrivateKey),
         (node.key_pem.expose(), InputError::NoCertificate),
         (twice.as_str(), InputError::SeveralPrivateKeys),
@@ -278,7 +278,7 @@ fn a_node_certificate_comes_with_its_key_from_pem_or_pkcs12() {
         ("", InputError::Empty),
         ("nothing", InputError::NoCertificate),
     ] {
-        assert_eq!(server_identity(wrong.as_bytes(), "").err(), Some(expected), "{wrong}");
+        assert_eq!(server_identity(invalid.as_bytes(), "").err(), Some(expected), "{invalid}");
     }
     for (host, covered) in [
         ("n1.example", true),

@@ -299,8 +299,8 @@ fn openssl_files_are_read_with_every_key_type_and_protection() {
         let key_der = std::fs::read(folder.join("key.der")).unwrap();
         for (protection, how) in PROTECTIONS {
             for password in ["secret", "", "pässwörd 日本"] {
-                let odd = protection == "600,000 rounds" || algorithm != "ECDSA P-256";
-                if odd && password != "secret" {
+                let is_unusual = protection == "600,000 rounds" || algorithm != "ECDSA P-256";
+                if is_unusual && password != "secret" {
                     continue; // Skip this combination: it is slow and adds no coverage.
                 }
                 let out = format!("pass:{password}");

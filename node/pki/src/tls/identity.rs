@@ -212,9 +212,9 @@ impl CurrentIdentity {
 
     /// Returns the identity that a peer requests by name, or the current one if there is no match.
     fn asked_for(&self, name: Option<&str>) -> Arc<TlsIdentity> {
-        let asked = name.filter(|name| name.ends_with(EXPECTED_SUFFIX));
+        let requested = name.filter(|name| name.ends_with(EXPECTED_SUFFIX));
         let others = self.others.load();
-        let held = others.iter().find(|held| asked == Some(&expected_name(&held.thumbprint)));
+        let held = others.iter().find(|held| requested == Some(&expected_name(&held.thumbprint)));
         held.cloned().unwrap_or_else(|| self.load())
     }
 

@@ -12,7 +12,7 @@ use rookery_state::storage::{self, Verification};
 pub const NODE: Node = Node { run: |config| Box::pin(run(config)), check: super::check, verify };
 
 async fn run(config: Config) -> anyhow::Result<()> {
-    super::run(config, super::told_to_stop()?).await
+    super::run(config, super::shutdown_signal()?).await
 }
 
 /// Verifies the store, the sentinel and all other encrypted files of a data folder.

@@ -38,7 +38,7 @@ pub struct RaftEngine {
     pub own: Arc<OwnCertificate>,
 }
 
-async fn by<T>(
+async fn with_deadline<T>(
     deadline: Instant,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
@@ -194,7 +194,11 @@ impl Engine for RaftEngine {
         deadline: Instant,
     ) -> Result<(), Error> {
         let until = deadline.into_std();
-        by(deadline, self.consensus.ask_leader(&permit, group, action, request_id, until)).await
+        with_deadline(
+            deadline,
+            self.consensus.ask_leader(&permit, group, action, request_id, until),
+        )
+        .await
     }
 
     async fn trigger_snapshot(
@@ -210,7 +214,7 @@ impl Engine for RaftEngine {
         &self,
         _permit: Permit,
     ) -> Result<(Thumbprint, PollResult), own_certificate::Error> {
-        self.own.look().await
+        self.own.poll_source().await
     }
 
     fn member(&self, id: NodeId) -> Option<Node> {

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use super::{Client, Fixture, fake::Mood, reason};
 
-fn told<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
+fn code_and_reason<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), reason(&status))
 }
@@ -58,7 +58,10 @@ async fn document_round_trips_byte_for_byte() {
     let json = r#"{"b": 12345678901234567890123, "a":-0}"#;
     put(&client, "sales", "orders/1", json).await.unwrap();
     assert_eq!(get(&client, "SALES", "orders/1").await.unwrap(), json.as_bytes());
-    assert_eq!(told(get(&client, "sales", "orders/2").await), (Code::NotFound, "NOT_FOUND".into()));
+    assert_eq!(
+        code_and_reason(get(&client, "sales", "orders/2").await),
+        (Code::NotFound, "NOT_FOUND".into())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +75,7 @@ async fn user_gets_the_same_error_for_forbidden_and_missing_databases() {
     let client = fixture.connect(Some(&alice)).await;
     assert_eq!(get(&client, "sales", "1").await.unwrap(), b"{}");
     let denied = (Code::PermissionDenied, "DATABASE_ACCESS_DENIED".to_owned());
-    assert_eq!(told(put(&client, "sales", "1", "{}").await), denied);
+    assert_eq!(code_and_reason(put(&client, "sales", "1", "{}").await), denied);
     let existing = get(&client, "wages", "1").await.unwrap_err();
     let missing = get(&client, "nowhere", "1").await.unwrap_err();
     assert_eq!((existing.code(), reason(&existing)), denied);
@@ -81,7 +84,10 @@ async fn user_gets_the_same_error_for_forbidden_and_missing_databases() {
     assert_eq!(info(&existing).metadata, info(&missing).metadata);
     // Callers who may see all databases get NOT_FOUND.
     let root = fixture.as_root().await;
-    assert_eq!(told(get(&root, "nowhere", "1").await), (Code::NotFound, "NOT_FOUND".into()));
+    assert_eq!(
+        code_and_reason(get(&root, "nowhere", "1").await),
+        (Code::NotFound, "NOT_FOUND".into())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,10 +102,10 @@ async fn only_callers_with_access_learn_that_a_database_is_disabled() {
     fixture.as_root().await.databases().disable_database(request).await.unwrap();
     let alice = fixture.connect(Some(&alice)).await;
     let disabled = (Code::FailedPrecondition, "DATABASE_DISABLED".to_owned());
-    assert_eq!(told(get(&alice, "sales", "1").await), disabled);
+    assert_eq!(code_and_reason(get(&alice, "sales", "1").await), disabled);
     let bob = fixture.connect(Some(&bob)).await;
     let denied = (Code::PermissionDenied, "DATABASE_ACCESS_DENIED".to_owned());
-    assert_eq!(told(get(&bob, "sales", "1").await), denied);
+    assert_eq!(code_and_reason(get(&bob, "sales", "1").await), denied);
     // A disabled database can still be viewed.
     let request = database::GetDatabaseRequest { name: "sales".into() };
     let shown = alice.databases().get_database(request).await.unwrap().into_inner();
@@ -131,12 +137,12 @@ async fn lists_are_filtered_by_access_and_paginated() {
     let second = list(first.next_page_token.clone()).await.unwrap().into_inner();
     assert_eq!((names(&second), second.next_page_token.as_str()), (vec!["d".to_owned()], ""));
     let invalid = (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned());
-    assert_eq!(told(list("nonsense".into()).await), invalid);
+    assert_eq!(code_and_reason(list("nonsense".into()).await), invalid);
     // Another caller's page token is refused.
     let request =
         database::ListDatabasesRequest { page_size: 2, page_token: first.next_page_token };
     let root = fixture.as_root().await;
-    assert_eq!(told(root.databases().list_databases(request).await), invalid);
+    assert_eq!(code_and_reason(root.databases().list_databases(request).await), invalid);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,7 +245,7 @@ async fn upload_discards_the_private_key() {
     ];
     for (request, code, reason) in refusals {
         let answer = client.security().upload_certificate(request).await;
-        assert_eq!(told(answer), (code, reason.to_owned()));
+        assert_eq!(code_and_reason(answer), (code, reason.to_owned()));
     }
 }
 
@@ -257,16 +263,19 @@ async fn operator_cannot_manage_higher_clearances() {
             clearance: clearance.into(),
             ..Default::default()
         };
-        assert_eq!(told(client.security().generate_certificate(generate).await), forbidden);
+        assert_eq!(
+            code_and_reason(client.security().generate_certificate(generate).await),
+            forbidden
+        );
         let edit = security::EditCertificateRequest {
             thumbprint: operator.thumbprint().to_string(),
             clearance: clearance.into(),
             ..Default::default()
         };
-        assert_eq!(told(client.security().edit_certificate(edit).await), forbidden);
+        assert_eq!(code_and_reason(client.security().edit_certificate(edit).await), forbidden);
     }
     let delete = security::DeleteCertificateRequest { thumbprint: root, ..Default::default() };
-    assert_eq!(told(client.security().delete_certificate(delete).await), forbidden);
+    assert_eq!(code_and_reason(client.security().delete_certificate(delete).await), forbidden);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -288,9 +297,9 @@ async fn edits_check_the_expected_etag() {
     let edited = client.security().edit_certificate(edit("anna", &etag)).await.unwrap();
     assert_eq!(edited.into_inner().certificate.unwrap().name, "anna");
     let late = client.security().edit_certificate(edit("amy", &etag)).await;
-    assert_eq!(told(late), (Code::Aborted, "CONCURRENCY".to_owned()));
+    assert_eq!(code_and_reason(late), (Code::Aborted, "CONCURRENCY".to_owned()));
     let nonsense = client.security().edit_certificate(edit("amy", "0")).await;
-    assert_eq!(told(nonsense), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
+    assert_eq!(code_and_reason(nonsense), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
     // Overwriting uploads check the etag too. Passing an etag without `overwrite` is an error.
     let upload = |etag: &str, overwrite| security::UploadCertificateRequest {
         name: "agnes".into(),
@@ -303,9 +312,9 @@ async fn edits_check_the_expected_etag() {
     let late = client.security().upload_certificate(upload(&etag, true)).await;
     let field = late.as_ref().unwrap_err().get_details_bad_request().unwrap().field_violations;
     assert_eq!(field[0].field, "expected_etag");
-    assert_eq!(told(late), (Code::Aborted, "CONCURRENCY".to_owned()));
+    assert_eq!(code_and_reason(late), (Code::Aborted, "CONCURRENCY".to_owned()));
     let alone = client.security().upload_certificate(upload(&etag, false)).await;
-    assert_eq!(told(alone), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
+    assert_eq!(code_and_reason(alone), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
     let get = security::GetCertificateRequest { thumbprint };
     let shown = client.security().get_certificate(get).await.unwrap().into_inner();
     let now = shown.certificate.unwrap();
@@ -500,7 +509,7 @@ async fn join_tokens_are_shown_once_and_admit_one_node() {
     let too_long =
         cluster::CreateJoinTokenRequest { lifetime_seconds: 8 * 24 * 3600, ..Default::default() };
     let refused = root.cluster().create_join_token(too_long).await;
-    assert_eq!(told(refused), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
+    assert_eq!(code_and_reason(refused), (Code::InvalidArgument, "INVALID_ARGUMENT".to_owned()));
 
     let join = |name: &str, secret: &[u8]| cluster::JoinRequest {
         token_id: made.id.clone(),
@@ -514,12 +523,12 @@ async fn join_tokens_are_shown_once_and_admit_one_node() {
     };
     let new = fixture.connect(Some(&identity("n2.example"))).await;
     let refused = new.cluster().join(join("n2", &[9; 32])).await;
-    assert_eq!(told(refused), (Code::PermissionDenied, "JOIN_TOKEN_REFUSED".to_owned()));
+    assert_eq!(code_and_reason(refused), (Code::PermissionDenied, "JOIN_TOKEN_REFUSED".to_owned()));
     let joined = new.cluster().join(join("n2", token.expose_secret())).await.unwrap().into_inner();
     assert_eq!((joined.node_id, joined.members.len()), (2, 2));
     let third = fixture.connect(Some(&identity("n3.example"))).await;
     let refused = third.cluster().join(join("n3", token.expose_secret())).await;
-    assert_eq!(told(refused), (Code::PermissionDenied, "JOIN_TOKEN_REFUSED".to_owned()));
+    assert_eq!(code_and_reason(refused), (Code::PermissionDenied, "JOIN_TOKEN_REFUSED".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -533,7 +542,7 @@ async fn leader_only_operations_report_the_leader() {
     assert_eq!(info.metadata["leader_address"], "n1.example:7443");
     let unknown = cluster::DemoteNodeRequest { node_id: 99, request_id: String::new() };
     let answer = root.cluster().demote_node(unknown).await;
-    assert_eq!(told(answer), (Code::NotFound, "NOT_FOUND".to_owned()));
+    assert_eq!(code_and_reason(answer), (Code::NotFound, "NOT_FOUND".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -66,8 +66,8 @@ async fn password_is_never_echoed_and_a_wrong_one_is_reported() {
     let password = "correct horse".to_owned();
     let request = security::ExportServerCertificatesRequest { password };
     let exported = root.security().export_server_certificates(request).await.unwrap().into_inner();
-    for wrong in ["", "battery staple"] {
-        let status = inspect(&root, &exported.pfx, wrong).await.unwrap_err();
+    for wrong_password in ["", "battery staple"] {
+        let status = inspect(&root, &exported.pfx, wrong_password).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument);
         let blamed = status.get_details_bad_request().unwrap().field_violations.remove(0);
         assert_eq!(blamed.field, "password");

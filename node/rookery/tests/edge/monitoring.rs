@@ -17,20 +17,20 @@ use tonic_health::pb::HealthCheckRequest;
 use super::{Client, Fixture, reason};
 
 async fn list(client: &Client, whose: &str) -> Vec<monitoring::Connection> {
-    let asked =
+    let request =
         monitoring::ListConnectionsRequest { thumbprint: whose.into(), ..Default::default() };
-    client.monitoring().list_connections(asked).await.unwrap().into_inner().connections
+    client.monitoring().list_connections(request).await.unwrap().into_inner().connections
 }
 
 async fn cut(client: &Client, whose: &str, node: &str, id: u64) -> Result<u64, Status> {
-    let asked = monitoring::CloseConnectionsRequest {
+    let request = monitoring::CloseConnectionsRequest {
         thumbprint: whose.into(),
         node: node.into(),
         connection_id: id,
         request_id: String::new(),
     };
-    let told = client.monitoring().close_connections(asked).await?.into_inner();
-    Ok(told.nodes.iter().map(|node| node.connections).sum())
+    let response = client.monitoring().close_connections(request).await?.into_inner();
+    Ok(response.nodes.iter().map(|node| node.connections).sum())
 }
 
 fn thumbprint(who: &TlsIdentity) -> String {
@@ -91,8 +91,9 @@ async fn closing_connections_requires_permission_to_disable_the_certificate() {
         assert!(all.iter().any(|it| it.thumbprint == thumbprint(who)), "an operator sees them all");
     }
     let check = async |client: &Client, whom: &TlsIdentity, expected: Result<u64, &str>| {
-        let told = cut(client, &thumbprint(whom), "", 0).await.map_err(|status| reason(&status));
-        assert_eq!(told.as_ref().map_err(String::as_str).copied(), expected);
+        let response =
+            cut(client, &thumbprint(whom), "", 0).await.map_err(|status| reason(&status));
+        assert_eq!(response.as_ref().map_err(String::as_str).copied(), expected);
     };
     check(as_user, &user, Err("CLEARANCE_TOO_LOW")).await;
     check(as_user, &admin, Err("CLEARANCE_TOO_LOW")).await;
@@ -120,8 +121,8 @@ async fn closing_connections_validates_the_target() {
         (alice.as_str(), "", 7, Code::InvalidArgument),
         (alice.as_str(), "n9", 0, Code::NotFound),
     ] {
-        let told = cut(&root, whose, node, id).await.unwrap_err();
-        assert_eq!(told.code(), expected, "{whose:?} {node:?} {id}: {told:?}");
+        let response = cut(&root, whose, node, id).await.unwrap_err();
+        assert_eq!(response.code(), expected, "{whose:?} {node:?} {id}: {response:?}");
     }
     assert_eq!(cut(&root, &alice, "n1", u64::MAX).await.unwrap(), 0);
 }

@@ -220,8 +220,8 @@ async fn bootstrapped_node_keeps_its_data_across_a_restart() {
 /// Checks that repeated refused commands do not fill the log, and that they are rate-limited.
 async fn repeated_commands_leave_no_trail(client: &Client) {
     let head = async || {
-        let asked = audit::ListRecordsRequest { page_size: 1, ..Default::default() };
-        let listed = client.audit().list_records(asked).await.unwrap().into_inner();
+        let request = audit::ListRecordsRequest { page_size: 1, ..Default::default() };
+        let listed = client.audit().list_records(request).await.unwrap().into_inner();
         listed.records[0].sequence
     };
     let before = head().await;

@@ -29,9 +29,9 @@ fn replace() -> security::ReplaceServerCertificatesRequest {
 }
 
 async fn is_under_way(client: &Client) -> bool {
-    let asked = security::GetServerCertificateReplacementRequest {};
+    let request = security::GetServerCertificateReplacementRequest {};
     let mut client = client.server_certificates();
-    let answer = client.get_server_certificate_replacement(asked).await.unwrap();
+    let answer = client.get_server_certificate_replacement(request).await.unwrap();
     answer.into_inner().replacement.is_some()
 }
 

@@ -395,9 +395,9 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
     let recovery = between(&made.text(), "id=\"recovery-codes\"><li>", "<").to_owned();
     // The second factor is not active until the first code is entered.
     browser.get("/studio").await.has(200, "Overview");
-    let wrong = browser.post("/studio/second-factor/confirm", "code=000000").await;
-    wrong.has(403, "Attempts left before");
-    assert!(!wrong.text().contains(&secret), "the secret is shown once");
+    let refused = browser.post("/studio/second-factor/confirm", "code=000000").await;
+    refused.has(403, "Attempts left before");
+    assert!(!refused.text().contains(&secret), "the secret is shown once");
     let first = code(&secret, -1);
     let form = format!("code={}+{}", &first[..3], &first[3..]);
     browser.post("/studio/second-factor/confirm", &form).await.leads_to("/studio/second-factor");
@@ -406,13 +406,10 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
 
     // Another browser with the same certificate has no session.
     let mut thief = Browser::of(&fixture, Some(&alice)).await;
-    let asked = "/studio/certificates?q=a";
+    let path = "/studio/certificates?q=a";
     let log_in = "/studio/log-in?to=%2Fstudio%2Fcertificates%3Fq%3Da";
-    thief.get(asked).await.leads_to(log_in);
-    thief
-        .ask("GET", asked, &[OTHER, LINK[0], LINK[1]], "")
-        .await
-        .has(200, "http-equiv=\"refresh\"");
+    thief.get(path).await.leads_to(log_in);
+    thief.ask("GET", path, &[OTHER, LINK[0], LINK[1]], "").await.has(200, "http-equiv=\"refresh\"");
     thief
         .get("/studio/second-factor")
         .await
@@ -423,7 +420,7 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
     thief.get(lost).await.has(200, "Nothing was changed");
     for forged in ["ab".repeat(32), "x".to_owned(), String::new()] {
         thief.cookie = Some(format!("__Host-rookery-session={forged}"));
-        thief.get(asked).await.leads_to(log_in);
+        thief.get(path).await.leads_to(log_in);
     }
     thief.cookie = None;
     // The certificate alone is not enough to end the session.
@@ -441,14 +438,14 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
     // A correct code sets the cookie and redirects to the requested page.
     let right = format!("code={}&minutes=30&to=%2Fstudio%2Fcertificates%3Fq%3Da", code(&secret, 0));
     let opened = thief.post("/studio/log-in", &right).await;
-    let cookie = opened.leads_to(asked).header("set-cookie").to_owned();
+    let cookie = opened.leads_to(path).header("set-cookie").to_owned();
     for part in ["__Host-rookery-session=", "Path=/;", "Secure", "HttpOnly", "SameSite=Strict"] {
         assert!(cookie.contains(part), "{cookie}");
     }
     let seconds: i64 = between(&cookie, "Max-Age=", ";").parse().unwrap();
     assert!((1750..=1800).contains(&seconds), "{cookie}");
-    thief.get(asked).await.has(200, "Registered certificates");
-    thief.get(log_in).await.leads_to(asked);
+    thief.get(path).await.has(200, "Registered certificates");
+    thief.get(log_in).await.leads_to(path);
     // The new session has replaced the first one.
     browser.get("/studio").await.leads_to("/studio/log-in?to=%2Fstudio");
 

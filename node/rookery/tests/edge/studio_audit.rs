@@ -43,9 +43,9 @@ async fn live_stream_starts_after_the_last_record_of_the_page() {
     for name in ["one", "two"] {
         fixture.create_database(name).await;
     }
-    let told = events(&root, &here, None).await;
-    assert_eq!(sequences(&told), [newest + 2, newest + 1]);
-    assert!(told.contains(&format!("id: {}\n", newest + 2)), "{told}");
+    let response = events(&root, &here, None).await;
+    assert_eq!(sequences(&response), [newest + 2, newest + 1]);
+    assert!(response.contains(&format!("id: {}\n", newest + 2)), "{response}");
     // A reconnecting browser sends the ID of its last event.
     let last = (newest + 1).to_string();
     assert_eq!(sequences(&events(&root, &here, Some(&last)).await), [newest + 2]);

@@ -54,9 +54,9 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     let id = new_id(&root).await;
     let create = [("name", "new"), ("node:n1", "on"), ("request_id", id.as_str())];
     fixture.fake.be(Mood::Unanswered);
-    let told = root.post("/studio/databases/create", &create).await;
-    told.check(504, &[UNKNOWN, "/studio/databases\"", AGAIN], &[NOTHING, "same request_id"]);
-    assert_eq!(told.value("request_id"), id, "the retry keeps the request ID");
+    let response = root.post("/studio/databases/create", &create).await;
+    response.check(504, &[UNKNOWN, "/studio/databases\"", AGAIN], &[NOTHING, "same request_id"]);
+    assert_eq!(response.value("request_id"), id, "the retry keeps the request ID");
     fixture.fake.be(Mood::Serving);
     let again = root.post("/studio/databases/create", &create).await;
     again.check(303, &[], &[]);
@@ -66,9 +66,9 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     let id = new_id(&root).await;
     let put = [("db", "sales"), ("id", "a"), ("json", "{\"n\":1}"), ("request_id", id.as_str())];
     fixture.fake.be(Mood::Unanswered);
-    let told = root.post("/studio/document", &put).await;
-    told.check(504, &[UNKNOWN, AGAIN, "preserved below"], &[NOTHING]);
-    assert_eq!(told.value("request_id"), id);
+    let response = root.post("/studio/document", &put).await;
+    response.check(504, &[UNKNOWN, AGAIN, "preserved below"], &[NOTHING]);
+    assert_eq!(response.value("request_id"), id);
     fixture.fake.be(Mood::Serving);
     let page = "/studio/document?db=sales&id=a";
     let etag = root.get(page).await.value("etag");
@@ -86,8 +86,8 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     let id = new_id(&root).await;
     fixture.fake.be(Mood::Unanswered);
     let token = [("minutes", "5"), ("request_id", id.as_str())];
-    let told = root.post("/studio/cluster/token", &token).await;
-    told.check(504, &[UNKNOWN, "can be revoked"], &[NOTHING, AGAIN]);
+    let response = root.post("/studio/cluster/token", &token).await;
+    response.check(504, &[UNKNOWN, "can be revoked"], &[NOTHING, AGAIN]);
     fixture.fake.be(Mood::Serving);
     root.get("/studio/databases").await.check(200, &["disabled"], &["db=new"]);
     root.get("/studio/cluster").await.check(200, &["Active join token"], &[]);
@@ -119,9 +119,13 @@ async fn resubmitted_form_is_applied_once_and_gets_the_same_response() {
     let id = twice("/studio/document", &put, document).await;
     // Reusing a request ID with different content is refused.
     let other = [("db", "sales"), ("id", "b"), ("json", "{}"), ("request_id", id.as_str())];
-    let told = root.post("/studio/document", &other).await;
-    told.check(400, &["already submitted with different values", NOTHING], &[UNKNOWN]);
-    assert_ne!(told.value("request_id"), id, "the form that is shown again counts as a new one");
+    let response = root.post("/studio/document", &other).await;
+    response.check(400, &["already submitted with different values", NOTHING], &[UNKNOWN]);
+    assert_ne!(
+        response.value("request_id"),
+        id,
+        "the form that is shown again counts as a new one"
+    );
     root.get("/studio/document?db=sales&id=b").await.check(404, &[], &[]);
     // Without a request ID, the second submission is a conflict.
     root.post("/studio/document", &put).await.check(409, &["this ID already exists"], &[]);
@@ -153,11 +157,11 @@ async fn resubmitted_form_is_applied_once_and_gets_the_same_response() {
     let id = new_id(&root).await;
     let token = [("minutes", "5"), ("request_id", id.as_str())];
     root.post("/studio/cluster/token", &token).await.check(200, &["id=\"token\""], &[]);
-    let told = root.post("/studio/cluster/token", &token).await;
-    told.check(400, &["was already submitted", NOTHING], &["id=\"token\"", AGAIN]);
+    let response = root.post("/studio/cluster/token", &token).await;
+    response.check(400, &["was already submitted", NOTHING], &["id=\"token\"", AGAIN]);
     let page = root.get("/studio/cluster").await;
     assert_eq!(page.text.matches("/studio/cluster/token/revoke").count(), 1, "{}", page.text);
     // An invalid request ID is reported.
-    let wrong = [("minutes", "5"), ("request_id", "x")];
-    root.post("/studio/cluster/token", &wrong).await.check(400, &["must be a UUID"], &[UNKNOWN]);
+    let invalid = [("minutes", "5"), ("request_id", "x")];
+    root.post("/studio/cluster/token", &invalid).await.check(400, &["must be a UUID"], &[UNKNOWN]);
 }

@@ -130,8 +130,8 @@ async fn a_document_is_created_changed_and_deleted() {
         &["Next page"],
     );
     let etag = root.get(&made.location).await.value("etag");
-    let which = [("db", "sales"), ("id", "orders/1"), ("etag", etag.as_str())];
-    root.post("/studio/document/delete", &which).await.check(303, &[], &[]);
+    let document = [("db", "sales"), ("id", "orders/1"), ("etag", etag.as_str())];
+    root.post("/studio/document/delete", &document).await.check(303, &[], &[]);
     root.get(&made.location).await.check(404, &["Not found"], &[]);
 }
 
@@ -167,17 +167,21 @@ async fn edit_conflict_shows_both_versions() {
     // Conflicts also occur when creating a document whose ID exists, and when changing a deleted document.
     root.put("a", "{\"n\":3}", "").await.check(409, &["Stored version", "Save my version"], &[]);
     let etag = root.get("/studio/document?db=sales&id=a").await.value("etag");
-    let which = [("db", "sales"), ("id", "a"), ("etag", etag.as_str())];
-    root.post("/studio/document/delete", &which).await.check(303, &[], &[]);
+    let document = [("db", "sales"), ("id", "a"), ("etag", etag.as_str())];
+    root.post("/studio/document/delete", &document).await.check(303, &[], &[]);
     let gone = root.put("a", "{\"n\":4}", &etag).await;
     gone.check(409, &["was deleted or expired", "Create again"], &["Keep stored version"]);
     assert_eq!(gone.value("etag"), "");
     root.put("a", "{\"n\":4}", "").await.check(303, &[], &[]);
     // An invalid document is reported, and the entered text is kept.
-    let wrong = root.put("b", "{\"a\":1,\"a\":2}", "").await;
-    wrong.check(400, &["duplicate field name", "&#34;a&#34;:2"], &["Stored version"]);
-    let wrong = root.put("a", "{", &etag).await;
-    wrong.check(400, &["preserved below", ">\n{</textarea>"], &["Metadata", "Download", "Delete"]);
+    let rejected = root.put("b", "{\"a\":1,\"a\":2}", "").await;
+    rejected.check(400, &["duplicate field name", "&#34;a&#34;:2"], &["Stored version"]);
+    let rejected = root.put("a", "{", &etag).await;
+    rejected.check(
+        400,
+        &["preserved below", ">\n{</textarea>"],
+        &["Metadata", "Download", "Delete"],
+    );
     // Deleting without a document version is refused.
     let blind = root.post("/studio/document/delete", &[("db", "sales"), ("id", "a")]).await;
     blind.check(400, &["missing the document version"], &[]);
@@ -307,8 +311,8 @@ async fn pagination_works_both_ways_and_export_contains_the_shown_rows() {
     back.check(200, &["d050", "d099"], &["d049", "d100"]);
     let start = root.get(&back.link("rel=\"prev\"").unwrap()).await;
     start.check(200, &["d000"], &["d050", "Previous"]);
-    let odd = root.get(&first.link("<ul class=\"chips\"").unwrap()).await;
-    odd.check(200, &["d001", "d099"], &["d000", "d100"]);
+    let filtered = root.get(&first.link("<ul class=\"chips\"").unwrap()).await;
+    filtered.check(200, &["d001", "d099"], &["d000", "d100"]);
 
     let export = second.text.split("New document</a>").nth(1).unwrap();
     let export = unescaped(export.split_once("href=\"").unwrap().1.split_once('"').unwrap().0);
@@ -404,8 +408,8 @@ async fn access_is_granted_and_removed_on_the_database_page() {
         let held = page.text.contains(&format!("<td>{access}</td><td>valid</td>"));
         held || (access == "none" && page.text.contains("No Users have access"))
     };
-    let asked = send(give("read-write", &etag, "")).await;
-    asked.check(
+    let confirmation = send(give("read-write", &etag, "")).await;
+    confirmation.check(
         200,
         &[
             "grants the holder more permissions",
@@ -418,7 +422,7 @@ async fn access_is_granted_and_removed_on_the_database_page() {
     // A confirmation for a different version of the registration is not valid.
     send(give("read-write", &etag, "1")).await.check(200, &["more permissions"], &[]);
     assert!(holds("none").await);
-    send(give("read-write", &etag, &asked.value("confirmed"))).await.check(303, &[], &[]);
+    send(give("read-write", &etag, &confirmation.value("confirmed"))).await.check(303, &[], &[]);
     assert!(holds("Read/Write").await);
     // An unknown access level changes nothing, and neither does an outdated form. Reducing access must also be
     // confirmed.
@@ -434,14 +438,14 @@ async fn access_is_granted_and_removed_on_the_database_page() {
         [("read", "reduces access", "Read"), ("none", "removes all access to sales", "none")]
     {
         let etag = root.get("/studio/database?db=sales").await.value("etag");
-        let asked = send(give(access, &etag, "")).await;
-        asked.check(
+        let confirmation = send(give(access, &etag, "")).await;
+        confirmation.check(
             200,
             &[words, "Your changes have not been saved yet", "s access</span>"],
             &["more permissions"],
         );
         assert!(!holds(held).await, "it waits for the confirmation");
-        send(give(access, &etag, &asked.value("confirmed"))).await.check(303, &[], &[]);
+        send(give(access, &etag, &confirmation.value("confirmed"))).await.check(303, &[], &[]);
         assert!(holds(held).await);
     }
     let operator = op.thumbprint().to_string();
@@ -498,9 +502,9 @@ async fn a_database_is_created_disabled_and_deleted_by_its_typed_name() {
     let lost = root.get("/studio/database/delete?db=sales").await;
     lost.check(200, &["1 document, 7 B", "n1", "encryption key"], &[]);
     for typed in ["", "Sales", "sales ", "new"] {
-        let wrong =
+        let refused =
             root.post("/studio/database/delete", &[("db", "sales"), ("typed", typed)]).await;
-        wrong.check(400, &["The name does not match"], &[]);
+        refused.check(400, &["The name does not match"], &[]);
     }
     root.get("/studio/databases").await.check(200, &["sales"], &[]);
     let deleted =

@@ -22,23 +22,27 @@ use tonic::Status;
 use crate::limits;
 
 /// Returns the result of a verification, including a comparison with the other nodes.
-pub(super) fn told(node_id: u64, walk: AuditWalk, heads: Vec<PeerHead>) -> VerifyResponse {
-    let (walked, mut wrong) = match walk.outcome {
+pub(super) fn verify_response(
+    node_id: u64,
+    walk: AuditWalk,
+    heads: Vec<PeerHead>,
+) -> VerifyResponse {
+    let (walked, mut error) = match walk.outcome {
         Ok(walked) => (walked, None),
-        Err(wrong) => (Default::default(), Some(wrong)),
+        Err(error) => (Default::default(), Some(error)),
     };
     let mut peers = Vec::with_capacity(heads.len());
     for head in heads {
         let equal = head.hash.as_ref() == Some(&walk.hash);
         if let Some(hash) = &head.hash
             && !equal
-            && wrong.is_none()
+            && error.is_none()
         {
             let why = match hash.is_empty() {
                 true => format!("node {} does not have this record", head.name),
                 false => format!("node {} has a different record at this position", head.name),
             };
-            wrong = Some(ChainError::at(walk.last, why));
+            error = Some(ChainError::at(walk.last, why));
         }
         peers.push(PeerHeadMessage {
             node_id: head.node.0,
@@ -48,9 +52,9 @@ pub(super) fn told(node_id: u64, walk: AuditWalk, heads: Vec<PeerHead>) -> Verif
         });
     }
     VerifyResponse {
-        intact: wrong.is_none(),
-        bad_sequence: wrong.as_ref().map_or(0, |wrong| wrong.sequence),
-        why: wrong.map_or_else(String::new, |wrong| wrong.to_string()),
+        intact: error.is_none(),
+        bad_sequence: error.as_ref().map_or(0, |error| error.sequence),
+        why: error.map_or_else(String::new, |error| error.to_string()),
         first_sequence: walk.first,
         last_sequence: walk.last,
         head_hash: walk.hash,
@@ -79,8 +83,8 @@ impl Export {
     /// Writes all lines. Blocks while the reader is slow, for up to `patience` per message. If the chain is broken, the
     /// export writes the lines up to the break and then fails.
     pub(super) fn write(self, to: &mpsc::Sender<ExportResponse>) -> Result<(), Status> {
-        let broken = |wrong: ChainError| {
-            convert::internal("This node's audit log is damaged; run `rookery audit verify`", wrong)
+        let broken = |error: ChainError| {
+            convert::internal("This node's audit log is damaged; run `rookery audit verify`", error)
         };
         let start = self.view.start().map_err(broken)?;
         let mut chain = Chain::new(self.view.cluster_id(), start).map_err(broken)?;

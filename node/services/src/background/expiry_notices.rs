@@ -18,7 +18,7 @@ const DAY_MS: i64 = 24 * 3600 * 1000;
 /// Logs a notice for each certificate that expires soon, once per threshold, while this node leads the cluster group.
 pub(super) async fn tell_regularly(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
-    every(limits::EXPIRY_NOTICE_INTERVAL, || look(consensus)).await;
+    every(limits::EXPIRY_NOTICE_INTERVAL, || record_due_notices(consensus)).await;
 }
 
 /// Logs a warning for each of the cluster's CAs that expires within 30 days.
@@ -39,14 +39,14 @@ pub(super) async fn warn_of_cas(node: Arc<Background>, _: CancellationToken) {
     }
 }
 
-async fn look(consensus: &Consensus) -> Result<(), Error> {
+async fn record_due_notices(consensus: &Consensus) -> Result<(), Error> {
     if *consensus.state().borrow() != State::Member || !consensus.leads_cluster() {
         return Ok(());
     }
     let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
     let Fresh { registry, at } = consensus.fresh(deadline).await?;
     let due: Vec<(Arc<Certificate>, u32)> =
-        untold(&registry, at).take(limits::EXPIRY_NOTICES_PER_COMMAND_MAX).collect();
+        due_notices(&registry, at).take(limits::EXPIRY_NOTICES_PER_COMMAND_MAX).collect();
     if due.is_empty() {
         return Ok(());
     }
@@ -59,12 +59,12 @@ async fn look(consensus: &Consensus) -> Result<(), Error> {
     // The cluster records the notice before this node logs it. If leadership is lost in between, the notice may be
     // missing from the log output, but it never appears twice.
     consensus.propose_as_member(command, deadline).await?;
-    due.iter().for_each(|(certificate, days)| tell(&certificate.registration, *days, at));
+    due.iter().for_each(|(certificate, days)| log_notice(&certificate.registration, *days, at));
     Ok(())
 }
 
 /// Returns the enabled certificates that have crossed an expiry warning threshold but have no notice recorded for it.
-fn untold(
+fn due_notices(
     registry: &Registry,
     at: Timestamp,
 ) -> impl Iterator<Item = (Arc<Certificate>, u32)> + '_ {
@@ -72,12 +72,13 @@ fn untold(
         let registration = &certificate.registration;
         let days =
             expiry_threshold(registration.not_after, at).filter(|_| !registration.disabled)?;
-        let told = registry.last_use(&registration.thumbprint).and_then(|last| last.told);
-        told.is_none_or(|told| days < told).then(|| (Arc::clone(certificate), days))
+        let notified =
+            registry.last_use(&registration.thumbprint).and_then(|last| last.notified_days);
+        notified.is_none_or(|notified| days < notified).then(|| (Arc::clone(certificate), days))
     })
 }
 
-fn tell(registration: &Registration, threshold: u32, at: Timestamp) {
+fn log_notice(registration: &Registration, threshold: u32, at: Timestamp) {
     let Registration { thumbprint, name, clearance, not_after, .. } = registration;
     let days_left = not_after.0.saturating_sub(at.0).div_euclid(DAY_MS);
     if *clearance == Clearance::ClusterNode {

@@ -49,8 +49,8 @@ async fn record(edge: &Edge, within: Duration) {
         };
         let record = RecordUse { node_id, uses: chunk.iter().map(used).collect() };
         let command = ClusterCommand { command: Some(Command::RecordUse(record)) };
-        let told = edge.engine.propose_as_member(command, Instant::now() + within).await;
-        if let Err(error) = told {
+        let response = edge.engine.propose_as_member(command, Instant::now() + within).await;
+        if let Err(error) = response {
             tracing::debug!(%error, "could not record certificate usage");
             edge.recognition.uses.put_back(chunk.iter().copied());
             chunks.for_each(|rest| edge.recognition.uses.put_back(rest.iter().copied()));

@@ -21,9 +21,9 @@ use crate::security::package;
 pub(super) async fn server_certificates(
     edge: &Edge,
     context: &CallContext,
-    asked: ExportServerCertificatesRequest,
+    request: ExportServerCertificatesRequest,
 ) -> Result<ExportServerCertificatesResponse, Status> {
-    let password = package::password(asked.password)?;
+    let password = package::password(request.password)?;
     edge.audited(context, ServerOperation::ExportServerCertificates, "", "").await?;
     let certificates = certificates_of(edge, context);
     let pem = certificates.values().map(|der| certificates::certificate_pem(der)).collect();

@@ -14,18 +14,18 @@ use tonic::Status;
 use crate::{certificate_view, limits, page_size, page_start, parse};
 
 pub(super) fn page(
-    asked: &ListCertificatesRequest,
+    request: &ListCertificatesRequest,
     context: &CallContext,
 ) -> Result<ListCertificatesResponse, Status> {
-    let query = query(asked, context)?;
+    let query = query(request, context)?;
     let binding = binding(&query, context);
-    let after = match page_start(&binding, &asked.page_token)? {
+    let after = match page_start(&binding, &request.page_token)? {
         None => None,
         Some(bytes) => Some(Position::from_bytes(&bytes, query.sort).ok_or_else(|| {
             convert::invalid("page_token", "must come from the previous page of this list")
         })?),
     };
-    let page = context.registry.list(&query, after.as_ref(), page_size(asked.page_size)?);
+    let page = context.registry.list(&query, after.as_ref(), page_size(request.page_size)?);
     let certificates = page
         .certificates
         .iter()
@@ -36,18 +36,18 @@ pub(super) fn page(
     Ok(ListCertificatesResponse { certificates, next_page_token: next.unwrap_or_default() })
 }
 
-fn query(asked: &ListCertificatesRequest, context: &CallContext) -> Result<Query, Status> {
-    let clearance = match ClearanceNumber::try_from(asked.clearance) {
+fn query(request: &ListCertificatesRequest, context: &CallContext) -> Result<Query, Status> {
+    let clearance = match ClearanceNumber::try_from(request.clearance) {
         Ok(ClearanceNumber::Unspecified) => None,
-        Ok(_) | Err(_) => Some(parse::clearance(asked.clearance)?),
+        Ok(_) | Err(_) => Some(parse::clearance(request.clearance)?),
     };
-    if asked.name_contains.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
+    if request.name_contains.chars().count() > limits::CERTIFICATE_NAME_CHARS_MAX {
         return Err(convert::invalid(
             "name_contains",
             format!("must not be longer than {} characters", limits::CERTIFICATE_NAME_CHARS_MAX),
         ));
     }
-    let within = i64::try_from(asked.expiring_within_seconds).ok();
+    let within = i64::try_from(request.expiring_within_seconds).ok();
     let within_ms = within.and_then(|seconds| seconds.checked_mul(1000));
     let within_ms = within_ms.ok_or_else(|| {
         convert::invalid("expiring_within_seconds", format!("must be at most {}", i64::MAX / 1000))
@@ -55,13 +55,13 @@ fn query(asked: &ListCertificatesRequest, context: &CallContext) -> Result<Query
     Ok(Query {
         at: context.at,
         clearance,
-        database: database(&asked.database, context)?,
-        name_contains: asked.name_contains.to_lowercase(),
-        prefix: prefix(&asked.thumbprint_prefix)?,
-        state: state(asked.state)?,
+        database: database(&request.database, context)?,
+        name_contains: request.name_contains.to_lowercase(),
+        prefix: prefix(&request.thumbprint_prefix)?,
+        state: state(request.state)?,
         expires_within_ms: (within_ms > 0).then_some(within_ms),
-        sort: sort(asked.sort)?,
-        descending: asked.descending,
+        sort: sort(request.sort)?,
+        descending: request.descending,
     })
 }
 

@@ -60,11 +60,12 @@ pub(super) struct CertificatePackage {
 /// # Errors
 /// Fails if the certificate request or the password is invalid, or options for a PFX file were combined with a
 /// certificate request.
-pub(super) fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status> {
-    let password = password(std::mem::take(&mut asked.password))?;
+pub(super) fn key(request: &mut GenerateCertificateRequest) -> Result<Key, Status> {
+    let password = password(std::mem::take(&mut request.password))?;
     let password = (!password.expose().is_empty()).then_some(password);
-    if asked.csr.is_empty() {
-        let protection = if asked.pfx_compat { Protection::Compatible } else { Protection::Modern };
+    if request.csr.is_empty() {
+        let protection =
+            if request.pfx_compat { Protection::Compatible } else { Protection::Modern };
         return Ok(Key::New { password, protection });
     }
     let without =
@@ -72,10 +73,10 @@ pub(super) fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status>
     if password.is_some() {
         return Err(convert::invalid("password", without));
     }
-    if asked.pfx_compat {
+    if request.pfx_compat {
         return Err(convert::invalid("pfx_compat", without));
     }
-    let csr = Zeroizing::new(std::mem::take(&mut asked.csr)); // It may contain the private key.
+    let csr = Zeroizing::new(std::mem::take(&mut request.csr)); // It may contain the private key.
     SigningRequest::parse(&csr).map(Key::Of).map_err(|why| convert::invalid("csr", why))
 }
 
@@ -84,14 +85,14 @@ pub(super) fn key(asked: &mut GenerateCertificateRequest) -> Result<Key, Status>
 /// # Errors
 /// Fails if the request sets both, or if the expiry is not between one minute and 20 years from now.
 pub(super) fn not_after(
-    asked: &GenerateCertificateRequest,
+    request: &GenerateCertificateRequest,
     now: Timestamp,
 ) -> Result<Timestamp, Status> {
     let (least, most) = (LIFE_MIN.as_secs(), limits::CERTIFICATE_LIFE_MAX.as_secs());
     let after = |life: Duration| {
         Timestamp(now.0.saturating_add(i64::try_from(life.as_millis()).unwrap_or(i64::MAX)))
     };
-    match (asked.lifetime_seconds, asked.not_after_unix_ms) {
+    match (request.lifetime_seconds, request.not_after_unix_ms) {
         (0, 0) => Ok(after(limits::CERTIFICATE_LIFE_DEFAULT)),
         (seconds, 0) if (least..=most).contains(&seconds) => {
             Ok(after(Duration::from_secs(seconds)))

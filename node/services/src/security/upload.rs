@@ -46,8 +46,11 @@ pub(super) fn judge(
         match certificates::check_registrable(&parsed, usage, at) {
             Ok(()) => Ok(parsed),
             Err(why) if several => {
-                let which = parsed.thumbprint.short();
-                Err(convert::invalid("certificate", format!("thumbprint {which}…: {why}")))
+                let short_thumbprint = parsed.thumbprint.short();
+                Err(convert::invalid(
+                    "certificate",
+                    format!("thumbprint {short_thumbprint}…: {why}"),
+                ))
             }
             Err(why) => Err(refused(why)),
         }

@@ -40,29 +40,29 @@ fn operation(name: &str) -> Result<Operation, Status> {
 
 /// A database as named by the caller, with its ID if it exists.
 struct Database<'a> {
-    asked: &'a str,
+    name: &'a str,
     id: Option<DatabaseId>,
     enabled: bool,
 }
 
 /// Returns `None` if the request names no database. If the database does not exist, only callers that can see all
 /// databases learn this.
-fn database<'a>(asked: &'a str, context: &CallContext) -> Result<Option<Database<'a>>, Status> {
-    if asked.is_empty() {
+fn database<'a>(request: &'a str, context: &CallContext) -> Result<Option<Database<'a>>, Status> {
+    if request.is_empty() {
         return Ok(None);
     }
-    let name = DatabaseName::parse(asked).map_err(|why| convert::invalid("database", why))?;
+    let name = DatabaseName::parse(request).map_err(|why| convert::invalid("database", why))?;
     let found = context.registry.database(&name);
     if found.is_none() && context.clearance().covers(Clearance::Operator) {
         return Err(convert::not_found("database", name));
     }
     let enabled = found.is_none_or(|record| record.enabled);
-    Ok(Some(Database { asked, id: found.map(|record| DatabaseId(record.id)), enabled }))
+    Ok(Some(Database { name: request, id: found.map(|record| DatabaseId(record.id)), enabled }))
 }
 
 /// Explains whether a certificate may perform each of the requested operations.
 pub(super) fn explain(
-    asked: &ExplainRequest,
+    request: &ExplainRequest,
     subject: Thumbprint,
     context: &CallContext,
 ) -> Result<ExplainResponse, Status> {
@@ -70,8 +70,8 @@ pub(super) fn explain(
         Some(own) if own == subject => context.caller(),
         Some(_) | None => context.registry.caller(Some(subject)),
     };
-    let database = database(&asked.database, context)?;
-    let one = match asked.operation.as_str() {
+    let database = database(&request.database, context)?;
+    let one = match request.operation.as_str() {
         "" => None,
         name => Some(operation(name)?),
     };
@@ -113,12 +113,12 @@ fn all(
 }
 
 fn of_server(caller: Caller<'_>, operation: ServerOperation, context: &CallContext) -> Explanation {
-    let told = explain_server(caller, operation, context.at);
-    let note = match told.filtered && told.allowed {
+    let explanation = explain_server(caller, operation, context.at);
+    let note = match explanation.filtered && explanation.allowed {
         true => "the response includes only what the caller may see or manage",
         false => "",
     };
-    shown("server", told, caller, "", note)
+    shown("server", explanation, caller, "", note)
 }
 
 fn of_database(
@@ -127,20 +127,20 @@ fn of_database(
     database: &Database<'_>,
     context: &CallContext,
 ) -> Explanation {
-    let told = explain_database(caller, operation, database.id, context.at);
-    let note = match (told.allowed, told.filtered, database.enabled) {
+    let explanation = explain_database(caller, operation, database.id, context.at);
+    let note = match (explanation.allowed, explanation.filtered, database.enabled) {
         (true, _, false) => {
             "the database is disabled: calls fail with DATABASE_DISABLED until it is enabled"
         }
         (true, true, true) => "the response includes only what the caller may see",
         (true, false, true) | (false, _, _) => "",
     };
-    shown("database", told, caller, database.asked, note)
+    shown("database", explanation, caller, database.name, note)
 }
 
 fn shown(
     scope: &str,
-    told: rookery_authz::Explanation,
+    explanation: rookery_authz::Explanation,
     caller: Caller<'_>,
     database: &str,
     note: &str,
@@ -152,37 +152,37 @@ fn shown(
     };
     Explanation {
         scope: scope.to_owned(),
-        operation: told.operation.to_owned(),
-        summary: told.summary.to_owned(),
-        allowed: told.allowed,
-        rule: told.rule.to_owned(),
-        required: told.required.to_owned(),
-        have: told.have,
-        reason: told.reason.map_or_else(String::new, |reason| reason.code().to_owned()),
-        remedies: told.remedies.iter().map(|remedy| remedy.words(&who, database)).collect(),
+        operation: explanation.operation.to_owned(),
+        summary: explanation.summary.to_owned(),
+        allowed: explanation.allowed,
+        rule: explanation.rule.to_owned(),
+        required: explanation.required.to_owned(),
+        have: explanation.have,
+        reason: explanation.reason.map_or_else(String::new, |reason| reason.code().to_owned()),
+        remedies: explanation.remedies.iter().map(|remedy| remedy.words(&who, database)).collect(),
         note: note.to_owned(),
-        implemented: rookery_authz::is_implemented(told.operation),
+        implemented: rookery_authz::is_implemented(explanation.operation),
     }
 }
 
 /// Returns a page of the certificates that may currently perform an operation. Includes certificates without an open
 /// second-factor session, because their holders can log in at any time.
 pub(super) fn who_may(
-    asked: &WhoMayRequest,
+    request: &WhoMayRequest,
     context: &CallContext,
 ) -> Result<WhoMayResponse, Status> {
-    let operation = operation(&asked.operation)?;
-    let database = database(&asked.database, context)?;
+    let operation = operation(&request.operation)?;
+    let database = database(&request.database, context)?;
     let binding = Binding::new(context.thumbprint(), "who may")
-        .field(asked.operation.as_bytes())
-        .field(asked.database.to_lowercase().as_bytes());
-    let after = page_start(&binding, &asked.page_token)?
+        .field(request.operation.as_bytes())
+        .field(request.database.to_lowercase().as_bytes());
+    let after = page_start(&binding, &request.page_token)?
         .map(|position| Thumbprint::from_bytes(&position))
         .transpose()
         .map_err(|_| {
             convert::invalid("page_token", "must come from the previous page of this list")
         })?;
-    let size = page_size(asked.page_size)?;
+    let size = page_size(request.page_size)?;
     let id = match (operation, &database) {
         (Operation::Database(_), None) => {
             return Err(convert::invalid("database", "is required for database operations"));
@@ -196,15 +196,15 @@ pub(super) fn who_may(
             .is_some()
             .then(|| Registration { second_factor: None, ..who.clone() });
         let caller = Caller::Registered(without.as_ref().unwrap_or(who));
-        let told = match operation {
+        let explanation = match operation {
             Operation::Server(operation) => explain_server(caller, operation, context.at),
             Operation::Database(operation) => explain_database(caller, operation, id, context.at),
         };
-        told.allowed.then(|| Entitled {
+        explanation.allowed.then(|| Entitled {
             thumbprint: who.thumbprint.to_string(),
             name: who.name.clone(),
             clearance: who.clearance.into(),
-            have: told.have,
+            have: explanation.have,
             not_after_unix_ms: who.not_after.0,
         })
     });

@@ -47,15 +47,15 @@ impl Page {
 /// Lists certificates that have not been used since a given time. Excludes node certificates, because nodes use them to
 /// connect to each other.
 pub(super) fn unused(
-    asked: &ListUnusedRequest,
+    request: &ListUnusedRequest,
     context: &CallContext,
 ) -> Result<ListUnusedResponse, Status> {
-    let since = Timestamp(asked.since_unix_ms);
+    let since = Timestamp(request.since_unix_ms);
     if since.0 <= 0 || since > context.at {
         return Err(convert::invalid("since_unix_ms", "must be in the past"));
     }
     let binding = Binding::new(context.thumbprint(), "unused").field(&since.0.to_be_bytes());
-    let page = Page::parse(binding, &asked.page_token, asked.page_size)?;
+    let page = Page::parse(binding, &request.page_token, request.page_size)?;
     let registry = &context.registry;
     let is_unused = |found: &&std::sync::Arc<rookery_cluster::Certificate>| {
         let uses = registry.entry(found).map(|it| registry.last_use(&it.registration.thumbprint));
@@ -94,11 +94,11 @@ pub(super) fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
 
 /// Lists enabled certificates that have expired or expire within 30 days. Users see only their own.
 pub(super) fn notifications(
-    asked: &ListNotificationsRequest,
+    request: &ListNotificationsRequest,
     context: &CallContext,
 ) -> Result<ListNotificationsResponse, Status> {
     let binding = Binding::new(context.thumbprint(), "notifications");
-    let page = Page::parse(binding, &asked.page_token, asked.page_size)?;
+    let page = Page::parse(binding, &request.page_token, request.page_size)?;
     let all = context.clearance().covers(Clearance::Operator);
     let own = context.thumbprint();
     let found = context.registry.certificates(page.after).filter_map(|found| {

@@ -54,10 +54,10 @@ pub(super) async fn set(
     edge: &Edge,
     permit: Permit,
     context: &CallContext,
-    asked: SetSecurityPolicyRequest,
+    request: SetSecurityPolicyRequest,
 ) -> Result<SecurityPolicy, Status> {
-    let id = request_id(&asked.request_id)?;
-    let policy = asked.policy.ok_or_else(|| convert::invalid("policy", "is required"))?;
+    let id = request_id(&request.request_id)?;
+    let policy = request.policy.ok_or_else(|| convert::invalid("policy", "is required"))?;
     let record = log::SecurityPolicyRecord {
         renewal: renewal(policy.renewal)?.number(),
         renewal_for_cluster_admin: policy.renewal_for_cluster_admin,
@@ -66,7 +66,7 @@ pub(super) async fn set(
     };
     let set = log::SetSecurityPolicy {
         policy: Some(record),
-        expected_revision: parse::revision(&asked.expected_etag)?,
+        expected_revision: parse::revision(&request.expected_etag)?,
     };
     let outcome = propose(edge, permit, context, id, Command::SetSecurityPolicy(set)).await?;
     let log::cluster_outcome::Outcome::SecurityPolicy(record) = outcome else {

@@ -250,8 +250,8 @@ fn another_master_key_is_refused_and_no_byte_changes() {
     let data = Data::new();
     put(&data.open(), state(A), b"key", b"value");
     let before = data.files();
-    let wrong = MasterKey::random().unwrap();
-    let Err(error) = Keyring::open(&data.folder, &wrong) else { panic!("opened") };
+    let mismatch = MasterKey::random().unwrap();
+    let Err(error) = Keyring::open(&data.folder, &mismatch) else { panic!("opened") };
     assert!(error.to_string().contains(&data.master.id().to_string()), "{error}");
     assert_eq!(data.files(), before);
 }
@@ -742,7 +742,7 @@ fn flipped_bits_in_tables_and_the_manifest_never_yield_wrong_data() {
         if !(name.ends_with(".sst") || name.starts_with("MANIFEST") || name == "CURRENT") {
             continue;
         }
-        let mut wrong = 0;
+        let mut mismatch = 0;
         let step = (good.len() / 7).max(1);
         for at in (0..good.len()).step_by(step) {
             let mut bad = good.clone();
@@ -754,11 +754,11 @@ fn flipped_bits_in_tables_and_the_manifest_never_yield_wrong_data() {
                 for i in 0..100_u8 {
                     match rocks.get(state(A), &[i]) {
                         Ok(value) => assert_eq!(value, Some(vec![i; 300]), "{name} at {at}"),
-                        Err(_) => wrong += 1,
+                        Err(_) => mismatch += 1,
                     }
                 }
             } else {
-                wrong += 1;
+                mismatch += 1;
             }
             for path in data.files().keys().filter(|path| !before.contains_key(*path)) {
                 fs::remove_file(path).unwrap();
@@ -767,7 +767,7 @@ fn flipped_bits_in_tables_and_the_manifest_never_yield_wrong_data() {
                 fs::write(path, content).unwrap();
             }
         }
-        assert!(wrong > 0, "no flipped bit of {name} was noticed");
+        assert!(mismatch > 0, "no flipped bit of {name} was noticed");
     }
     assert_eq!(all(&*data.open(), state(A)).len(), 100);
 }

@@ -155,9 +155,10 @@ impl CertificateView {
         if !concerns || !self.frame.may("view-server-certificate-replacement") {
             return Ok(self);
         }
-        let asked = ListServerCertificatesRequest {};
-        let told = calls.server_certificates().list_server_certificates(asked).await?;
-        let members = told.into_inner().certificates.into_iter().map(|it| it.thumbprint).collect();
+        let request = ListServerCertificatesRequest {};
+        let response = calls.server_certificates().list_server_certificates(request).await?;
+        let members =
+            response.into_inner().certificates.into_iter().map(|it| it.thumbprint).collect();
         Ok(self.among(&members))
     }
 }

@@ -26,9 +26,9 @@ pub(crate) struct State {
 }
 
 /// `GET /studio/certificate/disable?t=`.
-pub(crate) async fn disable_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn disable_form(visit: Visit, Query(document): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let c = found(&calls, &frame, &which.t).await?;
+    let c = found(&calls, &frame, &document.t).await?;
     let mut consequences = vec![
         "All nodes will reject this certificate and close its connections.".to_owned(),
         "Its clearance and database access are preserved, and apply again if you re-enable it."
@@ -49,7 +49,7 @@ pub(crate) async fn disable_form(visit: Visit, Query(which): Query<CertificateQu
         ],
         title: format!("Disable {}", c.it.name),
         consequences,
-        wrong: None,
+        error: None,
         action: "/studio/certificate/state",
         is_destructive: true,
         button: "Disable this certificate".to_owned(),
@@ -67,13 +67,13 @@ pub(crate) async fn set_state(visit: Visit, Form(form): Form<State>) -> Answer {
     let (thumbprint, expected_etag, request_id) = (form.t, form.etag, String::new());
     let (notice, changed) = match form.to {
         To::Enabled => {
-            let asked = EnableCertificateRequest { thumbprint, expected_etag, request_id };
-            let done = calls.security().enable_certificate(asked).await;
+            let request = EnableCertificateRequest { thumbprint, expected_etag, request_id };
+            let done = calls.security().enable_certificate(request).await;
             (Notice::CertificateEnabled, done.map(|it| it.into_inner().certificate))
         }
         To::Disabled => {
-            let asked = DisableCertificateRequest { thumbprint, expected_etag, request_id };
-            let done = calls.security().disable_certificate(asked).await;
+            let request = DisableCertificateRequest { thumbprint, expected_etag, request_id };
+            let done = calls.security().disable_certificate(request).await;
             (Notice::CertificateDisabled, done.map(|it| it.into_inner().certificate))
         }
     };
@@ -89,9 +89,9 @@ struct DeletePage {
 }
 
 /// `GET /studio/certificate/delete?t=`.
-pub(crate) async fn delete_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn delete_form(visit: Visit, Query(document): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let c = found(&calls, &frame, &which.t).await?;
+    let c = found(&calls, &frame, &document.t).await?;
     Ok(answer::page(&DeletePage { frame, c }))
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct Delete {
 /// `POST /studio/certificate/delete`.
 pub(crate) async fn delete(visit: Visit, Form(form): Form<Delete>) -> Answer {
     let Visit { calls, frame } = visit;
-    let asked = DeleteCertificateRequest { thumbprint: form.t, request_id: String::new() };
-    calls.security().delete_certificate(asked).await.map_err(ErrorPage::on(&frame))?;
+    let request = DeleteCertificateRequest { thumbprint: form.t, request_id: String::new() };
+    calls.security().delete_certificate(request).await.map_err(ErrorPage::on(&frame))?;
     Ok(notice::done("/studio/certificates", Notice::CertificateDeleted, &form.name))
 }

@@ -35,12 +35,12 @@ impl Open {
         if !frame.may("view-connections") {
             return Ok(None);
         }
-        let asked = ListConnectionsRequest {
+        let request = ListConnectionsRequest {
             thumbprint: c.it.thumbprint.clone(),
             page_size: ROWS_MAX,
             ..ListConnectionsRequest::default()
         };
-        let found = calls.monitoring().list_connections(asked).await?.into_inner();
+        let found = calls.monitoring().list_connections(request).await?.into_inner();
         Ok(Some(Self {
             total: found.nodes.iter().map(|node| node.connections).sum(),
             silent: found.nodes.iter().filter(|node| !node.answered).map(named).collect(),
@@ -89,19 +89,19 @@ pub(crate) struct Cut {
 impl Cut {
     /// Closes the connections.
     pub(crate) async fn done(self, calls: &Calls) -> Result<ClosedConnections, Status> {
-        let asked = CloseConnectionsRequest {
+        let request = CloseConnectionsRequest {
             thumbprint: self.t,
             node: self.node,
             connection_id: self.id,
             request_id: String::new(),
         };
-        let told = calls.monitoring().close_connections(asked).await?.into_inner();
-        let cut = told.nodes.iter().filter(|node| node.connections > 0);
+        let response = calls.monitoring().close_connections(request).await?.into_inner();
+        let cut = response.nodes.iter().filter(|node| node.connections > 0);
         Ok(ClosedConnections {
-            count: told.nodes.iter().map(|node| node.connections).sum(),
+            count: response.nodes.iter().map(|node| node.connections).sum(),
             by_node: cut.map(|node| format!("{} on {}", node.connections, node.node)).collect(),
-            silent: told.nodes.iter().filter(|node| !node.answered).map(named).collect(),
-            note: told.note,
+            silent: response.nodes.iter().filter(|node| !node.answered).map(named).collect(),
+            note: response.note,
         })
     }
 }

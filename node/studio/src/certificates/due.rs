@@ -69,14 +69,14 @@ const KINDS: [Kind; 2] = [
 pub(super) async fn all(calls: &Calls, frame: &Frame) -> Result<Vec<ExpiryGroup>, Status> {
     let mut found = Vec::new();
     for kind in &KINDS {
-        let asked = ListCertificatesRequest {
+        let request = ListCertificatesRequest {
             page_size: COUNTED_MAX,
             state: kind.state.into(),
             sort: CertificateSort::Expiry.into(),
             descending: kind.descending,
             ..ListCertificatesRequest::default()
         };
-        let listed = calls.security().list_certificates(asked).await?.into_inner();
+        let listed = calls.security().list_certificates(request).await?.into_inner();
         let unfinished = !listed.next_page_token.is_empty();
         found.push(kind.due(&listed.certificates, unfinished, frame.now()));
     }

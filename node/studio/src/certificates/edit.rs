@@ -54,16 +54,16 @@ impl EditPage {
         Ok(Self { frame, c, sheet, etag, stale: false })
     }
 
-    fn refused(mut self, code: StatusCode, wrong: FieldError) -> Response {
-        self.sheet.wrong = Some(wrong);
+    fn refused(mut self, code: StatusCode, error: FieldError) -> Response {
+        self.sheet.error = Some(error);
         answer::page_with(code, &self)
     }
 }
 
 /// `GET /studio/certificate/edit?t=`.
-pub(crate) async fn form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn form(visit: Visit, Query(document): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let c = found(&calls, &frame, &which.t).await?;
+    let c = found(&calls, &frame, &document.t).await?;
     let (fields, etag) = (Fields::of(&c.it), c.it.etag.clone());
     Ok(answer::page(&EditPage::of(&calls, frame, c, fields, etag).await?))
 }
@@ -77,9 +77,9 @@ pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> 
     if confirm::is_to_change(&fields) {
         return Ok(answer::page(&EditPage::of(&calls, frame, c, fields, opened).await?));
     }
-    if let Some(wrong) = fields.missing() {
+    if let Some(error) = fields.missing() {
         let page = EditPage::of(&calls, frame, c, fields, opened).await?;
-        return Ok(page.refused(StatusCode::BAD_REQUEST, wrong));
+        return Ok(page.refused(StatusCode::BAD_REQUEST, error));
     }
     let changed = differences(&c.it, &fields);
     let confirmed = Consent::of(&frame, &c.it.etag, &fields);
@@ -90,20 +90,21 @@ pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> 
             let page = EditPage { stale: true, ..page };
             return Ok(answer::page_with(StatusCode::CONFLICT, &page));
         }
-        return Ok(asked(&c, &fields, &changed, why, &frame));
+        return Ok(edit_request(&c, &fields, &changed, why, &frame));
     }
     let request = request(&c.it, &fields, confirmed == Consent::YesToOwnLoss);
     let Err(status) = calls.security().edit_certificate(request).await else {
         return Ok(notice::done(&c.path(""), Notice::CertificateSaved, &fields.name));
     };
     if reason(&status) == "CONFIRMATION_REQUIRED" {
-        return Ok(asked(&c, &fields, &changed, ConfirmReason::OwnLoss, &frame));
+        return Ok(edit_request(&c, &fields, &changed, ConfirmReason::OwnLoss, &frame));
     }
-    let wrong = FieldError::of(&status, &fields);
-    let told = ErrorPage::told(&frame, &status, outcome::FormError::of(&frame, &status, ""));
+    let error = FieldError::of(&status, &fields);
+    let error_page =
+        ErrorPage::with_error(&frame, &status, outcome::FormError::of(&frame, &status, ""));
     // Show the original error even if the form cannot be loaded.
-    let page = EditPage::of(&calls, frame, c, fields, opened).await.map_err(|_| told)?;
-    Ok(page.refused(field_error::code(&status), wrong))
+    let page = EditPage::of(&calls, frame, c, fields, opened).await.map_err(|_| error_page)?;
+    Ok(page.refused(field_error::code(&status), error))
 }
 
 /// Returns why a change needs confirmation, or `None` if it does not.
@@ -123,7 +124,7 @@ fn doubt(
     changed.iter().any(|it| it.widens).then_some(ConfirmReason::Widens)
 }
 
-fn asked(
+fn edit_request(
     c: &CertificateView,
     fields: &Fields,
     differences: &[Difference],

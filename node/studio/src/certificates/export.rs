@@ -33,7 +33,7 @@ pub(crate) struct ExportForm {
 }
 
 /// `POST /studio/certificates/export`: returns the file.
-pub(crate) async fn file(visit: Visit, Form(asked): Form<ExportForm>) -> Answer {
+pub(crate) async fn file(visit: Visit, Form(requested): Form<ExportForm>) -> Answer {
     let Visit { calls, frame } = visit;
     let request = ExportServerCertificatesRequest { password: String::new() };
     let exported = calls
@@ -42,7 +42,7 @@ pub(crate) async fn file(visit: Visit, Form(asked): Form<ExportForm>) -> Answer 
         .await
         .map_err(ErrorPage::on(&frame))?
         .into_inner();
-    let (content, kind, ending) = match asked.format.as_str() {
+    let (content, kind, ending) = match requested.format.as_str() {
         "pem" => (exported.pem.into_bytes(), "application/x-pem-file", "pem"),
         _ => (exported.pfx, "application/x-pkcs12", "pfx"),
     };

@@ -58,12 +58,12 @@ impl FieldError {
     /// Creates an error from a failed file upload. `nodes` holds each file's target node, or an empty name if the file
     /// is for all nodes.
     pub(crate) fn of_files(status: &Status, nodes: &[String]) -> Self {
-        let wrong = Self::of(status, &Fields::default());
+        let error = Self::of(status, &Fields::default());
         let (path, _) = answer::field(status);
         let node = place(&path, "certificates").and_then(|place| nodes.get(place));
         match node.filter(|node| !node.is_empty()) {
-            Some(node) => Self { label: format!("{} for {node}", wrong.label), ..wrong },
-            None => wrong,
+            Some(node) => Self { label: format!("{} for {node}", error.label), ..error },
+            None => error,
         }
     }
 
@@ -128,8 +128,8 @@ mod tests {
         ] {
             let details = ErrorDetails::with_bad_request_violation(path, "no key");
             let status = Status::with_error_details(Code::InvalidArgument, "no key", details);
-            let wrong = FieldError::of_files(&status, &nodes);
-            assert_eq!((wrong.id, wrong.label.as_str()), ("file", label));
+            let error = FieldError::of_files(&status, &nodes);
+            assert_eq!((error.id, error.label.as_str()), ("file", label));
         }
     }
 

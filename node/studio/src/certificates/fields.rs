@@ -132,7 +132,7 @@ pub(super) struct Sheet {
     /// Whether there are more databases than rows.
     pub more_databases: bool,
     /// The rejected field and the reason.
-    pub wrong: Option<FieldError>,
+    pub error: Option<FieldError>,
     /// Whether the form offers Cluster Node clearance.
     pub nodes_too: bool,
 }
@@ -144,14 +144,15 @@ impl Sheet {
         frame: &Frame,
         fields: Fields,
     ) -> Result<Self, Box<ErrorPage>> {
-        let asked = ListDatabasesRequest { page_size: GRID_MAX, page_token: String::new() };
-        let listed = calls.databases().list_databases(asked).await.map_err(ErrorPage::on(frame))?;
+        let request = ListDatabasesRequest { page_size: GRID_MAX, page_token: String::new() };
+        let listed =
+            calls.databases().list_databases(request).await.map_err(ErrorPage::on(frame))?;
         let listed = listed.into_inner();
         Ok(Self {
             fields,
             databases: listed.databases,
             more_databases: !listed.next_page_token.is_empty(),
-            wrong: None,
+            error: None,
             nodes_too: false,
         })
     }
@@ -182,8 +183,8 @@ impl Sheet {
     }
 
     /// Returns whether the field with this ID was rejected.
-    pub(super) fn is_wrong(&self, id: &str) -> bool {
-        self.wrong.as_ref().is_some_and(|wrong| wrong.id == id)
+    pub(super) fn has_error(&self, id: &str) -> bool {
+        self.error.as_ref().is_some_and(|error| error.id == id)
     }
 }
 

@@ -99,11 +99,11 @@ async fn form_page(
     fields: Fields,
     days: &str,
     request_id: String,
-    wrong: Option<(StatusCode, FieldError)>,
+    error: Option<(StatusCode, FieldError)>,
 ) -> Answer {
     let mut sheet = Sheet::new(calls, &frame, fields).await?;
-    let (code, wrong) = wrong.unzip();
-    sheet.wrong = wrong;
+    let (code, error) = error.unzip();
+    sheet.error = error;
     let page = FormPage { frame, sheet, days: days.to_owned(), request_id };
     Ok(answer::page_with(code.unwrap_or(StatusCode::OK), &page))
 }
@@ -114,9 +114,9 @@ pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> 
     let (days, id) = (fields.other("days").to_owned(), fields.other(once::FIELD).to_owned());
     let lifetime_seconds = match lifetime(&days) {
         Ok(seconds) => seconds,
-        Err(wrong) => {
-            let wrong = Some((StatusCode::BAD_REQUEST, wrong));
-            return form_page(&calls, frame, fields, &days, once::fresh(), wrong).await;
+        Err(error) => {
+            let error = Some((StatusCode::BAD_REQUEST, error));
+            return form_page(&calls, frame, fields, &days, once::fresh(), error).await;
         }
     };
     let request = request(&fields, lifetime_seconds);
@@ -133,12 +133,15 @@ pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> 
             if let Some(page) = once::sent_before(&frame, &status, &fields.name, GENERATE, true) {
                 return Ok(page);
             }
-            let wrong = Some((field_error::code(&status), FieldError::of(&status, &fields)));
-            let told =
-                ErrorPage::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
+            let error = Some((field_error::code(&status), FieldError::of(&status, &fields)));
+            let response = ErrorPage::with_error(
+                &frame,
+                &status,
+                outcome::FormError::of(&frame, &status, &id),
+            );
             // Show the original error even if the form cannot be loaded.
             let id = once::again(&id, &status);
-            form_page(&calls, frame, fields, &days, id, wrong).await.map_err(|_| told)
+            form_page(&calls, frame, fields, &days, id, error).await.map_err(|_| response)
         }
     }
 }
@@ -176,22 +179,22 @@ struct ClonePage {
     name: String,
     days: String,
     request_id: String,
-    wrong: Option<FieldError>,
+    error: Option<FieldError>,
 }
 
 impl ClonePage {
-    fn is_wrong(&self, id: &str) -> bool {
-        self.wrong.as_ref().is_some_and(|wrong| wrong.id == id)
+    fn has_error(&self, id: &str) -> bool {
+        self.error.as_ref().is_some_and(|error| error.id == id)
     }
 }
 
 /// `GET /studio/certificate/clone?t=`.
-pub(crate) async fn clone_form(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
+pub(crate) async fn clone_form(visit: Visit, Query(document): Query<CertificateQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let c = found(&calls, &frame, &which.t).await?;
+    let c = found(&calls, &frame, &document.t).await?;
     let (name, days) = (format!("{} (copy)", c.it.name), DAYS.to_owned());
     let request_id = once::fresh();
-    Ok(answer::page(&ClonePage { frame, c, name, days, request_id, wrong: None }))
+    Ok(answer::page(&ClonePage { frame, c, name, days, request_id, error: None }))
 }
 
 /// The fields of the clone form.
@@ -208,16 +211,16 @@ pub(crate) struct CloneFields {
 /// `POST /studio/certificate/clone`.
 pub(crate) async fn clone_submit(visit: Visit, FormBody(fields): FormBody<CloneFields>) -> Answer {
     let Visit { calls, frame } = visit;
-    let (code, wrong, request_id) = match lifetime(&fields.days) {
+    let (code, error, request_id) = match lifetime(&fields.days) {
         Ok(lifetime_seconds) => {
-            let asked = CloneCertificateRequest {
+            let request = CloneCertificateRequest {
                 thumbprint: fields.t.clone(),
                 name: fields.name.clone(),
                 lifetime_seconds,
                 password: fields.password.clone(),
                 request_id: fields.request_id.clone(),
             };
-            match calls.security().clone_certificate(asked).await {
+            match calls.security().clone_certificate(request).await {
                 Ok(made) => {
                     let made = generated(made.into_inner());
                     return Ok(answer::page(&PackagePage::new(frame, made, true)));
@@ -228,17 +231,17 @@ pub(crate) async fn clone_submit(visit: Visit, FormBody(fields): FormBody<CloneF
                     if let Some(page) = sent {
                         return Ok(page);
                     }
-                    let wrong = FieldError::of(&status, &Fields::default());
+                    let error = FieldError::of(&status, &Fields::default());
                     let id = once::again(&fields.request_id, &status);
-                    (field_error::code(&status), wrong, id)
+                    (field_error::code(&status), error, id)
                 }
             }
         }
-        Err(wrong) => (StatusCode::BAD_REQUEST, wrong, once::fresh()),
+        Err(error) => (StatusCode::BAD_REQUEST, error, once::fresh()),
     };
     let c = found(&calls, &frame, &fields.t).await?;
     let CloneFields { name, days, .. } = fields;
-    let page = ClonePage { frame, c, name, days, request_id, wrong: Some(wrong) };
+    let page = ClonePage { frame, c, name, days, request_id, error: Some(error) };
     Ok(answer::page_with(code, &page))
 }
 

@@ -95,7 +95,7 @@ impl ListRequest {
     }
 
     /// Returns the path that sorts by a column. If the list is already sorted by it, the order is reversed.
-    fn by(&self, column: &str) -> String {
+    fn sort_path(&self, column: &str) -> String {
         let sort = match self.order(column) {
             "ascending" => format!("-{column}"),
             _ => column.to_owned(),
@@ -121,7 +121,7 @@ impl ListRequest {
 #[template(path = "certificates/list.html")]
 struct List {
     frame: Frame,
-    asked: ListRequest,
+    request: ListRequest,
     certificates: Vec<CertificateView>,
     next: String,
     servers: Vec<Server>,
@@ -200,17 +200,17 @@ const STATES: [(&str, &str); 6] = [
 ];
 
 /// `GET /studio/certificates`.
-pub(crate) async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(request): Query<ListRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::on(&frame);
     let found =
-        calls.security().list_certificates(asked.request()).await.map_err(&refused)?.into_inner();
+        calls.security().list_certificates(request.request()).await.map_err(&refused)?.into_inner();
     let servers = match frame.may(SEE_SERVERS) {
         true => {
-            let asked = ListServerCertificatesRequest {};
+            let request = ListServerCertificatesRequest {};
             calls
                 .server_certificates()
-                .list_server_certificates(asked)
+                .list_server_certificates(request)
                 .await
                 .map_err(&refused)?
                 .into_inner()
@@ -225,7 +225,7 @@ pub(crate) async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answ
     drop(refused);
     let next = match found.next_page_token.as_str() {
         "" => String::new(),
-        token => asked.path(&asked.sort, token),
+        token => request.path(&request.sort, token),
     };
     let now = frame.now();
     let members = servers.iter().map(|it| it.thumbprint.clone()).collect();
@@ -238,7 +238,7 @@ pub(crate) async fn page(visit: Visit, Query(asked): Query<ListRequest>) -> Answ
         servers: servers.into_iter().map(|it| Server { it, now }).collect(),
         next,
         due,
-        asked,
+        request,
         frame,
     }))
 }
@@ -250,8 +250,12 @@ mod tests {
     #[test]
     fn column_heading_reverses_the_current_sort_order() {
         let check = |sort: &str, column: &str, expected: &str| {
-            let asked = ListRequest { sort: sort.to_owned(), ..ListRequest::default() };
-            assert_eq!(asked.by(column), format!("/studio/certificates?sort={expected}"), "{sort}");
+            let request = ListRequest { sort: sort.to_owned(), ..ListRequest::default() };
+            assert_eq!(
+                request.sort_path(column),
+                format!("/studio/certificates?sort={expected}"),
+                "{sort}"
+            );
         };
         check("", "name", "-name");
         check("name", "name", "-name");

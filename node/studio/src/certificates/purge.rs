@@ -30,28 +30,28 @@ pub(crate) async fn form(visit: Visit) -> Answer {
 
 /// `POST /studio/certificates/purge`.
 pub(crate) async fn purge(visit: Visit) -> Answer {
-    let asked = PurgeCertificatesRequest { limit: 0, request_id: String::new() };
+    let request = PurgeCertificatesRequest { limit: 0, request_id: String::new() };
     let done = visit
         .calls
         .security()
-        .purge_certificates(asked)
+        .purge_certificates(request)
         .await
         .map_err(ErrorPage::on(&visit.frame))?;
-    let told = page(visit, Some(done.into_inner())).await;
+    let response = page(visit, Some(done.into_inner())).await;
     // The purge succeeded, so redirect instead of showing an error if the result page fails to load.
-    told.or_else(|_| Ok(answer::see("/studio/certificates")))
+    response.or_else(|_| Ok(answer::see("/studio/certificates")))
 }
 
 async fn page(visit: Visit, done: Option<PurgeCertificatesResponse>) -> Answer {
     let Visit { calls, frame } = visit;
-    let asked = ListCertificatesRequest {
+    let request = ListCertificatesRequest {
         page_size: SHOWN_MAX,
         state: CertificateState::Expired.into(),
         ..ListCertificatesRequest::default()
     };
     let found = calls
         .security()
-        .list_certificates(asked)
+        .list_certificates(request)
         .await
         .map_err(ErrorPage::on(&frame))?
         .into_inner();

@@ -48,7 +48,7 @@ struct ServerPage {
     frame: Frame,
     certificates: Vec<ServerCertificate>,
     progress: Option<Progress>,
-    wrong: Option<FieldError>,
+    error: Option<FieldError>,
     /// Whether the replacement was skipped because the nodes already use the submitted certificates.
     unchanged: bool,
 }
@@ -75,8 +75,8 @@ impl ServerPage {
         words::short(thumbprint)
     }
 
-    fn is_wrong(&self, id: &str) -> bool {
-        self.wrong.as_ref().is_some_and(|wrong| wrong.id == id)
+    fn has_error(&self, id: &str) -> bool {
+        self.error.as_ref().is_some_and(|error| error.id == id)
     }
 
     fn is_under_way(&self) -> bool {
@@ -189,8 +189,8 @@ async fn state(
 ) -> Result<(Vec<ServerCertificate>, Option<Progress>), Status> {
     let mut servers = calls.server_certificates();
     let listed = servers.list_server_certificates(ListServerCertificatesRequest {}).await?;
-    let asked = GetServerCertificateReplacementRequest {};
-    let found = servers.get_server_certificate_replacement(asked).await?.into_inner();
+    let request = GetServerCertificateReplacementRequest {};
+    let found = servers.get_server_certificate_replacement(request).await?.into_inner();
     let certificates = listed.into_inner().certificates;
     let progress = found.replacement.map(|it| {
         let concerned = |certificate: &&ServerCertificate| {
@@ -211,19 +211,24 @@ pub(crate) async fn page(visit: Visit) -> Answer {
 async fn shown(
     calls: Calls,
     frame: Frame,
-    wrong: Option<Status>,
+    form_error: Option<Status>,
     files: &[String],
     unchanged: bool,
 ) -> Answer {
     let found = state(&calls, &frame).await;
-    let (certificates, progress) = found.map_err(|error| match &wrong {
+    let (certificates, progress) = found.map_err(|error| match &form_error {
         // If the page also fails to load, show the original error.
-        Some(status) => ErrorPage::told(&frame, status, outcome::FormError::of(&frame, status, "")),
+        Some(status) => {
+            ErrorPage::with_error(&frame, status, outcome::FormError::of(&frame, status, ""))
+        }
         None => ErrorPage::before_change(&frame)(error),
     })?;
-    let code = wrong.as_ref().map_or(StatusCode::OK, field_error::code);
-    let wrong = wrong.map(|status| FieldError::of_files(&status, files));
-    Ok(answer::page_with(code, &ServerPage { frame, certificates, progress, wrong, unchanged }))
+    let code = form_error.as_ref().map_or(StatusCode::OK, field_error::code);
+    let form_error = form_error.map(|status| FieldError::of_files(&status, files));
+    Ok(answer::page_with(
+        code,
+        &ServerPage { frame, certificates, progress, error: form_error, unchanged },
+    ))
 }
 
 /// Returns the selected files with their passwords. Each is for one node, or for all nodes if the node name is empty.
@@ -260,7 +265,7 @@ pub(crate) async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
         request_id: String::new(),
     };
     match calls.server_certificates().replace_server_certificates(request).await {
-        Ok(told) if told.get_ref().unchanged => shown(calls, frame, None, &[], true).await,
+        Ok(response) if response.get_ref().unchanged => shown(calls, frame, None, &[], true).await,
         Ok(_started) => Ok(notice::done(PATH, Notice::ReplacementStarted, "")),
         Err(status) => shown(calls, frame, Some(status), &nodes, false).await,
     }
@@ -269,8 +274,8 @@ pub(crate) async fn replace(visit: Visit, mut form: WithFiles) -> Answer {
 /// `POST /studio/certificates/server/abort`.
 pub(crate) async fn abort(visit: Visit) -> Answer {
     let Visit { calls, frame } = visit;
-    let asked = AbortServerCertificateReplacementRequest { request_id: String::new() };
-    match calls.server_certificates().abort_server_certificate_replacement(asked).await {
+    let request = AbortServerCertificateReplacementRequest { request_id: String::new() };
+    match calls.server_certificates().abort_server_certificate_replacement(request).await {
         Ok(_aborted) => Ok(notice::done(PATH, Notice::ReplacementCancelled, "")),
         Err(status) => shown(calls, frame, Some(status), &[], false).await,
     }

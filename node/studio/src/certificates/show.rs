@@ -74,9 +74,9 @@ impl Show {
 
 /// Returns the name of the certificate that registered this one, or `None` if it is no longer registered.
 async fn author(calls: &Calls, thumbprint: &str) -> Option<String> {
-    let asked = GetCertificateRequest { thumbprint: thumbprint.to_owned() };
-    let told = calls.security().get_certificate(asked).await.ok()?.into_inner();
-    Some(told.certificate?.name)
+    let request = GetCertificateRequest { thumbprint: thumbprint.to_owned() };
+    let response = calls.security().get_certificate(request).await.ok()?.into_inner();
+    Some(response.certificate?.name)
 }
 
 /// Returns the audit records about a certificate; empty if the user may not see the log.
@@ -85,32 +85,32 @@ async fn records(calls: &Calls, frame: &Frame, thumbprint: &str) -> Result<Vec<R
         return Ok(Vec::new());
     }
     let filter = Filter { target: thumbprint.to_owned(), ..Filter::default() };
-    let asked = ListRecordsRequest {
+    let request = ListRecordsRequest {
         filter: Some(filter),
         page_size: AUDIT_ROWS,
         ..ListRecordsRequest::default()
     };
-    let found = calls.audit().list_records(asked).await?.into_inner();
+    let found = calls.audit().list_records(request).await?.into_inner();
     Ok(found.records.into_iter().map(Row::of).collect())
 }
 
 /// `GET /studio/certificate?t=`.
-pub(crate) async fn page(visit: Visit, Query(which): Query<CertificateQuery>) -> Answer {
-    show(visit, which, None).await
+pub(crate) async fn page(visit: Visit, Query(query): Query<CertificateQuery>) -> Answer {
+    show(visit, query, None).await
 }
 
 /// `POST /studio/certificate/cut`: closes connections, and shows the remaining ones.
 pub(crate) async fn cut(visit: Visit, Form(cut): Form<Cut>) -> Answer {
-    let which = CertificateQuery { t: cut.t.clone() };
+    let query = CertificateQuery { t: cut.t.clone() };
     let done = cut.done(&visit.calls).await.map_err(ErrorPage::on(&visit.frame))?;
-    let path = format!("/studio/certificate{}", words::query(&[("t", &which.t)]));
+    let path = format!("/studio/certificate{}", words::query(&[("t", &query.t)]));
     // The connections are already closed, so redirect instead of showing an error if the page fails to load.
-    show(visit, which, Some(done)).await.or_else(|_| Ok(answer::see(&path)))
+    show(visit, query, Some(done)).await.or_else(|_| Ok(answer::see(&path)))
 }
 
-async fn show(visit: Visit, which: CertificateQuery, cut: Option<ClosedConnections>) -> Answer {
+async fn show(visit: Visit, query: CertificateQuery, cut: Option<ClosedConnections>) -> Answer {
     let Visit { calls, frame } = visit;
-    let c = found(&calls, &frame, &which.t).await?;
+    let c = found(&calls, &frame, &query.t).await?;
     let certificate = &c.it;
     let refused = ErrorPage::on(&frame);
     let explain = |database: &str| ExplainRequest {
@@ -118,13 +118,14 @@ async fn show(visit: Visit, which: CertificateQuery, cut: Option<ClosedConnectio
         operation: String::new(),
         database: database.to_owned(),
     };
-    let told = calls.trust().explain(explain("")).await.map_err(&refused)?.into_inner();
-    let server = told.explanations.into_iter().filter(|it| it.allowed && it.implemented).collect();
+    let response = calls.trust().explain(explain("")).await.map_err(&refused)?.into_inner();
+    let server =
+        response.explanations.into_iter().filter(|it| it.allowed && it.implemented).collect();
     let mut databases = BTreeMap::new();
     for grant in certificate.grants.iter().take(EXPLAINED_MAX) {
-        let told =
+        let response =
             calls.trust().explain(explain(&grant.database)).await.map_err(&refused)?.into_inner();
-        let allowed = told
+        let allowed = response
             .explanations
             .into_iter()
             .filter(|it| it.allowed && it.implemented && it.scope == "database");

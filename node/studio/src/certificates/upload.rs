@@ -36,12 +36,12 @@ const REGISTER: &str = "/studio/certificates/register";
 #[template(path = "certificates/upload.html")]
 struct FilePage {
     frame: Frame,
-    wrong: Option<FieldError>,
+    error: Option<FieldError>,
 }
 
 impl FilePage {
-    fn is_wrong(&self, id: &str) -> bool {
-        self.wrong.as_ref().is_some_and(|wrong| wrong.id == id)
+    fn has_error(&self, id: &str) -> bool {
+        self.error.as_ref().is_some_and(|error| error.id == id)
     }
 }
 
@@ -72,8 +72,8 @@ enum RegistrationStatus {
 
 impl UploadedCertificate {
     async fn of(it: Certificate, calls: &Calls, frame: &Frame) -> Self {
-        let asked = GetCertificateRequest { thumbprint: it.thumbprint.clone() };
-        let registered = match calls.security().get_certificate(asked).await {
+        let request = GetCertificateRequest { thumbprint: it.thumbprint.clone() };
+        let registered = match calls.security().get_certificate(request).await {
             Ok(found) => {
                 let entry = found.into_inner().certificate.unwrap_or_default();
                 RegistrationStatus::In(Box::new(CertificateView::new(entry, frame)))
@@ -139,23 +139,23 @@ const PEM: &str = "pem";
 
 /// `GET /studio/certificates/upload`.
 pub(crate) async fn form(visit: Visit) -> Answer {
-    Ok(answer::page(&FilePage { frame: visit.frame, wrong: None }))
+    Ok(answer::page(&FilePage { frame: visit.frame, error: None }))
 }
 
 /// `POST /studio/certificates/upload`: reads the file.
 pub(crate) async fn file(visit: Visit, mut form: WithFiles) -> Answer {
     let Visit { calls, frame } = visit;
     let certificate = form.files.remove("file").map(|content| content.to_vec()).unwrap_or_default();
-    let asked = InspectCertificateRequest { certificate, password: form.take("password") };
-    match calls.security().inspect_certificate(asked).await {
+    let request = InspectCertificateRequest { certificate, password: form.take("password") };
+    match calls.security().inspect_certificate(request).await {
         Ok(found) => {
             let found = found.into_inner();
             let fields = kept(&found);
             rights(&calls, frame, fields, found.certificates, once::fresh(), None).await
         }
         Err(status) => {
-            let wrong = Some(FieldError::of(&status, &Fields::default()).unsent());
-            Ok(answer::page_with(field_error::code(&status), &FilePage { frame, wrong }))
+            let error = Some(FieldError::of(&status, &Fields::default()).unsent());
+            Ok(answer::page_with(field_error::code(&status), &FilePage { frame, error }))
         }
     }
 }
@@ -180,7 +180,7 @@ async fn rights(
     fields: Fields,
     certificates: Vec<Certificate>,
     request_id: String,
-    wrong: Option<(StatusCode, FieldError)>,
+    error: Option<(StatusCode, FieldError)>,
 ) -> Answer {
     let mut seen = Vec::with_capacity(certificates.len());
     for it in certificates {
@@ -188,8 +188,8 @@ async fn rights(
     }
     let mut sheet = Sheet::new(calls, &frame, fields).await?;
     sheet.nodes_too = true;
-    let (code, wrong) = wrong.unzip();
-    sheet.wrong = wrong;
+    let (code, error) = error.unzip();
+    sheet.error = error;
     let page = RightsPage { frame, sheet, certificates: seen, request_id };
     Ok(answer::page_with(code.unwrap_or(StatusCode::OK), &page))
 }
@@ -198,11 +198,11 @@ async fn rights(
 pub(crate) async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -> Answer {
     let Visit { calls, frame } = visit;
     let id = fields.other(once::FIELD).to_owned();
-    let asked = InspectCertificateRequest {
+    let inspect = InspectCertificateRequest {
         certificate: fields.other(PEM).as_bytes().to_vec(),
         password: String::new(),
     };
-    let inspected = calls.security().inspect_certificate(asked).await;
+    let inspected = calls.security().inspect_certificate(inspect).await;
     let certificates = inspected.map_err(ErrorPage::on(&frame))?.into_inner().certificates;
     if confirm::is_to_change(&fields) {
         return rights(&calls, frame, fields, certificates, once::fresh(), None).await;
@@ -219,7 +219,7 @@ pub(crate) async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -
         && confirmed == Consent::Nothing
         && !changed.is_empty()
     {
-        return Ok(asked_about(c, &fields, changed, ConfirmReason::Overwrites, &frame));
+        return Ok(confirmation_page(c, &fields, changed, ConfirmReason::Overwrites, &frame));
     }
     let own_loss = confirmed == Consent::YesToOwnLoss;
     let request = request(&fields, entry.as_ref().map(|c| &c.it), own_loss);
@@ -230,17 +230,18 @@ pub(crate) async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -
     if let Some((c, changed)) = overwrite
         && reason(&status) == "CONFIRMATION_REQUIRED"
     {
-        return Ok(asked_about(c, &fields, changed, ConfirmReason::OwnLoss, &frame));
+        return Ok(confirmation_page(c, &fields, changed, ConfirmReason::OwnLoss, &frame));
     }
     let form = "/studio/certificates/upload";
     if let Some(page) = once::sent_before(&frame, &status, &fields.name, form, false) {
         return Ok(page);
     }
-    let wrong = Some((field_error::code(&status), FieldError::of(&status, &fields)));
-    let told = ErrorPage::told(&frame, &status, outcome::FormError::of(&frame, &status, &id));
+    let error = Some((field_error::code(&status), FieldError::of(&status, &fields)));
+    let error_page =
+        ErrorPage::with_error(&frame, &status, outcome::FormError::of(&frame, &status, &id));
     // Show the original error even if the form cannot be loaded.
-    let page = rights(&calls, frame, fields, certificates, once::again(&id, &status), wrong).await;
-    page.map_err(|_| told)
+    let page = rights(&calls, frame, fields, certificates, once::again(&id, &status), error).await;
+    page.map_err(|_| error_page)
 }
 
 /// Returns the entry that an upload would overwrite: the one containing its first certificate.
@@ -250,8 +251,8 @@ async fn overwritten(
     certificates: &[Certificate],
 ) -> Result<Option<CertificateView>, Box<ErrorPage>> {
     let Some(first) = certificates.first() else { return Ok(None) };
-    let asked = GetCertificateRequest { thumbprint: first.thumbprint.clone() };
-    match calls.security().get_certificate(asked).await {
+    let request = GetCertificateRequest { thumbprint: first.thumbprint.clone() };
+    match calls.security().get_certificate(request).await {
         Ok(_) => found(calls, frame, &first.thumbprint).await.map(Some),
         // Unregistered certificates and well-known admins have no entry to overwrite. For a well-known admin, the
         // upload response explains what to do.
@@ -286,7 +287,7 @@ fn listed(thumbprints: &[&str]) -> String {
     }
 }
 
-fn asked_about(
+fn confirmation_page(
     c: &CertificateView,
     fields: &Fields,
     differences: &[Difference],

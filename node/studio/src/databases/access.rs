@@ -180,7 +180,7 @@ impl ConfirmPage {
 
 /// `POST /studio/database/access`.
 pub(crate) async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> Answer {
-    let (status, wrong) = match wanted(&visit, &change).await {
+    let (status, error) = match wanted(&visit, &change).await {
         Ok(NextStep::Confirmation(user, after)) => {
             let page = ConfirmPage { frame: visit.frame, change, user: *user, after };
             return Ok(answer::page(&page));
@@ -191,20 +191,20 @@ pub(crate) async fn submit(visit: Visit, FormBody(change): FormBody<Change>) -> 
                 return Ok(notice::done(&path(&change.db), Notice::AccessSaved, &name));
             }
             Err(status) => {
-                let wrong = FormError::of(&visit.frame, &status, &change.request_id);
-                (status, wrong)
+                let error = FormError::of(&visit.frame, &status, &change.request_id);
+                (status, error)
             }
         },
         Err(status) => {
-            let wrong = FormError::of(&visit.frame, &status, "").unsent();
-            (status, wrong)
+            let error = FormError::of(&visit.frame, &status, "").unsent();
+            (status, error)
         }
     };
     // Show the permission error even to users who may not view the database.
     if status.code() == Code::PermissionDenied {
-        return Err(ErrorPage::told(&visit.frame, &status, wrong));
+        return Err(ErrorPage::with_error(&visit.frame, &status, error));
     }
-    show::after_change(visit, &change.db, &status, wrong).await
+    show::after_change(visit, &change.db, &status, error).await
 }
 
 /// The next step: either confirm the new access level or apply the edit.
@@ -216,8 +216,8 @@ enum NextStep {
 /// Loads the certificate and returns the next step. A change that has an effect must be confirmed first.
 async fn wanted(visit: &Visit, change: &Change) -> Result<NextStep, Status> {
     let after = change.access()?;
-    let asked = GetCertificateRequest { thumbprint: change.t.trim().to_owned() };
-    let found = visit.calls.security().get_certificate(asked).await?.into_inner();
+    let request = GetCertificateRequest { thumbprint: change.t.trim().to_owned() };
+    let found = visit.calls.security().get_certificate(request).await?.into_inner();
     change.on(found.certificate.unwrap_or_default(), after)
 }
 
@@ -365,9 +365,9 @@ mod tests {
             ("", "", ""),
         ] {
             let search = Search { db: "sales".to_owned(), q: q.to_owned() };
-            let asked = search.request();
-            assert_eq!((&*asked.name_contains, &*asked.thumbprint_prefix), (name, thumbprint));
-            assert_eq!(asked.clearance, i32::from(Clearance::User));
+            let request = search.request();
+            assert_eq!((&*request.name_contains, &*request.thumbprint_prefix), (name, thumbprint));
+            assert_eq!(request.clearance, i32::from(Clearance::User));
         }
     }
 }

@@ -36,10 +36,10 @@ pub(crate) struct State {
 }
 
 /// `GET /studio/database/disable?db=`.
-pub(crate) async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(crate) async fn disable_form(visit: Visit, Query(document): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let asked = GetDatabaseRequest { name: which.db };
-    let found = calls.databases().get_database(asked).await.map_err(ErrorPage::on(&frame))?;
+    let request = GetDatabaseRequest { name: document.db };
+    let found = calls.databases().get_database(request).await.map_err(ErrorPage::on(&frame))?;
     let name = found.into_inner().database.unwrap_or_default().name;
     let mut consequences = vec![
         "All document reads and writes will be rejected until the database is enabled again."
@@ -56,7 +56,7 @@ pub(crate) async fn disable_form(visit: Visit, Query(which): Query<DatabaseQuery
         ],
         title: format!("Disable {name}"),
         consequences,
-        wrong: None,
+        error: None,
         action: "/studio/database/state",
         is_destructive: true,
         button: "Disable this database".to_owned(),
@@ -77,12 +77,12 @@ pub(crate) async fn set_state(visit: Visit, FormBody(form): FormBody<State>) -> 
     let (name, request_id) = (form.db.clone(), form.request_id.clone());
     let done = match form.to {
         To::Enabled => {
-            let asked = EnableDatabaseRequest { name, request_id };
-            calls.databases().enable_database(asked).await.map(|_| Notice::DatabaseEnabled)
+            let request = EnableDatabaseRequest { name, request_id };
+            calls.databases().enable_database(request).await.map(|_| Notice::DatabaseEnabled)
         }
         To::Disabled => {
-            let asked = DisableDatabaseRequest { name, request_id };
-            calls.databases().disable_database(asked).await.map(|_| Notice::DatabaseDisabled)
+            let request = DisableDatabaseRequest { name, request_id };
+            calls.databases().disable_database(request).await.map(|_| Notice::DatabaseDisabled)
         }
     };
     let done = done.map_err(ErrorPage::of_form(&frame, &form.request_id))?;
@@ -96,7 +96,7 @@ struct DeletePage {
     name: String,
     lost: DeletionImpact,
     keep_days: u32,
-    wrong: bool,
+    has_error: bool,
 }
 
 impl DeletePage {
@@ -116,15 +116,15 @@ struct DeletionImpact {
 
 impl DeletionImpact {
     async fn with(calls: &Calls, frame: &Frame, name: &str) -> Result<Self, Status> {
-        let asked = GetDatabaseRequest { name: name.to_owned() };
-        let found = calls.databases().get_database(asked).await?.into_inner();
-        let asked = GetDatabaseStatisticsRequest {
+        let request = GetDatabaseRequest { name: name.to_owned() };
+        let found = calls.databases().get_database(request).await?.into_inner();
+        let request = GetDatabaseStatisticsRequest {
             name: name.to_owned(),
             page_size: 1,
             page_token: String::new(),
             stale_ok: true,
         };
-        let size = counted(calls, asked).await.ok();
+        let size = counted(calls, request).await.ok();
         Ok(Self {
             bytes: size.as_ref().map_or_else(String::new, |size| words::bytes(size.bytes)),
             documents: size.map(|size| several(size.documents, "document")),
@@ -138,23 +138,23 @@ async fn grants(calls: &Calls, frame: &Frame, name: &str) -> Option<String> {
     if !frame.may("list-certificates") {
         return None;
     }
-    let asked = ListCertificatesRequest {
+    let request = ListCertificatesRequest {
         page_size: GRANTS_MAX,
         database: name.to_owned(),
         clearance: Clearance::User.into(),
         ..ListCertificatesRequest::default()
     };
-    let found = calls.security().list_certificates(asked).await.ok()?.into_inner();
+    let found = calls.security().list_certificates(request).await.ok()?.into_inner();
     let more = if found.next_page_token.is_empty() { "" } else { "more than " };
     Some(format!("{more}{}", several(found.certificates.len() as u64, "User")))
 }
 
 /// `GET /studio/database/delete?db=`.
-pub(crate) async fn delete_form(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(crate) async fn delete_form(visit: Visit, Query(document): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
     let lost =
-        DeletionImpact::with(&calls, &frame, &which.db).await.map_err(ErrorPage::on(&frame))?;
-    Ok(answer::page(&DeletePage { frame, name: which.db, lost, keep_days: 0, wrong: false }))
+        DeletionImpact::with(&calls, &frame, &document.db).await.map_err(ErrorPage::on(&frame))?;
+    Ok(answer::page(&DeletePage { frame, name: document.db, lost, keep_days: 0, has_error: false }))
 }
 
 /// The form that deletes a database. The user must type the database name to confirm.
@@ -177,15 +177,15 @@ pub(crate) async fn delete(visit: Visit, FormBody(form): FormBody<Delete>) -> An
         let lost = DeletionImpact::with(&calls, &frame, &form.db).await;
         let lost = lost.map_err(ErrorPage::before_change(&frame))?;
         let page =
-            DeletePage { frame, name: form.db, lost, keep_days: form.keep_days, wrong: true };
+            DeletePage { frame, name: form.db, lost, keep_days: form.keep_days, has_error: true };
         return Ok(answer::page_with(StatusCode::BAD_REQUEST, &page));
     }
-    let asked = DeleteDatabaseRequest {
+    let request = DeleteDatabaseRequest {
         name: form.db.clone(),
         request_id: form.request_id.clone(),
         keep_seconds: u64::from(form.keep_days) * 86_400,
     };
-    let deleted = calls.databases().delete_database(asked).await;
+    let deleted = calls.databases().delete_database(request).await;
     deleted.map_err(ErrorPage::of_form(&frame, &form.request_id))?;
     let list = if form.keep_days == 0 { "/studio/databases" } else { super::deleted::PATH };
     Ok(notice::done(list, Notice::DatabaseDeleted, &form.db))

@@ -25,7 +25,7 @@ struct Page {
     frame: Frame,
     nodes: Vec<String>,
     entered: DatabaseForm,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
     request_id: String,
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn form(visit: Visit) -> Answer {
     let entered =
         DatabaseForm { replicas: nodes.len().clamp(1, 3).to_string(), ..DatabaseForm::default() };
     let request_id = frame.request_id();
-    Ok(answer::page(&Page { frame, nodes, entered, wrong: None, request_id }))
+    Ok(answer::page(&Page { frame, nodes, entered, error: None, request_id }))
 }
 
 /// `POST /studio/databases/create`.
@@ -91,9 +91,9 @@ pub(crate) async fn submit(visit: Visit, FormBody(entered): FormBody<DatabaseFor
         Err(status) => {
             let nodes = nodes(&calls, &frame).await.iter().map(name).collect();
             let (code, _) = answer::as_http(status.code());
-            let wrong = FormError::of(&frame, &status, &entered.request_id);
-            let request_id = wrong.request_id(&frame, &entered.request_id);
-            let page = Page { frame, nodes, entered, wrong: Some(wrong), request_id };
+            let error = FormError::of(&frame, &status, &entered.request_id);
+            let request_id = error.request_id(&frame, &entered.request_id);
+            let page = Page { frame, nodes, entered, error: Some(error), request_id };
             Ok(answer::page_with(code, &page))
         }
     }

@@ -35,7 +35,7 @@ pub(super) struct Form {
 struct List {
     frame: Frame,
     records: Vec<DatabaseRecord>,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl List {
@@ -65,7 +65,7 @@ async fn load(calls: &Calls) -> Result<Vec<DatabaseRecord>, Status> {
 /// `GET /studio/databases/deleted`.
 pub(super) async fn list(visit: Visit) -> Answer {
     let records = load(&visit.calls).await.map_err(ErrorPage::on(&visit.frame))?;
-    Ok(answer::page(&List { frame: visit.frame, records, wrong: None }))
+    Ok(answer::page(&List { frame: visit.frame, records, error: None }))
 }
 
 /// `POST /studio/databases/deleted`.
@@ -79,14 +79,14 @@ pub(super) async fn restore(visit: Visit, FormBody(form): FormBody<Form>) -> Ans
         }
         Err(status) => status,
     };
-    let mut wrong = FormError::of(&frame, &status, "").without_field();
+    let mut error = FormError::of(&frame, &status, "").without_field();
     if status.code() == Code::AlreadyExists {
-        wrong.why = "Another database has this name. Choose a different one.".to_owned();
+        error.why = "Another database has this name. Choose a different one.".to_owned();
     }
     let Ok(records) = load(&calls).await else {
-        return Err(ErrorPage::told(&frame, &status, wrong));
+        return Err(ErrorPage::with_error(&frame, &status, error));
     };
-    let page = List { frame, records, wrong: Some(wrong) };
+    let page = List { frame, records, error: Some(error) };
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
@@ -109,7 +109,7 @@ pub(super) async fn destroy_form(visit: Visit, Query(form): Query<Form>) -> Answ
             "Its documents, permissions and encryption key are destroyed. This cannot be undone."
                 .to_owned(),
         ],
-        wrong: None,
+        error: None,
         action: "/studio/databases/deleted/destroy",
         fields: vec![
             ("id", record.id.to_string()),

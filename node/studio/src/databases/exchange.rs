@@ -31,14 +31,14 @@ struct Page {
     options: ImportDatabaseRequest,
     /// The last response to the submitted import, if it has started.
     progress: Option<ImportDatabaseResponse>,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl Page {
     fn new(frame: Frame, db: String) -> Self {
         let request_id = frame.request_id();
         let options = ImportDatabaseRequest { request_id, ..Default::default() };
-        Self { frame, db, options, progress: None, wrong: None }
+        Self { frame, db, options, progress: None, error: None }
     }
 
     /// Imports the file, and records the options and the progress for display.
@@ -95,28 +95,28 @@ fn skipped(progress: &ImportDatabaseResponse) -> String {
 }
 
 /// `GET /studio/database/import?db=`.
-pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
-    let database = found(&visit.calls, &which).await.map_err(ErrorPage::on(&visit.frame))?;
+pub(super) async fn page(visit: Visit, Query(document): Query<DatabaseQuery>) -> Answer {
+    let database = found(&visit.calls, &document).await.map_err(ErrorPage::on(&visit.frame))?;
     Ok(answer::page(&Page::new(visit.frame, database.name)))
 }
 
 /// `POST /studio/database/import?db=`.
 pub(super) async fn import(
     visit: Visit,
-    Query(which): Query<DatabaseQuery>,
+    Query(document): Query<DatabaseQuery>,
     request: Request,
 ) -> Answer {
     let Visit { calls, frame } = visit;
     upload::admit(frame.why_not("import-database")).map_err(ErrorPage::on(&frame))?;
-    let mut page = Page::new(frame.clone(), which.db);
+    let mut page = Page::new(frame.clone(), document.db);
     let owner = &frame.who().thumbprint;
     let result = upload::receive(owner, request, |upload| page.import(&calls, upload)).await;
     let (Ok(Err(status)) | Err(status)) = result else {
         return Ok(answer::page(&Page { progress: page.progress, ..Page::new(frame, page.db) }));
     };
-    let wrong = FormError::of(&frame, &status, &page.options.request_id).without_field();
-    page.options.request_id = wrong.request_id(&frame, &page.options.request_id);
-    page.wrong = Some(wrong);
+    let error = FormError::of(&frame, &status, &page.options.request_id).without_field();
+    page.options.request_id = error.request_id(&frame, &page.options.request_id);
+    page.error = Some(error);
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 

@@ -58,9 +58,9 @@ impl Page {
 }
 
 /// `GET /studio/database/nodes?db=`.
-pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(document): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let record = load(&calls, &which.db).await.map_err(ErrorPage::on(&frame))?;
+    let record = load(&calls, &document.db).await.map_err(ErrorPage::on(&frame))?;
     let topology = calls.cluster().get_topology(GetTopologyRequest {}).await;
     let nodes = topology.map_err(ErrorPage::on(&frame))?.into_inner().nodes.into_iter();
     let others = nodes.map(|node| node.name).filter(|name| !is_member(&record, name)).collect();
@@ -220,7 +220,7 @@ pub(super) async fn confirm(visit: Visit, Query(change): Query<Change>) -> Answe
         above: breadcrumbs(&change.db, "nodes", "Nodes"),
         title,
         consequences,
-        wrong: None,
+        error: None,
         action: "/studio/database/nodes/change",
         button: button.to_owned(),
         is_destructive: change.action == Action::Remove

@@ -82,10 +82,10 @@ impl Row {
 }
 
 /// `GET /studio/databases`.
-pub(crate) async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(requested): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
-    let first = asked.page.is_empty();
-    let request = ListDatabasesRequest { page_size: PAGE_SIZE, page_token: asked.page };
+    let first = requested.page.is_empty();
+    let request = ListDatabasesRequest { page_size: PAGE_SIZE, page_token: requested.page };
     let found = calls
         .databases()
         .list_databases(request)
@@ -111,13 +111,13 @@ async fn sizes(
     let names: Vec<Option<String>> =
         databases.iter().map(|it| is_enabled(it.state).then(|| it.name.clone())).collect();
     let size = |name: Option<String>| async move {
-        let asked = GetDatabaseStatisticsRequest {
+        let request = GetDatabaseStatisticsRequest {
             name: name?,
             page_size: 1,
             page_token: String::new(),
             stale_ok: true,
         };
-        counted(calls, asked).await.ok()
+        counted(calls, request).await.ok()
     };
     futures::stream::iter(names).map(size).buffered(COUNTED_AT_ONCE).collect().await
 }

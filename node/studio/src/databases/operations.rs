@@ -199,7 +199,7 @@ pub(super) async fn cancel_form(visit: Visit, Query(selection): Query<Selection>
         above: breadcrumbs(&db, "operations", "Operations"),
         title: format!("Cancel “{}”", row.title()),
         consequences: vec![effect.to_owned(), format!("Progress so far: {}.", row.progress())],
-        wrong: None,
+        error: None,
         action: "/studio/database/operation/cancel",
         fields: vec![("db", db), ("id", row.operation.id), ("request_id", frame.request_id())],
         button: "Cancel this operation".to_owned(),

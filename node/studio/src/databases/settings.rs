@@ -50,7 +50,7 @@ trait Settings: Clone + Send + Sync + 'static {
 
     fn save(self, calls: &Calls, form: &Form) -> impl Future<Output = Result<(), Status>> + Send;
 
-    fn view(self, frame: Frame, form: Form, wrong: Option<FormError>) -> impl Template;
+    fn view(self, frame: Frame, form: Form, error: Option<FormError>) -> impl Template;
 }
 
 /// The fields of all settings forms.
@@ -101,7 +101,7 @@ impl Form {
             ],
             title: format!("Change the settings of {}", self.db),
             consequences,
-            wrong: None,
+            error: None,
             action: path,
             button: "Save settings".to_owned(),
             is_destructive: false,
@@ -152,12 +152,12 @@ async fn submit<S: Settings>(visit: Visit, FormBody(mut form): FormBody<Form>) -
         let path = format!("{}{}", S::PATH, form.query());
         return Ok(notice::done(&path, Notice::SettingsSaved, &form.db));
     };
-    let mut wrong = FormError::of(&frame, &status, &form.request_id);
+    let mut error = FormError::of(&frame, &status, &form.request_id);
     if status.code() == Code::Aborted {
         let why = "Someone else changed the settings after you opened this page. Review them and try again.";
-        wrong = wrong.without_field().in_words(why.to_owned());
+        error = error.without_field().in_words(why.to_owned());
         form.etag = etag;
     }
-    form.request_id = wrong.request_id(&frame, &form.request_id);
-    Ok(answer::page_with(answer::as_http(status.code()).0, &stored.view(frame, form, Some(wrong))))
+    form.request_id = error.request_id(&frame, &form.request_id);
+    Ok(answer::page_with(answer::as_http(status.code()).0, &stored.view(frame, form, Some(error))))
 }

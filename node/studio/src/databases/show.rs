@@ -53,7 +53,7 @@ struct Show {
     /// The User certificates with access to the database; `None` if the caller may not list certificates.
     holders: Option<Vec<Holder>>,
     more_holders: bool,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl Show {
@@ -98,9 +98,9 @@ struct Collection {
 }
 
 impl Totals {
-    fn of(answer: GetDatabaseStatisticsResponse, which: &DatabaseQuery) -> Self {
+    fn of(answer: GetDatabaseStatisticsResponse, query: &DatabaseQuery) -> Self {
         let collection = |it: CollectionStatistics| {
-            let pairs = [("db", which.db.as_str()), ("collection", &it.name)];
+            let pairs = [("db", query.db.as_str()), ("collection", &it.name)];
             let path = format!("/studio/documents{}", words::query(&pairs));
             Collection {
                 path: if it.name.is_empty() { String::new() } else { path },
@@ -112,7 +112,7 @@ impl Totals {
         let next = match answer.next_page_token.as_str() {
             "" => String::new(),
             token => {
-                let pairs = [("db", which.db.as_str()), ("page", token)];
+                let pairs = [("db", query.db.as_str()), ("page", token)];
                 format!("/studio/database{}", words::query(&pairs))
             }
         };
@@ -129,7 +129,7 @@ impl Totals {
             applied: words::count(answer.applied_index),
             node: answer.node,
             collections: answer.collections.into_iter().map(collection).collect(),
-            first: which.page.is_empty(),
+            first: query.page.is_empty(),
             next,
         }
     }
@@ -163,10 +163,10 @@ impl Holder {
 }
 
 /// `GET /studio/database?db=`.
-pub(crate) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(query): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let it = found(&calls, &which).await.map_err(ErrorPage::on(&frame))?;
-    shown(&calls, frame, which, it, None).await
+    let it = found(&calls, &query).await.map_err(ErrorPage::on(&frame))?;
+    shown(&calls, frame, query, it, None).await
 }
 
 /// Renders the page with the error from a failed change. If the page cannot be loaded, renders only the error, because
@@ -175,43 +175,43 @@ pub(super) async fn after_change(
     visit: Visit,
     db: &str,
     status: &Status,
-    wrong: FormError,
+    error: FormError,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let which = DatabaseQuery { db: db.to_owned(), page: String::new() };
-    if let Ok(it) = found(&calls, &which).await {
-        let told = (wrong.clone(), answer::as_http(status.code()).0);
-        if let Ok(page) = shown(&calls, frame.clone(), which, it, Some(told)).await {
+    let query = DatabaseQuery { db: db.to_owned(), page: String::new() };
+    if let Ok(it) = found(&calls, &query).await {
+        let failure = (error.clone(), answer::as_http(status.code()).0);
+        if let Ok(page) = shown(&calls, frame.clone(), query, it, Some(failure)).await {
             return Ok(page);
         }
     }
-    Err(ErrorPage::told(&frame, status, wrong))
+    Err(ErrorPage::with_error(&frame, status, error))
 }
 
-pub(super) async fn found(calls: &Calls, which: &DatabaseQuery) -> Result<Database, Status> {
-    let asked = GetDatabaseRequest { name: which.db.clone() };
-    let found = calls.databases().get_database(asked).await?;
+pub(super) async fn found(calls: &Calls, query: &DatabaseQuery) -> Result<Database, Status> {
+    let request = GetDatabaseRequest { name: query.db.clone() };
+    let found = calls.databases().get_database(request).await?;
     Ok(found.into_inner().database.unwrap_or_default())
 }
 
 async fn shown(
     calls: &Calls,
     frame: Frame,
-    which: DatabaseQuery,
+    query: DatabaseQuery,
     it: Database,
-    wrong: Option<(FormError, StatusCode)>,
+    error: Option<(FormError, StatusCode)>,
 ) -> Answer {
     let rights = Rights::on(calls, &frame, &it.name).await?;
     let enabled = is_enabled(it.state);
     let (counted, record, status, holders) = tokio::join!(
-        count(calls, &rights, enabled, &which),
+        count(calls, &rights, enabled, &query),
         record(calls, &frame, &it.name),
         nodes(calls, &frame),
         holders(calls, &frame, &it.name),
     );
     let (holders, more_holders) = holders?;
-    let (wrong, code) = match wrong {
-        Some((wrong, code)) => (Some(wrong), code),
+    let (error, code) = match error {
+        Some((error, code)) => (Some(error), code),
         None => (None, StatusCode::OK),
     };
     let page = Show {
@@ -223,7 +223,7 @@ async fn shown(
         counted,
         holders,
         more_holders,
-        wrong,
+        error,
         it,
         frame,
     };
@@ -235,7 +235,7 @@ async fn count(
     calls: &Calls,
     rights: &Rights,
     enabled: bool,
-    which: &DatabaseQuery,
+    query: &DatabaseQuery,
 ) -> Option<Result<Totals, String>> {
     if !rights.may("view-statistics") {
         return None;
@@ -243,22 +243,22 @@ async fn count(
     if !enabled {
         return Some(Err("Not available while the database is disabled.".to_owned()));
     }
-    let asked = GetDatabaseStatisticsRequest {
-        name: which.db.clone(),
+    let request = GetDatabaseStatisticsRequest {
+        name: query.db.clone(),
         page_size: COLLECTIONS_MAX,
-        page_token: which.page.clone(),
+        page_token: query.page.clone(),
         stale_ok: false,
     };
-    let counted = counted(calls, asked).await;
-    Some(counted.map(|it| Totals::of(it, which)).map_err(|status| answer::field(&status).1))
+    let counted = counted(calls, request).await;
+    Some(counted.map(|it| Totals::of(it, query)).map_err(|status| answer::field(&status).1))
 }
 
 async fn record(calls: &Calls, frame: &Frame, name: &str) -> Option<DatabaseRecord> {
     if !frame.may("view-database-record") {
         return None;
     }
-    let asked = GetDatabaseRecordRequest { name: name.to_owned() };
-    calls.databases().get_database_record(asked).await.ok()?.into_inner().record
+    let request = GetDatabaseRecordRequest { name: name.to_owned() };
+    calls.databases().get_database_record(request).await.ok()?.into_inner().record
 }
 
 /// Returns the User certificates with access to the database, and whether the list was truncated. The list is `None` if
@@ -271,13 +271,13 @@ async fn holders(
     if !frame.may("list-certificates") {
         return Ok((None, false));
     }
-    let asked = ListCertificatesRequest {
+    let request = ListCertificatesRequest {
         page_size: HOLDERS_MAX,
         database: database.to_owned(),
         clearance: Clearance::User.into(),
         ..ListCertificatesRequest::default()
     };
-    let found = calls.security().list_certificates(asked).await.map_err(ErrorPage::on(frame))?;
+    let found = calls.security().list_certificates(request).await.map_err(ErrorPage::on(frame))?;
     let found = found.into_inner();
     let more = !found.next_page_token.is_empty();
     let holders = found.certificates.into_iter().filter_map(|it| Holder::of(it, database));

@@ -33,9 +33,9 @@ impl Page {
 }
 
 /// `GET /studio/database/storage?db=`.
-pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
+pub(super) async fn page(visit: Visit, Query(document): Query<DatabaseQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let request = GetStorageStatisticsRequest { database: which.db.clone() };
+    let request = GetStorageStatisticsRequest { database: document.db.clone() };
     let response = calls.databases().get_storage_statistics(request).await;
     let statistics = response.map_err(ErrorPage::on(&frame))?.into_inner();
     let row = |label: &'static str, items: Option<StoredItems>| {
@@ -51,7 +51,7 @@ pub(super) async fn page(visit: Visit, Query(which): Query<DatabaseQuery>) -> An
         row("Tombstones", statistics.tombstones),
         row("Compare-exchange values", statistics.values),
     ];
-    Ok(answer::page(&Page { frame, db: which.db, items, replicas: statistics.replicas }))
+    Ok(answer::page(&Page { frame, db: document.db, items, replicas: statistics.replicas }))
 }
 
 /// A form that starts an operation.

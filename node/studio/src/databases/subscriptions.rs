@@ -110,12 +110,12 @@ struct Editor {
     frame: Frame,
     rights: Rights,
     form: Form,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 /// `GET /studio/database/subscriptions?db=`.
-pub(super) async fn list(visit: Visit, Query(which): Query<DatabaseQuery>) -> Answer {
-    let (Visit { calls, frame }, DatabaseQuery { db, page }) = (visit, which);
+pub(super) async fn list(visit: Visit, Query(document): Query<DatabaseQuery>) -> Answer {
+    let (Visit { calls, frame }, DatabaseQuery { db, page }) = (visit, document);
     let is_first = page.is_empty();
     let request = ListSubscriptionsRequest {
         database: db.clone(),
@@ -148,7 +148,7 @@ pub(super) async fn form(visit: Visit, Query(mut form): Query<Form>) -> Answer {
     let rights = Rights::on(&calls, &frame, &form.db).await?;
     let consequence = match form.action {
         Action::Create | Action::Edit => {
-            return Ok(answer::page(&Editor { frame, rights, form, wrong: None }));
+            return Ok(answer::page(&Editor { frame, rights, form, error: None }));
         }
         Action::Enable => "Workers can connect again, and continue where they left off.",
         Action::Disable => "Its worker is disconnected. Its progress is kept.",
@@ -162,7 +162,7 @@ pub(super) async fn form(visit: Visit, Query(mut form): Query<Form>) -> Answer {
         above: breadcrumbs(&db, "subscriptions", "Subscriptions"),
         title: format!("{verb} {name}"),
         consequences: vec![consequence.to_owned()],
-        wrong: None,
+        error: None,
         action: "/studio/database/subscription",
         button: format!("{verb} this subscription"),
         is_destructive: action != Action::Enable,
@@ -180,13 +180,13 @@ pub(super) async fn submit(visit: Visit, FormBody(mut form): FormBody<Form>) -> 
         Ok(done) => return Ok(notice::done(&subpage(&form.db, "subscriptions"), done, &form.name)),
         Err(status) => status,
     };
-    let wrong = FormError::of(&frame, &status, &form.request_id);
+    let error = FormError::of(&frame, &status, &form.request_id);
     if matches!(form.action, Action::Create | Action::Edit)
         && let Ok(rights) = Rights::on(&calls, &frame, &form.db).await
     {
-        form.request_id = wrong.request_id(&frame, &form.request_id);
-        let page = Editor { frame, rights, form, wrong: Some(wrong) };
+        form.request_id = error.request_id(&frame, &form.request_id);
+        let page = Editor { frame, rights, form, error: Some(error) };
         return Ok(answer::page_with(answer::as_http(status.code()).0, &page));
     }
-    Err(ErrorPage::told(&frame, &status, wrong))
+    Err(ErrorPage::with_error(&frame, &status, error))
 }

@@ -46,19 +46,19 @@ pub(super) struct Selection {
 struct Page {
     frame: Frame,
     rights: Rights,
-    which: DocumentQuery,
+    document: DocumentQuery,
     attachments: Vec<Attachment>,
     etag: String,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl Page {
-    async fn load(visit: &Visit, which: DocumentQuery) -> Result<Self, Box<ErrorPage>> {
+    async fn load(visit: &Visit, query: DocumentQuery) -> Result<Self, Box<ErrorPage>> {
         let Visit { calls, frame } = visit;
-        let document = found(calls, &which.db, &which.id).await.map_err(ErrorPage::on(frame))?;
-        let rights = Rights::on(calls, frame, &which.db).await?;
+        let document = found(calls, &query.db, &query.id).await.map_err(ErrorPage::on(frame))?;
+        let rights = Rights::on(calls, frame, &query.db).await?;
         let (attachments, etag) = (document.attachments, document.etag);
-        Ok(Self { frame: frame.clone(), rights, which, attachments, etag, wrong: None })
+        Ok(Self { frame: frame.clone(), rights, document: query, attachments, etag, error: None })
     }
 
     fn size(&self, attachment: &Attachment) -> String {
@@ -71,39 +71,43 @@ impl Page {
 }
 
 /// `GET /studio/document/attachments?db=&id=`.
-pub(super) async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
-    Ok(answer::page(&Page::load(&visit, which).await?))
+pub(super) async fn page(visit: Visit, Query(document): Query<DocumentQuery>) -> Answer {
+    Ok(answer::page(&Page::load(&visit, document).await?))
 }
 
 /// `POST /studio/document/attachments?db=&id=`.
 pub(super) async fn submit(
     visit: Visit,
-    Query(which): Query<DocumentQuery>,
+    Query(document): Query<DocumentQuery>,
     request: Request,
 ) -> Answer {
-    let rights = Rights::on(&visit.calls, &visit.frame, &which.db).await?;
+    let rights = Rights::on(&visit.calls, &visit.frame, &document.db).await?;
     upload::admit(rights.why_not("write-attachment")).map_err(ErrorPage::on(&visit.frame))?;
     let owner = &visit.frame.who().thumbprint;
-    let stored = upload::receive(owner, request, |upload| store(&visit.calls, &which, upload));
+    let stored = upload::receive(owner, request, |upload| store(&visit.calls, &document, upload));
     let status = match stored.await {
         Ok(Ok(name)) => {
-            return Ok(notice::done(&which.path("/attachments"), Notice::AttachmentSaved, &name));
+            return Ok(notice::done(
+                &document.path("/attachments"),
+                Notice::AttachmentSaved,
+                &name,
+            ));
         }
         Ok(Err(status)) | Err(status) => status,
     };
-    let wrong = FormError::of(&visit.frame, &status, "").without_field();
-    let Ok(page) = Page::load(&visit, which).await else {
-        return Err(ErrorPage::told(&visit.frame, &status, wrong));
+    let error = FormError::of(&visit.frame, &status, "").without_field();
+    let Ok(page) = Page::load(&visit, document).await else {
+        return Err(ErrorPage::with_error(&visit.frame, &status, error));
     };
-    Ok(answer::page_with(answer::as_http(status.code()).0, &Page { wrong: Some(wrong), ..page }))
+    Ok(answer::page_with(answer::as_http(status.code()).0, &Page { error: Some(error), ..page }))
 }
 
 /// Attaches the uploaded file and returns its name.
-async fn store(calls: &Calls, which: &DocumentQuery, upload: Upload) -> Result<String, Status> {
+async fn store(calls: &Calls, query: &DocumentQuery, upload: Upload) -> Result<String, Status> {
     let name = upload.file_name.clone();
     let mut precondition = None;
     if upload.field("replace").is_empty() {
-        let document = found(calls, &which.db, &which.id).await?;
+        let document = found(calls, &query.db, &query.id).await?;
         if document.attachments.iter().any(|attachment| attachment.name == name) {
             return Err(Status::already_exists(format!(
                 "“{name}” is already attached. Rename the file, or choose to replace the attachment."
@@ -113,8 +117,8 @@ async fn store(calls: &Calls, which: &DocumentQuery, upload: Upload) -> Result<S
         precondition = Some(Precondition { condition: Some(Condition::Etag(document.etag)) });
     }
     let header = PutAttachmentRequest {
-        database: which.db.clone(),
-        id: which.id.clone(),
+        database: query.db.clone(),
+        id: query.id.clone(),
         name: name.clone(),
         content_type: upload.content_type,
         precondition,
@@ -152,25 +156,25 @@ pub(super) async fn download(visit: Visit, Query(selection): Query<Selection>) -
 /// `GET /studio/document/attachments/delete?db=&id=&name=`.
 pub(super) async fn delete_form(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     let Selection { db, id, name, .. } = selection;
-    let Page { frame, rights, which, attachments, etag, .. } =
+    let Page { frame, rights, document, attachments, etag, .. } =
         Page::load(&visit, DocumentQuery { db, id }).await?;
     let Some(attachment) = attachments.iter().find(|attachment| attachment.name == name) else {
         return Err(ErrorPage::on(&frame)(Status::not_found("This attachment does not exist.")));
     };
     Ok(answer::page(&Confirm {
-        above: which.breadcrumbs("/attachments"),
+        above: document.breadcrumbs("/attachments"),
         title: format!("Delete the attachment “{name}”"),
         consequences: vec![format!(
             "The file ({}) can be restored only if a revision rule keeps the document's history.",
             words::bytes(attachment.bytes)
         )],
-        wrong: None,
+        error: None,
         action: "/studio/document/attachments/delete",
-        fields: which.fields(&frame, [("name", name), ("etag", etag)]),
+        fields: document.fields(&frame, [("name", name), ("etag", etag)]),
         button: "Delete this attachment".to_owned(),
         is_destructive: true,
         why_not: rights.why_not("write-attachment").to_owned(),
-        back: which.path("/attachments"),
+        back: document.path("/attachments"),
         frame,
     }))
 }

@@ -130,9 +130,9 @@ async fn refused(
 ) -> Answer {
     let Visit { calls, frame } = visit;
     let db = entered.db.clone();
-    let wrong = FormError::of(&frame, status, &entered.request_id);
+    let error = FormError::of(&frame, status, &entered.request_id);
     // Show the original error even if the page cannot be loaded.
-    let alone = || ErrorPage::told(&frame, status, wrong.clone());
+    let alone = || ErrorPage::with_error(&frame, status, error.clone());
     let rights = Rights::on(&calls, &frame, &db).await.map_err(|_| alone())?;
     let conflict = match is_conflict(status) {
         true => Some(conflict(&calls, &db, &document).await.map_err(|_| alone())?),
@@ -142,8 +142,8 @@ async fn refused(
         // The conflict page shows the stored version, so the next save uses that version's etag.
         document.etag = conflict.now.as_ref().map_or_else(String::new, |it| it.etag.clone());
     }
-    let request_id = wrong.request_id(&frame, &entered.request_id);
-    let wrong = conflict.is_none().then_some(wrong);
+    let request_id = error.request_id(&frame, &entered.request_id);
+    let error = conflict.is_none().then_some(error);
     let one_line = entered.is_one_line();
     let mut page = Show {
         frame,
@@ -152,23 +152,23 @@ async fn refused(
         document,
         one_line,
         times: entered.times.clone(),
-        wrong,
+        error,
         json_error: None,
         conflict,
         request_id,
     };
-    page.wrong = page.wrong.take().map(|wrong| located(wrong, &mut page));
+    page.error = page.error.take().map(|error| located(error, &mut page));
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
 /// Converts the position in a JSON error to the line and column in the editor, where the document may be
 /// pretty-printed.
-fn located(mut wrong: FormError, page: &mut Show) -> FormError {
-    let position = wrong.why.strip_prefix("line ").and_then(|it| it.split_once(" (byte "));
+fn located(mut error: FormError, page: &mut Show) -> FormError {
+    let position = error.why.strip_prefix("line ").and_then(|it| it.split_once(" (byte "));
     let Some((offset, rule)) = position.and_then(|(_, rest)| rest.split_once("): ")) else {
-        return wrong;
+        return error;
     };
-    wrong.why = match offset.parse() {
+    error.why = match offset.parse() {
         Ok(offset) if page.is_edited() => {
             let (line, column) = layout::place(&page.document.json, offset, &page.text());
             page.json_error = Some(JsonError { line, column, message: rule.to_owned() });
@@ -176,7 +176,7 @@ fn located(mut wrong: FormError, page: &mut Show) -> FormError {
         }
         _ => format!("The document cannot be saved: {rule}."),
     };
-    wrong.without_field()
+    error.without_field()
 }
 
 async fn conflict(calls: &Calls, db: &str, ours: &Document) -> Result<Conflict, Status> {
@@ -221,10 +221,10 @@ pub(super) fn is_conflict(status: &Status) -> bool {
 
 /// `POST /studio/document/delete`.
 pub(crate) async fn delete(visit: Visit, FormBody(entered): FormBody<DocumentForm>) -> Answer {
-    let which = DocumentQuery { db: entered.db.clone(), id: entered.id.clone() };
+    let document = DocumentQuery { db: entered.db.clone(), id: entered.id.clone() };
     if entered.etag.is_empty() {
         let why = "The form is missing the document version.";
-        return show::stored(visit, which, Some(Status::invalid_argument(why))).await;
+        return show::stored(visit, document, Some(Status::invalid_argument(why))).await;
     }
     let request = DeleteDocumentRequest {
         database: entered.db.clone(),
@@ -239,7 +239,7 @@ pub(crate) async fn delete(visit: Visit, FormBody(entered): FormBody<DocumentFor
         }
         Err(status) if is_conflict(&status) => {
             let why = "Someone else changed this document after you opened it. This is the current version.";
-            show::stored(visit, which, Some(Status::aborted(why))).await
+            show::stored(visit, document, Some(Status::aborted(why))).await
         }
         Err(status) => Err(ErrorPage::of_form(&visit.frame, &entered.request_id)(status)),
     }

@@ -20,9 +20,9 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Returns the requested columns from a comma-separated list, which may be empty.
 #[must_use]
-pub(crate) fn chosen(asked: &str) -> Vec<String> {
+pub(crate) fn chosen(request: &str) -> Vec<String> {
     let mut columns: Vec<String> = Vec::new();
-    for name in asked.split(',').map(str::trim) {
+    for name in request.split(',').map(str::trim) {
         let fits = !name.is_empty() && name.len() <= PATH_BYTES_MAX;
         if fits && columns.len() < CHOSEN_MAX && !columns.iter().any(|it| it == name) {
             columns.push(name.to_owned());
@@ -183,10 +183,10 @@ mod tests {
 
     #[test]
     fn columns_default_to_the_most_common_fields() {
-        for (asked, expected) in
+        for (request, expected) in
             [("", &[][..]), (" , ,", &[]), ("name, address.city ,name", &["name", "address.city"])]
         {
-            assert_eq!(chosen(asked), expected, "{asked}");
+            assert_eq!(chosen(request), expected, "{request}");
         }
         let many: Vec<String> = (0..99).map(|n| format!("c{n}")).collect();
         assert_eq!(chosen(&many.join(",")).len(), CHOSEN_MAX);

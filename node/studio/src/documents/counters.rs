@@ -34,7 +34,7 @@ pub(super) struct CounterForm {
 }
 
 impl CounterForm {
-    fn which(&self) -> DocumentQuery {
+    fn document_query(&self) -> DocumentQuery {
         DocumentQuery { db: self.db.clone(), id: self.id.clone() }
     }
 
@@ -55,33 +55,33 @@ impl CounterForm {
 struct Counters {
     frame: Frame,
     rights: Rights,
-    which: DocumentQuery,
+    document: DocumentQuery,
     counters: BTreeMap<String, i64>,
     form: CounterForm,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl Counters {
-    async fn load(visit: &Visit, which: DocumentQuery) -> Result<Self, Box<ErrorPage>> {
+    async fn load(visit: &Visit, document: DocumentQuery) -> Result<Self, Box<ErrorPage>> {
         let Visit { calls, frame } = visit;
-        let (database, id) = (which.db.clone(), which.id.clone());
+        let (database, id) = (document.db.clone(), document.id.clone());
         let request = GetCountersRequest { database, id, ..Default::default() };
         let found = calls.documents().get_counters(request).await.map_err(ErrorPage::on(frame))?;
         let counters = found.into_inner().counters.into_iter().collect();
-        let rights = Rights::on(calls, frame, &which.db).await?;
+        let rights = Rights::on(calls, frame, &document.db).await?;
         let request_id = frame.request_id();
         let form = CounterForm { amount: "1".to_owned(), request_id, ..Default::default() };
-        Ok(Self { frame: frame.clone(), rights, which, counters, form, wrong: None })
+        Ok(Self { frame: frame.clone(), rights, document, counters, form, error: None })
     }
 
     fn delete_path(&self, name: &str) -> String {
-        self.which.path_with("/counters/delete", &[("name", name)])
+        self.document.path_with("/counters/delete", &[("name", name)])
     }
 }
 
 /// `GET /studio/document/counters?db=&id=`.
-pub(super) async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
-    Ok(answer::page(&Counters::load(&visit, which).await?))
+pub(super) async fn page(visit: Visit, Query(document): Query<DocumentQuery>) -> Answer {
+    Ok(answer::page(&Counters::load(&visit, document).await?))
 }
 
 /// `POST /studio/document/counters`.
@@ -91,35 +91,39 @@ pub(super) async fn add(visit: Visit, FormBody(mut form): FormBody<CounterForm>)
         Err(_) => Err(Status::invalid_argument("The amount must be a 64-bit integer.")),
     };
     let Err(status) = result else {
-        return Ok(notice::done(&form.which().path("/counters"), Notice::CounterSaved, &form.name));
+        return Ok(notice::done(
+            &form.document_query().path("/counters"),
+            Notice::CounterSaved,
+            &form.name,
+        ));
     };
-    let wrong = FormError::of(&visit.frame, &status, &form.request_id).without_field();
-    let Ok(page) = Counters::load(&visit, form.which()).await else {
-        return Err(ErrorPage::told(&visit.frame, &status, wrong));
+    let error = FormError::of(&visit.frame, &status, &form.request_id).without_field();
+    let Ok(page) = Counters::load(&visit, form.document_query()).await else {
+        return Err(ErrorPage::with_error(&visit.frame, &status, error));
     };
-    form.request_id = wrong.request_id(&visit.frame, &form.request_id);
-    let page = Counters { form, wrong: Some(wrong), ..page };
+    form.request_id = error.request_id(&visit.frame, &form.request_id);
+    let page = Counters { form, error: Some(error), ..page };
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
 /// `GET /studio/document/counters/delete?db=&id=&name=`.
 pub(super) async fn delete_form(visit: Visit, Query(form): Query<CounterForm>) -> Answer {
-    let Counters { frame, rights, which, counters, .. } =
-        Counters::load(&visit, form.which()).await?;
+    let Counters { frame, rights, document, counters, .. } =
+        Counters::load(&visit, form.document_query()).await?;
     let Some(value) = counters.get(&form.name) else {
         return Err(ErrorPage::on(&frame)(Status::not_found("This counter does not exist.")));
     };
     Ok(answer::page(&Confirm {
-        above: which.breadcrumbs("/counters"),
+        above: document.breadcrumbs("/counters"),
         title: format!("Delete the counter “{}”", form.name),
         consequences: vec![format!("Its value ({value}) will be lost. Counters have no history.")],
-        wrong: None,
+        error: None,
         action: "/studio/document/counters/delete",
-        fields: which.fields(&frame, [("name", form.name)]),
+        fields: document.fields(&frame, [("name", form.name)]),
         button: "Delete this counter".to_owned(),
         is_destructive: true,
         why_not: rights.why_not("batch-write").to_owned(),
-        back: which.path("/counters"),
+        back: document.path("/counters"),
         frame,
     }))
 }
@@ -128,5 +132,5 @@ pub(super) async fn delete_form(visit: Visit, Query(form): Query<CounterForm>) -
 pub(super) async fn delete(visit: Visit, FormBody(form): FormBody<CounterForm>) -> Answer {
     let result = form.write(&visit.calls, 0, true).await;
     result.map_err(ErrorPage::of_form(&visit.frame, &form.request_id))?;
-    Ok(notice::done(&form.which().path("/counters"), Notice::CounterDeleted, &form.name))
+    Ok(notice::done(&form.document_query().path("/counters"), Notice::CounterDeleted, &form.name))
 }

@@ -38,7 +38,7 @@ pub(super) struct Selection {
 struct History {
     frame: Frame,
     rights: Rights,
-    which: DocumentQuery,
+    document: DocumentQuery,
     page: String,
     list: ListRevisionsResponse,
     comparison: Option<Comparison>,
@@ -57,36 +57,36 @@ struct Comparison {
 /// `GET /studio/document/history?db=&id=`.
 pub(super) async fn page(
     visit: Visit,
-    Query(which): Query<DocumentQuery>,
+    Query(document): Query<DocumentQuery>,
     Query(selection): Query<Selection>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let list = list(&calls, &which, &selection.page).await.map_err(ErrorPage::on(&frame))?;
-    let comparison = compare(&calls, &which, &selection, &list).await;
+    let list = list(&calls, &document, &selection.page).await.map_err(ErrorPage::on(&frame))?;
+    let comparison = compare(&calls, &document, &selection, &list).await;
     let comparison = comparison.map_err(ErrorPage::on(&frame))?;
-    let rights = Rights::on(&calls, &frame, &which.db).await?;
-    Ok(answer::page(&History { frame, rights, which, page: selection.page, list, comparison }))
+    let rights = Rights::on(&calls, &frame, &document.db).await?;
+    Ok(answer::page(&History { frame, rights, document, page: selection.page, list, comparison }))
 }
 
 /// `GET /studio/document/history/download?db=&id=&version=`.
 pub(super) async fn download(
     visit: Visit,
-    Query(which): Query<DocumentQuery>,
+    Query(document): Query<DocumentQuery>,
     Query(selection): Query<Selection>,
 ) -> Answer {
-    let revision = load(&visit.calls, &which, &selection.version).await;
+    let revision = load(&visit.calls, &document, &selection.version).await;
     Ok(show::json_file(revision.map_err(ErrorPage::on(&visit.frame))?.json))
 }
 
 /// Loads a page of the history, newest first.
 pub(super) async fn list(
     calls: &Calls,
-    which: &DocumentQuery,
+    document: &DocumentQuery,
     page_token: &str,
 ) -> Result<ListRevisionsResponse, Status> {
     let request = ListRevisionsRequest {
-        database: which.db.clone(),
-        id: which.id.clone(),
+        database: document.db.clone(),
+        id: document.id.clone(),
         page_size: PAGE_SIZE,
         page_token: page_token.to_owned(),
         stale_ok: false,
@@ -97,12 +97,12 @@ pub(super) async fn list(
 /// Loads one version with its content.
 pub(super) async fn load(
     calls: &Calls,
-    which: &DocumentQuery,
+    document: &DocumentQuery,
     etag: &str,
 ) -> Result<Revision, Status> {
     let request = GetRevisionRequest {
-        database: which.db.clone(),
-        id: which.id.clone(),
+        database: document.db.clone(),
+        id: document.id.clone(),
         etag: etag.to_owned(),
         stale_ok: false,
     };
@@ -112,14 +112,14 @@ pub(super) async fn load(
 /// Compares the selected versions. Returns `None` if the history has only deletions.
 async fn compare(
     calls: &Calls,
-    which: &DocumentQuery,
+    document: &DocumentQuery,
     selection: &Selection,
     page: &ListRevisionsResponse,
 ) -> Result<Option<Comparison>, Status> {
     let mut choices = page.revisions.clone();
     // The predecessor of the last row is on the next page, and the current version is on the first.
     if !page.next_page_token.is_empty() {
-        choices.extend(list(calls, which, &page.next_page_token).await?.revisions);
+        choices.extend(list(calls, document, &page.next_page_token).await?.revisions);
     }
     choices.retain(|it| !it.deleted);
     let or = |etag: &str, default: Option<&Revision>| match etag {
@@ -127,13 +127,13 @@ async fn compare(
         etag => Some(etag.to_owned()),
     };
     let Some(etag) = or(&selection.version, choices.first()) else { return Ok(None) };
-    let version = load(calls, which, &etag).await?;
+    let version = load(calls, document, &etag).await?;
     let base = match or(&selection.base, choices.iter().skip_while(|it| it.etag != etag).nth(1)) {
-        Some(base) => load(calls, which, &base).await?,
+        Some(base) => load(calls, document, &base).await?,
         None => Revision::default(),
     };
     if !selection.page.is_empty() {
-        let newest = list(calls, which, "").await?.revisions;
+        let newest = list(calls, document, "").await?.revisions;
         choices.splice(..0, newest.into_iter().filter(|it| it.current));
     }
     choices.retain(|it| it.etag != etag);
@@ -174,11 +174,11 @@ impl History {
     }
 
     fn link(&self, suffix: &str, revision: &Revision) -> String {
-        self.which.path_with(suffix, &[("version", &revision.etag), ("page", &self.page)])
+        self.document.path_with(suffix, &[("version", &revision.etag), ("page", &self.page)])
     }
 
     fn older(&self) -> String {
-        self.which.path_with("/history", &[("page", &self.list.next_page_token)])
+        self.document.path_with("/history", &[("page", &self.list.next_page_token)])
     }
 
     fn time(&self, revision: &Revision) -> String {

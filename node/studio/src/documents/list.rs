@@ -40,19 +40,19 @@ const ID_CHARS_MAX: usize = 120;
 struct List {
     frame: Frame,
     rights: Rights,
-    asked: PageRequest,
+    request: PageRequest,
     databases: Vec<String>,
     counted: Option<Totals>,
     columns: Vec<Column>,
     rows: Vec<Row>,
     next: String,
     export: String,
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
 impl List {
     fn deleted(&self) -> String {
-        super::restore::deleted_path(&self.asked.db, "")
+        super::restore::deleted_path(&self.request.db, "")
     }
 
     /// Returns the current column names, for use as the form field's placeholder.
@@ -95,67 +95,67 @@ struct Collection {
 }
 
 /// `GET /studio/documents`.
-pub(crate) async fn page(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn page(visit: Visit, Query(requested): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
-    let mut asked = asked.of_one_database();
+    let mut requested = requested.of_one_database();
     let request = ListDatabasesRequest { page_size: DATABASES_MAX, page_token: String::new() };
     let found = calls.databases().list_databases(request).await.map_err(ErrorPage::on(&frame))?;
     let databases = found.into_inner().databases;
-    if asked.db.is_empty() {
-        asked.db = first(&databases).unwrap_or_default();
+    if requested.db.is_empty() {
+        requested.db = first(&databases).unwrap_or_default();
     }
     let mut databases: Vec<String> = databases.into_iter().map(|it| it.name).collect();
-    if asked.db.is_empty() {
-        return Ok(answer::page(&List::empty(frame, asked, databases)));
+    if requested.db.is_empty() {
+        return Ok(answer::page(&List::empty(frame, requested, databases)));
     }
-    if !databases.iter().any(|it| it.eq_ignore_ascii_case(&asked.db)) {
-        databases.push(asked.db.clone());
+    if !databases.iter().any(|it| it.eq_ignore_ascii_case(&requested.db)) {
+        databases.push(requested.db.clone());
     }
-    let rights = Rights::on(&calls, &frame, &asked.db).await?;
-    let listing = async { calls.documents().list_documents(asked.request()).await };
-    let (listed, counted) = tokio::join!(listing, counted(&calls, &rights, &asked));
-    let (listed, code, wrong) = match listed {
+    let rights = Rights::on(&calls, &frame, &requested.db).await?;
+    let listing = async { calls.documents().list_documents(requested.request()).await };
+    let (listed, counted) = tokio::join!(listing, counted(&calls, &rights, &requested));
+    let (listed, code, error) = match listed {
         Ok(listed) => (listed.into_inner(), StatusCode::OK, None),
         Err(status) => {
             let (code, _) = answer::as_http(status.code());
             (ListDocumentsResponse::default(), code, Some(answer::field(&status).1))
         }
     };
-    let columns = match columns::chosen(&asked.columns) {
+    let columns = match columns::chosen(&requested.columns) {
         none if none.is_empty() => {
             columns::of_documents(listed.documents.iter().map(|it| it.json.as_slice()))
         }
         chosen => chosen,
     };
-    let export = asked.export(&digest(&listed.documents));
+    let export = requested.export(&digest(&listed.documents));
     let page = List {
-        next: asked.next(&listed.next_page_token),
-        rows: listed.documents.iter().map(|it| row(&asked.db, it, &columns)).collect(),
+        next: requested.next(&listed.next_page_token),
+        rows: listed.documents.iter().map(|it| row(&requested.db, it, &columns)).collect(),
         columns: columns.into_iter().map(Column::of).collect(),
         frame,
         rights,
-        asked,
+        request: requested,
         databases,
         counted,
         export,
-        wrong,
+        error,
     };
     Ok(answer::page_with(code, &page))
 }
 
 impl List {
-    fn empty(frame: Frame, asked: PageRequest, databases: Vec<String>) -> Self {
+    fn empty(frame: Frame, request: PageRequest, databases: Vec<String>) -> Self {
         Self {
             frame,
             rights: Rights::none(),
-            asked,
+            request,
             databases,
             counted: None,
             columns: Vec::new(),
             rows: Vec::new(),
             next: String::new(),
             export: String::new(),
-            wrong: None,
+            error: None,
         }
     }
 }
@@ -168,26 +168,26 @@ fn first(databases: &[Database]) -> Option<String> {
 
 /// Returns the statistics, or `None` if the user may not see them or the call fails or takes too long. The page works
 /// without them.
-async fn counted(calls: &Calls, rights: &Rights, asked: &PageRequest) -> Option<Totals> {
+async fn counted(calls: &Calls, rights: &Rights, requested: &PageRequest) -> Option<Totals> {
     if !rights.may("view-statistics") {
         return None;
     }
     let mut request = Request::new(GetDatabaseStatisticsRequest {
-        name: asked.db.clone(),
+        name: requested.db.clone(),
         page_size: COLLECTIONS_MAX,
         page_token: String::new(),
         stale_ok: false,
     });
     request.set_timeout(PATIENCE);
     let answer = calls.databases().get_database_statistics(request).await.ok()?.into_inner();
-    Some(Totals::of(answer, asked))
+    Some(Totals::of(answer, requested))
 }
 
 impl Totals {
-    fn of(answer: GetDatabaseStatisticsResponse, asked: &PageRequest) -> Self {
+    fn of(answer: GetDatabaseStatisticsResponse, request: &PageRequest) -> Self {
         let collection = |it: rookery_proto::database::v1::CollectionStatistics| Collection {
-            current: !it.name.is_empty() && it.name == asked.collection,
-            path: if it.name.is_empty() { String::new() } else { asked.of_collection(&it.name) },
+            current: !it.name.is_empty() && it.name == request.collection,
+            path: if it.name.is_empty() { String::new() } else { request.of_collection(&it.name) },
             name: invisible_characters::pieces(&it.name, CELL_CHARS_MAX),
             documents: words::count(it.documents),
         };
@@ -196,7 +196,7 @@ impl Totals {
             bytes: words::bytes(answer.bytes),
             collections: answer.collections.into_iter().map(collection).collect(),
             more: !answer.next_page_token.is_empty(),
-            all: format!("/studio/database{}", words::query(&[("db", &asked.db)])),
+            all: format!("/studio/database{}", words::query(&[("db", &request.db)])),
         }
     }
 }
@@ -233,12 +233,12 @@ fn digest(documents: &[Document]) -> String {
 }
 
 /// `GET /studio/documents/export`: the displayed rows as JSON lines, in the format that `rookery doc bulk` reads.
-pub(crate) async fn export(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn export(visit: Visit, Query(request): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
     let refused = ErrorPage::on(&frame);
-    let listed = calls.documents().list_documents(asked.request()).await.map_err(&refused)?;
+    let listed = calls.documents().list_documents(request.request()).await.map_err(&refused)?;
     let documents = listed.into_inner().documents;
-    if !asked.rows.is_empty() && asked.rows != digest(&documents) {
+    if !request.rows.is_empty() && request.rows != digest(&documents) {
         let why = "These documents have changed since the page was opened. Reload the page and export again.";
         return Err(refused(Status::aborted(why)));
     }
@@ -323,7 +323,7 @@ mod tests {
         let chars =
             |pieces: &[Piece]| pieces.iter().map(|it| it.text.chars().count()).sum::<usize>();
         assert_eq!(chars(&row.cells[0]), CELL_CHARS_MAX + 1);
-        assert_eq!(row.cells[1].iter().filter(|piece| piece.odd).count(), 1);
+        assert_eq!(row.cells[1].iter().filter(|piece| piece.is_invisible).count(), 1);
         assert_eq!(chars(&row.id), ID_CHARS_MAX + 1);
         assert!(row.path.ends_with(&"i".repeat(512)), "the link is not truncated");
         assert_eq!(row.bytes, "97.7 KiB");

@@ -66,8 +66,8 @@ impl PageRequest {
     /// Returns the link to the first page of a collection, or of all documents if `collection` is empty.
     #[must_use]
     pub(crate) fn of_collection(&self, collection: &str) -> String {
-        let asked = Self { collection: collection.to_owned(), ..self.clone() };
-        asked.first()
+        let request = Self { collection: collection.to_owned(), ..self.clone() };
+        request.first()
     }
 
     /// Returns the path of the first page.
@@ -152,7 +152,7 @@ impl PageRequest {
 mod tests {
     use super::*;
 
-    fn asked(page: &str, back: &str) -> PageRequest {
+    fn page_request(page: &str, back: &str) -> PageRequest {
         let (page, back) = (page.to_owned(), back.to_owned());
         PageRequest {
             db: "sales".to_owned(),
@@ -174,11 +174,11 @@ mod tests {
             ("t2", "", "t3", "&page=t3&back=t2", ""),
             ("t2", ",,", "t3", "&page=t3&back=t2", ""),
         ] {
-            let asked = asked(page, back);
+            let request = page_request(page, back);
             let full =
                 |it: &str| if it.starts_with('&') { format!("{HERE}{it}") } else { it.to_owned() };
-            assert_eq!(asked.next(next), full(expected_next), "{page} {back}");
-            assert_eq!(asked.previous(), full(expected_previous), "{page} {back}");
+            assert_eq!(request.next(next), full(expected_next), "{page} {back}");
+            assert_eq!(request.previous(), full(expected_previous), "{page} {back}");
         }
     }
 
@@ -186,17 +186,18 @@ mod tests {
     fn switching_databases_resets_the_filters() {
         for (of, kept) in [("", true), ("sales", true), ("SALES", true), ("stock", false)] {
             let (collection, columns) = ("C".to_owned(), "name".to_owned());
-            let asked = PageRequest { collection, columns, of: of.to_owned(), ..asked("t1", ".") };
-            let asked = asked.of_one_database();
-            assert_eq!((asked.db.as_str(), asked.is_filtered()), ("sales", kept), "{of}");
-            assert_eq!(asked.page.is_empty(), !kept, "{of}");
+            let request =
+                PageRequest { collection, columns, of: of.to_owned(), ..page_request("t1", ".") };
+            let request = request.of_one_database();
+            assert_eq!((request.db.as_str(), request.is_filtered()), ("sales", kept), "{of}");
+            assert_eq!(request.page.is_empty(), !kept, "{of}");
         }
     }
 
     #[test]
     fn page_history_is_bounded() {
         let many: Vec<String> = (0..40).map(|n| format!("t{n}")).collect();
-        let next = asked("here", &many.join(",")).next("after");
+        let next = page_request("here", &many.join(",")).next("after");
         assert!(
             next.ends_with(&format!(
                 "&back={}",
@@ -205,25 +206,28 @@ mod tests {
             "{next}"
         );
         let long = vec!["x".repeat(2_000); 8].join(",");
-        assert!(asked("here", &long).next("after").len() < BACK_BYTES_MAX + 200);
+        assert!(page_request("here", &long).next("after").len() < BACK_BYTES_MAX + 200);
     }
 
     #[test]
     fn links_preserve_only_the_requested_parameters() {
-        let asked = PageRequest {
+        let request = PageRequest {
             columns: "name,address.city".to_owned(),
             collection: "Ö \"<".to_owned(),
             rows: "r".to_owned(),
-            ..asked("t1", ".")
+            ..page_request("t1", ".")
         };
         let query = "db=sales&prefix=a%26b&collection=%C3%96%20%22%3C&columns=name%2Caddress.city";
-        assert_eq!(asked.first(), format!("/studio/documents?{query}"));
+        assert_eq!(request.first(), format!("/studio/documents?{query}"));
         assert_eq!(
-            asked.export("abc"),
+            request.export("abc"),
             format!("/studio/documents/export?{query}&page=t1&rows=abc")
         );
         let other = query.replace("%C3%96%20%22%3C", "X");
-        assert_eq!(asked.of_collection("X"), format!("/studio/documents?{other}"));
-        assert_eq!(asked.create(), "/studio/documents/create?db=sales&collection=%C3%96%20%22%3C");
+        assert_eq!(request.of_collection("X"), format!("/studio/documents?{other}"));
+        assert_eq!(
+            request.create(),
+            "/studio/documents/create?db=sales&collection=%C3%96%20%22%3C"
+        );
     }
 }

@@ -42,13 +42,14 @@ pub(super) struct HistoryForm {
 /// `GET /studio/document/restore?db=&id=&version=`.
 pub(super) async fn form(
     visit: Visit,
-    Query(which): Query<DocumentQuery>,
+    Query(document): Query<DocumentQuery>,
     Query(selection): Query<Selection>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let revision = find(&calls, &which, &selection.version).await.map_err(ErrorPage::on(&frame))?;
-    let etag = version::current_etag(&calls, &which).await.map_err(ErrorPage::on(&frame))?;
-    let rights = Rights::on(&calls, &frame, &which.db).await?;
+    let revision =
+        find(&calls, &document, &selection.version).await.map_err(ErrorPage::on(&frame))?;
+    let etag = version::current_etag(&calls, &document).await.map_err(ErrorPage::on(&frame))?;
+    let rights = Rights::on(&calls, &frame, &document.db).await?;
     let time = words::moment(revision.modified_unix_ms);
     let effect = match etag.as_str() {
         "" => "The document will be recreated without its counters.",
@@ -57,30 +58,30 @@ pub(super) async fn form(
         }
     };
     Ok(answer::page(&Confirm {
-        above: which.breadcrumbs("/history"),
-        title: format!("Restore {}", which.id),
+        above: document.breadcrumbs("/history"),
+        title: format!("Restore {}", document.id),
         consequences: vec![
             format!("The content and collection from {time} UTC will be saved as a new version."),
             effect.to_owned(),
             "The expiry time of this version is restored, unless it has passed. The refresh time is cleared.".to_owned(),
         ],
-        wrong: None,
+        error: None,
         action: "/studio/document/restore",
-        fields: which.fields(&frame, [("version", revision.etag), ("etag", etag)]),
+        fields: document.fields(&frame, [("version", revision.etag), ("etag", etag)]),
         button: "Restore".to_owned(),
         is_destructive: false,
         why_not: rights.why_not("revert-revisions").to_owned(),
-        back: which.path("/history"),
+        back: document.path("/history"),
         frame,
     }))
 }
 
 /// Returns the version with this etag, or the newest old version if the etag is empty.
-async fn find(calls: &Calls, which: &DocumentQuery, etag: &str) -> Result<Revision, Status> {
+async fn find(calls: &Calls, document: &DocumentQuery, etag: &str) -> Result<Revision, Status> {
     if !etag.is_empty() {
-        return history::load(calls, which, etag).await;
+        return history::load(calls, document, etag).await;
     }
-    let revisions = history::list(calls, which, "").await?.revisions;
+    let revisions = history::list(calls, document, "").await?.revisions;
     let newest = revisions.into_iter().find(|it| !it.deleted && !it.current);
     newest.ok_or_else(|| Status::not_found("This document has no old versions to restore."))
 }
@@ -108,48 +109,48 @@ pub(super) async fn submit(visit: Visit, FormBody(form): FormBody<HistoryForm>) 
 /// `GET /studio/document/history/delete?db=&id=`.
 pub(super) async fn delete_history_form(
     visit: Visit,
-    Query(which): Query<DocumentQuery>,
+    Query(document): Query<DocumentQuery>,
 ) -> Answer {
     let Visit { calls, frame } = visit;
-    let list = history::list(&calls, &which, "").await.map_err(ErrorPage::on(&frame))?;
-    let rights = Rights::on(&calls, &frame, &which.db).await?;
+    let list = history::list(&calls, &document, "").await.map_err(ErrorPage::on(&frame))?;
+    let rights = Rights::on(&calls, &frame, &document.db).await?;
     let effect = match list.revisions.iter().any(|it| it.current) {
         true => "The current version is kept.",
         false => "The deleted document can then no longer be restored.",
     };
     Ok(answer::page(&Confirm {
-        above: which.breadcrumbs("/history"),
-        title: format!("Delete the history of {}", which.id),
+        above: document.breadcrumbs("/history"),
+        title: format!("Delete the history of {}", document.id),
         consequences: vec![
             "All old versions will be deleted. This cannot be undone.".to_owned(),
             effect.to_owned(),
         ],
-        wrong: None,
+        error: None,
         action: "/studio/document/history/delete",
-        fields: which.fields(&frame, []),
+        fields: document.fields(&frame, []),
         button: "Delete history".to_owned(),
         is_destructive: true,
         why_not: rights.why_not("delete-revisions").to_owned(),
-        back: which.path("/history"),
+        back: document.path("/history"),
         frame,
     }))
 }
 
 /// `POST /studio/document/history/delete`.
 pub(super) async fn delete_history(visit: Visit, FormBody(form): FormBody<HistoryForm>) -> Answer {
-    let which = DocumentQuery { db: form.db, id: form.id };
+    let document = DocumentQuery { db: form.db, id: form.id };
     let request = DeleteRevisionsRequest {
-        database: which.db.clone(),
-        id: which.id.clone(),
+        database: document.db.clone(),
+        id: document.id.clone(),
         request_id: form.request_id.clone(),
     };
     let result = visit.calls.revisions().delete_revisions(request).await;
     result.map_err(ErrorPage::of_form(&visit.frame, &form.request_id))?;
-    let path = match version::current_etag(&visit.calls, &which).await.as_deref() {
-        Ok("") => deleted_path(&which.db, ""),
-        _ => which.path("/history"),
+    let path = match version::current_etag(&visit.calls, &document).await.as_deref() {
+        Ok("") => deleted_path(&document.db, ""),
+        _ => document.path("/history"),
     };
-    Ok(notice::done(&path, Notice::HistoryDeleted, &which.id))
+    Ok(notice::done(&path, Notice::HistoryDeleted, &document.id))
 }
 
 #[derive(Template)]
@@ -162,7 +163,7 @@ struct Deleted {
 }
 
 impl Deleted {
-    fn which(&self, document: &DeletedDocument) -> DocumentQuery {
+    fn document_query(&self, document: &DeletedDocument) -> DocumentQuery {
         DocumentQuery { db: self.query.db.clone(), id: document.id.clone() }
     }
 

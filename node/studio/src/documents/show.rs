@@ -67,7 +67,7 @@ pub(super) struct Show {
     /// Whether the text is stored on one line but pretty-printed for editing.
     pub one_line: bool,
     pub times: Times,
-    pub wrong: Option<FormError>,
+    pub error: Option<FormError>,
     pub json_error: Option<JsonError>,
     /// What someone else changed in the meantime.
     pub conflict: Option<Conflict>,
@@ -199,7 +199,7 @@ impl Show {
         invisible_characters::hidden(&self.text(), HIDDEN_MAX).1
     }
 
-    fn which(&self) -> DocumentQuery {
+    fn document_query(&self) -> DocumentQuery {
         DocumentQuery { db: self.db.clone(), id: self.document.id.clone() }
     }
 
@@ -222,32 +222,32 @@ impl Show {
 
 /// Loads the current version of a document.
 pub(super) async fn found(calls: &Calls, database: &str, id: &str) -> Result<Document, Status> {
-    let asked =
+    let request =
         GetDocumentRequest { database: database.to_owned(), id: id.to_owned(), stale_ok: false };
-    let found = calls.documents().get_document(asked).await?.into_inner().document;
+    let found = calls.documents().get_document(request).await?.into_inner().document;
     found.ok_or_else(|| Status::not_found("The response does not contain a document."))
 }
 
 /// `GET /studio/document?db=&id=`.
-pub(crate) async fn page(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
-    stored(visit, which, None).await
+pub(crate) async fn page(visit: Visit, Query(document): Query<DocumentQuery>) -> Answer {
+    stored(visit, document, None).await
 }
 
 /// Renders the page for a stored document, including the error if a change was rejected.
-pub(super) async fn stored(visit: Visit, which: DocumentQuery, wrong: Option<Status>) -> Answer {
+pub(super) async fn stored(visit: Visit, query: DocumentQuery, error: Option<Status>) -> Answer {
     let Visit { calls, frame } = visit;
-    let document = found(&calls, &which.db, &which.id).await;
+    let document = found(&calls, &query.db, &query.id).await;
     let document = document.map_err(ErrorPage::before_change(&frame))?;
-    let rights = Rights::on(&calls, &frame, &which.db).await?;
-    let code = wrong.as_ref().map_or(StatusCode::OK, |it| answer::as_http(it.code()).0);
+    let rights = Rights::on(&calls, &frame, &query.db).await?;
+    let code = error.as_ref().map_or(StatusCode::OK, |it| answer::as_http(it.code()).0);
     let page = Show {
-        wrong: wrong.map(|status| FormError::of(&frame, &status, "")),
+        error: error.map(|status| FormError::of(&frame, &status, "")),
         request_id: frame.request_id(),
         one_line: layout::is_one_line(&document.json),
         times: Times::of(&document),
         json_error: None,
         conflict: None,
-        db: which.db,
+        db: query.db,
         document,
         rights,
         frame,
@@ -256,9 +256,9 @@ pub(super) async fn stored(visit: Visit, which: DocumentQuery, wrong: Option<Sta
 }
 
 /// `GET /studio/document/download?db=&id=`: the document's bytes as a file.
-pub(crate) async fn download(visit: Visit, Query(which): Query<DocumentQuery>) -> Answer {
+pub(crate) async fn download(visit: Visit, Query(query): Query<DocumentQuery>) -> Answer {
     let Visit { calls, frame } = visit;
-    let document = found(&calls, &which.db, &which.id).await.map_err(ErrorPage::on(&frame))?;
+    let document = found(&calls, &query.db, &query.id).await.map_err(ErrorPage::on(&frame))?;
     Ok(json_file(document.json))
 }
 
@@ -275,24 +275,24 @@ pub(super) fn json_file(json: Vec<u8>) -> Response {
 }
 
 /// `GET /studio/documents/create?db=`.
-pub(crate) async fn create_form(visit: Visit, Query(asked): Query<PageRequest>) -> Answer {
+pub(crate) async fn create_form(visit: Visit, Query(request): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
-    let rights = Rights::on(&calls, &frame, &asked.db).await?;
+    let rights = Rights::on(&calls, &frame, &request.db).await?;
     let request_id = frame.request_id();
     let document = Document {
-        collection: asked.collection,
+        collection: request.collection,
         json: b"{\n  \n}".to_vec(),
         ..Document::default()
     };
     let page = Show {
         frame,
         rights,
-        db: asked.db,
+        db: request.db,
         document,
         one_line: false,
         times: Times::default(),
         json_error: None,
-        wrong: None,
+        error: None,
         conflict: None,
         request_id,
     };

@@ -18,11 +18,11 @@ use crate::{
 /// `GET /studio/document/version?db=&id=`. Makes a single call; the page layout is loaded only for an error.
 pub(super) async fn poll(
     State(contract): State<Contract>,
-    Query(which): Query<DocumentQuery>,
+    Query(document): Query<DocumentQuery>,
     mut parts: Parts,
 ) -> Result<String, Response> {
     let calls = contract.calls(&parts.extensions, &parts.headers);
-    let status = match current_etag(&calls, &which).await {
+    let status = match current_etag(&calls, &document).await {
         Ok(etag) => return Ok(etag),
         Err(status) => status,
     };
@@ -31,15 +31,18 @@ pub(super) async fn poll(
 }
 
 /// Returns the etag without transferring the content; empty if the document does not exist.
-pub(super) async fn current_etag(calls: &Calls, which: &DocumentQuery) -> Result<String, Status> {
+pub(super) async fn current_etag(
+    calls: &Calls,
+    document: &DocumentQuery,
+) -> Result<String, Status> {
     // An ID sorts before all other IDs that start with it.
     let request = ListDocumentsRequest {
-        database: which.db.clone(),
-        prefix: which.id.clone(),
+        database: document.db.clone(),
+        prefix: document.id.clone(),
         page_size: 1,
         ids_only: true,
         ..Default::default()
     };
     let documents = calls.documents().list_documents(request).await?.into_inner().documents;
-    Ok(documents.into_iter().find(|it| it.id == which.id).map(|it| it.etag).unwrap_or_default())
+    Ok(documents.into_iter().find(|it| it.id == document.id).map(|it| it.etag).unwrap_or_default())
 }

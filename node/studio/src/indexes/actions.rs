@@ -109,7 +109,7 @@ pub(super) async fn confirm(visit: Visit, Query(form): Query<Form>) -> Answer {
         ],
         title: format!("{} {name}", action.label()),
         consequences: consequences.into_iter().map(str::to_owned).collect(),
-        wrong: None,
+        error: None,
         action: "/studio/index/action",
         button: format!("{} this index", action.label()),
         is_destructive,

@@ -67,7 +67,7 @@ struct Page {
     rights: Rights,
     form: Form,
     collections: Vec<CollectionStatistics>,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
     /// The name of the input that caused the error; empty if unknown.
     invalid: String,
 }
@@ -128,27 +128,27 @@ pub(super) async fn submit(
     let Err(status) = visit.calls.indexes().put_index(request).await else {
         return Ok(notice::done(&super::path(&form.db, &name), Notice::IndexSaved, &name));
     };
-    let mut wrong = FormError::of(&visit.frame, &status, &form.request_id);
+    let mut error = FormError::of(&visit.frame, &status, &form.request_id);
     if status.code() == Code::Aborted && form.revision == 0 {
-        wrong.field = "definition.name".to_owned();
-        wrong.why = "An index with this name already exists. Choose another name.".to_owned();
+        error.field = "definition.name".to_owned();
+        error.why = "An index with this name already exists. Choose another name.".to_owned();
     } else if status.code() == Code::Aborted {
         match load_latest(&visit.calls, &form.db, &name).await {
             Ok(current) => {
                 form.revision = current.revision;
-                wrong.why = conflict_message(&Definition::of(&current));
+                error.why = conflict_message(&Definition::of(&current));
             }
             Err(missing) if missing.code() == Code::NotFound => {
                 form.revision = 0;
-                wrong.why = "Someone else deleted this index. You can create it again.".to_owned();
+                error.why = "Someone else deleted this index. You can create it again.".to_owned();
             }
             Err(_) => {}
         }
     }
-    form.request_id = wrong.request_id(&visit.frame, &form.request_id);
+    form.request_id = error.request_id(&visit.frame, &form.request_id);
     // If the form cannot be shown again, the error page must still report the outcome of the change.
-    let fallback = ErrorPage::told(&visit.frame, &status, wrong.clone());
-    render(visit, answer::as_http(status.code()).0, form, Some(wrong)).await.or(Err(fallback))
+    let fallback = ErrorPage::with_error(&visit.frame, &status, error.clone());
+    render(visit, answer::as_http(status.code()).0, form, Some(error)).await.or(Err(fallback))
 }
 
 fn conflict_message(current: &Definition) -> String {
@@ -160,7 +160,7 @@ fn conflict_message(current: &Definition) -> String {
     )
 }
 
-async fn render(visit: Visit, code: StatusCode, form: Form, wrong: Option<FormError>) -> Answer {
+async fn render(visit: Visit, code: StatusCode, form: Form, error: Option<FormError>) -> Answer {
     let Visit { calls, frame } = visit;
     let rights = Rights::on(&calls, &frame, &form.db).await?;
     let collections = match rights.may("view-statistics") {
@@ -168,8 +168,8 @@ async fn render(visit: Visit, code: StatusCode, form: Form, wrong: Option<FormEr
         false => Vec::new(),
     };
     // The input for `definition.fields[1].path` is `fields1`.
-    let field = wrong.as_ref().and_then(|wrong| wrong.field.split('.').nth(1));
+    let field = error.as_ref().and_then(|error| error.field.split('.').nth(1));
     let invalid = field.unwrap_or_default().replace(['[', ']'], "");
-    let wrong = wrong.map(FormError::without_field);
-    Ok(answer::page_with(code, &Page { frame, rights, form, collections, wrong, invalid }))
+    let error = error.map(FormError::without_field);
+    Ok(answer::page_with(code, &Page { frame, rights, form, collections, error, invalid }))
 }

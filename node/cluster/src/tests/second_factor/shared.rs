@@ -48,9 +48,9 @@ fn all_certificates_of_an_entry_share_a_second_factor_and_its_session() {
         let again = open(replica.session("n4", step(NOW)));
         replica.no(Cert("n3"), again, "SECOND_FACTOR_CODE_USED", "");
         for name in ["carol", "x", "n4", "x", "carol"] {
-            replica.ok(Cert("n1"), wrong(name));
+            replica.ok(Cert("n1"), wrong_code(name));
         }
-        replica.no(Cert("n1"), wrong("n4"), "SECOND_FACTOR_LOCKED", "");
+        replica.no(Cert("n1"), wrong_code("n4"), "SECOND_FACTOR_LOCKED", "");
 
         let before = replica.registry();
         replica.ok(Cert("x"), end());

@@ -108,11 +108,11 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
         ("clearance", "user"),
         ("grant:sales", "admin"),
     ]));
-    let asked = root.send(EDIT, &entered).await;
-    asked
+    let confirmation = root.send(EDIT, &entered).await;
+    confirmation
         .has(200, "This grants the holder more permissions")
         .has(200, "Your changes have not been saved yet");
-    let main = asked.text();
+    let main = confirmation.text();
     let main = between(&main, "<main", "</main>");
     for kind in ["type=\"text\"", "type=\"radio\"", "<select", "<textarea"] {
         assert!(!main.contains(kind), "{kind} is editable on the confirmation page");
@@ -129,7 +129,7 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
         (("confirmed", &before.etag), "<td class=\"wrap\">Admin"),
         (("confirmed", ""), "<td class=\"wrap\">Admin"),
     ] {
-        let mut forged = asked.hidden();
+        let mut forged = confirmation.hidden();
         forged.extend(fields(&[changed]));
         let again = root.send(EDIT, &forged).await;
         again.has(200, "<h1>Confirm changes to somebody</h1>").has(200, differs);
@@ -140,21 +140,21 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
     let boss = identity("boss");
     fixture.register(&boss, Clearance::ClusterAdmin, &[]).await;
     let mut other = Browser::of(&fixture, Some(&boss)).await;
-    other.send(EDIT, &asked.hidden()).await.has(200, "Your changes have not been saved yet");
+    other.send(EDIT, &confirmation.hidden()).await.has(200, "Your changes have not been saved yet");
     assert_eq!(fixture.certificate(&t).await, before);
 
     // Going back to the form keeps the values. Confirming the values that were shown saves them.
-    let mut back = asked.hidden();
+    let mut back = confirmation.hidden();
     back.extend(fields(&[("change", "yes")]));
     let form = root.send(EDIT, &back).await;
     form.has(200, "value=\"admin\" aria-label=\"Admin on sales\" checked").has(200, "Save");
     assert_eq!(fixture.certificate(&t).await, before);
     let page = format!("/studio/certificate?t={t}");
-    root.send(EDIT, &asked.hidden()).await.leads_to(&page);
+    root.send(EDIT, &confirmation.hidden()).await.leads_to(&page);
     assert_eq!(fixture.certificate(&t).await.grants[0].access, i32::from(Access::Admin));
     root.get(&page).await.has(200, "Certificate “somebody” saved.");
     // A confirmation is not valid for a different version of the certificate.
-    let stale = root.send(EDIT, &asked.hidden()).await;
+    let stale = root.send(EDIT, &confirmation.hidden()).await;
     stale.has(409, "Someone else made the same changes");
 }
 
@@ -173,10 +173,12 @@ async fn going_back_to_the_form_does_not_undo_a_concurrent_change() {
         ..Default::default()
     };
     fixture.as_root().await.security().edit_certificate(theirs).await.unwrap();
-    let asked = root.send(EDIT, &mine).await;
-    asked.has(409, "Someone else changed this certificate").has(409, "<td class=\"wrap\">theirs");
+    let confirmation = root.send(EDIT, &mine).await;
+    confirmation
+        .has(409, "Someone else changed this certificate")
+        .has(409, "<td class=\"wrap\">theirs");
     // Going back to the form keeps its original, outdated etag, so resubmitting it reports the conflict again.
-    let mut back = asked.hidden();
+    let mut back = confirmation.hidden();
     back.extend(fields(&[("change", "yes")]));
     let mut form = root.send(EDIT, &back).await.hidden();
     form.extend(fields(&[("name", "somebody"), ("clearance", "user"), ("owner", "me")]));
@@ -197,14 +199,17 @@ async fn self_demotion_needs_its_own_confirmation() {
     let mut browser = Browser::of(&fixture, Some(&boss)).await;
     let mut entered = browser.get(&format!("{EDIT}?t={t}")).await.hidden();
     entered.extend(fields(&[("name", "boss"), ("clearance", "operator")]));
-    let asked = browser.send(EDIT, &entered).await;
-    asked.has(200, "You are reducing your own permissions");
-    let mut lower = asked.hidden();
+    let confirmation = browser.send(EDIT, &entered).await;
+    confirmation.has(200, "You are reducing your own permissions");
+    let mut lower = confirmation.hidden();
     lower.extend(fields(&[("clearance", "user")]));
     let again = browser.send(EDIT, &lower).await;
     again.has(200, "You are reducing your own permissions").has(200, "<td class=\"wrap\">User");
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::ClusterAdmin));
-    browser.send(EDIT, &asked.hidden()).await.leads_to(&format!("/studio/certificate?t={t}"));
+    browser
+        .send(EDIT, &confirmation.hidden())
+        .await
+        .leads_to(&format!("/studio/certificate?t={t}"));
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::Operator));
 }
 
@@ -321,24 +326,24 @@ async fn overwrite_is_reviewed_and_confirmed_like_an_edit() {
     let mut plain = form(&alice, "alice");
     plain.remove("overwrite");
     browser.send(REGISTER, &plain).await.has(409, "is already registered as");
-    let asked = browser.send(REGISTER, &form(&alice, "alice")).await;
-    asked
+    let confirmation = browser.send(REGISTER, &form(&alice, "alice")).await;
+    confirmation
         .has(200, "This certificate is already registered")
         .has(200, "<td class=\"wrap\">Operator");
-    let mut forged = asked.hidden();
+    let mut forged = confirmation.hidden();
     forged.extend(fields(&[("clearance", "cluster-admin")]));
     browser.send(REGISTER, &forged).await.has(200, "<td class=\"wrap\">Cluster Admin");
-    let mut back = asked.hidden();
+    let mut back = confirmation.hidden();
     back.extend(fields(&[("change", "yes")]));
     browser.send(REGISTER, &back).await.has(200, "value=\"operator\" checked");
     assert_eq!(fixture.certificate(&t).await, before);
-    browser.send(REGISTER, &asked.hidden()).await.has(200, "“alice” registered");
+    browser.send(REGISTER, &confirmation.hidden()).await.has(200, "“alice” registered");
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::Operator));
 
     // Replacing the caller's own entry is possible after a warning.
     let t = boss.thumbprint().to_string();
-    let asked = browser.send(REGISTER, &form(&boss, "boss")).await;
-    let own = browser.send(REGISTER, &asked.hidden()).await;
+    let confirmation = browser.send(REGISTER, &form(&boss, "boss")).await;
+    let own = browser.send(REGISTER, &confirmation.hidden()).await;
     own.has(200, "You are reducing your own permissions");
     assert_eq!(fixture.certificate(&t).await.clearance, i32::from(Clearance::ClusterAdmin));
     browser.send(REGISTER, &own.hidden()).await.has(200, "“boss” registered");
@@ -350,8 +355,8 @@ async fn overwrite_is_reviewed_and_confirmed_like_an_edit() {
         ..Default::default()
     };
     fixture.as_root().await.security().disable_certificate(disable).await.unwrap();
-    let asked = browser.send(REGISTER, &form(&alice, "ann")).await;
-    let done = browser.send(REGISTER, &asked.hidden()).await;
+    let confirmation = browser.send(REGISTER, &form(&alice, "ann")).await;
+    let done = browser.send(REGISTER, &confirmation.hidden()).await;
     done.has(200, "The holder cannot log in yet").has(200, "the certificate is disabled");
 }
 

@@ -13,7 +13,7 @@ struct Page {
     frame: Frame,
     settings: ChangeFeed,
     form: Form,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 #[derive(Clone)]
@@ -63,7 +63,7 @@ impl Settings for ChangeFeed {
         calls.databases().set_database_settings(request).await.map(drop)
     }
 
-    fn view(self, frame: Frame, form: Form, wrong: Option<FormError>) -> impl Template {
-        Page { frame, settings: self, form, wrong }
+    fn view(self, frame: Frame, form: Form, error: Option<FormError>) -> impl Template {
+        Page { frame, settings: self, form, error }
     }
 }

@@ -15,7 +15,7 @@ struct Page {
     frame: Frame,
     settings: Expiration,
     form: Form,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl Page {
@@ -83,7 +83,7 @@ impl Settings for Expiration {
         calls.databases().set_expiration_settings(request).await.map(drop)
     }
 
-    fn view(self, frame: Frame, form: Form, wrong: Option<FormError>) -> impl Template {
-        Page { frame, settings: self, form, wrong }
+    fn view(self, frame: Frame, form: Form, error: Option<FormError>) -> impl Template {
+        Page { frame, settings: self, form, error }
     }
 }

@@ -15,7 +15,7 @@ struct Page {
     frame: Frame,
     settings: Revisions,
     form: Form,
-    wrong: Option<FormError>,
+    error: Option<FormError>,
 }
 
 impl Page {
@@ -80,8 +80,8 @@ impl Settings for Revisions {
         calls.revisions().set_revision_settings(request).await.map(drop)
     }
 
-    fn view(self, frame: Frame, form: Form, wrong: Option<FormError>) -> impl Template {
-        Page { frame, settings: self, form, wrong }
+    fn view(self, frame: Frame, form: Form, error: Option<FormError>) -> impl Template {
+        Page { frame, settings: self, form, error }
     }
 }
 
