@@ -17,6 +17,8 @@ use tonic::{
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use crate::Reason;
+
 /// Maximum number of fields and elements in a request, across all nesting levels.
 pub const ELEMENTS_MAX: u32 = 200_000;
 /// Maximum nesting depth of messages in a request.
@@ -75,23 +77,23 @@ impl From<Refusal> for Status {
             Refusal::Malformed => return Self::internal("The message cannot be decoded."),
             Refusal::Elements => (
                 Code::ResourceExhausted,
-                "LIMIT_EXCEEDED",
+                Reason::LimitExceeded,
                 format!(
                     "The message has more than {ELEMENTS_MAX} fields and elements. Send smaller requests."
                 ),
             ),
             Refusal::Depth => (
                 Code::ResourceExhausted,
-                "LIMIT_EXCEEDED",
+                Reason::LimitExceeded,
                 format!("The message is nested more than {DEPTH_MAX} levels deep."),
             ),
             Refusal::Field(name, most) => (
                 Code::InvalidArgument,
-                "INVALID_ARGUMENT",
+                Reason::InvalidArgument,
                 format!("{name}: has more than {most} elements. Send smaller requests."),
             ),
         };
-        let mut details = ErrorDetails::with_error_info(reason, "rookery", []);
+        let mut details = ErrorDetails::with_error_info(reason.as_str(), "rookery", []);
         if let Refusal::Field(name, most) = refusal {
             details.add_bad_request_violation(name, format!("has more than {most} elements"));
         }

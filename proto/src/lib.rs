@@ -36,7 +36,10 @@ area!(security);
 
 mod client_configuration;
 pub mod codec;
+mod reason;
 pub mod refusal;
+
+pub use reason::Reason;
 
 /// Version of the peer protocol. Peers with a different version are refused.
 pub const PROTOCOL_VERSION: u32 = 4;

@@ -1,14 +1,14 @@
 //! Constructors for refusals, the replies to commands that were not applied.
 
-use crate::log::v1::Refusal;
+use crate::{Reason, log::v1::Refusal};
 
 /// Returns a refusal with a stable reason code and a human-readable message.
-pub fn refusal(reason: &str, message: impl Into<String>) -> Refusal {
-    Refusal { reason: reason.to_owned(), message: message.into(), ..Refusal::default() }
+pub fn refusal(reason: Reason, message: impl Into<String>) -> Refusal {
+    Refusal { reason: reason.to_string(), message: message.into(), ..Refusal::default() }
 }
 
 /// Returns a refusal that names the invalid field.
-pub fn refusal_at(reason: &str, field: impl Into<String>, message: impl Into<String>) -> Refusal {
+pub fn refusal_at(reason: Reason, field: impl Into<String>, message: impl Into<String>) -> Refusal {
     Refusal { field: field.into(), ..refusal(reason, message) }
 }
 

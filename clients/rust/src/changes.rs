@@ -8,7 +8,7 @@ use rookery_proto::document::v1::{
 use tokio::time::Instant;
 
 use crate::{
-    Client, Error,
+    Client, Error, Reason,
     client::{Kind, message_bytes_max},
     duplex::Retries,
     error::Attempt,
@@ -100,7 +100,7 @@ impl ChangeFeed {
             self.stream = None;
             // When a certificate loses any permission, the node closes all its streams. Reconnect to find out whether
             // this feed is still allowed.
-            if matches!(&failure, Attempt::Answered(refusal) if refusal.reason != "RIGHTS_CHANGED")
+            if matches!(&failure, Attempt::Answered(refusal) if refusal.reason != Reason::RightsChanged)
             {
                 return Err(failure.into_error());
             }

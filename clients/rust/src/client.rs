@@ -22,7 +22,7 @@ use tonic::{
 use uuid::Uuid;
 
 use crate::{
-    Context, Error,
+    Context, Error, Reason,
     connect::{self, Trust},
     error::Attempt,
     retry::Policy,
@@ -358,7 +358,10 @@ impl Client {
             }
             // A node that is cut off from its cluster would delay every call.
             Attempt::Busy(failure)
-                if matches!(&*failure.reason, "NODE_REMOVED" | "AUTHORIZATION_STALE") =>
+                if matches!(
+                    Reason::parse(&failure.reason),
+                    Some(Reason::NodeRemoved | Reason::AuthorizationStale)
+                ) =>
             {
                 self.avoid(address);
             }

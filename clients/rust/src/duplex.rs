@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, client::Grpc, transport::Channel};
 
 use crate::{
-    Client, Error,
+    Client, Error, Reason,
     client::{Kind, message_bytes_max},
     error::Attempt,
 };
@@ -108,8 +108,7 @@ impl<R> DuplexReceiver<R> {
 
     pub(crate) fn fail(&mut self, failure: Attempt) -> Error {
         // When a certificate loses any permission, the node closes all its streams, even those that are still allowed.
-        self.is_resumable =
-            !matches!(&failure, Attempt::Answered(refusal) if refusal.reason != "RIGHTS_CHANGED");
+        self.is_resumable = !matches!(&failure, Attempt::Answered(refusal) if refusal.reason != Reason::RightsChanged);
         if self.is_resumable {
             self.client.avoid(&self.address);
         }

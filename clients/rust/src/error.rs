@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use uuid::Uuid;
 
-use crate::{connect, context};
+use crate::{Reason, connect, context};
 
 /// An error response from a node, decoded from `google.rpc.Status`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -285,7 +285,9 @@ impl Attempt {
             None => {}
         }
         match failure.code {
-            Code::FailedPrecondition if failure.reason == "NOT_FORMED" => Self::Passive(failure),
+            Code::FailedPrecondition if failure.reason == Reason::NotFormed => {
+                Self::Passive(failure)
+            }
             Code::Unavailable => Self::Busy(failure),
             Code::ResourceExhausted if failure.retry_after.is_some() => Self::Busy(failure),
             Code::DeadlineExceeded | Code::Cancelled => Self::Lost(failure),
@@ -326,13 +328,15 @@ impl Attempt {
             Self::Busy(failure) => {
                 failure.metadata.get("outcome").is_some_and(|outcome| outcome == "unknown")
                     || !matches!(
-                        failure.reason.as_str(),
-                        "AUTHORIZATION_STALE"
-                            | "NOT_LEADER"
-                            | "NO_LEADER"
-                            | "LIMIT_EXCEEDED"
-                            | "CODE_CHECK_UNDER_WAY"
-                            | "CLUSTER_SECRET_MISSING"
+                        Reason::parse(&failure.reason),
+                        Some(
+                            Reason::AuthorizationStale
+                                | Reason::NotLeader
+                                | Reason::NoLeader
+                                | Reason::LimitExceeded
+                                | Reason::CodeCheckUnderWay
+                                | Reason::ClusterSecretMissing
+                        )
                     )
             }
             Self::NotSent(_) | Self::Tls(_) | Self::Passive(_) | Self::Answered(_) => false,

@@ -59,7 +59,7 @@ pub use duplex::{Duplex, DuplexReceiver, DuplexSender};
 pub use error::{Error, Failure};
 pub use exchange::Export;
 pub use query::{Query, QueryPage};
-pub use rookery_proto::{self as proto, Request};
+pub use rookery_proto::{self as proto, Reason, Request};
 pub use session::Session;
 pub use subscriptions::Worker;
 pub use transaction::Transaction;

@@ -10,7 +10,7 @@ use rookery_proto::document::v1::{
     precondition::Condition, write::Operation,
 };
 
-use crate::{Client, Error, documents::write};
+use crate::{Client, Error, Reason, documents::write};
 
 /// Maximum number of retries after a conflict.
 const RETRIES_MAX: u32 = 5;
@@ -57,7 +57,7 @@ impl Client {
                 transaction.rollback();
             }
             match transaction.commit().await {
-                Err(Error::Conflict(failure)) if failure.reason == "CONCURRENCY" => {
+                Err(Error::Conflict(failure)) if failure.reason == Reason::Concurrency => {
                     if retries == RETRIES_MAX {
                         return Err(Error::Conflict(failure));
                     }

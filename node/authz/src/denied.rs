@@ -1,7 +1,7 @@
 //! Describes why a call was denied: the rule, the required and actual permissions, and how to get access.
 
 use rookery_base::names::Timestamp;
-use rookery_proto::log::v1::Refusal;
+use rookery_proto::{Reason, log::v1::Refusal};
 
 /// The reason for a denial. Each one has a stable code on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,6 +36,27 @@ pub enum DeniedReason {
     SecondFactorNotEnrolled,
 }
 
+impl From<DeniedReason> for Reason {
+    fn from(reason: DeniedReason) -> Self {
+        match reason {
+            DeniedReason::CertificateRequired => Self::CertificateRequired,
+            DeniedReason::CertificateUnknown => Self::CertificateUnknown,
+            DeniedReason::CertificateExpired => Self::CertificateExpired,
+            DeniedReason::CertificateNotYetValid => Self::CertificateNotYetValid,
+            DeniedReason::CertificateDisabled => Self::CertificateDisabled,
+            DeniedReason::ClearanceTooLow => Self::ClearanceTooLow,
+            DeniedReason::DatabaseAccessDenied => Self::DatabaseAccessDenied,
+            DeniedReason::NotAMember => Self::NotAMember,
+            DeniedReason::SetupOver => Self::SetupOver,
+            DeniedReason::ManageForbidden => Self::ManageForbidden,
+            DeniedReason::LastClusterAdmin => Self::LastClusterAdmin,
+            DeniedReason::OwnCertificate => Self::OwnCertificate,
+            DeniedReason::SecondFactorRequired => Self::SecondFactorRequired,
+            DeniedReason::SecondFactorNotEnrolled => Self::SecondFactorNotEnrolled,
+        }
+    }
+}
+
 impl DeniedReason {
     /// All reasons.
     pub const ALL: [Self; 14] = [
@@ -58,22 +79,7 @@ impl DeniedReason {
     /// Returns the stable code, as in `ErrorInfo.reason`.
     #[must_use]
     pub fn code(&self) -> &'static str {
-        match self {
-            Self::CertificateRequired => "CERTIFICATE_REQUIRED",
-            Self::CertificateUnknown => "CERTIFICATE_UNKNOWN",
-            Self::CertificateExpired => "CERTIFICATE_EXPIRED",
-            Self::CertificateNotYetValid => "CERTIFICATE_NOT_YET_VALID",
-            Self::CertificateDisabled => "CERTIFICATE_DISABLED",
-            Self::ClearanceTooLow => "CLEARANCE_TOO_LOW",
-            Self::DatabaseAccessDenied => "DATABASE_ACCESS_DENIED",
-            Self::NotAMember => "NOT_A_MEMBER",
-            Self::SetupOver => "SETUP_OVER",
-            Self::ManageForbidden => "MANAGE_FORBIDDEN",
-            Self::LastClusterAdmin => "LAST_CLUSTER_ADMIN",
-            Self::OwnCertificate => "OWN_CERTIFICATE",
-            Self::SecondFactorRequired => "SECOND_FACTOR_REQUIRED",
-            Self::SecondFactorNotEnrolled => "SECOND_FACTOR_NOT_ENROLLED",
-        }
+        Reason::from(*self).as_str()
     }
 
     /// Returns the RPC that resolves the problem, if there is one.

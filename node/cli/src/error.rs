@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use rookery_client::Failure;
+use rookery_client::{Failure, Reason};
 use serde_json::json;
 
 use super::output::Format;
@@ -110,9 +110,9 @@ impl CommandError {
 
     /// Returns the error for a batch that was refused within a stream.
     pub(super) fn refused_batch(reason: String, message: &str) -> Self {
-        let (exit, kind) = match reason.as_str() {
-            "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" => (Exit::Usage, "invalid"),
-            "LIMIT_EXCEEDED" | "DATABASE_FULL" => (Exit::Unavailable, "exhausted"),
+        let (exit, kind) = match Reason::parse(&reason) {
+            Some(Reason::InvalidArgument | Reason::RequestIdReused) => (Exit::Usage, "invalid"),
+            Some(Reason::LimitExceeded | Reason::DatabaseFull) => (Exit::Unavailable, "exhausted"),
             _ => (Exit::Conflict, "conflict"),
         };
         let message = format!("{message} ({reason})");
@@ -120,8 +120,8 @@ impl CommandError {
     }
 
     /// Sets the reason code, for an error that the command line has found itself.
-    pub(super) fn with_reason(self, reason: &str) -> Self {
-        Self { reason: reason.to_owned(), ..self }
+    pub(super) fn with_reason(self, reason: Reason) -> Self {
+        Self { reason: reason.to_string(), ..self }
     }
 
     pub(super) fn is_broken_pipe(&self) -> bool {

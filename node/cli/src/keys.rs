@@ -3,7 +3,7 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use rookery_client::{
-    Client,
+    Client, Reason,
     proto::{
         cluster::v1::Node,
         security::v1::{self as proto, rotate_data_key_request as rotated},
@@ -185,7 +185,7 @@ impl Rotate {
             match self.on(&node.name, &pinned).await {
                 Ok(row) => rows.push(row),
                 // Ignore nodes without a replica of the database.
-                Err(error) if self.all && error.reason() == "NOT_HELD_HERE" => {}
+                Err(error) if self.all && error.reason() == Reason::NotHeldHere => {}
                 Err(error) => errors.push(CommandError::from(error).context(&node.name)),
             }
         }

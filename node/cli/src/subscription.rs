@@ -4,7 +4,7 @@ use std::{io, process::Stdio};
 
 use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 use rookery_base::limits;
-use rookery_client::{Client, Worker, proto::document::v1 as proto};
+use rookery_client::{Client, Reason, Worker, proto::document::v1 as proto};
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
 use super::{
@@ -225,7 +225,7 @@ async fn execute(command: &str, rows: &[Row]) -> io::Result<()> {
 }
 
 fn with_hint(error: rookery_client::Error) -> CommandError {
-    if error.reason() == "SUBSCRIPTION_IN_USE" {
+    if error.reason() == Reason::SubscriptionInUse {
         return CommandError::from(error).hint("Use --wait or --take-over");
     }
     error.into()

@@ -29,6 +29,7 @@ use rookery_audit::{
 use rookery_authz::{DatabaseOperation, ServerOperation};
 use rookery_base::names::{DatabaseId, NodeId, Thumbprint};
 use rookery_proto::{
+    Reason,
     log::v1::{
         AuditChange, AuditCheckpoint, AuditField, AuditHead, AuditLink, AuditOutcome, AuditRecord,
         AuditSigner, CheckpointAudit, ClusterCommand, Command as Envelope, Denial, RecordAction,
@@ -49,9 +50,6 @@ use crate::{
     command::{Authority, Command, Trace, typed},
     done, is_unprivileged, limits, operation, records,
 };
-
-/// Reason code for refusing an outdated checkpoint. This is expected, so it gets no audit record.
-const STALE_CHECKPOINT: &str = "AUDIT_CHECKPOINT_STALE";
 
 /// Limits for the stored audit records.
 #[derive(Debug, Clone, Copy)]
@@ -165,7 +163,7 @@ impl Witness {
         retention: Retention,
     ) -> Result<(), Error> {
         drop(state.watched()); // A refused command has not changed anything.
-        if refusal.reason == STALE_CHECKPOINT || !registry.is_formed() {
+        if refusal.reason == Reason::AuditCheckpointStale || !registry.is_formed() {
             return Ok(());
         }
         let details = match refusal.field.is_empty() {
@@ -400,7 +398,7 @@ impl Command for CheckpointAudit {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let stale = || {
             refusal(
-                STALE_CHECKPOINT,
+                Reason::AuditCheckpointStale,
                 "the audit checkpoint is outdated or refers to a record that does not exist",
             )
         };
@@ -418,14 +416,14 @@ impl Command for CheckpointAudit {
         let vouched = records::get::<AuditRecord>(state.overlay, &id)?.ok_or_else(stale)?;
         if vouched.hash != signed.hash {
             let message = "the checkpoint does not match this audit chain";
-            return Err(refusal("AUDIT_CHAIN_DIFFERS", message).into());
+            return Err(refusal(Reason::AuditChainDiffers, message).into());
         }
         let certificate = state.signer(signed);
         let cluster_id = &state.registry.cluster_id;
         let Some(der) = certificate.filter(|it| checkpoint::is_signed(cluster_id, signed, it))
         else {
             let message = "the checkpoint is not signed by the member that proposed it";
-            return Err(refusal("AUDIT_SIGNATURE_REFUSED", message).into());
+            return Err(refusal(Reason::AuditSignatureRefused, message).into());
         };
         if records::get::<AuditSigner>(state.overlay, &signed.thumbprint)?.is_none() {
             records::put(

@@ -13,6 +13,7 @@ use rookery_authz::{
 use rookery_base::names::{CertificateName, Thumbprint};
 use rookery_pki::certificates::{self, ParsedCertificate};
 use rookery_proto::{
+    Reason,
     log::v1::{
         CertificateRecord, DeleteCertificate, EditCertificate, GrantByName, GrantRecord,
         PutCertificate, Refusal, SecondaryRecord, SetCertificateState, cluster_outcome,
@@ -191,7 +192,7 @@ impl ApplyContext<'_, '_> {
             "certificate {thumbprint} is already registered as \"{}\"; edit or overwrite that entry",
             certificates::escape(&found.registration.name)
         );
-        let refused = refusal_at("ALREADY_EXISTS", field, message);
+        let refused = refusal_at(Reason::AlreadyExists, field, message);
         Err(with(with(refused, "thumbprint", thumbprint), "primary", found.primary))
     }
 
@@ -227,7 +228,7 @@ impl ApplyContext<'_, '_> {
         for (place, (name, access)) in check::grants(grants)?.iter().enumerate() {
             let database = self.registry.database(name).ok_or_else(|| {
                 let field = format!("grants[{place}].database");
-                refusal_at("NOT_FOUND", field, format!("database {name} does not exist"))
+                refusal_at(Reason::NotFound, field, format!("database {name} does not exist"))
             })?;
             resolved.push(GrantRecord { database_id: database.id, access: access.number() });
         }
@@ -270,7 +271,7 @@ impl ApplyContext<'_, '_> {
         let Some(named) = self.registry.certificate_details(&thumbprint) else {
             self.not_well_known(&thumbprint)?;
             let message = "no certificate with this thumbprint is registered";
-            return Err(refusal_at("NOT_FOUND", "thumbprint", message));
+            return Err(refusal_at(Reason::NotFound, "thumbprint", message));
         };
         let target = self.registry.target(named, Some(actor.thumbprint), self.entry.at);
         Ok((Arc::clone(named), target))
@@ -360,7 +361,7 @@ pub fn is_primary(named: &Certificate) -> Result<(), Refusal> {
          instead",
         named.primary
     );
-    let refused = refusal_at("SECONDARY_CERTIFICATE", "thumbprint", message);
+    let refused = refusal_at(Reason::SecondaryCertificate, "thumbprint", message);
     Err(with(refused, "primary", named.primary))
 }
 
@@ -374,7 +375,7 @@ pub fn confirmed(target: &Target, confirmed: bool) -> Result<(), Refusal> {
     }
     let message = "this change lowers the clearance of your own certificate, and you cannot undo it yourself; \
         confirm the change to proceed";
-    Err(refusal_at("CONFIRMATION_REQUIRED", "confirm_self_demotion", message))
+    Err(refusal_at(Reason::ConfirmationRequired, "confirm_self_demotion", message))
 }
 
 pub(super) fn expect_revision(expected: u64, current: u64) -> Result<(), Refusal> {
@@ -382,7 +383,7 @@ pub(super) fn expect_revision(expected: u64, current: u64) -> Result<(), Refusal
         return Ok(());
     }
     let message = "the certificate has been modified since it was read; reload it and try again";
-    let refused = refusal("CONCURRENCY", message);
+    let refused = refusal(Reason::Concurrency, message);
     Err(with(Refusal { field: "expected_revision".into(), ..refused }, "current_revision", current))
 }
 

@@ -6,6 +6,7 @@ use rookery_authz::{Access, Clearance};
 use rookery_base::names::{self, CertificateName, DatabaseName, Incarnation, NodeName, Thumbprint};
 use rookery_pki::certificates::{self, ParsedCertificate};
 use rookery_proto::{
+    Reason,
     log::v1::{GrantByName, NodeRecord, PutCertificate, Refusal},
     refusal::refusal_at,
 };
@@ -13,11 +14,11 @@ use rookery_proto::{
 use crate::limits;
 
 pub(super) fn invalid(field: impl Into<String>, message: impl ToString) -> Refusal {
-    refusal_at("INVALID_ARGUMENT", field, message.to_string())
+    refusal_at(Reason::InvalidArgument, field, message.to_string())
 }
 
 pub(super) fn too_many(field: impl Into<String>, most: usize) -> Refusal {
-    refusal_at("LIMIT_EXCEEDED", field, format!("exceeds the limit of {most}"))
+    refusal_at(Reason::LimitExceeded, field, format!("exceeds the limit of {most}"))
 }
 
 pub(super) fn thumbprint(bytes: &[u8]) -> Result<Thumbprint, Refusal> {

@@ -3,6 +3,7 @@
 use rookery_authz::{DatabaseOperation, ServerOperation};
 use rookery_base::names::DatabaseId;
 use rookery_proto::{
+    Reason,
     config::v1::{ClientConfiguration, ReadBalance},
     log::v1::{DatabaseRecord, Refusal, SetClientConfiguration},
     refusal::{refusal_at, with},
@@ -54,7 +55,11 @@ impl Command for SetClientConfiguration {
         let max = limits::REQUESTS_PER_UNIT_MAX;
         if configuration.requests_per_unit_max > max {
             let why = format!("a unit of work can allow at most {max} requests");
-            return Err(refusal_at("LIMIT_EXCEEDED", "configuration.requests_per_unit_max", why));
+            return Err(refusal_at(
+                Reason::LimitExceeded,
+                "configuration.requests_per_unit_max",
+                why,
+            ));
         }
         let why = "the read balance must be none, round robin or fastest node";
         ReadBalance::try_from(configuration.read_balance)
@@ -99,7 +104,7 @@ fn test_revision(
     }
     let why = "the client configuration has changed since you read it; read it again and retry";
     Err(with(
-        refusal_at("CONCURRENCY", "expected_revision", why),
+        refusal_at(Reason::Concurrency, "expected_revision", why),
         "current_revision",
         stored.revision,
     ))

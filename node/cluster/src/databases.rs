@@ -8,6 +8,7 @@ use std::{
 use rookery_authz::ServerOperation;
 use rookery_base::names::{DatabaseId, DatabaseName, NodeName};
 use rookery_proto::{
+    Reason,
     log::v1::{
         CertificateRecord, CreateDatabase, DatabaseRecord, DeleteDatabase, Refusal, Replication,
         SetDatabaseLimit, SetDatabaseState, cluster_outcome,
@@ -39,12 +40,12 @@ impl Command for CreateDatabase {
         let name = check::database_name(&self.name)?;
         if let Some(other) = state.registry.database(&name) {
             let message = format!("database {} already exists", other.name);
-            return Err(refusal_at("ALREADY_EXISTS", "name", message).into());
+            return Err(refusal_at(Reason::AlreadyExists, "name", message).into());
         }
         if state.registry.databases().count() >= limits::DATABASES_MAX {
             let message =
                 format!("the cluster has reached the limit of {} databases", limits::DATABASES_MAX);
-            return Err(refusal("LIMIT_EXCEEDED", message).into());
+            return Err(refusal(Reason::LimitExceeded, message).into());
         }
         let node_ids = state.place(self)?;
         let is_maintained = state.entry.version >= OPERATIONS_COMMAND_VERSION;
@@ -165,7 +166,7 @@ impl ApplyContext<'_, '_> {
             for (place, name) in create.nodes.iter().enumerate() {
                 let node = self.registry.node_by_name(name).ok_or_else(|| {
                     let field = format!("nodes[{place}]");
-                    refusal_at("NOT_FOUND", field, format!("node {name} does not exist"))
+                    refusal_at(Reason::NotFound, field, format!("node {name} does not exist"))
                 })?;
                 named.push(node.id);
             }
@@ -217,7 +218,7 @@ impl ApplyContext<'_, '_> {
     ) -> Result<(DatabaseName, Arc<DatabaseRecord>), Refusal> {
         let name = check::database_name(name)?;
         let found = self.registry.database(&name).map(Arc::clone).ok_or_else(|| {
-            refusal_at("NOT_FOUND", "name", format!("database {name} does not exist"))
+            refusal_at(Reason::NotFound, "name", format!("database {name} does not exist"))
         })?;
         Ok((name, found))
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rookery_authz::ServerOperation;
 use rookery_base::names::DatabaseId;
 use rookery_proto::{
+    Reason,
     log::v1::{
         DatabaseDeletion, DatabaseRecord, DestroyDeletedDatabase, Refusal, RestoreDeletedDatabase,
         cluster_outcome,
@@ -75,7 +76,7 @@ impl Command for RestoreDeletedDatabase {
                 "database {} already exists; restore this one under another name (`--as`)",
                 other.name
             );
-            return Err(refusal_at("ALREADY_EXISTS", "name", message).into());
+            return Err(refusal_at(Reason::AlreadyExists, "name", message).into());
         }
         let record = DatabaseRecord {
             name: name.clone(),
@@ -102,7 +103,7 @@ impl Command for DestroyDeletedDatabase {
         let (record, deletion) = state.registry.kept_database(self.id)?;
         // The database may have been restored and deleted again since the leader checked.
         if self.expired && state.entry.at.0 < deletion.kept_until_unix_ms {
-            return Err(refusal("NOT_DUE", "the keep time of the database is not over").into());
+            return Err(refusal(Reason::NotDue, "the keep time of the database is not over").into());
         }
         let name = check::database_name(&record.name)?;
         state.drop_grants(record.id)?;
@@ -141,5 +142,5 @@ fn not_kept(id: u64) -> Refusal {
     let message = format!(
         "there is no deleted database with ID {id}, or its keep time is over; see `rookery db list --deleted`"
     );
-    refusal_at("NOT_FOUND", "id", message)
+    refusal_at(Reason::NotFound, "id", message)
 }

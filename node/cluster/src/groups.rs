@@ -13,6 +13,7 @@ pub(super) mod plan;
 use rookery_authz::ServerOperation;
 use rookery_base::names::{DatabaseId, NodeId, NodeName};
 use rookery_proto::{
+    Reason,
     log::v1::{
         CancelDatabaseChange, ChangeDatabaseGroup, DatabaseRecord, GroupChange, MaintainDatabase,
         OrderDatabaseNodes, Refusal, Replication, SetDatabaseReplicas, cluster_outcome,
@@ -55,7 +56,7 @@ impl Command for ChangeDatabaseGroup {
                 "a database can have at most {} voters; remove or demote one first",
                 limits::DATABASE_VOTERS_MAX
             );
-            return Err(refusal_at("LIMIT_EXCEEDED", "node", message).into());
+            return Err(refusal_at(Reason::LimitExceeded, "node", message).into());
         }
         state.store_group(record)
     }
@@ -152,7 +153,7 @@ impl Command for OrderDatabaseNodes {
             let node = state.named_node(&field, name)?;
             if !record.node_ids.contains(&node) {
                 let message = format!("node {name} does not hold the database; add it first");
-                return Err(refusal_at("NOT_FOUND", field, message).into());
+                return Err(refusal_at(Reason::NotFound, field, message).into());
             }
             record.preferred_ids.push(node);
         }
@@ -184,7 +185,7 @@ impl Command for MaintainDatabase {
         let mut record = state.group_record(self.id)?;
         if record.revision != self.expected_revision {
             let message = "the database record has changed since the decision was made";
-            return Err(refusal("CONCURRENCY", message).into());
+            return Err(refusal(Reason::Concurrency, message).into());
         }
         let now = state.entry.at.0;
         match self.decision.ok_or_else(|| check::invalid("decision", "is required"))? {
@@ -264,7 +265,7 @@ impl ApplyContext<'_, '_> {
             "{} databases have too few replicas to remain available without this node: {names}. {advice}",
             databases.len()
         );
-        with(refusal_at("NODE_IN_USE", "node_id", message), "databases", names)
+        with(refusal_at(Reason::NodeInUse, "node_id", message), "databases", names)
     }
 
     /// Returns a new change, if it is possible now.
@@ -275,29 +276,29 @@ impl ApplyContext<'_, '_> {
         node_id: u64,
     ) -> Result<GroupChange, Refusal> {
         let node = self.registry.node(NodeId(node_id)).ok_or_else(|| {
-            refusal_at("NOT_FOUND", "node", format!("node {node_id} does not exist"))
+            refusal_at(Reason::NotFound, "node", format!("node {node_id} does not exist"))
         })?;
         if record.change().is_some() {
             return Err(change_under_way(record));
         }
         let voters = record.layout().voters;
         let (holds, votes) = (record.node_ids.contains(&node_id), voters.contains(&node_id));
-        let refuse = |reason: &'static str, problem: &str| {
+        let refuse = |reason: Reason, problem: &str| {
             Err(refusal_at(reason, "node", format!("node {} {problem}", node.name)))
         };
         match kind {
             Kind::Unspecified => Err(check::invalid("kind", "is required")),
-            Kind::Add if holds => refuse("ALREADY_EXISTS", "already holds the database"),
+            Kind::Add if holds => refuse(Reason::AlreadyExists, "already holds the database"),
             Kind::Remove | Kind::Promote | Kind::Demote if !holds => {
-                refuse("NOT_FOUND", "does not hold the database")
+                refuse(Reason::NotFound, "does not hold the database")
             }
-            Kind::Promote if votes => refuse("ALREADY_EXISTS", "is already a voter"),
-            Kind::Demote if !votes => refuse("ALREADY_EXISTS", "is already a learner"),
+            Kind::Promote if votes => refuse(Reason::AlreadyExists, "is already a voter"),
+            Kind::Demote if !votes => refuse(Reason::AlreadyExists, "is already a learner"),
             Kind::Remove if record.node_ids.len() == 1 => {
-                refuse("LAST_REPLICA", "holds the only replica; add another node first")
+                refuse(Reason::LastReplica, "holds the only replica; add another node first")
             }
             Kind::Remove | Kind::Demote if votes && voters.len() == 1 => {
-                refuse("LAST_VOTER", "is the only voter; add or promote another node first")
+                refuse(Reason::LastVoter, "is the only voter; add or promote another node first")
             }
             Kind::Add | Kind::Remove | Kind::Promote | Kind::Demote => Ok(GroupChange {
                 id: self.entry.index,
@@ -313,12 +314,12 @@ impl ApplyContext<'_, '_> {
 
     fn named_node(&self, field: &str, name: &str) -> Result<u64, Refusal> {
         let id = self.registry.node_by_name(name).map(|node| node.id);
-        id.ok_or_else(|| refusal_at("NOT_FOUND", field, format!("node {name} does not exist")))
+        id.ok_or_else(|| refusal_at(Reason::NotFound, field, format!("node {name} does not exist")))
     }
 
     fn group_record(&self, id: u64) -> Result<DatabaseRecord, Refusal> {
         let record = self.registry.database_by_id(DatabaseId(id));
-        let record = record.ok_or_else(|| refusal("NOT_FOUND", "the database was deleted"))?;
+        let record = record.ok_or_else(|| refusal(Reason::NotFound, "the database was deleted"))?;
         Ok(DatabaseRecord::clone(record))
     }
 
@@ -341,7 +342,7 @@ fn change_under_way(record: &DatabaseRecord) -> Refusal {
          operation list {}`)",
         record.name
     );
-    refusal("CHANGE_UNDER_WAY", message)
+    refusal(Reason::ChangeUnderWay, message)
 }
 
 /// Applies the current change to the lists of nodes. A manual change also adjusts the number of replicas, or the

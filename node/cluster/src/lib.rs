@@ -65,6 +65,7 @@ use parking_lot::Mutex;
 use rookery_authz::{Caller, DatabaseOperation, Denied, Registration, ServerOperation};
 use rookery_base::names::{DatabaseId, DatabaseName, NodeId, Thumbprint};
 use rookery_proto::{
+    Reason,
     log::v1::{
         Applied, AuditHead, CertificateRecord, CertificateReplacement, ClusterCommand,
         ClusterOutcome, ClusterSecretRecord, ClusterSettings, Command as Envelope, DatabaseRecord,
@@ -369,7 +370,7 @@ impl ApplyContext<'_, '_> {
     /// Returns the authorized author of the command.
     fn actor(&self) -> Result<Arc<Registration>, Refusal> {
         self.actor.clone().ok_or_else(|| {
-            refusal("CLEARANCE_TOO_LOW", "this command must be sent with a certificate")
+            refusal(Reason::ClearanceTooLow, "this command must be sent with a certificate")
         })
     }
 
@@ -377,7 +378,7 @@ impl ApplyContext<'_, '_> {
         if self.registry.is_formed() {
             return Ok(());
         }
-        Err(refusal("NOT_FORMED", "this node is not part of a cluster yet"))
+        Err(refusal(Reason::NotFormed, "this node is not part of a cluster yet"))
     }
 
     /// Returns the author if its certificate may perform `operation` at this log position.
@@ -398,7 +399,7 @@ impl ApplyContext<'_, '_> {
         })?;
         match self.registry.database_by_id(id) {
             Some(_) => Ok(actor),
-            None => Err(refusal("NOT_FOUND", "the database was deleted")),
+            None => Err(refusal(Reason::NotFound, "the database was deleted")),
         }
     }
 
@@ -412,7 +413,7 @@ impl ApplyContext<'_, '_> {
                 let message = format!(
                     "a node can run this command only on behalf of an administrator ({reason})"
                 );
-                return Err(refusal("CLEARANCE_TOO_LOW", message));
+                return Err(refusal(Reason::ClearanceTooLow, message));
             }
         };
         let caller = self.registry.caller(Some(thumbprint));
@@ -421,7 +422,7 @@ impl ApplyContext<'_, '_> {
             .map_err(|denied| denial(&denied))?;
         let registered = self.registry.identity(&thumbprint).map(Arc::clone);
         registered.ok_or_else(|| {
-            refusal("CERTIFICATE_UNKNOWN", "the caller's certificate is not registered")
+            refusal(Reason::CertificateUnknown, "the caller's certificate is not registered")
         })
     }
 
@@ -534,7 +535,7 @@ fn done() -> cluster_outcome::Outcome {
 
 /// Converts an authorization denial into a command refusal. Keeps the reason code but drops the registry revision.
 fn denial(denied: &Denied) -> Refusal {
-    let refused = refusal(denied.reason.code(), denied.message.clone());
+    let refused = refusal(denied.reason.into(), denied.message.clone());
     let refused = with(refused, "operation", denied.operation);
     let refused = with(refused, "required", &denied.required);
     let refused = with(refused, "have", &denied.have);

@@ -6,6 +6,7 @@ use rookery_authz::{Clearance, ServerOperation};
 use rookery_base::names::{Incarnation, NodeId, NodeName, Thumbprint};
 use rookery_pki::certificates::{self, ParsedCertificate};
 use rookery_proto::{
+    Reason,
     log::v1::{
         CertificateRecord, ClusterSettings, CreateJoinToken, FormCluster, FormedCluster, JoinNode,
         JoinTokenRecord, NodeRecord, PutCertificate, Refusal, RemoveNode, RevokeJoinToken,
@@ -74,7 +75,7 @@ impl Command for FormCluster {
     /// builds this command from local files, whose owner is trusted.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         if state.registry.is_formed() {
-            let refused = refusal("ALREADY_FORMED", "this cluster has already been formed");
+            let refused = refusal(Reason::AlreadyFormed, "this cluster has already been formed");
             return Err(with(refused, "cluster_id", &state.registry.cluster_id).into());
         }
         state.written_by_the_node()?;
@@ -189,7 +190,7 @@ impl Command for CreateJoinToken {
         })?;
         if records::get::<JoinTokenRecord>(state.overlay, self.id.as_bytes())?.is_some() {
             return Err(refusal_at(
-                "ALREADY_EXISTS",
+                Reason::AlreadyExists,
                 "id",
                 "a join token with this ID already exists",
             )
@@ -200,7 +201,7 @@ impl Command for CreateJoinToken {
                 "the limit of {} active join tokens has been reached; revoke one first",
                 limits::JOIN_TOKENS_MAX
             );
-            return Err(refusal("LIMIT_EXCEEDED", message).into());
+            return Err(refusal(Reason::LimitExceeded, message).into());
         }
         for id in expired {
             records::delete::<JoinTokenRecord>(state.overlay, id.as_bytes())?;
@@ -235,7 +236,7 @@ impl Command for RevokeJoinToken {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let id = self.id.as_bytes();
         if records::get::<JoinTokenRecord>(state.overlay, id)?.is_none() {
-            return Err(refusal_at("NOT_FOUND", "id", "the join token does not exist").into());
+            return Err(refusal_at(Reason::NotFound, "id", "the join token does not exist").into());
         }
         records::delete::<JoinTokenRecord>(state.overlay, id)?;
         Ok(done())
@@ -254,11 +255,11 @@ impl Command for RemoveNode {
         let id = NodeId(self.node_id);
         let Some(node) = state.registry.node(id).map(|node| NodeRecord::clone(node)) else {
             let message = format!("node {id} does not exist");
-            return Err(refusal_at("NOT_FOUND", "node_id", message).into());
+            return Err(refusal_at(Reason::NotFound, "node_id", message).into());
         };
         if state.registry.nodes().count() == 1 {
             let message = "cannot remove the last node of the cluster";
-            return Err(refusal_at("LAST_NODE", "node_id", message).into());
+            return Err(refusal_at(Reason::LastNode, "node_id", message).into());
         }
         let had = std::iter::once(&node.thumbprint).chain(&node.other_thumbprints).cloned();
         let had: Vec<Vec<u8>> = had.collect();
@@ -353,7 +354,7 @@ impl ApplyContext<'_, '_> {
         }
         let message = "this join token is not valid: it is unknown, used, revoked or expired, or its creator is \
             no longer allowed to add nodes; request a new token";
-        Err(refusal("JOIN_TOKEN_REFUSED", message).into())
+        Err(refusal(Reason::JoinTokenRefused, message).into())
     }
 
     fn may_add_nodes(&self, created_by: &[u8]) -> bool {
@@ -369,11 +370,11 @@ impl ApplyContext<'_, '_> {
         if registry.nodes().count() >= limits::NODES_MAX {
             let message =
                 format!("the cluster has reached the limit of {} nodes", limits::NODES_MAX);
-            return Err(refusal("LIMIT_EXCEEDED", message));
+            return Err(refusal(Reason::LimitExceeded, message));
         }
         if registry.node_by_name(&join.name).is_some() {
             let message = format!("node {} already exists", join.name);
-            return Err(refusal_at("NAME_IN_USE", "name", message));
+            return Err(refusal_at(Reason::NameInUse, "name", message));
         }
         let addresses: BTreeSet<&str> = registry
             .nodes()
@@ -384,12 +385,12 @@ impl ApplyContext<'_, '_> {
         {
             if addresses.contains(address.as_str()) {
                 let message = format!("address {address} is already used by another node");
-                return Err(refusal_at("NAME_IN_USE", field, message));
+                return Err(refusal_at(Reason::NameInUse, field, message));
             }
         }
         if registry.all_nodes().any(|node| node.incarnation == join.incarnation) {
             let message = "this data folder has already been used by a node; rejoin with an empty data folder";
-            return Err(refusal_at("NODE_ID_REUSED", "incarnation", message));
+            return Err(refusal_at(Reason::NodeIdReused, "incarnation", message));
         }
         self.not_well_known(joining)?;
         self.not_registered(joining, "certificate")
@@ -405,7 +406,7 @@ impl ApplyContext<'_, '_> {
         }
         let message = "this certificate, or another one with the same key, was revoked. Create a new key and \
             certificate for the node (`rookery init --name`), then join again";
-        Err(refusal_at("CERTIFICATE_REVOKED", "certificate", message))
+        Err(refusal_at(Reason::CertificateRevoked, "certificate", message))
     }
 
     /// Refuses to remove a node that shares a certificate with another member. The removed node keeps its private key,
@@ -421,7 +422,7 @@ impl ApplyContext<'_, '_> {
              certificates before removing it (`rookery cert server replace --node …`, with --immediately if this \
              node is down)"
         );
-        let refused = refusal_at("NODE_CERTIFICATE_SHARED", "node_id", message);
+        let refused = refusal_at(Reason::NodeCertificateShared, "node_id", message);
         Err(with(refused, "node", other))
     }
 }

@@ -82,7 +82,7 @@ impl ApplyContext<'_, '_> {
         }
         let message =
             "overwriting this entry would remove your own certificate; include it in the upload";
-        Err(refusal_at(DeniedReason::OwnCertificate.code(), "secondaries", message))
+        Err(refusal_at(DeniedReason::OwnCertificate.into(), "secondaries", message))
     }
 
     /// Refuses an upload that would leave the last Cluster Admin with only invalid or soon-to-expire certificates.
@@ -101,6 +101,6 @@ impl ApplyContext<'_, '_> {
         }
         let message = "this is the last Cluster Admin, and none of the uploaded certificates is valid for the \
             next 24 hours; register another Cluster Admin first";
-        Err(refusal_at(DeniedReason::LastClusterAdmin.code(), "der", message))
+        Err(refusal_at(DeniedReason::LastClusterAdmin.into(), "der", message))
     }
 }

@@ -3,6 +3,7 @@
 use rookery_authz::ServerOperation;
 use rookery_base::names::NodeId;
 use rookery_proto::{
+    Reason,
     log::v1::{NodeRecord, Refusal, RegisterSealingKey, SetNodeAddresses, cluster_outcome},
     refusal::refusal_at,
 };
@@ -74,7 +75,7 @@ impl ApplyContext<'_, '_> {
             Some(node) => Ok(NodeRecord::clone(node)),
             None => {
                 let message = format!("only node {} can update its own record", NodeId(id));
-                Err(refusal_at("NOT_A_MEMBER", "node_id", message).into())
+                Err(refusal_at(Reason::NotAMember, "node_id", message).into())
             }
         }
     }

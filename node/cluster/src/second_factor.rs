@@ -21,6 +21,7 @@ use rookery_authz::{
 };
 use rookery_base::names::{NodeId, Thumbprint, Timestamp};
 use rookery_proto::{
+    Reason,
     log::v1::{
         ClusterSecretRecord, EndSession, EnrolSecondFactor, ForgetClusterSecret, NodeRecord,
         NoteWrongCode, NotedWrongCode, OpenSession, OpenedSession, PutClusterSecret, Refusal,
@@ -102,7 +103,7 @@ impl Command for PutClusterSecret {
         }
         if state.registry.cluster_secrets().count() >= limits::CLUSTER_SECRETS_MAX {
             let message = "too many cluster secrets are in use; wait for re-encryption to finish";
-            return Err(refusal("LIMIT_EXCEEDED", message).into());
+            return Err(refusal(Reason::LimitExceeded, message).into());
         }
         let sealed = state.members_only(&self.sealed);
         state.store_cluster_secret(ClusterSecretRecord {
@@ -241,11 +242,12 @@ impl Command for OpenSession {
         }
         if record.confirmed == self.confirms {
             let (reason, message) = match record.confirmed {
-                true => {
-                    ("ALREADY_EXISTS", "this second factor is already confirmed; log in instead")
-                }
+                true => (
+                    Reason::AlreadyExists,
+                    "this second factor is already confirmed; log in instead",
+                ),
                 false => (
-                    "SECOND_FACTOR_NOT_ENROLLED",
+                    Reason::SecondFactorNotEnrolled,
                     "this second factor is not active yet; confirm it with a code from your authenticator app \
                      (`rookery second-factor confirm`)",
                 ),
@@ -386,7 +388,7 @@ impl ApplyContext<'_, '_> {
     fn cluster_secret(&self, key_id: u64) -> Result<ClusterSecretRecord, Refusal> {
         let found = self.registry.cluster_secret(key_id);
         found.map(|record| ClusterSecretRecord::clone(record)).ok_or_else(|| {
-            refusal_at("NOT_FOUND", "key_id", "no cluster secret with this ID exists")
+            refusal_at(Reason::NotFound, "key_id", "no cluster secret with this ID exists")
         })
     }
 
@@ -436,7 +438,7 @@ impl ApplyContext<'_, '_> {
         let thumbprint = thumbprint(bytes)?;
         let target = self.registry.certificate_details(&thumbprint).ok_or_else(|| {
             refusal_at(
-                "NOT_FOUND",
+                Reason::NotFound,
                 "thumbprint",
                 "no certificate with this thumbprint is registered",
             )
@@ -458,7 +460,7 @@ impl ApplyContext<'_, '_> {
         let primary = holder.map(|thumbprint| self.registry.primary(&thumbprint));
         if !primary.is_some_and(|it| self.registry.is_in_force(&it, self.entry.at)) {
             return Err(refusal(
-                "NOT_FOUND",
+                Reason::NotFound,
                 "the certificate is unregistered, disabled, expired or not yet valid",
             )
             .into());
@@ -510,11 +512,11 @@ pub(super) fn is_session_of(record: &SecondFactorRecord, end: &EndSession) -> bo
 pub(super) fn not_enrolled() -> Refusal {
     let message =
         "this certificate has no second factor; set one up with `rookery second-factor enrol`";
-    refusal("SECOND_FACTOR_NOT_ENROLLED", message)
+    refusal(Reason::SecondFactorNotEnrolled, message)
 }
 
 pub(super) fn enrolled_already() -> Refusal {
-    refusal("ALREADY_EXISTS", "this certificate already has a second factor; remove it first")
+    refusal(Reason::AlreadyExists, "this certificate already has a second factor; remove it first")
 }
 
 /// Number of recovery codes per second factor.
@@ -540,7 +542,7 @@ pub fn locked(left_ms: i64) -> Refusal {
          Try again in {} s. If you did not enter these codes, contact an administrator.",
         left_ms.saturating_add(999) / 1000
     );
-    with(refusal("SECOND_FACTOR_LOCKED", message), "retry_after_ms", left_ms)
+    with(refusal(Reason::SecondFactorLocked, message), "retry_after_ms", left_ms)
 }
 
 /// Returns the refusal for a code that was already used.
@@ -548,7 +550,7 @@ pub fn locked(left_ms: i64) -> Refusal {
 pub fn used() -> Refusal {
     let message = "This code has already been used. Each code works only once across the cluster. Wait for the \
         next code.";
-    refusal("SECOND_FACTOR_CODE_USED", message)
+    refusal(Reason::SecondFactorCodeUsed, message)
 }
 
 /// Checks that the caller may change the second factor of the target. The target must belong to the caller's own entry,
@@ -575,5 +577,5 @@ pub fn may_manage(
 }
 
 fn overtaken(message: &str) -> Refusal {
-    refusal("CONCURRENCY", message)
+    refusal(Reason::Concurrency, message)
 }

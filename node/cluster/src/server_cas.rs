@@ -3,6 +3,7 @@
 use rookery_authz::ServerOperation;
 use rookery_base::names::Thumbprint;
 use rookery_proto::{
+    Reason,
     log::v1::{ChangeServerCas, ClusterSettings, Refusal},
     refusal::refusal_at,
 };
@@ -33,7 +34,7 @@ impl Command for ChangeServerCas {
             cas.retain(|der| Thumbprint::of(der) != removed);
             if cas.len() == state.registry.server_cas.len() {
                 let message = "the cluster has no CA with this thumbprint";
-                return Err(refusal_at("NOT_FOUND", "remove", message).into());
+                return Err(refusal_at(Reason::NotFound, "remove", message).into());
             }
         }
         state.store_server_cas(extended(&cas, &self.server_cas)?)?;
@@ -62,7 +63,7 @@ pub(super) fn extended(cas: &[Vec<u8>], added: &[Vec<u8>]) -> Result<Vec<Vec<u8>
             "the cluster can have at most {} CAs; remove one with `rookery cert server ca remove`",
             limits::SERVER_CAS_MAX
         );
-        return Err(refusal_at("LIMIT_EXCEEDED", "server_cas", message).into());
+        return Err(refusal_at(Reason::LimitExceeded, "server_cas", message).into());
     }
     Ok(cas)
 }

@@ -20,6 +20,7 @@ use rookery_authz::{Clearance, ServerOperation};
 use rookery_base::names::{NodeId, Thumbprint, Timestamp};
 use rookery_pki::certificates::ParsedCertificate;
 use rookery_proto::{
+    Reason,
     log::v1::{
         AbortCertificateReplacement, ActivateCertificateReplacement, CertificateRecord,
         CertificateReplacement, NodeRecord, Refusal, RenewNodeCertificate, ReplacementNode,
@@ -118,7 +119,7 @@ impl Command for RetireNodeCertificates {
         let keep = check::thumbprint(&self.keep)?;
         if !state.registry.is_certificate_of(NodeId(node.id), &keep) {
             let message = "this certificate does not belong to the node";
-            return Err(refusal_at("NOT_FOUND", "keep", message).into());
+            return Err(refusal_at(Reason::NotFound, "keep", message).into());
         }
         if self.deferred {
             state.present(node.id, &self.keep)?;
@@ -147,7 +148,7 @@ impl Command for RevokeNodeCertificate {
         let holders: Vec<NodeRecord> = holders.map(|it| NodeRecord::clone(it)).collect();
         if holders.is_empty() {
             let message = "no node has this certificate; it may already be revoked";
-            return Err(refusal_at("NOT_FOUND", "thumbprint", message).into());
+            return Err(refusal_at(Reason::NotFound, "thumbprint", message).into());
         }
         let user = holders.iter().find(|node| {
             node.thumbprint == self.thumbprint || state.target_of(node.id) == Some(thumbprint)
@@ -157,7 +158,7 @@ impl Command for RevokeNodeCertificate {
                 "node {name} uses this certificate or is about to; give it another one first (`rookery cert server \
                  replace --immediately`), or remove the node if it is down"
             );
-            return Err(with(refusal("SERVER_CERTIFICATE_IN_USE", message), "node", name).into());
+            return Err(with(refusal(Reason::ServerCertificateInUse, message), "node", name).into());
         }
         for mut node in holders {
             node.other_thumbprints.retain(|other| *other != self.thumbprint);
@@ -230,7 +231,7 @@ impl Command for StartCertificateReplacement {
             if is_running(last) && !self.supersede {
                 let message = "a server certificate replacement is already in progress; wait for it to finish, \
                     abort it, or use --supersede";
-                return Err(refusal("REPLACEMENT_RUNNING", message).into());
+                return Err(refusal(Reason::ReplacementRunning, message).into());
             }
         }
         let certificates = state.one_for_each_member(self)?;
@@ -341,12 +342,12 @@ impl Command for AbortCertificateReplacement {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let Some(mut replacement) = state.running(&self.id) else {
             let message = "no server certificate replacement with this ID is in progress";
-            return Err(refusal("NOT_FOUND", message).into());
+            return Err(refusal(Reason::NotFound, message).into());
         };
         if replacement.phase() == Phase::Swapping {
             let message = "the replacement cannot be aborted because nodes are already switching to their new \
                 certificates; to roll back, start another replacement with --supersede";
-            return Err(refusal("REPLACEMENT_SWAPPING", message).into());
+            return Err(refusal(Reason::ReplacementSwapping, message).into());
         }
         for node in std::mem::take(&mut replacement.nodes) {
             state.distrust(&node)?;
@@ -377,7 +378,7 @@ impl ApplyContext<'_, '_> {
         let members: BTreeSet<u64> = self.registry.nodes().map(|node| node.id).collect();
         if members.iter().ne(certificates.keys()) {
             let message = "the cluster membership has changed; start the replacement again";
-            return Err(refusal("CONCURRENCY", message).into());
+            return Err(refusal(Reason::Concurrency, message).into());
         }
         Ok(certificates)
     }
@@ -465,18 +466,18 @@ impl ApplyContext<'_, '_> {
         if registered.is_some_and(|it| it.clearance != Clearance::ClusterNode) {
             let message = "this certificate is already registered as a client certificate; use a separate certificate for \
                  the node";
-            return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
+            return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
         }
         if registered.is_some_and(|it| it.disabled) {
             let message = "this certificate is disabled";
-            return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
+            return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
         }
         self.not_well_known(&parsed.thumbprint)?;
         let details = self.registry.certificate_details(&parsed.thumbprint);
         if details.is_some_and(|it| it.is_secondary() || !it.entry.secondaries.is_empty()) {
             let message = "this certificate is already registered together with other certificates; delete that \
                 registration first";
-            return Err(refusal_at("ALREADY_EXISTS", "certificate", message));
+            return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
         }
         let known = self.registry.node(id).map_or(0, |node| node.other_thumbprints.len());
         if known >= limits::NODE_CERTIFICATES_MAX
@@ -486,7 +487,7 @@ impl ApplyContext<'_, '_> {
                 "node {id} has reached the limit of {known} certificates in addition to its \
                 current one"
             );
-            return Err(refusal("LIMIT_EXCEEDED", message));
+            return Err(refusal(Reason::LimitExceeded, message));
         }
         Ok(())
     }

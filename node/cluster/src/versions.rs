@@ -8,6 +8,7 @@
 
 use rookery_authz::ServerOperation;
 use rookery_proto::{
+    Reason,
     log::v1::{DeclareCommandVersion, NodeRecord, Refusal},
     refusal::{refusal, refusal_at, with},
 };
@@ -42,7 +43,7 @@ impl Registry {
         let message = format!(
             "this feature is not available yet, because some nodes run an older version of Rookery; upgrade {names}"
         );
-        Err(with(refusal("FEATURE_NOT_READY", message), "nodes", names))
+        Err(with(refusal(Reason::FeatureNotReady, message), "nodes", names))
     }
 
     /// Refuses a node that could not apply the entries of this cluster.
@@ -55,7 +56,7 @@ impl Registry {
             "node {} supports command version {supported}, but the cluster uses version {required}; upgrade the node",
             node.name
         );
-        Err(refusal_at("NODE_TOO_OLD", "command_version", message))
+        Err(refusal_at(Reason::NodeTooOld, "command_version", message))
     }
 }
 

@@ -16,6 +16,7 @@ use rookery_audit::checkpoint;
 use rookery_base::names::{GroupId, NodeId, Timestamp};
 use rookery_cluster::audit_view::AuditView;
 use rookery_proto::{
+    Reason,
     log::v1::{AuditCheckpoint, AuditHead, CheckpointAudit, ClusterCommand, cluster_command},
     peer::v1::{AuditHashRequest, channel_request, channel_response},
 };
@@ -129,7 +130,7 @@ impl Consensus {
             ClusterCommand { command: Some(cluster_command::Command::CheckpointAudit(request)) };
         match self.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await {
             // The head was read before the previous checkpoint was stored.
-            Err(Error::Refused(refusal)) if refusal.reason == "AUDIT_CHECKPOINT_STALE" => {
+            Err(Error::Refused(refusal)) if refusal.reason == Reason::AuditCheckpointStale => {
                 return Ok(());
             }
             proposed => proposed?,

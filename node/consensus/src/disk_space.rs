@@ -24,7 +24,10 @@ use parking_lot::Mutex;
 use rookery_authz::Author;
 use rookery_base::names::{GroupId, NodeId};
 use rookery_database::Freeing;
-use rookery_proto::log::v1::{Proposal, proposal};
+use rookery_proto::{
+    Reason,
+    log::v1::{Proposal, proposal},
+};
 use rookery_storage::Level;
 
 use super::{Consensus, Error, Group};
@@ -243,12 +246,9 @@ fn names_of(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Reason code for refusals that are caused by full disks.
-pub(super) const DISK_FULL: &str = "DISK_FULL";
-
 fn disk_full(what: &str) -> Error {
     let then = "Free up disk space or enlarge the file system; writes resume automatically. Reads are not affected.";
-    Error::refused(DISK_FULL, format!("{what}. {then}"))
+    Error::refused(Reason::DiskFull, format!("{what}. {then}"))
 }
 
 #[cfg(test)]

@@ -8,7 +8,10 @@ use std::{
 
 use openraft::async_runtime::WatchReceiver as _;
 use rookery_base::names::{GroupId, NodeId};
-use rookery_proto::log::v1::{applied, cluster_outcome};
+use rookery_proto::{
+    Reason,
+    log::v1::{applied, cluster_outcome},
+};
 
 use crate::{
     Consensus, Error, State,
@@ -149,7 +152,7 @@ impl Consensus {
                 Ok(())
             }
             // Another leader has already created the registry.
-            Err(Error::Refused(refusal)) if refusal.reason == "ALREADY_FORMED" => Ok(()),
+            Err(Error::Refused(refusal)) if refusal.reason == Reason::AlreadyFormed => Ok(()),
             Err(error) => Err(error),
         }
     }

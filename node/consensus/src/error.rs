@@ -1,7 +1,7 @@
 //! Consensus errors.
 
 use rookery_authz::Denied;
-use rookery_proto::{log::v1::Refusal, peer::v1 as peer};
+use rookery_proto::{Reason, log::v1::Refusal, peer::v1 as peer};
 use rookery_state::{
     results::{self, Stop},
     storage,
@@ -50,12 +50,8 @@ pub enum Error {
 impl Error {
     /// Creates a refusal in the state machine's format, for checks made outside the state machine.
     #[must_use]
-    pub fn refused(reason: &str, message: impl Into<String>) -> Self {
-        Self::Refused(Box::new(Refusal {
-            reason: reason.to_owned(),
-            message: message.into(),
-            ..Refusal::default()
-        }))
+    pub fn refused(reason: Reason, message: impl Into<String>) -> Self {
+        Self::Refused(Box::new(rookery_proto::refusal::refusal(reason, message)))
     }
 
     /// Returns the error for a peer that responded with the wrong type of message.

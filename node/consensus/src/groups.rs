@@ -25,7 +25,7 @@ use rookery_base::{
     names::{DatabaseId, GroupId, NodeId},
 };
 use rookery_cluster::{Layout, Placement as _, Registry};
-use rookery_proto::log::v1::command::Command;
+use rookery_proto::{Reason, log::v1::command::Command};
 use rookery_raft::{
     applied::{AppliedState, GroupState},
     fence::Fence,
@@ -577,7 +577,7 @@ impl Consensus {
     ) -> Result<T, Error> {
         let gone = || {
             Error::refused(
-                "NOT_FOUND",
+                Reason::NotFound,
                 "the database was deleted while the request was in progress",
             )
         };

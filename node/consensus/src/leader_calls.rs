@@ -10,6 +10,7 @@ use std::time::Instant;
 use rookery_authz::{Permit, ServerOperation};
 use rookery_base::names::{GroupId, NodeId, RequestId, Thumbprint};
 use rookery_proto::{
+    Reason,
     log::v1::{ClusterCommand, Proposal, RecordAction, cluster_command::Command, proposal},
     peer::v1::{LeaderCall, forward_request, forward_response, leader_call::Action},
 };
@@ -132,7 +133,7 @@ impl Consensus {
                     "node {node} is still applying the log of this group, so calls would pause if it became the \
                      leader; try again when it has caught up"
                 );
-                return Err(Error::refused("REPLICA_BEHIND", message));
+                return Err(Error::refused(Reason::ReplicaBehind, message));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -173,5 +174,5 @@ impl Consensus {
 }
 
 fn malformed() -> Error {
-    Error::refused("INVALID_ARGUMENT", "the call is malformed")
+    Error::refused(Reason::InvalidArgument, "the call is malformed")
 }

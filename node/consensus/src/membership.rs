@@ -25,8 +25,11 @@ use rookery_base::{
 };
 use rookery_cluster::Registry;
 use rookery_proto::{
+    Reason,
     cluster::v1::{JoinRequest, JoinResponse, cluster_service_client::ClusterServiceClient},
-    log::v1::{Applied, ClusterCommand, FormCluster, NodeRecord, PutCertificate, cluster_command},
+    log::v1::{
+        Applied, ClusterCommand, FormCluster, NodeRecord, PutCertificate, Refusal, cluster_command,
+    },
     peer::v1::{ProbeRequest, ProbeResponse},
 };
 use rookery_raft::{channel, identity::Identity, types::Member};
@@ -55,7 +58,7 @@ impl Consensus {
         let begun = identity.peers.len() == 1 && !self.registry().is_formed();
         if (identity.is_member() && !begun) || self.formation.is_some() {
             return Err(Error::refused(
-                "ALREADY_FORMED",
+                Reason::AlreadyFormed,
                 "this node already belongs to a cluster, or is configured to form one with other nodes",
             ));
         }
@@ -273,7 +276,7 @@ impl Consensus {
         let _one_at_a_time = self.becoming.lock().await;
         if self.identity().is_member() || self.formation.is_some() {
             return Err(Error::refused(
-                "ALREADY_FORMED",
+                Reason::AlreadyFormed,
                 "this node already belongs to a cluster, or is configured to form one with other nodes",
             ));
         }
@@ -379,14 +382,14 @@ fn not_connected(address: &str, error: &std::io::Error) -> Error {
     if error.kind() == std::io::ErrorKind::InvalidData {
         let message =
             format!("{address} is not a member of the cluster that issued this token: {error}");
-        return Error::refused("JOIN_REFUSED", message);
+        return Error::refused(Reason::JoinRefused, message);
     }
     join_interrupted(&format!("{address} cannot be reached: {error}"))
 }
 
 fn join_interrupted(why: &str) -> Error {
     let message = format!("{why}; repeat the command with the same token, through any member");
-    Error::refused("JOIN_INTERRUPTED", message)
+    Error::refused(Reason::JoinInterrupted, message)
 }
 
 pub(super) fn join_refused(status: &tonic::Status) -> Error {
@@ -398,7 +401,11 @@ pub(super) fn join_refused(status: &tonic::Status) -> Error {
     }
     // Nodes always give a reason, so a status without one comes from the transport.
     match tonic_types::StatusExt::get_details_error_info(status) {
-        Some(info) => Error::refused(&info.reason, status.message()),
+        Some(info) => {
+            // The text is kept as it is, because the other node may be newer.
+            let message = status.message().to_owned();
+            Error::Refused(Box::new(Refusal { reason: info.reason, message, ..Refusal::default() }))
+        }
         None => join_interrupted(&format!("the connection was lost: {}", status.message())),
     }
 }

@@ -17,6 +17,7 @@ use rookery_base::{
 };
 use rookery_database::{operations, sample_data};
 use rookery_proto::{
+    Reason,
     log::v1::{
         Applied, DatabaseCommand, OperationRecord, Proposal, Refusal, ReportOperation,
         StepOperation, database_command::Command, proposal, start_operation::Task,
@@ -54,7 +55,7 @@ impl Fresh {
         database: DatabaseId,
     ) -> Result<(), Error> {
         let right = TaskRight::named(kind)
-            .ok_or_else(|| Error::refused("INVALID_ARGUMENT", "unknown kind of operation"))?;
+            .ok_or_else(|| Error::refused(Reason::InvalidArgument, "unknown kind of operation"))?;
         let Self { registry, at } = self;
         let decide = |thumbprint| {
             rookery_authz::decide_task(
@@ -109,7 +110,7 @@ impl Consensus {
     fn pause_of(&self, group: &Group, proposal: &Proposal) -> Option<Refusal> {
         if !self.registry().database_by_id(DatabaseId(group.id.0)).is_some_and(|it| it.enabled) {
             let why = "the database is disabled; the operation continues when it is enabled";
-            return Some(refusal("DATABASE_DISABLED", why));
+            return Some(refusal(Reason::DatabaseDisabled, why));
         }
         self.disk_pause(group, proposal)
     }
@@ -254,7 +255,11 @@ impl Consensus {
         let (_, since) = runner.last_report.get_or_insert((record.steps, Instant::now()));
         (since.elapsed() >= limits::OPERATION_SILENCE_MAX).then(|| {
             let why = "the node that ran the operation has stopped responding; start it again";
-            final_step(record, OperationState::Interrupted, &refusal("OPERATION_INTERRUPTED", why))
+            final_step(
+                record,
+                OperationState::Interrupted,
+                &refusal(Reason::OperationInterrupted, why),
+            )
         })
     }
 
@@ -295,7 +300,10 @@ impl Consensus {
         {
             Ok(applied) => group.wait_applied(applied.index, deadline).await,
             Err(Error::Refused(it))
-                if matches!(&*it.reason, "CONCURRENCY" | "DISK_FULL" | "TIME_UNCONFIRMED") =>
+                if matches!(
+                    it.reason(),
+                    Some(Reason::Concurrency | Reason::DiskFull | Reason::TimeUnconfirmed)
+                ) =>
             {
                 sleep(limits::OPERATION_POLL_INTERVAL).await;
                 Ok(())
@@ -318,7 +326,7 @@ impl Consensus {
 
 fn author(record: &OperationRecord) -> Result<Thumbprint, Error> {
     Thumbprint::from_bytes(&record.author)
-        .map_err(|_| Error::refused("CERTIFICATE_REQUIRED", "the operation has no author"))
+        .map_err(|_| Error::refused(Reason::CertificateRequired, "the operation has no author"))
 }
 
 fn final_step(record: &OperationRecord, state: OperationState, cause: &Refusal) -> StepOperation {

@@ -8,6 +8,7 @@ use std::{
 use rookery_authz::{Author, DatabaseOperation, DeniedReason, RpcRule, ServerOperation};
 use rookery_base::names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp};
 use rookery_proto::{
+    Reason,
     log::v1::{DatabaseCommand, Proposal, Refusal, database_command::Command, proposal},
     peer::v1::{self as peer, forward_request, forward_response},
 };
@@ -281,7 +282,8 @@ impl Consensus {
         from: NodeId,
         request: peer::ForwardRequest,
     ) -> Result<forward_response::Result, Error> {
-        let malformed = || Error::refused("INVALID_ARGUMENT", "the forwarded call is malformed");
+        let malformed =
+            || Error::refused(Reason::InvalidArgument, "the forwarded call is malformed");
         let author = Thumbprint::from_bytes(&request.author).map_err(|_| malformed())?;
         let left = Duration::from_millis(u64::from(request.deadline_ms)).min(limits::DEADLINE_MAX);
         let deadline = Instant::now() + left;
@@ -427,9 +429,9 @@ fn enabled(fresh: &Fresh, group: GroupId) -> Result<(), Error> {
     let Some(id) = group.database() else { return Ok(()) };
     match fresh.registry.database_by_id(id) {
         Some(record) if record.enabled => Ok(()),
-        Some(_) => Err(Error::refused("DATABASE_DISABLED", "the database is disabled")),
+        Some(_) => Err(Error::refused(Reason::DatabaseDisabled, "the database is disabled")),
         None if fresh.registry.was_deleted(id) => {
-            Err(Error::refused("NOT_FOUND", "the database was deleted"))
+            Err(Error::refused(Reason::NotFound, "the database was deleted"))
         }
         // The database is new, and this node has not applied its creation yet. The other node retries.
         None => Err(Error::NotLeader),
@@ -490,7 +492,7 @@ fn decide_server_command(
         rookery_authz::decide_server(caller, operation, fresh.at, fresh.registry.revision)?;
     if operation == ServerOperation::PeerCall && !fresh.registry.is_certificate_of(from, author) {
         return Err(Error::refused(
-            "NOT_A_MEMBER",
+            Reason::NotAMember,
             "a node cannot write on behalf of another node",
         ));
     }
@@ -501,7 +503,7 @@ fn decide_server_command(
 pub(super) fn client_operation(command: &DatabaseCommand) -> Result<DatabaseOperation, Error> {
     rookery_database::operation(command).ok_or_else(|| {
         Error::refused(
-            "INVALID_ARGUMENT",
+            Reason::InvalidArgument,
             "only the leader of the database can propose this command",
         )
     })

@@ -25,6 +25,7 @@ use rookery_base::names::{DatabaseId, GroupId, NodeId, RequestId, Timestamp};
 use rookery_cluster::Registry;
 use rookery_pki::certificates;
 use rookery_proto::{
+    Reason,
     log::v1::{self as log, Applied, ClusterCommand, DatabaseCommand, Proposal, applied, proposal},
     peer::v1::{
         ConfirmRequest, channel_request, channel_response, forward_request, forward_response,
@@ -114,7 +115,7 @@ impl Consensus {
     ) -> Result<Applied, Error> {
         if permit.operation().required() < client_operation(&command)?.required() {
             return Err(Error::refused(
-                "DATABASE_ACCESS_DENIED",
+                Reason::DatabaseAccessDenied,
                 "the request was authorized for a different operation",
             ));
         }
@@ -474,7 +475,7 @@ impl Consensus {
         });
         if valid {
             let unfit = |e: certificates::InputError| {
-                Error::refused("INVALID_ARGUMENT", format!("the node's certificate {e}"))
+                Error::refused(Reason::InvalidArgument, format!("the node's certificate {e}"))
             };
             let parsed = certificates::parse(&join.certificate).map_err(unfit)?;
             return certificates::check_registrable(
@@ -485,7 +486,7 @@ impl Consensus {
             .map_err(unfit);
         }
         let why = "the join token is invalid, expired or already used; ask an administrator for a new one";
-        Err(Error::refused("JOIN_TOKEN_REFUSED", why))
+        Err(Error::refused(Reason::JoinTokenRefused, why))
     }
 
     /// Refuses to remove a node unless the remaining reachable nodes form a majority of the voters in each of its
@@ -517,7 +518,7 @@ impl Consensus {
                     group.group,
                     group.voters.len()
                 );
-                return Err(Error::refused("NODE_IN_USE", why));
+                return Err(Error::refused(Reason::NodeInUse, why));
             }
         }
         Ok(())
@@ -618,7 +619,7 @@ fn check(proposal: &Proposal) -> Result<(), Error> {
     let checked = match &proposal.command {
         Some(proposal::Command::Cluster(command)) => rookery_cluster::check(command),
         Some(proposal::Command::Database(command)) => rookery_database::check(command),
-        None => return Err(Error::refused("INVALID_ARGUMENT", "the command is missing")),
+        None => return Err(Error::refused(Reason::InvalidArgument, "the command is missing")),
     };
     checked.map_err(|refusal| Error::Refused(Box::new(refusal)))
 }

@@ -23,6 +23,7 @@ use rookery_authz::DatabasePermit;
 use rookery_base::names::{GroupId, NodeId, Thumbprint};
 use rookery_database::requests::Reader;
 use rookery_proto::{
+    Reason,
     document::v1::{Position, QueryDocumentsRequest, QueryDocumentsResponse},
     exchange::v1::ExportDatabaseResponse,
     log::v1::Refusal,
@@ -205,7 +206,7 @@ impl Consensus {
             let deadline = Instant::now()
                 + Duration::from_millis(step.timeout_ms.into()).min(limits::DEADLINE_MAX);
             let message = QueryDocumentsRequest::decode(bytes.as_slice()).map_err(|_| {
-                Error::refused("INVALID_ARGUMENT", "the forwarded query is malformed")
+                Error::refused(Reason::InvalidArgument, "the forwarded query is malformed")
             })?;
             let request = Request::new(message, Reader::from(permit)).map_err(refused)?;
             // A forwarded query is never forwarded again, so this node must hold the database.

@@ -15,6 +15,7 @@ mod writes;
 use prost::Message;
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     document::v1::Attachment,
     log::v1::{
         AttachmentRecord, ContentRecord, DatabaseOutcome, DiscardUpload, LinkAttachment, Refusal,
@@ -104,7 +105,7 @@ pub(super) fn resolve(
     }
     if !expected.is_empty() && expected != sha256 {
         let why = "the content of the attachment does not have the expected SHA-256";
-        return Err(refusal("ATTACHMENT_MISMATCH", why).into());
+        return Err(refusal(Reason::AttachmentMismatch, why).into());
     }
     Ok(AttachmentRecord { name, content_type, content_id, sha256, bytes })
 }
@@ -282,12 +283,12 @@ fn check_content(id: &[u8], sha256: &[u8]) -> Result<(), Refusal> {
 
 fn incomplete() -> Refusal {
     let why = "the content of the attachment is missing or incomplete; upload it again";
-    refusal("ATTACHMENT_MISMATCH", why)
+    refusal(Reason::AttachmentMismatch, why)
 }
 
 fn different_file() -> Refusal {
     let why = "this request ID was already used for a different file; use a new ID";
-    refusal_at("REQUEST_ID_REUSED", "request_id", why)
+    refusal_at(Reason::RequestIdReused, "request_id", why)
 }
 
 fn end_offset(chunk: &StoreChunk) -> u64 {

@@ -3,6 +3,7 @@
 use rookery_base::names::{CollectionName, DocumentId};
 use rookery_json::InvalidJson;
 use rookery_proto::{
+    Reason,
     log::v1::Refusal,
     refusal::{refusal, refusal_at},
 };
@@ -10,15 +11,15 @@ use rookery_proto::{
 use crate::limits;
 
 pub(super) fn invalid(field: &str, why: impl ToString) -> Refusal {
-    refusal_at("INVALID_ARGUMENT", field, why.to_string())
+    refusal_at(Reason::InvalidArgument, field, why.to_string())
 }
 
 pub(super) fn over_limit(field: &str, why: impl ToString) -> Refusal {
-    refusal_at("LIMIT_EXCEEDED", field, why.to_string())
+    refusal_at(Reason::LimitExceeded, field, why.to_string())
 }
 
 pub(super) fn document_not_found() -> Refusal {
-    refusal("NOT_FOUND", "no document with this ID exists in the database")
+    refusal(Reason::NotFound, "no document with this ID exists in the database")
 }
 
 /// Prefixes a refusal's field path with the list element that it refers to, such as `writes[2]`.

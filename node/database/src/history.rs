@@ -12,6 +12,7 @@ use std::{cmp::Ordering, ops::ControlFlow};
 use prost::Message as _;
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     log::v1::{
         DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord, Refusal, VersionRecord,
     },
@@ -311,7 +312,7 @@ pub(super) fn find(
     id: &str,
     etag: &str,
 ) -> Result<(VersionRecord, Vec<u8>), Stop> {
-    let not_found = || refusal("NOT_FOUND", "the document has no revision with this etag");
+    let not_found = || refusal(Reason::NotFound, "the document has no revision with this etag");
     let wanted = Position::from_etag(state.database(), etag).ok_or_else(not_found)?;
     let HistoryRecord { first_kept: mut low, next: mut high, .. } = head(state, id)?;
     while low < high {

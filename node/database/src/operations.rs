@@ -10,6 +10,7 @@ mod steps;
 use prost::Message as _;
 use rookery_authz::{Access, DatabaseOperation, TaskRight};
 use rookery_proto::{
+    Reason,
     log::v1::{
         CancelOperation, DatabaseCommand, DatabaseOutcome, OperationProgress, OperationRecord,
         OperationsRecord, Refusal, ReportOperation, StartOperation, TrimHistories,
@@ -254,7 +255,7 @@ pub(super) fn load(state: &impl Records, id: u64) -> Result<OperationRecord, Sto
 pub(super) fn not_found() -> Refusal {
     let why =
         "the database has no operation with this ID; ended operations are kept for at most 7 days";
-    refusal("NOT_FOUND", why)
+    refusal(Reason::NotFound, why)
 }
 
 /// Reads an operation that must exist.
@@ -308,7 +309,7 @@ fn cancel(
     message: &str,
 ) -> Result<(), Error> {
     let progress = record.progress.get_or_insert_default();
-    set_state(progress, OperationState::Cancelled, "OPERATION_CANCELLED", message);
+    set_state(progress, OperationState::Cancelled, Reason::OperationCancelled.as_str(), message);
     save(context, record)
 }
 

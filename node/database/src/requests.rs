@@ -16,6 +16,7 @@ use prost::{DecodeError, Message};
 use rookery_authz::DatabasePermit;
 use rookery_base::names::{CollectionName, DatabaseId, DocumentId, Thumbprint};
 use rookery_proto::{
+    Reason,
     database::v1::{
         CollectionStatistics, GetDatabaseStatisticsRequest, GetDatabaseStatisticsResponse,
     },
@@ -237,7 +238,7 @@ macro_rules! reads {
         ) -> Result<Box<dyn AnyRead>, Refusal> {
             match rpc {
                 $($($name => pending::<rookery_proto::$area::v1::$request>(request, permit),)*)*
-                _ => Err(refusal("INVALID_ARGUMENT", "this node does not support this type of forwarded read")),
+                _ => Err(refusal(Reason::InvalidArgument, "this node does not support this type of forwarded read")),
             }
         }
     };
@@ -250,7 +251,7 @@ fn pending<R: ReadRequest>(
     permit: &DatabasePermit,
 ) -> Result<Box<dyn AnyRead>, Refusal> {
     let request = R::decode(request)
-        .map_err(|_| refusal("INVALID_ARGUMENT", "the forwarded read is malformed"))?;
+        .map_err(|_| refusal(Reason::InvalidArgument, "the forwarded read is malformed"))?;
     Ok(Box::new(PendingRead::new(&request, permit)?))
 }
 

@@ -6,6 +6,7 @@
 use std::ops::ControlFlow;
 
 use rookery_proto::{
+    Reason,
     log::v1::{
         CreateSampleData, DocumentWrite, OperationRecord, PutDocument, Refusal, StepOperation,
         document_write::{Condition, Operation},
@@ -74,7 +75,7 @@ pub(super) fn check_empty(state: &impl Records) -> Result<(), Stop> {
                 "the sample data needs the IDs that start with `{prefix}`, but some of them are in use; create it in \
                  an empty database"
             );
-            return Err(refusal("NOT_EMPTY", message).into());
+            return Err(refusal(Reason::NotEmpty, message).into());
         }
     }
     Ok(())

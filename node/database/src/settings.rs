@@ -6,6 +6,7 @@ use prost::Message as _;
 use rookery_authz::DatabaseOperation;
 use rookery_base::names::DatabaseId;
 use rookery_proto::{
+    Reason,
     database::v1::CollectionLife,
     document::v1::RevisionRule,
     log::v1::{
@@ -235,7 +236,7 @@ pub(super) fn update(
     if !expected_etag.is_empty() && expected_etag != current_etag {
         let why = "the settings have changed since you read them; read them again and retry";
         return Err(with(
-            refusal_at("CONCURRENCY", "expected_etag", why),
+            refusal_at(Reason::Concurrency, "expected_etag", why),
             "current_etag",
             current_etag,
         )

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use rookery_proto::{document::v1::VectorPart, refusal::refusal};
+use rookery_proto::{Reason, document::v1::VectorPart, refusal::refusal};
 use rookery_state::{
     results::{self, Error, Stop},
     storage::{Overlay, Read, Space},
@@ -209,7 +209,7 @@ impl Recount {
             "the database is full: this write would grow it from {before} to {after} bytes, but its size limit is \
              {bytes_max}; delete documents and their revisions, or ask an Operator to raise the limit"
         );
-        Err(refusal("DATABASE_FULL", message).into())
+        Err(refusal(Reason::DatabaseFull, message).into())
     }
 
     fn write_others(&self, state: &mut Overlay<'_>) -> Result<(), Error> {
@@ -238,7 +238,7 @@ fn check_garbage(garbage: Size, bytes_max: u64) -> Result<(), Stop> {
     }
     let why = "the database is still deleting old versions and attachments, which take more than its size limit; \
                wait a few seconds, then send the write with a new request ID";
-    Err(refusal("DATABASE_FULL", why).into())
+    Err(refusal(Reason::DatabaseFull, why).into())
 }
 
 /// Returns how many deletions a tombstone or a `LEFT_COLLECTION` entry counts as.
@@ -271,7 +271,7 @@ fn check_deletions(deletions: u64, bytes_max: u64) -> Result<(), Stop> {
          changes, and a database that merges with others must not forget them early; change that with `rookery \
          db settings --tombstones-kept` or `--prune-early`, or ask an Operator to raise the limit"
     );
-    Err(refusal("DATABASE_FULL", message).into())
+    Err(refusal(Reason::DatabaseFull, message).into())
 }
 
 /// Estimates the size of the whole state, including what has a limit of its own.

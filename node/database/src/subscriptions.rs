@@ -12,6 +12,7 @@ use prost::Message as _;
 use rookery_authz::DatabaseOperation;
 use rookery_base::names::Thumbprint;
 use rookery_proto::{
+    Reason,
     document::v1::ConsumeMode,
     log::v1::{
         AcknowledgeBatch, CreateSubscription, DatabaseOutcome, OpenSubscription, Refusal,
@@ -87,7 +88,7 @@ impl Command for SubscriptionCommand {
             (Action::Create(command), None) => Some(create(context, command)?),
             (Action::Create(_), Some(_)) => {
                 let why = "a subscription with this name already exists; update it, or choose another name";
-                return Err(refusal_at("ALREADY_EXISTS", "name", why).into());
+                return Err(refusal_at(Reason::AlreadyExists, "name", why).into());
             }
             (_, None) => return Err(not_found().into()),
             (Action::Delete(_), Some(_)) => None,
@@ -160,7 +161,7 @@ fn open(
             ConsumeMode::Unspecified | ConsumeMode::Wait if is_held => {
                 let why =
                     "another worker holds this subscription; wait for it to stop, or take over";
-                return Err(refusal("SUBSCRIPTION_IN_USE", why));
+                return Err(refusal(Reason::SubscriptionInUse, why));
             }
             ConsumeMode::Unspecified | ConsumeMode::Wait | ConsumeMode::TakeOver => {}
         }
@@ -209,7 +210,7 @@ fn renew(
     }
     if record.hold != command.hold {
         let why = "this stream no longer holds the subscription; open a new one, and give each worker its own ID";
-        return Err(refusal("SUBSCRIPTION_INTERRUPTED", why));
+        return Err(refusal(Reason::SubscriptionInterrupted, why));
     }
     if command.query_revision == record.query_revision && !command.scan_cursor.is_empty() {
         let scanned = position(context, "scan_cursor", &command.scan_cursor)?;
@@ -301,7 +302,7 @@ fn check_worker(worker: &str) -> Result<(), Refusal> {
 }
 
 pub(super) fn not_found() -> Refusal {
-    refusal("NOT_FOUND", "no subscription with this name exists in the database")
+    refusal(Reason::NotFound, "no subscription with this name exists in the database")
 }
 
 /// Returns the error for a worker that has been replaced.
@@ -309,11 +310,11 @@ pub(super) fn not_found() -> Refusal {
 pub fn taken() -> Refusal {
     let why =
         "another worker has taken over this subscription and receives the unacknowledged documents";
-    refusal("SUBSCRIPTION_TAKEN", why)
+    refusal(Reason::SubscriptionTaken, why)
 }
 
 /// Returns the error for a worker of a disabled subscription.
 #[must_use]
 pub fn disabled() -> Refusal {
-    refusal("SUBSCRIPTION_DISABLED", "this subscription is disabled; enable it to continue")
+    refusal(Reason::SubscriptionDisabled, "this subscription is disabled; enable it to continue")
 }

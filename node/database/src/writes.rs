@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     log::v1::{
         DatabaseOutcome, DocumentResult, DocumentWrite, Refusal,
         document_write::{Condition, Operation},
@@ -188,7 +189,8 @@ impl Command for Vec<DocumentWrite> {
         let mut results = Vec::with_capacity(self.len());
         for (index, write) in self.iter().enumerate() {
             let result = apply_write(context, index, write);
-            if matches!(&result, Err(Stop::Refused(refusal)) if refusal.reason != "CONCURRENCY") {
+            if matches!(&result, Err(Stop::Refused(refusal)) if refusal.reason != Reason::Concurrency)
+            {
                 test_later_preconditions(context, self, index)?;
             }
             results.push(result?);
@@ -285,7 +287,7 @@ pub(super) fn test_precondition(
         return Ok(());
     }
     let refusal =
-        refusal_at("CONCURRENCY", "precondition", format!("the {} {problem}", target.noun()));
+        refusal_at(Reason::Concurrency, "precondition", format!("the {} {problem}", target.noun()));
     let refusal =
         with(refusal, if target == Target::Value { "key" } else { "document_id" }, &write.id);
     Err(with(refusal, "current_etag", current.unwrap_or_default()))

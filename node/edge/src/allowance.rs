@@ -16,6 +16,7 @@ use std::{
 };
 
 use rookery_base::config;
+use rookery_proto::Reason;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, timeout},
@@ -60,17 +61,17 @@ impl From<ExceededLimit> for Status {
     fn from(exceeded: ExceededLimit) -> Self {
         let (reason, message) = match exceeded.limit {
             Limit::Calls => (
-                "RATE_LIMITED",
+                Reason::RateLimited,
                 "This certificate exceeded the node's limit of calls per second. Retry later, or spread the calls \
                  across nodes. An administrator can raise clients.calls_per_second.",
             ),
             Limit::Bytes => (
-                "RATE_LIMITED",
+                Reason::RateLimited,
                 "This certificate exceeded the node's limit of bytes per second. Retry later, or spread the calls \
                  across nodes. An administrator can raise clients.mib_per_second.",
             ),
             Limit::Memory => (
-                "NODE_BUSY",
+                Reason::NodeBusy,
                 "This node has reached its memory limit for requests. Retry in a moment, send smaller batches, or use \
                  another node.",
             ),

@@ -21,12 +21,13 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper::body::{Frame, SizeHint};
 use rookery_base::upload::UploadState;
+use rookery_proto::Reason;
 use tokio::time::{Instant, Sleep, error::Elapsed, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::{
     Pages,
-    connections::{Connection, Ending, OpenCall, Reason},
+    connections::{CloseReason, Connection, Ending, OpenCall},
     convert, limits,
     metrics::Metrics,
     rpcs, second_factor,
@@ -213,7 +214,7 @@ fn bounded(response: Response, call: OpenCall, is_grpc: bool, life: Duration) ->
 /// Waits until the streams of a connection must end.
 async fn wait_for_cut(ending: Arc<Ending>, reauthorizes: bool) {
     ending.token().cancelled().await;
-    if reauthorizes && ending.reason() == Some(Reason::RightsLost) {
+    if reauthorizes && ending.reason() == Some(CloseReason::RightsLost) {
         sleep(limits::REVOKED_STREAM_GRACE).await;
     }
 }
@@ -233,9 +234,9 @@ impl BoundedBody {
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<StreamEnd> {
         if self.cut.as_mut().poll(context).is_ready() {
             return Poll::Ready(match self.ending.reason() {
-                Some(Reason::Expired) => StreamEnd::Expired,
-                Some(Reason::Cut) => StreamEnd::Cut,
-                Some(Reason::RightsLost) | None => StreamEnd::RightsLost,
+                Some(CloseReason::Expired) => StreamEnd::Expired,
+                Some(CloseReason::Cut) => StreamEnd::Cut,
+                Some(CloseReason::RightsLost) | None => StreamEnd::RightsLost,
             });
         }
         self.life.as_mut().poll(context).map(|()| StreamEnd::Life)
@@ -295,24 +296,24 @@ impl StreamEnd {
         let (code, reason, message) = match self {
             Self::RightsLost => (
                 Code::Unauthenticated,
-                "RIGHTS_CHANGED",
+                Reason::RightsChanged,
                 "The stream was closed because an administrator reduced the permissions of this certificate, or its \
                  session ended. Retry the call to continue with the current permissions.",
             ),
             Self::Expired => (
                 Code::Unauthenticated,
-                "CERTIFICATE_EXPIRED",
+                Reason::CertificateExpired,
                 "This certificate expired while the stream was open. Ask an administrator for a new one.",
             ),
             Self::Cut => (
                 Code::Unavailable,
-                "CONNECTION_CUT",
+                Reason::ConnectionCut,
                 "An administrator closed this connection. The certificate's permissions are unchanged, so you can \
                  reconnect.",
             ),
             Self::Life => (
                 Code::Unavailable,
-                "STREAM_LIFE_ENDED",
+                Reason::StreamLifeEnded,
                 "The stream reached its maximum lifetime of one hour. Open a new stream.",
             ),
         };

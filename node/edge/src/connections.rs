@@ -110,7 +110,7 @@ impl Bounds {
 
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum CloseReason {
     /// The client certificate lost permissions, or its second-factor session ended.
     RightsLost,
     /// The client certificate has expired.
@@ -119,7 +119,7 @@ pub enum Reason {
     Cut,
 }
 
-impl Reason {
+impl CloseReason {
     /// Returns the reason as text for administrators.
     #[must_use]
     pub fn words(self) -> &'static str {
@@ -137,13 +137,13 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 /// Whether and why a connection is closing. Only the first reason is stored.
 #[derive(Debug, Default)]
 pub struct Ending {
-    reason: OnceLock<Reason>,
+    reason: OnceLock<CloseReason>,
     token: CancellationToken,
 }
 
 impl Ending {
     /// Marks the connection as closing. Returns false if it already was.
-    fn end(&self, reason: Reason) -> bool {
+    fn end(&self, reason: CloseReason) -> bool {
         let first = self.reason.set(reason).is_ok();
         self.token.cancel();
         first
@@ -151,7 +151,7 @@ impl Ending {
 
     /// Returns why the connection is closing; `None` if it is not.
     #[must_use]
-    pub fn reason(&self) -> Option<Reason> {
+    pub fn reason(&self) -> Option<CloseReason> {
         self.reason.get().copied()
     }
 
@@ -409,7 +409,7 @@ impl Connections {
         let connections =
             thumbprints.iter().filter_map(|thumbprint| table.by_thumbprint.get(thumbprint));
         for ending in connections.flat_map(BTreeMap::values) {
-            ending.end(Reason::RightsLost);
+            ending.end(CloseReason::RightsLost);
         }
     }
 
@@ -422,7 +422,7 @@ impl Connections {
             if first.key().0 >= now {
                 break; // A certificate is still valid at its `notAfter` time (RFC 5280, section 4.1.2.5).
             }
-            first.remove().end(Reason::Expired);
+            first.remove().end(CloseReason::Expired);
             ended += 1;
         }
         ended
@@ -434,7 +434,7 @@ impl Connections {
         let table = self.table.lock();
         let connections = whose.iter().filter_map(|whose| table.by_thumbprint.get(whose));
         let wanted = connections.flatten().filter(|(id, _)| only.is_none_or(|only| only == **id));
-        wanted.filter(|(_, ending)| ending.end(Reason::Cut)).count()
+        wanted.filter(|(_, ending)| ending.end(CloseReason::Cut)).count()
     }
 
     /// Returns up to `limit` connections with IDs greater than `after`, ordered by ID, and the total number of
@@ -750,7 +750,7 @@ mod tests {
         let second = slots[1].connected(Some(alice.clone()));
         let other = slots[2].connected(Some(bob));
         connections.revoke(&[alice.thumbprint]);
-        assert_eq!(first.ending.reason(), Some(Reason::RightsLost));
+        assert_eq!(first.ending.reason(), Some(CloseReason::RightsLost));
         assert!(second.ending.token().is_cancelled() && !other.ending.token().is_cancelled());
         assert_eq!(connections.of(&alice.thumbprint), 2);
         drop(slots);
@@ -776,7 +776,7 @@ mod tests {
             "it belongs to another certificate"
         );
         assert_eq!(cut(&[alice.thumbprint], Some(first.id)), 1);
-        assert_eq!(first.ending.reason(), Some(Reason::Cut));
+        assert_eq!(first.ending.reason(), Some(CloseReason::Cut));
         assert_eq!(
             cut(&[alice.thumbprint, bob.thumbprint], None),
             2,
@@ -849,9 +849,9 @@ mod tests {
         let anonymous = slots[2].connected(None);
         assert_eq!(connections.expire(last), 0, "its last millisecond");
         assert_eq!(connections.expire(Timestamp(last.0 + 1)), 1);
-        assert_eq!(first.ending.reason(), Some(Reason::Expired));
+        assert_eq!(first.ending.reason(), Some(CloseReason::Expired));
         connections.revoke(&[real.thumbprint]);
-        assert_eq!(first.ending.reason(), Some(Reason::Expired), "the first reason stays");
+        assert_eq!(first.ending.reason(), Some(CloseReason::Expired), "the first reason stays");
         assert_eq!((unreadable.ending.reason(), anonymous.ending.reason()), (None, None));
         assert_eq!(connections.expire(Timestamp(i64::MAX)), 0);
         let late = slots[3].connected(Some(real));

@@ -33,7 +33,7 @@
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use rookery_authz::{Denied, DeniedReason};
-use rookery_proto::log::v1::Refusal;
+use rookery_proto::{Reason, log::v1::Refusal};
 use rookery_state::storage;
 use tonic::{Code, Status};
 
@@ -65,15 +65,13 @@ pub struct Answer {
 impl Answer {
     /// Creates a status with a stable `reason` and a human-readable message.
     #[must_use]
-    pub fn new(code: Code, reason: impl Into<String>, message: impl Into<String>) -> Self {
-        Self {
-            code,
-            reason: reason.into(),
-            message: message.into(),
-            metadata: BTreeMap::new(),
-            retry: None,
-            field: None,
-        }
+    pub fn new(code: Code, reason: Reason, message: impl Into<String>) -> Self {
+        Self::from_text(code, reason.to_string(), message.into())
+    }
+
+    /// Like [`Answer::new`], for a reason that this node may not know.
+    fn from_text(code: Code, reason: String, message: String) -> Self {
+        Self { code, reason, message, metadata: BTreeMap::new(), retry: None, field: None }
     }
 
     /// Adds a machine-readable metadata entry.
@@ -134,8 +132,8 @@ fn cut(text: &str, chars_max: usize) -> String {
 /// permissions.
 #[must_use]
 pub fn denied(denied: &Denied) -> Status {
-    let code = code_of(denied.reason.code());
-    let answer = Answer::new(code, denied.reason.code(), denied.message.as_str());
+    let reason = Reason::from(denied.reason);
+    let answer = Answer::new(reason.refusal_code(), reason, denied.message.as_str());
     let answer = match denied.reason.remedy() {
         Some(call) => answer.with("call", call),
         None => answer,
@@ -153,37 +151,12 @@ pub fn denied(denied: &Denied) -> Status {
     }
 }
 
-/// Returns the gRPC code for a state machine's refusal reason.
+/// Returns the gRPC code for a refusal's reason, which may come from a newer node.
 fn code_of(reason: &str) -> Code {
-    match reason {
-        "INVALID_ARGUMENT" | "REQUEST_ID_REUSED" | "ATTACHMENT_MISMATCH" => Code::InvalidArgument,
-        "ALREADY_EXISTS" | "NAME_IN_USE" => Code::AlreadyExists,
-        "NOT_FOUND" => Code::NotFound,
-        "CONCURRENCY" | "UNIQUE_VIOLATION" => Code::Aborted,
-        "LIMIT_EXCEEDED" | "MESSAGE_TOO_LARGE" | "RATE_LIMITED" | "NODE_BUSY"
-        | "TOO_MANY_REFUSED" | "DISK_FULL" | "DATABASE_FULL" => Code::ResourceExhausted,
-        "CLEARANCE_TOO_LOW"
-        | "DATABASE_ACCESS_DENIED"
-        | "MANAGE_FORBIDDEN"
-        | "NOT_A_MEMBER"
-        | "LAST_CLUSTER_ADMIN"
-        | "OWN_CERTIFICATE"
-        | "JOIN_TOKEN_REFUSED"
-        | "SECOND_FACTOR_WRONG_CODE"
-        | "SOURCE_IN_USE"
-        | "SETUP_OVER" => Code::PermissionDenied,
-        "DEADLINE_EXCEEDED" => Code::DeadlineExceeded,
-        "EXPORT_INTERRUPTED"
-        | "JOIN_INTERRUPTED"
-        | "QUERY_INTERRUPTED"
-        | "SUBSCRIPTION_INTERRUPTED"
-        | "TIME_UNCONFIRMED" => Code::Unavailable,
-        "ENTRY_REFUSED" => Code::Internal,
-        other if other.starts_with("CERTIFICATE_") => Code::Unauthenticated,
-        // WELL_KNOWN, DATABASE_DISABLED, NOT_FORMED, ALREADY_FORMED, NODE_ID_REUSED, SECONDARY_CERTIFICATE,
-        // CONFIRMATION_REQUIRED, LAST_VOTER, SECOND_FACTOR_*, PATCH_*, CHANGES_PRUNED, INDEX_NOT_READY, and reasons
-        // from newer nodes: the current state of the cluster does not allow the call.
-        _ => Code::FailedPrecondition,
+    match Reason::parse(reason) {
+        Some(reason) => reason.refusal_code(),
+        None if reason.starts_with("CERTIFICATE_") => Code::Unauthenticated,
+        None => Code::FailedPrecondition,
     }
 }
 
@@ -191,7 +164,7 @@ fn code_of(reason: &str) -> Code {
 #[must_use]
 pub fn refusal(refusal: Refusal) -> Status {
     let code = code_of(&refusal.reason);
-    let mut answer = Answer::new(code, refusal.reason, refusal.message).field(refusal.field);
+    let mut answer = Answer::from_text(code, refusal.reason, refusal.message).field(refusal.field);
     if let Some(after) = refusal.metadata.get(RETRY_AFTER_MS).and_then(|ms| ms.parse().ok()) {
         answer = answer.retry_after(Duration::from_millis(after));
     }
@@ -205,7 +178,7 @@ pub fn refusal(refusal: Refusal) -> Status {
 #[must_use]
 pub fn invalid(path: &str, why: impl Display) -> Status {
     let message = format!("{path}: {why}.");
-    Answer::new(Code::InvalidArgument, "INVALID_ARGUMENT", message).field(path).status()
+    Answer::new(Code::InvalidArgument, Reason::InvalidArgument, message).field(path).status()
 }
 
 /// Returns the error for a malformed message.
@@ -213,7 +186,7 @@ pub fn invalid(path: &str, why: impl Display) -> Status {
 pub fn malformed() -> Status {
     Answer::new(
         Code::InvalidArgument,
-        "MALFORMED_REQUEST",
+        Reason::MalformedRequest,
         "The message cannot be decoded. Check that the client was generated from the .proto files of this server \
          version.",
     )
@@ -226,7 +199,7 @@ pub fn too_large(bytes_max: usize) -> Status {
     let message = format!(
         "The message exceeds the limit of {bytes_max} bytes, before or after decompression. Send smaller requests."
     );
-    Answer::new(Code::ResourceExhausted, "MESSAGE_TOO_LARGE", message)
+    Answer::new(Code::ResourceExhausted, Reason::MessageTooLarge, message)
         .with("bytes_max", bytes_max)
         .status()
 }
@@ -235,7 +208,7 @@ pub fn too_large(bytes_max: usize) -> Status {
 #[must_use]
 pub fn not_found(what: &str, name: impl Display) -> Status {
     let message = format!("The {what} “{name}” was not found. Check the spelling.");
-    Answer::new(Code::NotFound, "NOT_FOUND", message).with("kind", what).status()
+    Answer::new(Code::NotFound, Reason::NotFound, message).with("kind", what).status()
 }
 
 /// Returns the error for an internal failure. `cause` is only written to the log.
@@ -243,7 +216,7 @@ pub fn not_found(what: &str, name: impl Display) -> Status {
 pub fn internal(what: &str, cause: impl Display) -> Status {
     tracing::error!(%cause, "{what}");
     let message = format!("{what}. See the node's log for the cause, or try another node.");
-    Answer::new(Code::Internal, "INTERNAL", message).status()
+    Answer::new(Code::Internal, Reason::Internal, message).status()
 }
 
 /// Returns the error for calls to a node that is not a member of a cluster, or was removed from it.
@@ -253,7 +226,7 @@ pub fn not_serving(state: &rookery_consensus::State) -> Status {
         // Only the admin socket reveals why the node is passive.
         rookery_consensus::State::Passive(_) => Answer::new(
             Code::FailedPrecondition,
-            "NOT_FORMED",
+            Reason::NotFormed,
             "This node does not belong to a cluster yet. A new cluster forms when all of its nodes are running; other \
              nodes need `rookery bootstrap` or `rookery join`. Run `rookery health` on this node's machine to see \
              what it is waiting for.",
@@ -262,7 +235,7 @@ pub fn not_serving(state: &rookery_consensus::State) -> Status {
         rookery_consensus::State::Joining => stale("it is still loading the state of its cluster"),
         rookery_consensus::State::Removed => Answer::new(
             Code::Unavailable,
-            "NODE_REMOVED",
+            Reason::NodeRemoved,
             "This node was removed from its cluster and no longer serves requests. Use another node.",
         )
         .status(),
@@ -275,7 +248,7 @@ fn stale(why: &str) -> Status {
         "This node cannot authorize calls: its certificate registry may be stale because {why}. Retry, or use another \
          node."
     );
-    Answer::new(Code::Unavailable, "AUTHORIZATION_STALE", message).retry().status()
+    Answer::new(Code::Unavailable, Reason::AuthorizationStale, message).retry().status()
 }
 
 /// Returns the error for a deadline that passed before the cluster responded.
@@ -283,7 +256,7 @@ fn stale(why: &str) -> Status {
 pub fn deadline_exceeded() -> Status {
     Answer::new(
         Code::DeadlineExceeded,
-        "DEADLINE_EXCEEDED",
+        Reason::DeadlineExceeded,
         "The deadline passed before the cluster responded. A write may or may not have been applied. Retry with the \
          same request_id to apply it only once.",
     )
@@ -294,22 +267,22 @@ pub fn deadline_exceeded() -> Status {
 /// Converts a consensus error.
 #[must_use]
 pub fn status(error: rookery_consensus::Error) -> Status {
-    let unavailable = |reason: &str, message: &str| {
+    let unavailable = |reason: Reason, message: &str| {
         Answer::new(Code::Unavailable, reason, message).retry().status()
     };
     match error {
         rookery_consensus::Error::Refused(why) => refusal(*why),
         rookery_consensus::Error::Denied(why) => denied(&why),
         rookery_consensus::Error::NoLeader => unavailable(
-            "NO_LEADER",
+            Reason::NoLeader,
             "The Raft group currently has no leader. Nothing was written. Retry in a moment.",
         ),
         rookery_consensus::Error::NoQuorum => unavailable(
-            "NO_QUORUM",
+            Reason::NoQuorum,
             "The Raft group has no quorum because too few of its nodes are reachable. Retry, or use another node.",
         ),
         rookery_consensus::Error::NotLeader => unavailable(
-            "NOT_LEADER",
+            Reason::NotLeader,
             "The Raft leader changed during the call. Nothing was written. Retry the call.",
         ),
         rookery_consensus::Error::Timeout => deadline_exceeded(),
@@ -322,7 +295,7 @@ pub fn status(error: rookery_consensus::Error) -> Status {
             tracing::error!(cause = %error, "call failed: a stored record cannot be authenticated");
             Answer::new(
                 Code::DataLoss,
-                "RECORD_DAMAGED",
+                Reason::RecordDamaged,
                 "A record on this node's disk is damaged or was tampered with. Use another node. An administrator \
                  must replace this node's data folder; the node's log identifies the record.",
             )
@@ -332,7 +305,7 @@ pub fn status(error: rookery_consensus::Error) -> Status {
             tracing::error!(cause = %error, "call failed: the Raft group has stopped");
             Answer::new(
                 Code::Unavailable,
-                "NODE_STOPPED",
+                Reason::NodeStopped,
                 "The Raft group has stopped on this node because of an error. See the node's log for the cause, and \
                  use another node.",
             )
@@ -352,7 +325,8 @@ mod tests {
     use super::*;
 
     fn refused(reason: &str) -> Error {
-        Error::refused(reason, "What happened.")
+        let (reason, message) = (reason.to_owned(), "What happened.".to_owned());
+        Error::Refused(Box::new(Refusal { reason, message, ..Refusal::default() }))
     }
 
     /// Checks the code, the reason and whether a retry is advised.
@@ -440,9 +414,10 @@ mod tests {
     #[test]
     fn equal_errors_have_identical_bytes() {
         let denied = || {
-            let mut answer = Answer::new(Code::PermissionDenied, "WHY", "rule: is broken.")
-                .field("rule")
-                .retry_after(Duration::from_millis(1_500));
+            let mut answer =
+                Answer::from_text(Code::PermissionDenied, "WHY".into(), "rule: is broken.".into())
+                    .field("rule")
+                    .retry_after(Duration::from_millis(1_500));
             for number in 0..12 {
                 answer = answer.with(&format!("key{number}"), number);
             }

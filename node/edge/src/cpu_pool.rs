@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rookery_proto::Reason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Status};
 
@@ -60,7 +61,7 @@ impl Work {
 fn busy() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
-        "LIMIT_EXCEEDED",
+        Reason::LimitExceeded,
         "This node is processing too many certificates and PKCS#12 files. Retry in a moment, or use another node.",
     )
     .retry()

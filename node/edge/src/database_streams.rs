@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rookery_authz::DatabaseOperation;
 use rookery_base::names::{DatabaseId, Thumbprint};
-use rookery_proto::DatabaseRequest;
+use rookery_proto::{DatabaseRequest, Reason};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response, Status};
@@ -92,7 +92,7 @@ impl Authorizer {
         if call.permit.database() != self.database {
             let message =
                 "The database was deleted, and a new one has the same name. Open a new stream.";
-            return Err(convert::Answer::new(Code::NotFound, "NOT_FOUND", message).status());
+            return Err(convert::Answer::new(Code::NotFound, Reason::NotFound, message).status());
         }
         Ok(call)
     }
@@ -193,13 +193,13 @@ pub fn resumable(status: Status) -> Status {
     }
     let message = "This node could not reach a quorum of the database's replicas in time. Resume the stream on \
                    another node.";
-    convert::Answer::new(Code::Unavailable, "NO_QUORUM", message).retry().status()
+    convert::Answer::new(Code::Unavailable, Reason::NoQuorum, message).retry().status()
 }
 
 fn shutting_down() -> Status {
     let message =
         "The stream was closed because this node is shutting down. Resume it on another node.";
-    convert::Answer::new(Code::Unavailable, "NODE_STOPPED", message).retry().status()
+    convert::Answer::new(Code::Unavailable, Reason::NodeStopped, message).retry().status()
 }
 
 /// An encoded message that counts against the unread budget until it is dropped.
@@ -248,7 +248,8 @@ impl StreamSlots {
                  open in total. Close a stream, or use another node.",
                 limits::DATABASE_STREAMS_MAX
             );
-            let full = convert::Answer::new(Code::ResourceExhausted, "LIMIT_EXCEEDED", message);
+            let full =
+                convert::Answer::new(Code::ResourceExhausted, Reason::LimitExceeded, message);
             return Err(full.status());
         }
         open.insert(owner, own + 1);

@@ -24,7 +24,7 @@ use rookery_authz::{
 use rookery_base::names::{DatabaseId, DatabaseName, Thumbprint, Timestamp};
 use rookery_cluster::Registry;
 use rookery_consensus::State;
-use rookery_proto::{DatabaseRequest, log::v1::DatabaseRecord};
+use rookery_proto::{DatabaseRequest, Reason, log::v1::DatabaseRecord};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -347,7 +347,7 @@ pub(super) fn arrived(extensions: &Extensions) -> Result<RequestExtensions, Stat
 fn disabled(record: &DatabaseRecord) -> Status {
     convert::Answer::new(
         Code::FailedPrecondition,
-        "DATABASE_DISABLED",
+        Reason::DatabaseDisabled,
         format!(
             "The database {} is disabled, so its documents are unavailable. Ask an Operator to enable it.",
             record.name

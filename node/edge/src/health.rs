@@ -5,6 +5,7 @@
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use rookery_consensus::State;
+use rookery_proto::Reason;
 use tokio::{
     sync::{OwnedSemaphorePermit, watch},
     time::{Instant, sleep},
@@ -84,7 +85,7 @@ impl Service for Health {
         if !is_known(&request.get_ref().service) {
             let message =
                 "Unknown service. Check the name, or leave it empty to check the whole node.";
-            let answer = convert::Answer::new(tonic::Code::NotFound, "NOT_FOUND", message);
+            let answer = convert::Answer::new(tonic::Code::NotFound, Reason::NotFound, message);
             return Err(answer.with("kind", "service").status());
         }
         Ok(Response::new(response(status(self.engine.as_ref()).await)))
@@ -123,7 +124,7 @@ fn held<S: Stream>(stream: S, place: Option<OwnedSemaphorePermit>) -> impl Strea
 fn too_many_streams() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
-        "LIMIT_EXCEEDED",
+        Reason::LimitExceeded,
         "This connection already has an open health check stream. Use the existing stream.",
     )
     .status()

@@ -11,6 +11,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use http::StatusCode;
+use rookery_proto::Reason;
 use tonic::Code;
 
 use crate::{Edge, call, convert};
@@ -41,7 +42,8 @@ pub async fn refuse(State(edge): State<Arc<Edge>>, request: Request, next: Next)
         return next.run(request).await;
     }
     if call::is_grpc(request.headers()) {
-        let answer = convert::Answer::new(Code::Unavailable, "SERVER_CERTIFICATE_EXPIRED", MESSAGE);
+        let answer =
+            convert::Answer::new(Code::Unavailable, Reason::ServerCertificateExpired, MESSAGE);
         return answer.status().into_http();
     }
     (StatusCode::SERVICE_UNAVAILABLE, MESSAGE).into_response()

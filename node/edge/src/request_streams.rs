@@ -15,7 +15,7 @@ use futures::{
 use http::Extensions;
 use parking_lot::Mutex;
 use rookery_authz::DatabaseOperation;
-use rookery_proto::DuplexRequest;
+use rookery_proto::{DuplexRequest, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
@@ -134,7 +134,7 @@ fn idle() -> Status {
         "The stream was closed because no complete message arrived within {} seconds. Open a new stream.",
         limits::STREAM_IDLE_TIMEOUT.as_secs()
     );
-    convert::Answer::new(Code::Unavailable, "STREAM_IDLE", message).retry().status()
+    convert::Answer::new(Code::Unavailable, Reason::StreamIdle, message).retry().status()
 }
 
 /// Reads messages within the limits of a certificate.

@@ -27,6 +27,7 @@ use hyper::{
 };
 use parking_lot::Mutex;
 use rookery_base::cpu;
+use rookery_proto::Reason;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, Sleep, sleep_until, timeout_at},
@@ -207,7 +208,7 @@ async fn before_encoding(bytes: usize) {
 fn no_room() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
-        "UNREAD_RESPONSES",
+        Reason::UnreadResponses,
         "Too many large responses are waiting to be read. Read them, or send fewer concurrent calls.",
     )
     .retry()

@@ -14,6 +14,7 @@ mod tests;
 pub mod tree;
 
 use rookery_proto::{
+    Reason,
     document::v1::patch::Change,
     log::v1::Refusal,
     refusal::{refusal, refusal_at, with},
@@ -112,10 +113,11 @@ fn validate_patch(change: &Change) -> Result<&[u8], Refusal> {
             "the patch is larger than {} bytes; split it or store the whole document",
             limits::PATCH_BYTES_MAX
         );
-        return Err(refusal_at("LIMIT_EXCEEDED", field(change), message));
+        return Err(refusal_at(Reason::LimitExceeded, field(change), message));
     }
     crate::validate_wrapped(text, wrapper_depth).map_err(|error: InvalidJson| {
-        let reason = if error.rule.is_limit() { "LIMIT_EXCEEDED" } else { "INVALID_ARGUMENT" };
+        let reason =
+            if error.rule.is_limit() { Reason::LimitExceeded } else { Reason::InvalidArgument };
         with(refusal_at(reason, field(change), error.to_string()), "offset", error.offset)
     })?;
     Ok(text)
@@ -123,7 +125,7 @@ fn validate_patch(change: &Change) -> Result<&[u8], Refusal> {
 
 fn parse_document(text: &[u8]) -> Result<Item<'_>, Refusal> {
     crate::validate(text).map_err(|error| {
-        refusal("PATCH_FAILED", format!("the stored document is malformed: {error}"))
+        refusal(Reason::PatchFailed, format!("the stored document is malformed: {error}"))
     })?;
     Ok(tree::parse(text))
 }

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, collections::BTreeSet};
 
 use rookery_database::indexes::terms;
 use rookery_json::paths::{Path, Value, write_string};
-use rookery_proto::{document::v1::Document, refusal::refusal};
+use rookery_proto::{Reason, document::v1::Document, refusal::refusal};
 
 use super::{
     Result,
@@ -136,7 +136,7 @@ impl<'a> Scope<'a> {
                     "a row is larger than {} bytes; select fewer columns",
                     limits::QUERY_ROW_BYTES_MAX
                 );
-                return Err(refusal("LIMIT_EXCEEDED", why).into());
+                return Err(refusal(Reason::LimitExceeded, why).into());
             }
         }
         row.push(b'}');

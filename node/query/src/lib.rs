@@ -42,7 +42,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use rookery_proto::{document::v1::Position, log::v1::Refusal, refusal::refusal};
+use rookery_proto::{Reason, document::v1::Position, log::v1::Refusal, refusal::refusal};
 use rookery_state::{
     results::{self, Stop},
     storage::{self, Read, Space},
@@ -108,12 +108,12 @@ impl Error {
 #[must_use]
 pub fn deadline_exceeded() -> Refusal {
     let message = "the query did not finish before its deadline; add an index, use paging, or allow more time";
-    refusal("DEADLINE_EXCEEDED", message)
+    refusal(Reason::DeadlineExceeded, message)
 }
 
 /// Returns the error for a query whose node has failed or no longer has the query's state.
 #[must_use]
 pub fn interrupted() -> Refusal {
     let message = "the node that was running the query could not finish it; run the query again";
-    scheduler::retryable(refusal("QUERY_INTERRUPTED", message))
+    scheduler::retryable(refusal(Reason::QueryInterrupted, message))
 }

@@ -5,7 +5,7 @@
 
 use std::{cell::Cell, time::Instant};
 
-use rookery_proto::{document::v1::QueryDocumentsResponse, refusal::refusal};
+use rookery_proto::{Reason, document::v1::QueryDocumentsResponse, refusal::refusal};
 
 use super::{Error, Result, deadline_exceeded};
 use crate::limits;
@@ -109,7 +109,7 @@ impl<'a> Meter<'a> {
             "the query reads more than {max} documents and index entries to sort or group them; add an index or \
              narrow the condition"
         );
-        Err(Error::TooExpensive(Box::new(refusal("LIMIT_EXCEEDED", why))))
+        Err(Error::TooExpensive(Box::new(refusal(Reason::LimitExceeded, why))))
     }
 
     pub(crate) fn allocate(&self, bytes: usize) -> Result<()> {
@@ -123,7 +123,7 @@ impl<'a> Meter<'a> {
             "the query needs more than {} MiB of memory; add an index, narrow the condition, or request fewer rows",
             self.budget.memory_bytes_max / (1024 * 1024)
         );
-        Err(Error::TooExpensive(Box::new(refusal("LIMIT_EXCEEDED", why))))
+        Err(Error::TooExpensive(Box::new(refusal(Reason::LimitExceeded, why))))
     }
 
     pub(crate) fn release(&self, bytes: usize) {

@@ -11,6 +11,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use rookery_base::names::CollectionName;
 use rookery_json::paths::{Value, is_reserved};
 use rookery_proto::{
+    Reason,
     log::v1::Refusal,
     refusal::{refusal_at, with},
 };
@@ -239,7 +240,7 @@ impl<'a> Parser<'a> {
             let why = format!(
                 "the offset must not be greater than {max}; use page tokens to read further"
             );
-            return Err(self.refusal("LIMIT_EXCEEDED", position, why));
+            return Err(self.refusal(Reason::LimitExceeded, position, why));
         }
         Ok(())
     }
@@ -332,7 +333,7 @@ impl<'a> Parser<'a> {
             return Ok(());
         }
         let why = format!("a query can have at most {max} {what}; simplify it or split it up");
-        Err(self.refusal("LIMIT_EXCEEDED", offset, why))
+        Err(self.refusal(Reason::LimitExceeded, offset, why))
     }
 
     /// Returns the error for a next token that the grammar does not allow.
@@ -354,10 +355,10 @@ impl<'a> Parser<'a> {
     }
 
     fn error(&self, offset: usize, message: impl Into<String>) -> Refusal {
-        self.refusal("INVALID_ARGUMENT", offset, message.into())
+        self.refusal(Reason::InvalidArgument, offset, message.into())
     }
 
-    fn refusal(&self, reason: &str, offset: usize, message: String) -> Refusal {
+    fn refusal(&self, reason: Reason, offset: usize, message: String) -> Refusal {
         let before = &self.text[..offset];
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;

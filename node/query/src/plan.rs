@@ -7,7 +7,7 @@ use std::{cmp::Reverse, ops::Range};
 
 use rookery_database::indexes::{self, Index, IndexedField, Layout};
 use rookery_json::paths::Field;
-use rookery_proto::{index::v1::IndexState, refusal::refusal_at};
+use rookery_proto::{Reason, index::v1::IndexState, refusal::refusal_at};
 
 use self::bounds::Bounds;
 pub(super) use self::bounds::{intersect, under};
@@ -263,12 +263,13 @@ impl<'q> Planner<'q> {
 
 fn requested_index(query: &Query, name: &str, snapshot: &Snapshot) -> Result<Index> {
     let (reason, problem) = match indexes::find(&*snapshot.read, snapshot.space, name)? {
-        None => ("NOT_FOUND", "does not exist; check the name"),
-        Some(index) if Some(&index.collection) != query.collection.as_ref() => {
-            ("INVALID_ARGUMENT", "does not cover the collection of this query; name another index")
-        }
+        None => (Reason::NotFound, "does not exist; check the name"),
+        Some(index) if Some(&index.collection) != query.collection.as_ref() => (
+            Reason::InvalidArgument,
+            "does not cover the collection of this query; name another index",
+        ),
         Some(index) if index.state != IndexState::Ready => {
-            ("INDEX_NOT_READY", "is not ready; check its state")
+            (Reason::IndexNotReady, "is not ready; check its state")
         }
         Some(index) => return Ok(index),
     };

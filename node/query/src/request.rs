@@ -6,7 +6,9 @@ use rookery_database::{
     requests::Reader,
 };
 use rookery_json::paths::Value;
-use rookery_proto::{document::v1::QueryDocumentsRequest, log::v1::Refusal, refusal::refusal_at};
+use rookery_proto::{
+    Reason, document::v1::QueryDocumentsRequest, log::v1::Refusal, refusal::refusal_at,
+};
 
 use super::{parser, syntax::Query};
 use crate::limits;
@@ -46,8 +48,9 @@ impl Request {
         let mut request =
             Self { message, query, resume: None, reads_max: limits::QUERY_READS_MAX, reader };
         if !request.message.page_token.is_empty() {
-            let invalid =
-                |why: TokenError| refusal_at("INVALID_ARGUMENT", "page_token", why.to_string());
+            let invalid = |why: TokenError| {
+                refusal_at(Reason::InvalidArgument, "page_token", why.to_string())
+            };
             request.resume = Some(request.decode_token().map_err(invalid)?);
         }
         Ok(request)
@@ -88,7 +91,8 @@ pub(super) fn check(message: &QueryDocumentsRequest) -> Result<(), Refusal> {
     check_sizes(message)?;
     if !message.parameters.is_empty() {
         rookery_json::validate(&message.parameters).map_err(|error| {
-            let reason = if error.rule.is_limit() { "LIMIT_EXCEEDED" } else { "INVALID_ARGUMENT" };
+            let reason =
+                if error.rule.is_limit() { Reason::LimitExceeded } else { Reason::InvalidArgument };
             refusal_at(
                 reason,
                 "parameters",
@@ -107,7 +111,7 @@ fn check_sizes(message: &QueryDocumentsRequest) -> Result<(), Refusal> {
         if bytes > max {
             let why =
                 format!("the {field} must not be longer than {max} bytes; split the query up");
-            return Err(refusal_at("LIMIT_EXCEEDED", field, why));
+            return Err(refusal_at(Reason::LimitExceeded, field, why));
         }
     }
     if message.page_size as usize > limits::QUERY_PAGE_SIZE_MAX {
@@ -115,7 +119,7 @@ fn check_sizes(message: &QueryDocumentsRequest) -> Result<(), Refusal> {
             "the page size must be between 1 and {}, or 0 for all rows",
             limits::QUERY_PAGE_SIZE_MAX
         );
-        return Err(refusal_at("INVALID_ARGUMENT", "page_size", why));
+        return Err(refusal_at(Reason::InvalidArgument, "page_size", why));
     }
     Ok(())
 }

@@ -28,6 +28,7 @@ use rookery_base::{
     names::Thumbprint,
 };
 use rookery_proto::{
+    Reason,
     document::v1::QueryDocumentsResponse,
     log::v1::Refusal,
     refusal::{refusal, with},
@@ -262,7 +263,7 @@ impl Host for Worker {
             if self.stalled.get() >= self.scheduler.stall_max && self.scheduler.is_slot_needed() {
                 let why = "the query was aborted because its rows were read too slowly while other queries were \
                            waiting; read them faster, or request smaller pages";
-                return Err(retryable(refusal("LIMIT_EXCEEDED", why)).into());
+                return Err(retryable(refusal(Reason::LimitExceeded, why)).into());
             }
         }
     }
@@ -272,7 +273,7 @@ impl Host for Worker {
 #[must_use]
 pub fn busy() -> Refusal {
     let why = "this node is running too many queries, in total or for this certificate; retry in a moment";
-    retryable(refusal("LIMIT_EXCEEDED", why))
+    retryable(refusal(Reason::LimitExceeded, why))
 }
 
 pub(super) fn retryable(refusal: Refusal) -> Refusal {

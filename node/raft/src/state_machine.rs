@@ -33,7 +33,7 @@ use rookery_base::{
     names::{GroupId, Thumbprint},
     os,
 };
-use rookery_proto::log::v1 as log;
+use rookery_proto::{Reason, log::v1 as log};
 use rookery_state::{
     results::{self, COMMAND_VERSION},
     storage::{self, Batch, Overlay, Read, Space},
@@ -287,7 +287,7 @@ impl StateMachine {
         let group = self.state.group();
         tracing::error!(%group, index, why, "cannot apply a log entry; every node rejects it");
         let refusal = log::Refusal {
-            reason: "ENTRY_REFUSED".to_owned(),
+            reason: Reason::EntryRefused.to_string(),
             message: "The entry could not be applied; nothing was changed.".to_owned(),
             ..log::Refusal::default()
         };

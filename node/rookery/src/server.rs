@@ -46,7 +46,7 @@ use rookery_pki::{
     certificates,
     tls::{self, TlsIdentity},
 };
-use rookery_proto::log::v1::Sentinel as SentinelRecord;
+use rookery_proto::{Reason, log::v1::Sentinel as SentinelRecord};
 use rookery_raft::{identity::Identity, peer_service};
 use rookery_services::{
     Services,
@@ -523,7 +523,7 @@ fn note_refused_users(consensus: Arc<Consensus>) -> admin_socket::Refusals {
     Arc::new(move |user| {
         consensus.note_denial(Denial {
             operation: "admin-socket".to_owned(),
-            reason: "USER_REFUSED".to_owned(),
+            reason: Reason::UserRefused.to_string(),
             remote: user.map_or_else(|| "an unknown user".to_owned(), |user| format!("uid {user}")),
             ..Denial::default()
         });

@@ -11,6 +11,7 @@ use rookery_edge::{
     request_streams::Requests,
 };
 use rookery_proto::{
+    Reason,
     document::v1::{
         Attachment, DeleteAttachmentRequest, DeleteAttachmentResponse, GetAttachmentRequest,
         GetAttachmentResponse, GetCountersRequest, PutAttachmentRequest, PutAttachmentResponse,
@@ -200,7 +201,7 @@ impl Put {
 
 fn mismatch(field: &str, why: &str) -> Status {
     let message = format!("{why}. The document was not changed. Upload the file again.");
-    convert::Answer::new(Code::InvalidArgument, "ATTACHMENT_MISMATCH", message)
+    convert::Answer::new(Code::InvalidArgument, Reason::AttachmentMismatch, message)
         .field(field)
         .status()
 }

@@ -13,6 +13,7 @@ use rookery_cluster::audit_view::AuditView;
 use rookery_database::page_token::Binding;
 use rookery_edge::{Edge, call::Deadline, convert, decision::Call};
 use rookery_proto::{
+    Reason,
     audit::v1::{
         ExportRequest, ExportResponse, Filter as FilterMessage, ListRecordsRequest,
         ListRecordsResponse, TailRecordsRequest, TailRecordsResponse, VerifyRequest,
@@ -187,7 +188,7 @@ fn lost(error: tokio::task::JoinError) -> Status {
 fn busy(what: &str) -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
-        "TOO_MANY",
+        Reason::TooMany,
         format!("This node has reached its limit of concurrent {what}. Retry later, or use another node."),
     )
     .status()
@@ -195,7 +196,7 @@ fn busy(what: &str) -> Status {
 
 fn too_slow(what_to_do: &str) -> Status {
     let message = format!("The stream was closed because the client read too slowly. {what_to_do}");
-    convert::Answer::new(Code::ResourceExhausted, "READER_TOO_SLOW", message).status()
+    convert::Answer::new(Code::ResourceExhausted, Reason::ReaderTooSlow, message).status()
 }
 
 /// One page of a list.

@@ -11,6 +11,7 @@ use rookery_edge::{
     request_streams::HeldMemory,
 };
 use rookery_proto::{
+    Reason,
     document::v1::OnExisting,
     log::v1::{
         BulkBatch, DatabaseCommand, DatabaseOutcome, DocumentWrite, Refusal, applied,
@@ -255,7 +256,10 @@ pub(super) async fn propose(
     let status = convert::refusal(refusal.clone());
     let ends_stream =
         matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::Unavailable)
-            || ["DATABASE_DISABLED", "DISK_FULL", "FEATURE_NOT_READY"].contains(&&*refusal.reason);
+            || matches!(
+                refusal.reason(),
+                Some(Reason::DatabaseDisabled | Reason::DiskFull | Reason::FeatureNotReady)
+            );
     if ends_stream { Err(status) } else { Ok(Err(refusal)) }
 }
 

@@ -11,6 +11,7 @@ use rookery_edge::{
     join_token_text::{JoinToken, SECRET_BYTES, secret_digest},
 };
 use rookery_proto::{
+    Reason,
     cluster::v1::{
         CreateJoinTokenRequest, CreateJoinTokenResponse, DatabasePlacement, DemoteNodeRequest,
         DemoteNodeResponse, GetStatusRequest, GetStatusResponse, GetTopologyRequest,
@@ -238,7 +239,7 @@ impl Service {
         };
         convert::Answer::new(
             Code::Unavailable,
-            "NOT_LEADER",
+            Reason::NotLeader,
             format!(
                 "This operation must run on the group leader. Connect to node {} at {}.",
                 node.name, node.client_address

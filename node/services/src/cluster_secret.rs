@@ -19,9 +19,13 @@ use rookery_base::names::Thumbprint;
 use rookery_cluster::Registry;
 use rookery_crypto::{ClusterSecret, SealingKey, SealingPublicKey};
 use rookery_edge::{convert, engine::Engine};
-use rookery_proto::log::v1::{
-    ClusterCommand, ClusterSecretRecord, ForgetClusterSecret, NodeRecord, PutClusterSecret,
-    ResealSecondFactor, SealClusterSecret, SealedFor, SecondFactorRecord, cluster_command::Command,
+use rookery_proto::{
+    Reason,
+    log::v1::{
+        ClusterCommand, ClusterSecretRecord, ForgetClusterSecret, NodeRecord, PutClusterSecret,
+        ResealSecondFactor, SealClusterSecret, SealedFor, SecondFactorRecord,
+        cluster_command::Command,
+    },
 };
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -55,7 +59,7 @@ impl From<Error> for Status {
         match error {
             Error::NotSealedHere(_) => convert::Answer::new(
                 Code::Unavailable,
-                "CLUSTER_SECRET_MISSING",
+                Reason::ClusterSecretMissing,
                 "This node joined recently and has not yet received the cluster secret that encrypts second factors. \
                  Retry, or use another node.",
             )
@@ -159,7 +163,9 @@ impl<'a> Secrets<'a> {
         let command = ClusterCommand { command: Some(command) };
         match self.engine.propose_as_member(command, deadline).await {
             Ok(_) => Ok(()),
-            Err(rookery_consensus::Error::Refused(why)) if why.reason == "CONCURRENCY" => Ok(()),
+            Err(rookery_consensus::Error::Refused(why)) if why.reason == Reason::Concurrency => {
+                Ok(())
+            }
             Err(error) => Err(error.into()),
         }
     }

@@ -8,6 +8,7 @@ use rookery_edge::{
     decision::{Call, CallContext},
 };
 use rookery_proto::{
+    Reason,
     cluster::v1::NodeStatus,
     database::v1::{
         AddDatabaseNodeRequest, AddDatabaseNodeResponse, DatabaseMember, MemberRole,
@@ -142,7 +143,7 @@ impl Service {
              nodes back first: {silent}.",
             node.name
         );
-        let answer = convert::Answer::new(Code::FailedPrecondition, "NODE_IN_USE", message);
+        let answer = convert::Answer::new(Code::FailedPrecondition, Reason::NodeInUse, message);
         Err(answer.with("nodes", silent).status())
     }
 }
@@ -209,12 +210,16 @@ fn operation(registry: &Registry, record: &DatabaseRecord, change: &GroupChange)
             change.denial.as_str(),
             "the certificate that started the change has lost its permission; start it again with another one",
         ),
-        State::Cancelled => {
-            (OperationState::Cancelled, "OPERATION_CANCELLED", "the change was cancelled")
-        }
-        State::Failed => {
-            (OperationState::Failed, "NODE_REMOVED", "the node was removed from the cluster")
-        }
+        State::Cancelled => (
+            OperationState::Cancelled,
+            Reason::OperationCancelled.as_str(),
+            "the change was cancelled",
+        ),
+        State::Failed => (
+            OperationState::Failed,
+            Reason::NodeRemoved.as_str(),
+            "the node was removed from the cluster",
+        ),
     };
     let verb = change.kind().as_str_name().trim_start_matches("KIND_").to_lowercase();
     let origin = if change.automatic { " (automatic)" } else { "" };

@@ -6,9 +6,12 @@ use rookery_authz::ServerOperation;
 use rookery_base::names::{DatabaseId, DatabaseName, GroupId};
 use rookery_cluster::Registry;
 use rookery_edge::{convert, decision::Call};
-use rookery_proto::security::v1::{
-    GetKeyStatusRequest, GetKeyStatusResponse, RotateDataKeyRequest, RotateDataKeyResponse,
-    RotateMasterKeyRequest, RotateMasterKeyResponse, rotate_data_key_request as rotation,
+use rookery_proto::{
+    Reason,
+    security::v1::{
+        GetKeyStatusRequest, GetKeyStatusResponse, RotateDataKeyRequest, RotateDataKeyResponse,
+        RotateMasterKeyRequest, RotateMasterKeyResponse, rotate_data_key_request as rotation,
+    },
 };
 use rookery_storage::Subject;
 use tonic::{Code, Status};
@@ -56,7 +59,8 @@ impl Service {
             && !keys.holds(group)
         {
             let message = format!("Node {} has no replica of this database.", self.0.node.name);
-            let answer = convert::Answer::new(Code::FailedPrecondition, "NOT_HELD_HERE", message);
+            let answer =
+                convert::Answer::new(Code::FailedPrecondition, Reason::NotHeldHere, message);
             return Err(answer.status());
         }
         self.0.audited(&context, operation, &self.0.node.name, &words).await?;

@@ -81,7 +81,7 @@ use rookery_edge::{
     unread::Room,
 };
 use rookery_proto::{
-    DatabaseRequest,
+    DatabaseRequest, Reason,
     log::v1::{
         Applied, ClusterCommand, ClusterOutcome, Refusal, applied, cluster_command, cluster_outcome,
     },
@@ -163,8 +163,8 @@ impl Deref for Services {
 
 /// Converts the refusal of a read request that failed validation.
 fn invalid_read(refusal: Refusal) -> Status {
-    match refusal.reason.as_str() {
-        "INVALID_ARGUMENT" => convert::invalid(&refusal.field, refusal.message),
+    match refusal.reason() {
+        Some(Reason::InvalidArgument) => convert::invalid(&refusal.field, refusal.message),
         _ => convert::refusal(refusal),
     }
 }

@@ -24,9 +24,12 @@ use std::{
 use tonic::{Code, Status};
 
 use parking_lot::Mutex;
-use rookery_proto::security::v1::{
-    DataKeyStatus, FileKeyStatus, GetKeyStatusResponse, MasterKeyStatus, MemoryStatus,
-    RecoveryStatus, RotateMasterKeyResponse, RotationStatus,
+use rookery_proto::{
+    Reason,
+    security::v1::{
+        DataKeyStatus, FileKeyStatus, GetKeyStatusResponse, MasterKeyStatus, MemoryStatus,
+        RecoveryStatus, RotateMasterKeyResponse, RotationStatus,
+    },
 };
 use zeroize::Zeroizing;
 
@@ -352,11 +355,11 @@ fn log_locked_memory() {
 /// Converts an error for the caller. The message may contain local file names, but never a key.
 pub fn status(error: &Error) -> Status {
     let reason = match error {
-        Error::Configuration(_) => "NO_NEXT_MASTER_KEY",
-        Error::SameKey(_) => "SAME_MASTER_KEY",
-        Error::Exported => "ALREADY_EXPORTED",
-        Error::Storage(storage::Error::NoKey(_)) => "NOT_HELD_HERE",
-        Error::Crypto(_) => "MASTER_KEY_SOURCE",
+        Error::Configuration(_) => Reason::NoNextMasterKey,
+        Error::SameKey(_) => Reason::SameMasterKey,
+        Error::Exported => Reason::AlreadyExported,
+        Error::Storage(storage::Error::NoKey(_)) => Reason::NotHeldHere,
+        Error::Crypto(_) => Reason::MasterKeySource,
         Error::Storage(error) => return convert::internal("The key operation failed", error),
     };
     convert::Answer::new(Code::FailedPrecondition, reason, sentence(&error.to_string())).status()
@@ -371,6 +374,10 @@ fn sentence(words: &str) -> String {
 
 /// Returns the error for a node without a data folder. Occurs only in tests.
 pub fn no_keys() -> Status {
-    convert::Answer::new(Code::FailedPrecondition, "NO_KEYS", "This node has no encryption keys.")
-        .status()
+    convert::Answer::new(
+        Code::FailedPrecondition,
+        Reason::NoKeys,
+        "This node has no encryption keys.",
+    )
+    .status()
 }

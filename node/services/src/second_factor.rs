@@ -18,6 +18,7 @@ use rookery_edge::{
     second_factor::{self, Enrolment},
 };
 use rookery_proto::{
+    Reason,
     log::v1::{
         self as log, ClusterCommand, FactorSecret, SecondFactorRecord, cluster_command::Command,
         cluster_outcome::Outcome, open_session,
@@ -297,7 +298,7 @@ async fn open_session(
 fn busy() -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
-        "CODE_CHECK_UNDER_WAY",
+        Reason::CodeCheckUnderWay,
         "Another code for this certificate is being checked, or the node is checking too many codes. Try again.",
     )
     .retry()
@@ -314,13 +315,13 @@ fn in_force<'f>(
     let record = fresh.registry.second_factor(holder);
     if wish.confirms && record.is_some_and(|record| record.confirmed) {
         let message = "This certificate's second factor is already confirmed. Log in with a code.";
-        let (code, reason) = (Code::AlreadyExists, "ALREADY_EXISTS");
+        let (code, reason) = (Code::AlreadyExists, Reason::AlreadyExists);
         return Err(convert::Answer::new(code, reason, message).status());
     }
     let Some(record) = record.filter(|record| record.confirmed != wish.confirms) else {
         let message = "This certificate has no confirmed second factor. Set one up (`rookery second-factor enrol`) \
              and confirm it with a code (`rookery second-factor confirm`).";
-        let reason = "SECOND_FACTOR_NOT_ENROLLED";
+        let reason = Reason::SecondFactorNotEnrolled;
         return Err(convert::Answer::new(Code::FailedPrecondition, reason, message).status());
     };
     match rookery_cluster::lock_left_ms(record, fresh.at.0) {
@@ -363,8 +364,8 @@ async fn wrong_code(services: &Services, holder: &Thumbprint, deadline: Instant)
         Err(status) => return status,
     };
     let Outcome::NotedWrongCode(noted) = noted else { return unexpected_outcome() };
-    let reason = "SECOND_FACTOR_WRONG_CODE";
-    services.metrics.decided(ServerOperation::TwoFactorLogIn.name(), reason);
+    let reason = Reason::SecondFactorWrongCode;
+    services.metrics.decided(ServerOperation::TwoFactorLogIn.name(), reason.as_str());
     tracing::info!(thumbprint = ?holder, left = noted.attempts_left, "wrong code");
     let then = match noted.attempts_left {
         0 => format!("The second factor is locked on every node for {LOCK_MINUTES} minutes."),

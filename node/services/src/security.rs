@@ -23,6 +23,7 @@ use rookery_edge::{
 };
 use rookery_pki::certificates::{self, ParsedCertificate, Usage};
 use rookery_proto::{
+    Reason,
     log::v1::{self as log, cluster_command::Command},
     security::v1::{
         Certificate, CloneCertificateRequest, CloneCertificateResponse, DeleteCertificateRequest,
@@ -459,7 +460,7 @@ impl Service {
 fn well_known() -> Status {
     convert::Answer::new(
         tonic::Code::FailedPrecondition,
-        "WELL_KNOWN",
+        Reason::WellKnown,
         "This certificate is not registered; it is a Cluster Admin because a node's configuration lists it. \
          Remove it from authorization.well_known_admins and restart the affected nodes.",
     )

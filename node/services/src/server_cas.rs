@@ -7,7 +7,7 @@ use rookery_pki::{
     certificates::{self, is_trusted},
     tls::TlsIdentity,
 };
-use rookery_proto::security::v1::ServerCa;
+use rookery_proto::{Reason, security::v1::ServerCa};
 use tonic::{Code, Status};
 
 /// The CAs of the cluster and the certificates of its nodes.
@@ -80,7 +80,7 @@ impl Anchors {
             "Node {node} still has a certificate from this CA. Replace the server certificates first, and wait until \
              the replacement has finished."
         );
-        let answer = convert::Answer::new(Code::FailedPrecondition, "SERVER_CA_IN_USE", message);
+        let answer = convert::Answer::new(Code::FailedPrecondition, Reason::ServerCaInUse, message);
         Err(answer.with("node", node).status())
     }
 
@@ -136,7 +136,7 @@ fn not_trusted(identity: &TlsIdentity) -> Status {
          `rookery context update` on all clients, and retry. To accept the lockout, pass --confirm-untrusted. The \
          issuer is {issuer}."
     );
-    let answer = convert::Answer::new(Code::FailedPrecondition, "ISSUER_NOT_TRUSTED", message);
+    let answer = convert::Answer::new(Code::FailedPrecondition, Reason::IssuerNotTrusted, message);
     answer.with("issuer", issuer).status()
 }
 

@@ -15,6 +15,7 @@ use rookery_pki::{
     tls::TlsIdentity,
 };
 use rookery_proto::{
+    Reason,
     log::v1::{
         self as log, certificate_replacement::Phase, cluster_command::Command, cluster_outcome,
     },
@@ -115,7 +116,7 @@ impl Service {
         let running = context.registry.replacement().filter(|it| rookery_cluster::is_running(it));
         let running = running.ok_or_else(|| {
             let message = "No server certificate replacement is in progress.";
-            convert::Answer::new(Code::NotFound, "NOT_FOUND", message).status()
+            convert::Answer::new(Code::NotFound, Reason::NotFound, message).status()
         })?;
         let abort = log::AbortCertificateReplacement { id: running.id.clone() };
         let command = Command::AbortCertificateReplacement(abort);
@@ -135,7 +136,8 @@ impl Service {
         let looked = self.0.engine.reload_certificate(permit).await;
         let (thumbprint, looked) = looked.map_err(|error| {
             let message = format!("Cannot load this node's certificate: {error}.");
-            convert::Answer::new(Code::FailedPrecondition, "CERTIFICATE_SOURCE", message).status()
+            convert::Answer::new(Code::FailedPrecondition, Reason::CertificateSource, message)
+                .status()
         })?;
         Ok(ReloadServerCertificateResponse {
             thumbprint: thumbprint.to_string(),
@@ -293,7 +295,7 @@ fn covered(registry: &Registry, new: &New<'_>) -> Result<(), Status> {
          Use other certificates, or pass --force.",
         missing.join(", ")
     );
-    let answer = convert::Answer::new(Code::FailedPrecondition, "HOSTS_NOT_COVERED", message);
+    let answer = convert::Answer::new(Code::FailedPrecondition, Reason::HostsNotCovered, message);
     Err(answer.with("hosts", missing.join(", ")).status())
 }
 
@@ -325,7 +327,7 @@ fn sealed(
                  retry.",
                 record.name
             );
-            convert::Answer::new(Code::FailedPrecondition, "SEALING_KEY_MISSING", message).status()
+            convert::Answer::new(Code::FailedPrecondition, Reason::SealingKeyMissing, message).status()
         })?;
         let key = taken.identity.expose_key_der();
         let sealed_key = own_certificate::seal_key(&recipient, id.as_bytes(), *node, key)

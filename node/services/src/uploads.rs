@@ -9,7 +9,10 @@ use rookery_edge::{
     convert,
     database_streams::{Authorizer, NameOnly, resumable},
 };
-use rookery_proto::log::v1::{DiscardUpload, StoreChunk, database_command::Command};
+use rookery_proto::{
+    Reason,
+    log::v1::{DiscardUpload, StoreChunk, database_command::Command},
+};
 use sha2::{Digest as _, Sha256};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -123,7 +126,7 @@ impl Upload {
             // A derived request ID would be wrong here: its result could outlive the chunk.
             let result = propose(&services, permit, RequestId::random(), command).await?;
             result.map(drop).map_err(|mut refusal| {
-                if refusal.reason == "DATABASE_FULL" {
+                if refusal.reason == Reason::DatabaseFull {
                     refusal.message +=
                         ". Interrupted uploads count for an hour; see `rookery db stats --storage`";
                 }
@@ -157,7 +160,7 @@ impl UploadSlots {
         if !limits::is_fair_share(own + 1, slots.len() + 1, limits::UPLOADS_MAX) {
             let why =
                 "Too many uploads are running on this node. Retry later, or use another node.";
-            let busy = convert::Answer::new(Code::ResourceExhausted, "NODE_BUSY", why);
+            let busy = convert::Answer::new(Code::ResourceExhausted, Reason::NodeBusy, why);
             return Err(busy.retry().status());
         }
         let guard = Arc::new(());

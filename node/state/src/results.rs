@@ -37,6 +37,7 @@ use std::time::Duration;
 use prost::Message as _;
 use rookery_base::names::{RequestId, Thumbprint, Timestamp};
 use rookery_proto::{
+    Reason,
     log::v1::{
         Applied, Command, DatabaseCommand, DocumentResult, DocumentWrite, KeptResult, Refusal,
         applied, command, database_command,
@@ -196,7 +197,7 @@ pub fn once(
         Lookup::Kept(applied) => return Ok(*applied),
         Lookup::OtherCommand => {
             let refusal = refusal_at(
-                "REQUEST_ID_REUSED",
+                Reason::RequestIdReused,
                 "request_id",
                 "this request ID was already used for a different command; use a new ID",
             );
@@ -235,7 +236,7 @@ pub fn once(
 fn too_many_results() -> Refusal {
     let why = "the database is receiving more writes than it can remember for retries within its size limit; slow \
                down, or ask an Operator to raise the limit";
-    with(refusal("DATABASE_FULL", why), "retry_after_ms", 1_000)
+    with(refusal(Reason::DatabaseFull, why), "retry_after_ms", 1_000)
 }
 
 fn writes_of(command: &Command) -> &[DocumentWrite] {
@@ -264,7 +265,7 @@ fn omit_ids(results: &mut [DocumentResult], writes: &[DocumentWrite]) -> bool {
 }
 
 fn envelope(index: u64, command: &Command) -> Result<(Entry<'_>, RequestId), Refusal> {
-    let invalid = |field, message: String| refusal_at("INVALID_ARGUMENT", field, message);
+    let invalid = |field, message: String| refusal_at(Reason::InvalidArgument, field, message);
     let request_id = RequestId::from_bytes(&command.request_id)
         .map_err(|e| invalid("request_id", e.to_string()))?;
     let author = match (command.author.is_empty(), command.internal_reason.is_empty()) {
@@ -316,7 +317,7 @@ pub fn is_bulk(command: &DatabaseCommand) -> bool {
 /// Returns whether a refused bulk batch must be sent in parts. Such a refusal is kept, so that a retry can never apply
 /// the whole batch in addition to its parts.
 pub fn requires_split(refusal: &Refusal) -> bool {
-    refusal.reason == "LIMIT_EXCEEDED"
+    refusal.reason == Reason::LimitExceeded
 }
 
 /// Returns the unexpired result of a request ID, if it belongs to this author and command.

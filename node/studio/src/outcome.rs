@@ -11,15 +11,13 @@
 //! is unknown, users can therefore safely resubmit the form. After a rejection, the form gets a new ID, because the
 //! cluster stores rejections like other results.
 
+use rookery_proto::Reason;
 use tonic::{Code, Status};
 
 use super::{answer, visit::Frame};
 
-/// The error reason for a request ID that is reused with different content.
-const REUSED: &str = "REQUEST_ID_REUSED";
-
 /// `Unavailable` error reasons that guarantee nothing was written.
-const UNWRITTEN: [&str; 3] = ["NO_LEADER", "NOT_LEADER", "AUTHORIZATION_STALE"];
+const UNWRITTEN: [Reason; 3] = [Reason::NoLeader, Reason::NotLeader, Reason::AuthorizationStale];
 
 /// The outcome of a change whose RPC returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +39,7 @@ impl Outcome {
             | Code::Unauthenticated
             | Code::ResourceExhausted
             | Code::Unimplemented => Self::Refused,
-            Code::Unavailable if UNWRITTEN.contains(&answer::reason(status).as_str()) => {
+            Code::Unavailable if UNWRITTEN.iter().any(|it| answer::reason(status) == *it) => {
                 Self::Refused
             }
             Code::Ok
@@ -88,7 +86,7 @@ impl FormError {
             (Code::DeadlineExceeded, _) => {
                 (String::new(), "The cluster did not respond in time.".to_owned())
             }
-            (_, REUSED) => (
+            (_, reason) if reason == Reason::RequestIdReused => (
                 String::new(),
                 "This form was already submitted with different values. Check the current state, then reload the page and \
                  submit the form again."
@@ -157,7 +155,7 @@ impl FormError {
 /// Returns whether the status reports a request ID reused with different content.
 #[must_use]
 pub(crate) fn is_reused(status: &Status) -> bool {
-    answer::reason(status) == REUSED
+    answer::reason(status) == Reason::RequestIdReused
 }
 
 #[cfg(test)]
@@ -176,7 +174,7 @@ mod tests {
         let change = Frame::of_a_change();
         for (code, reason, refused) in [
             (Code::InvalidArgument, "INVALID_ARGUMENT", true),
-            (Code::InvalidArgument, REUSED, true),
+            (Code::InvalidArgument, "REQUEST_ID_REUSED", true),
             (Code::PermissionDenied, "CLEARANCE_TOO_LOW", true),
             (Code::Aborted, "CONCURRENCY", true),
             (Code::Unavailable, "NO_LEADER", true),
@@ -204,9 +202,10 @@ mod tests {
 
     #[test]
     fn errors_do_not_mention_api_only_fields() {
-        for (code, reason) in
-            [(Code::DeadlineExceeded, "DEADLINE_EXCEEDED"), (Code::InvalidArgument, REUSED)]
-        {
+        for (code, reason) in [
+            (Code::DeadlineExceeded, "DEADLINE_EXCEEDED"),
+            (Code::InvalidArgument, "REQUEST_ID_REUSED"),
+        ] {
             let details = ErrorDetails::with_error_info(reason, "rookery", []);
             let status = Status::with_error_details(code, "the same request_id", details);
             let error = FormError::of(&Frame::of_a_change(), &status, "");

@@ -17,9 +17,12 @@ use axum::{
     http::{Method, request::Parts},
     response::{IntoResponse, Response},
 };
-use rookery_proto::security::v1::{
-    ExplainRequest, GetSecondFactorStatusRequest, GetSecondFactorStatusResponse, WhoAmIRequest,
-    WhoAmIResponse,
+use rookery_proto::{
+    Reason,
+    security::v1::{
+        ExplainRequest, GetSecondFactorStatusRequest, GetSecondFactorStatusResponse, WhoAmIRequest,
+        WhoAmIResponse,
+    },
 };
 use tonic::Status;
 
@@ -302,7 +305,9 @@ impl FromRequestParts<Contract> for EnrolmentVisit {
         let Arrival { calls, who } = Arrival::from_request_parts(parts, contract).await?;
         let rights = match rights(&calls).await {
             Ok(rights) => rights,
-            Err(status) if answer::reason(&status) == NOT_ENROLLED => BTreeMap::new(),
+            Err(status) if answer::reason(&status) == Reason::SecondFactorNotEnrolled => {
+                BTreeMap::new()
+            }
             Err(status) => return Err(turned_away(parts, &status)),
         };
         let frame = frame(&calls, who, rights, parts).await?;
@@ -310,15 +315,11 @@ impl FromRequestParts<Contract> for EnrolmentVisit {
     }
 }
 
-/// Reasons why a valid certificate has no access yet (`authz::DeniedReason`).
-const LOG_IN_FIRST: &str = "SECOND_FACTOR_REQUIRED";
-const NOT_ENROLLED: &str = "SECOND_FACTOR_NOT_ENROLLED";
-
 /// Redirects users who must first log in or create a second factor. Otherwise returns the "node unavailable" page.
 fn turned_away(parts: &Parts, status: &Status) -> Response {
-    match answer::reason(status).as_str() {
-        LOG_IN_FIRST => log_in::ask(parts),
-        NOT_ENROLLED => answer::see(second_factor::PATH),
+    match Reason::parse(&answer::reason(status)) {
+        Some(Reason::SecondFactorRequired) => log_in::ask(parts),
+        Some(Reason::SecondFactorNotEnrolled) => answer::see(second_factor::PATH),
         _ => unreachable(parts, status),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rookery_client::{Client, proto::cluster::v1 as proto};
+use rookery_client::{Client, Reason, proto::cluster::v1 as proto};
 
 use crate::{
     Column, CommandError, Out, Result, Row, Session,
@@ -125,7 +125,7 @@ fn verdict(mut problems: Vec<String>) -> Result<()> {
     problems.truncate(PROBLEMS_SHOWN_MAX);
     problems.extend((hidden > 0).then(|| format!("and {hidden} more")));
     let error = CommandError::new(Exit::Unavailable, "unavailable", "the cluster is degraded")
-        .with_reason("CLUSTER_DEGRADED");
+        .with_reason(Reason::ClusterDegraded);
     Err(problems.iter().fold(error, |error, problem| error.hint(&printable(problem))))
 }
 

@@ -480,9 +480,9 @@ fn a_checkpoint_must_be_correct_new_and_signed_by_its_proposer() {
     check(&mut fixture, |it| it.scheme = 0x0401, "AUDIT_SIGNATURE_REFUSED");
     let records = fixture.records().len();
     assert_eq!(records, 2 + 5, "deliberate attempts are recorded");
-    check(&mut fixture, |it| it.sequence = 999, STALE_CHECKPOINT);
+    check(&mut fixture, |it| it.sequence = 999, "AUDIT_CHECKPOINT_STALE");
     assert_eq!(refused(&fixture.propose_checkpoint(good.clone())), "");
-    assert_eq!(refused(&fixture.propose_checkpoint(good.clone())), STALE_CHECKPOINT);
+    assert_eq!(refused(&fixture.propose_checkpoint(good.clone())), "AUDIT_CHECKPOINT_STALE");
     assert_eq!(fixture.records().len(), records, "a checkpoint does not count as a record");
     let walked = fixture.walk().outcome.unwrap();
     assert_eq!((walked.checkpoints, walked.sealed, walked.unchecked), (1, 2, 0));

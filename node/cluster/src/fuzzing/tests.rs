@@ -68,7 +68,7 @@ fn the_checker_detects_invariant_violations() {
         let registry = cluster.publish();
         (command.author, command.internal_reason) = author(reported);
         if as_refused {
-            let refusal = rookery_proto::refusal::refusal("X", "x");
+            let refusal = rookery_proto::refusal::refusal(rookery_proto::Reason::NotFound, "x");
             applied.outcome = Some(applied::Outcome::Refusal(refusal));
         }
         let after = registered(&replica);

@@ -3,6 +3,7 @@
 use rookery_authz::{Clearance, Registration, ServerOperation};
 use rookery_base::names::{NodeId, Thumbprint};
 use rookery_proto::{
+    Reason,
     log::v1::{
         DeclareWellKnownAdmins, Refusal, SecurityPolicyRecord, SetSecurityPolicy, TrustRecord,
         WellKnownAdmins, cluster_outcome, trust_record,
@@ -51,7 +52,7 @@ impl Command for SetSecurityPolicy {
         let current = state.registry.trust.policy.revision;
         if self.expected_revision != 0 && self.expected_revision != current {
             let message = "the policy has been modified since it was read; reload it and try again";
-            let refused = refusal_at("CONCURRENCY", "expected_revision", message);
+            let refused = refusal_at(Reason::Concurrency, "expected_revision", message);
             return Err(with(refused, "current_revision", current).into());
         }
         let record = SecurityPolicyRecord { revision: state.entry.index, ..policy.clone() };
@@ -134,7 +135,7 @@ impl ApplyContext<'_, '_> {
 fn well_known(thumbprint: &Thumbprint) -> Refusal {
     let message = "this thumbprint is configured as a well-known admin; remove it from \
         authorization.well_known_admins on the nodes that list it, then restart them";
-    with(refusal_at("WELL_KNOWN", "thumbprint", message), "thumbprint", thumbprint)
+    with(refusal_at(Reason::WellKnown, "thumbprint", message), "thumbprint", thumbprint)
 }
 
 /// Returns the node that the author's certificate belongs to. Refuses if the command is about another node.
@@ -142,7 +143,7 @@ pub(super) fn own_node(author: &Registration, node_id: u64) -> Result<NodeId, Re
     match author.node {
         Some(node) if node.0 == node_id => Ok(node),
         Some(_) | None => {
-            Err(refusal("NOT_A_MEMBER", "a node cannot act on behalf of another node"))
+            Err(refusal(Reason::NotAMember, "a node cannot act on behalf of another node"))
         }
     }
 }

@@ -27,6 +27,7 @@ use rookery_authz::{Clearance, Registration, SKEW_MS, ServerOperation, State, st
 use rookery_base::names::{Thumbprint, Timestamp};
 use rookery_pki::certificates::{self, KeyDigest, ParsedCertificate};
 use rookery_proto::{
+    Reason,
     log::v1::{CertificateRecord, Refusal, RenewCertificate, TombstoneRecord},
     refusal::refusal,
 };
@@ -54,7 +55,7 @@ pub struct Renewable {
 }
 
 fn refused(why: &str) -> Refusal {
-    refusal("RENEWAL_REFUSED", why)
+    refusal(Reason::RenewalRefused, why)
 }
 
 /// Checks whether an unregistered certificate may be registered as the renewal of a registered one, under this
@@ -216,7 +217,7 @@ impl ApplyContext<'_, '_> {
         let message = "this certificate is configured as a well-known admin, so deleting its registration would \
             make it a Cluster Admin; remove it from the node configuration first, or disable it \
             instead";
-        Err(refusal("WELL_KNOWN", message))
+        Err(refusal(Reason::WellKnown, message))
     }
 
     /// Stores tombstones for the keys of the entry's disabled certificates.

@@ -26,12 +26,13 @@ use std::{
 use parking_lot::Mutex;
 use rookery_authz::DeniedReason;
 use rookery_base::names::{RequestId, Thumbprint, Timestamp};
-use rookery_proto::log::v1::{self as log, ClusterCommand, RecordDenials, cluster_command};
+use rookery_proto::{
+    Reason,
+    log::v1::{self as log, ClusterCommand, RecordDenials, cluster_command},
+};
 
 use crate::{
-    Consensus, Error, State,
-    disk_space::DISK_FULL,
-    limits,
+    Consensus, Error, State, limits,
     proposals::budget::{Budget, Rate},
 };
 
@@ -272,7 +273,7 @@ fn count(counter: &mut Option<Occurrences>, at: Timestamp) {
 fn not_itemised(actor: Option<Thumbprint>) -> Denial {
     Denial {
         operation: "various".to_owned(),
-        reason: "NOT_ITEMISED".to_owned(),
+        reason: Reason::NotItemised.to_string(),
         actor,
         details: "too many denied requests to record individually".to_owned(),
         ..Denial::default()
@@ -349,9 +350,9 @@ impl Consensus {
         match self.propose_as_member_under(batch.id, command, deadline).await {
             Ok(_) => None,
             // Keep the batch until disk space is available. New denials are still collected in the meantime.
-            Err(Error::Refused(refusal)) if refusal.reason == DISK_FULL => Some(batch),
+            Err(Error::Refused(refusal)) if refusal.reason == Reason::DiskFull => Some(batch),
             // An earlier attempt was applied, and this node has changed its certificate since then.
-            Err(Error::Refused(refusal)) if refusal.reason == "REQUEST_ID_REUSED" => None,
+            Err(Error::Refused(refusal)) if refusal.reason == Reason::RequestIdReused => None,
             Err(error) if is_of_removed_node(&error) => {
                 tracing::info!(
                     denials = batch.denials.len(),

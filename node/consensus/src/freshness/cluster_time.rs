@@ -30,7 +30,10 @@ use std::{
 
 use parking_lot::Mutex;
 use rookery_base::names::{GroupId, NodeId, Timestamp};
-use rookery_proto::log::v1::{Proposal, cluster_command::Command, proposal};
+use rookery_proto::{
+    Reason,
+    log::v1::{Proposal, cluster_command::Command, proposal},
+};
 
 use crate::{Consensus, Error, limits};
 
@@ -281,7 +284,7 @@ impl Consensus {
     /// Refuses a command that needs a confirmed time, unless this node has one.
     pub(crate) fn check_time(&self, proposal: &Proposal) -> Result<(), Error> {
         if needs_confirmed_time(proposal) && !self.is_time_confirmed() {
-            return Err(Error::refused("TIME_UNCONFIRMED", UNCONFIRMED));
+            return Err(Error::refused(Reason::TimeUnconfirmed, UNCONFIRMED));
         }
         Ok(())
     }

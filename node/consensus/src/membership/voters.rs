@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Instant};
 use openraft::ChangeMembers;
 use rookery_base::names::{GroupId, NodeId};
 use rookery_cluster::Registry;
+use rookery_proto::Reason;
 use rookery_raft::types::{self, Member, Metrics};
 
 use crate::{
@@ -98,7 +99,7 @@ impl Consensus {
         }
         if !group.raft.voter_ids().any(|voter| voter == to.0) {
             return Err(Error::refused(
-                "FAILED_PRECONDITION",
+                Reason::FailedPrecondition,
                 format!("node {to} is not a voter in this group, so it cannot become the leader"),
             ));
         }
@@ -169,16 +170,16 @@ fn not_changed(
         // `UncommittedLeaderLog` means that the leader has only just been elected.
         ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
             Error::refused(
-                "CHANGE_UNDER_WAY",
+                Reason::ChangeUnderWay,
                 "a membership change is already in progress, or the leader was just elected; try again in a moment",
             )
         }
         ChangeMembershipError::EmptyMembership(_) => Error::refused(
-            "LAST_VOTER",
+            Reason::LastVoter,
             "cannot demote the only voter in the group; promote another node first",
         ),
         ChangeMembershipError::LearnerNotFound(missing) => Error::refused(
-            "NOT_A_FOLLOWER",
+            Reason::NotAFollower,
             format!(
                 "node {} is not replicating the group yet; try again in a moment",
                 missing.node_id
@@ -186,7 +187,7 @@ fn not_changed(
         ),
         ChangeMembershipError::UnsupportedMembershipTransition(_)
         | ChangeMembershipError::NodeMetadataChanged(_) => Error::refused(
-            "CHANGE_REFUSED",
+            Reason::ChangeRefused,
             format!("the group rejected the membership change: {error}"),
         ),
     }

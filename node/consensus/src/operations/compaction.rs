@@ -7,6 +7,7 @@ use std::time::Instant;
 use rookery_base::names::{DatabaseId, NodeId};
 use rookery_database::operations;
 use rookery_proto::{
+    Reason,
     log::v1::{OperationProgress, OperationRecord, StepOperation},
     operation::v1::OperationState,
     peer::v1::{ReplicaAnswer, replica_call::Action},
@@ -93,7 +94,7 @@ impl Consensus {
                 *polls = Polls::running_on(node);
                 return Ok(false);
             }
-            Err(Error::Refused(refusal)) if refusal.reason == "DATABASE_DISABLED" => {
+            Err(Error::Refused(refusal)) if refusal.reason == Reason::DatabaseDisabled => {
                 return Ok(false);
             }
             Err(Error::Refused(refusal)) => (refusal.reason, refusal.message),
@@ -102,7 +103,7 @@ impl Consensus {
                     return Ok(false);
                 }
                 let message = "the node is unavailable; compact the database again when it is back";
-                ("NODE_UNAVAILABLE".to_owned(), message.to_owned())
+                (Reason::NodeUnavailable.to_string(), message.to_owned())
             }
             Err(error) => return Err(error),
         };

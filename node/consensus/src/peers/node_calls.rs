@@ -18,6 +18,7 @@ use rookery_authz::{
 };
 use rookery_base::names::{NodeId, Thumbprint};
 use rookery_proto::{
+    Reason,
     monitoring::v1::Sample,
     peer::v1::{
         self as peer, LocalAnswer, LocalCall, LocalConnections, LocalConnectionsAnswer,
@@ -118,7 +119,7 @@ pub fn serve(local: &dyn Local, permit: &Permit, call: &Call) -> Result<LocalAns
 /// # Errors
 /// Fails if a thumbprint is malformed, or if there are more than [`limits::ENTRY_CERTIFICATES_MAX`].
 pub fn thumbprints(named: &[Vec<u8>]) -> Result<Vec<Thumbprint>, Error> {
-    let malformed = || Error::refused("INVALID_ARGUMENT", "the certificates are malformed");
+    let malformed = || Error::refused(Reason::InvalidArgument, "the certificates are malformed");
     if named.len() > limits::ENTRY_CERTIFICATES_MAX {
         return Err(malformed());
     }

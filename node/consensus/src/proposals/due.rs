@@ -13,7 +13,10 @@ use rookery_base::{
     jobs::ShutdownPolicy,
     names::{DatabaseId, GroupId, RequestId, Timestamp},
 };
-use rookery_proto::log::v1::{DatabaseCommand, Proposal, RunDue, database_command, proposal};
+use rookery_proto::{
+    Reason,
+    log::v1::{DatabaseCommand, Proposal, RunDue, database_command, proposal},
+};
 use tokio::time::{sleep, timeout};
 
 use super::answer;
@@ -104,7 +107,7 @@ impl Consensus {
         let deadline = Instant::now() + limits::DUE_PROPOSAL_TIMEOUT;
         let registry = self.fresh(deadline).await?.registry;
         if !registry.database_by_id(DatabaseId(group.id.0)).is_some_and(|record| record.enabled) {
-            return Err(Error::refused("DATABASE_DISABLED", "the database is disabled"));
+            return Err(Error::refused(Reason::DatabaseDisabled, "the database is disabled"));
         }
         let command = Some(database_command::Command::RunDue(RunDue {}));
         let proposal = Proposal {
@@ -129,8 +132,8 @@ impl Consensus {
 fn is_temporary(error: &Error) -> bool {
     if let Error::Refused(refusal) = error {
         return matches!(
-            refusal.reason.as_str(),
-            "DATABASE_DISABLED" | "DISK_FULL" | "TIME_UNCONFIRMED"
+            refusal.reason(),
+            Some(Reason::DatabaseDisabled | Reason::DiskFull | Reason::TimeUnconfirmed)
         );
     }
     !matches!(error, Error::Storage(_) | Error::Stopped(_))

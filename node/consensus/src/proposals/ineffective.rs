@@ -20,9 +20,12 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use rookery_authz::{Access, Author};
 use rookery_base::names::{RequestId, Thumbprint, Timestamp};
-use rookery_proto::log::v1::{
-    Applied, ClusterCommand, ClusterOutcome, DatabaseCommand, Proposal, Refusal, applied,
-    cluster_command, proposal,
+use rookery_proto::{
+    Reason,
+    log::v1::{
+        Applied, ClusterCommand, ClusterOutcome, DatabaseCommand, Proposal, Refusal, applied,
+        cluster_command, proposal,
+    },
 };
 use rookery_state::results;
 
@@ -225,7 +228,7 @@ fn too_many(command: &ClusterCommand) -> Refusal {
         "This certificate is temporarily rate-limited because too many of its commands were refused or \
          changed nothing. Wait a few seconds, and check for a client that keeps retrying them."
     };
-    let refused = rookery_proto::refusal::refusal("TOO_MANY_REFUSED", message);
+    let refused = rookery_proto::refusal::refusal(Reason::TooManyRefused, message);
     rookery_proto::refusal::with(
         refused,
         "retry_after_ms",

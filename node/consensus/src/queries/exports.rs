@@ -7,6 +7,7 @@ use prost::Message as _;
 use rookery_authz::DatabasePermit;
 use rookery_exchange::Exporter;
 use rookery_proto::{
+    Reason,
     exchange::v1::{ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat},
     log::v1::Refusal,
     peer::v1::{QueryStep, forward_request::Call, query_step::Action},
@@ -30,7 +31,7 @@ impl Streamed for ExportDatabaseResponse {
 
     fn interrupted() -> Refusal {
         refusal(
-            "EXPORT_INTERRUPTED",
+            Reason::ExportInterrupted,
             "the node that was running the export could not finish it; start the export again",
         )
     }
@@ -78,7 +79,7 @@ impl Consensus {
         let permit = permit?;
         if let Some(Action::Start(bytes)) = step.action {
             let request = ExportDatabaseRequest::decode(bytes.as_slice()).map_err(|_| {
-                Error::refused("INVALID_ARGUMENT", "the forwarded export is malformed")
+                Error::refused(Reason::InvalidArgument, "the forwarded export is malformed")
             })?;
             let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
             self.linearize_unless_behind(&group, deadline).await?;

@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use rookery_base::names::GroupId;
+use rookery_proto::Reason;
 use rookery_state::storage::{self, Compacted, Store};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
@@ -41,11 +42,11 @@ impl Compactions {
             return match &finished.result {
                 Ok(Some(sizes)) => Ok(Some(*sizes)),
                 Ok(None) => Err(Error::refused(
-                    "DISK_FULL",
+                    Reason::DiskFull,
                     "there is not enough disk space to rewrite the files of the database; free up space and retry",
                 )),
                 Err(_) => Err(Error::refused(
-                    "STORAGE_FAILED",
+                    Reason::StorageFailed,
                     "the compaction failed; see the log of the node",
                 )),
             };

@@ -2,6 +2,7 @@
 
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     document::v1::{ConflictRule, ConflictStrategy, ForeignVersion, conflict_resolution::Choice},
     log::v1::{DatabaseOutcome, Refusal, ResolveConflict, SetConflictRules},
     refusal::{refusal_at, with},
@@ -46,7 +47,7 @@ impl Command for ResolveConflict {
         let (current, etag) = current_or_deleted(context.state, &context.settings.0.source, id)?;
         if !self.expected_etag.is_empty() && self.expected_etag != etag {
             let why = "the conflict has changed since you read it; read it again and retry";
-            let refusal = refusal_at("CONCURRENCY", "expected_etag", why);
+            let refusal = refusal_at(Reason::Concurrency, "expected_etag", why);
             return Err(with(refusal, "current_etag", etag).into());
         }
         let stamp = Stamp::local(context, id, old.as_ref().map(|old| &old.record))?;

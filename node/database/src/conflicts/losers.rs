@@ -2,6 +2,7 @@
 
 use prost::Message as _;
 use rookery_proto::{
+    Reason,
     log::v1::{ConflictRecord, LosingVersionRecord, Refusal},
     refusal::{refusal, refusal_at},
 };
@@ -114,7 +115,7 @@ pub(super) fn head(state: &impl Records, id: &str) -> Result<ConflictRecord, Err
 /// Like [`head`], but refuses a document without losing versions.
 pub(crate) fn require_head(state: &impl Records, id: &str) -> Result<ConflictRecord, Stop> {
     let why = "the document has no conflict; it may have been resolved already";
-    state.record(&Prefix::Conflict.key(id))?.ok_or_else(|| refusal("NOT_FOUND", why).into())
+    state.record(&Prefix::Conflict.key(id))?.ok_or_else(|| refusal(Reason::NotFound, why).into())
 }
 
 pub(crate) fn find(
@@ -128,7 +129,7 @@ pub(crate) fn find(
 pub(crate) fn unknown_number(field: &str) -> Refusal {
     let why =
         "the conflict has no version with this number; `rookery conflict show` lists the versions";
-    refusal_at("NOT_FOUND", field, why)
+    refusal_at(Reason::NotFound, field, why)
 }
 
 fn key(id: &str, number: u64) -> Vec<u8> {

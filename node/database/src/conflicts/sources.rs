@@ -7,6 +7,7 @@ use prost::Message as _;
 use rookery_authz::DatabaseOperation;
 use rookery_base::names::DatabaseId;
 use rookery_proto::{
+    Reason,
     log::v1::{AcceptSource, DatabaseOutcome, Refusal, SourceRecord},
     refusal::{refusal, with},
 };
@@ -57,7 +58,7 @@ pub(super) fn claim(context: &mut Context<'_, '_>, source: &str, sender: &str) -
         "source {source} is bound to another certificate; ask an Admin of the database to run `rookery conflict \
          accept-source DATABASE {source} {sender}`"
     );
-    Err(with(refusal("SOURCE_IN_USE", message), "source", source).into())
+    Err(with(refusal(Reason::SourceInUse, message), "source", source).into())
 }
 
 impl Command for AcceptSource {

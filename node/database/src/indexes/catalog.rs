@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 use prost::Message as _;
 use rookery_proto::{
+    Reason,
     index::v1::{IndexDefinition, IndexState},
     log::v1::{IndexRecord, IndexRemovalRecord, IndexesRecord, Refusal},
     refusal::refusal_at,
@@ -146,7 +147,7 @@ pub(super) fn document_count(state: &impl Records, index: &IndexRecord) -> Resul
 }
 
 pub(super) fn not_found() -> Refusal {
-    refusal_at("NOT_FOUND", "name", "no index with this name exists in the database")
+    refusal_at(Reason::NotFound, "name", "no index with this name exists in the database")
 }
 
 /// Returns the first `count_max` pending removals.

@@ -2,6 +2,7 @@
 
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     index::v1::{IndexAction, IndexDefinition, IndexState},
     log::v1::{
         DatabaseOutcome, DeleteIndex, IndexRecord, PutIndex, Refusal, ResetIndex, SetIndexState,
@@ -45,7 +46,7 @@ impl Command for PutIndex {
             let revision = existing.last().map_or(0, |index| index.revision);
             if self.expected_revision.is_some_and(|expected| expected != revision) {
                 let why = "the index has changed since you read it; read it again and retry";
-                let refusal = refusal_at("CONCURRENCY", "expected_revision", why);
+                let refusal = refusal_at(Reason::Concurrency, "expected_revision", why);
                 return Err(with(refusal, "current_revision", revision).into());
             }
             let identical = existing.iter().rfind(|index| {
@@ -106,7 +107,7 @@ impl Command for ResetIndex {
             // A reset needs less access than stopping or disabling, so it must not restart a stopped or disabled index.
             if matches!(index.state(), IndexState::Stopped | IndexState::Disabled) {
                 let why = "a stopped or disabled index cannot be reset; start or enable it first";
-                return Err(refusal_at("INDEX_NOT_READY", "name", why).into());
+                return Err(refusal_at(Reason::IndexNotReady, "name", why).into());
             }
             // Otherwise, repeated resets could keep a build from ever finishing.
             if index.state() == IndexState::Building {

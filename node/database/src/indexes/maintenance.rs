@@ -7,6 +7,7 @@ use std::{
 };
 
 use rookery_proto::{
+    Reason,
     log::v1::{DocumentRecord, Refusal},
     refusal::{refusal, with},
 };
@@ -237,7 +238,7 @@ pub(crate) fn check_unique(context: &Context<'_, '_>) -> Result<(), Stop> {
                 "the documents `{id}` and `{other_id}` would have the same values in the unique index `{index_name}`; \
                  change one of them"
             );
-            let refusal = with(refusal("UNIQUE_VIOLATION", message), "index", index_name);
+            let refusal = with(refusal(Reason::UniqueViolation, message), "index", index_name);
             return Err(
                 with(with(refusal, "document_id", id), "other_document_id", other_id).into()
             );

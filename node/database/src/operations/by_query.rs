@@ -6,6 +6,7 @@
 use std::mem;
 
 use rookery_proto::{
+    Reason,
     log::v1::{
         ChangeByQuery, DeleteDocument, DocumentWrite, QueryMatch, Refusal, StepOperation,
         document_write::{Condition, Operation},
@@ -69,12 +70,12 @@ fn change(
         operation: Some(operation),
     };
     let Err(failure) = step.write(write)? else { return Ok(None) };
-    match failure.metadata.get("current_etag").filter(|_| failure.reason == "CONCURRENCY") {
+    match failure.metadata.get("current_etag").filter(|_| failure.reason == Reason::Concurrency) {
         None => Ok(Some(failure)),
         Some(etag) if etag.is_empty() => Ok(None), // The document no longer exists.
         Some(_) if found.conflicts >= limits::OPERATION_CONFLICTS_MAX => {
             let why = "other clients kept changing the document; change it separately";
-            Ok(Some(refusal("CONCURRENCY", why)))
+            Ok(Some(refusal(Reason::Concurrency, why)))
         }
         Some(_) => {
             let (id, conflicts) = (found.id.clone(), found.conflicts + 1);

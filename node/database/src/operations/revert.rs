@@ -3,6 +3,7 @@
 //! A step walks the IDs of documents and histories within `apply`, so concurrent writes cannot conflict with it.
 
 use rookery_proto::{
+    Reason,
     log::v1::{
         DeleteDocument, DocumentRecord, DocumentWrite, HistoryRecord, Refusal, RevertDatabase,
         RevertDocument, VersionRecord, document_write::Operation,
@@ -106,7 +107,7 @@ fn revert(
     if current.is_some() && !has_rule(collection) {
         let why = "the document was moved to a collection without revisions, so a revert would lose its current \
                    version; it was left unchanged. Revert it singly with `rookery doc revert`";
-        return Ok(Err(refusal("CONCURRENCY", why)));
+        return Ok(Err(refusal(Reason::Concurrency, why)));
     }
     let operation = match past(step.context, current.as_ref(), version, following, task.to_unix_ms)
     {
@@ -117,7 +118,7 @@ fn revert(
         Past::Unknown => {
             let why =
                 "the version from that time is not in the history; the document was left unchanged";
-            return Ok(Err(refusal("NOT_FOUND", why)));
+            return Ok(Err(refusal(Reason::NotFound, why)));
         }
     };
     step.write(DocumentWrite { id: id.to_owned(), condition: None, operation: Some(operation) })

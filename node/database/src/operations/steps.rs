@@ -7,6 +7,7 @@ use std::mem;
 
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     log::v1::{
         DatabaseOutcome, DocumentWrite, OperationProgress, OperationRecord, Refusal,
         StartOperation, StepOperation, start_operation::Task,
@@ -60,7 +61,7 @@ impl Command for StepOperation {
         let definition: Option<StartOperation> = context.state.record(&definition_key(self.id))?;
         let Some(definition) = definition.filter(|_| record.steps == self.number) else {
             let why = "the operation has advanced or ended since this step was prepared";
-            return Err(refusal("CONCURRENCY", why).into());
+            return Err(refusal(Reason::Concurrency, why).into());
         };
         record.steps += 1;
         if definition.task.is_some() {

@@ -1,6 +1,7 @@
 //! Reads of attachments, one chunk at a time.
 
 use rookery_proto::{
+    Reason,
     document::v1::{ReadAttachmentRequest, ReadAttachmentResponse},
     log::v1::{AttachmentRecord, DocumentRecord, Refusal},
     refusal::{refusal, refusal_at, with},
@@ -43,7 +44,7 @@ impl ReadRequest for ReadAttachmentRequest {
         };
         if !query.sha256.is_empty() && !is_expected {
             let why = "the attachment has been replaced or deleted; start the download again";
-            return Err(refusal_at("CONCURRENCY", "sha256", why).into());
+            return Err(refusal_at(Reason::Concurrency, "sha256", why).into());
         }
         let attachment = found?;
         Ok(ReadAttachmentResponse {
@@ -65,7 +66,7 @@ fn find(state: &impl Records, query: &ReadAttachmentRequest) -> Result<Attachmen
         None => history::find(state, &query.id, &query.etag)?.0.attachments,
     };
     all.into_iter().find(|attachment| attachment.name == query.name).ok_or_else(|| {
-        let missing = refusal("NOT_FOUND", "the document has no attachment with this name");
+        let missing = refusal(Reason::NotFound, "the document has no attachment with this name");
         with(missing, "kind", "attachment").into()
     })
 }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use prost::Message as _;
 use rookery_proto::{
+    Reason,
     document::v1::{Change, ChangeKind, ReadChangesRequest, ReadChangesResponse},
     log::v1::{ChangeRecord, Refusal},
     refusal::refusal,
@@ -115,7 +116,7 @@ impl ChangesQuery {
         {
             let why = "the cursor is older than the tombstone retention, so some deletions can no longer be reported; \
                        read the feed from the start";
-            return Err(refusal("CHANGES_PRUNED", why).into());
+            return Err(refusal(Reason::ChangesPruned, why).into());
         }
         Ok(cursor)
     }

@@ -3,6 +3,7 @@
 use prost::Message as _;
 use rookery_authz::{DatabaseOperation, ServerOperation};
 use rookery_proto::{
+    Reason,
     log::v1::{OperationRecord, Refusal},
     operation::v1::{
         GetOperationRequest, GetOperationResponse, ListOperationsRequest, ListOperationsResponse,
@@ -102,7 +103,7 @@ fn operation(record: OperationRecord, database: &str, view: &View<'_>) -> Operat
     let frees_space =
         [DatabaseOperation::DeleteByQuery.name(), ServerOperation::CompactDatabase.name()]
             .contains(&record.kind.as_str());
-    let pause = view.pause.filter(|pause| !frees_space || pause.reason != "DISK_FULL");
+    let pause = view.pause.filter(|pause| !frees_space || pause.reason != Reason::DiskFull);
     if let Some(pause) = pause.filter(|_| record.ended_unix_ms == 0) {
         operations::set_state(
             &mut progress,

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use rookery_base::names::DatabaseId;
 use rookery_proto::{
+    Reason,
     document::v1::{
         GetValueRequest, GetValueResponse, ListValuesRequest, ListValuesResponse, Value,
     },
@@ -35,8 +36,9 @@ impl ReadRequest for GetValueRequest {
 
     fn answer(key: &Self::Query, reader: Reader, view: &View<'_>) -> Result<Self::Response, Stop> {
         let record = view.records().record(&Prefix::Value.key(key))?;
-        let record = record
-            .ok_or_else(|| refusal("NOT_FOUND", "no value with this key exists in the database"))?;
+        let record = record.ok_or_else(|| {
+            refusal(Reason::NotFound, "no value with this key exists in the database")
+        })?;
         Ok(GetValueResponse {
             value: Some(value(reader.database, key.clone(), record)),
             position: Some(view.position),

@@ -2,6 +2,8 @@
 //!
 //! The size of the document is updated incrementally, so an operation is charged only for the values that it touches.
 
+use rookery_proto::Reason;
+
 use super::{
     compare,
     operation::{Action, Operation, Pointer},
@@ -33,15 +35,15 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    pub(super) fn reason(self) -> &'static str {
+    pub(super) fn reason(self) -> Reason {
         match self {
             Self::MissingPath
             | Self::MissingSource
             | Self::NotAnObject
             | Self::RemoveRoot
-            | Self::MoveIntoItself => "PATCH_FAILED",
-            Self::Test => "PATCH_TEST_FAILED",
-            Self::Limit(_) | Self::Budget => "LIMIT_EXCEEDED",
+            | Self::MoveIntoItself => Reason::PatchFailed,
+            Self::Test => Reason::PatchTestFailed,
+            Self::Limit(_) | Self::Budget => Reason::LimitExceeded,
         }
     }
 }

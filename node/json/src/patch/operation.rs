@@ -1,6 +1,6 @@
 //! Parses the operations of a JSON Patch (RFC 6902) and their pointers (RFC 6901).
 
-use rookery_proto::{log::v1::Refusal, refusal::refusal_at};
+use rookery_proto::{Reason, log::v1::Refusal, refusal::refusal_at};
 
 use super::tree::Value;
 use crate::limits;
@@ -35,14 +35,14 @@ impl Operation<'_, '_> {
 pub(super) fn parse_all<'t, 'a>(patch: &'t Value<'a>) -> Result<Vec<Operation<'t, 'a>>, Refusal> {
     let Value::Array(array) = patch else {
         let message = "a JSON Patch must be an array of operations";
-        return Err(refusal_at("INVALID_ARGUMENT", "json_patch", message));
+        return Err(refusal_at(Reason::InvalidArgument, "json_patch", message));
     };
     if array.items.len() > limits::PATCH_OPERATIONS_MAX {
         let message = format!(
             "the patch has more than {} operations; split it or store the whole document",
             limits::PATCH_OPERATIONS_MAX
         );
-        return Err(refusal_at("LIMIT_EXCEEDED", "json_patch", message));
+        return Err(refusal_at(Reason::LimitExceeded, "json_patch", message));
     }
     array.items.iter().enumerate().map(|(number, item)| parse(number, &item.value)).collect()
 }
@@ -51,11 +51,11 @@ pub(super) fn parse_all<'t, 'a>(patch: &'t Value<'a>) -> Result<Vec<Operation<'t
 fn parse<'t, 'a>(number: usize, value: &'t Value<'a>) -> Result<Operation<'t, 'a>, Refusal> {
     let Value::Object(object) = value else {
         let message = "an operation must be an object with \"op\" and \"path\"";
-        return Err(refusal_at("INVALID_ARGUMENT", format!("json_patch[{number}]"), message));
+        return Err(refusal_at(Reason::InvalidArgument, format!("json_patch[{number}]"), message));
     };
     let invalid = |name: &str, why: &str| {
         let field = format!("json_patch[{number}].{name}");
-        refusal_at("INVALID_ARGUMENT", field, format!("\"{name}\" {why}"))
+        refusal_at(Reason::InvalidArgument, field, format!("\"{name}\" {why}"))
     };
     let member =
         |name: &str| object.member(name.as_bytes()).ok_or_else(|| invalid(name, "is required"));

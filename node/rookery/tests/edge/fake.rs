@@ -474,11 +474,11 @@ impl Engine for Fake {
     }
 
     async fn bootstrap(&self, _: Vec<u8>, _: CertificateName) -> Result<Membership, Error> {
-        Err(Error::refused("ALREADY_FORMED", "this node belongs to a cluster"))
+        Err(Error::refused(rookery_proto::Reason::AlreadyFormed, "this node belongs to a cluster"))
     }
 
     async fn join(&self, _: String, _: JoinToken) -> Result<Membership, Error> {
-        Err(Error::refused("ALREADY_FORMED", "this node belongs to a cluster"))
+        Err(Error::refused(rookery_proto::Reason::AlreadyFormed, "this node belongs to a cluster"))
     }
 }
 

@@ -8,6 +8,7 @@ use rookery_edge::{
     request_streams::{HeldMemory, Requests},
 };
 use rookery_proto::{
+    Reason,
     document::v1::{BulkWriteRequest, BulkWriteResponse, OnExisting},
     log::v1::Refusal,
 };
@@ -73,7 +74,7 @@ impl Load {
         let Call { message: BulkWriteRequest { sequence, writes, .. }, permit, .. } = call;
         let convert = |(index, write)| {
             batch_element((index, write)).map_err(|status| Refusal {
-                reason: "INVALID_ARGUMENT".to_owned(),
+                reason: Reason::InvalidArgument.to_string(),
                 message: status.message().to_owned(),
                 field: format!("writes[{index}]"),
                 ..Refusal::default()

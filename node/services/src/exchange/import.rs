@@ -18,6 +18,7 @@ use rookery_edge::{
 };
 use rookery_exchange::{Options, Sink, Step};
 use rookery_proto::{
+    Reason,
     document::v1::OnExisting,
     exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMode},
     log::v1::{DocumentWrite, Refusal, StartOperation, document_write::Operation},
@@ -138,9 +139,13 @@ impl Import {
                 .await
                 .map_err(|error| convert::internal("Could not read the file", error))?;
             parsed.map_err(|error| {
-                convert::Answer::new(Code::InvalidArgument, "INVALID_ARGUMENT", error.to_string())
-                    .field("data")
-                    .status()
+                convert::Answer::new(
+                    Code::InvalidArgument,
+                    Reason::InvalidArgument,
+                    error.to_string(),
+                )
+                .field("data")
+                .status()
             })
         };
         // If the upload breaks, the parser sees the end of the file. The writer is dropped before it can act on that.
@@ -258,12 +263,14 @@ fn explain(refusal: Refusal, writes: &[DocumentWrite]) -> Status {
         Some(index) => ("", writes.get(index)),
         None => ("the batch that starts with ", writes.first()),
     };
-    let why = match refusal.reason.as_str() {
-        "CONCURRENCY" => "it already exists; use --on-existing skip or --on-existing overwrite",
-        "REQUEST_ID_REUSED" => {
+    let why = match refusal.reason() {
+        Some(Reason::Concurrency) => {
+            "it already exists; use --on-existing skip or --on-existing overwrite"
+        }
+        Some(Reason::RequestIdReused) => {
             "this request ID was used with another file, certificate or options; use a new request ID"
         }
-        "ATTACHMENT_MISMATCH" => {
+        Some(Reason::AttachmentMismatch) => {
             "the content of an attachment is missing or damaged. Content that no document refers to is removed \
              an hour after its upload. Repeat the import with the same request ID \
              to upload it again. If the same document fails again, create a new export that includes all attachments"
@@ -290,7 +297,7 @@ async fn receive(
 
 fn interrupted() -> Status {
     let message = "The import was interrupted before the message with `end`. Send the file again with the same request ID.";
-    convert::Answer::new(Code::Unavailable, "IMPORT_INTERRUPTED", message).retry().status()
+    convert::Answer::new(Code::Unavailable, Reason::ImportInterrupted, message).retry().status()
 }
 
 fn is_interruption(status: &Status) -> bool {

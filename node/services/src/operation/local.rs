@@ -12,6 +12,7 @@ use rookery_consensus::Error;
 use rookery_database::operations;
 use rookery_edge::{convert, decision::CallContext};
 use rookery_proto::{
+    Reason,
     log::v1::{OperationProgress, ReportOperation, applied},
     operation::v1::OperationState,
 };
@@ -26,8 +27,6 @@ use tonic_types::StatusExt as _;
 
 use super::parse_id;
 use crate::{Services, limits, unexpected_outcome};
-
-const INTERRUPTED: &str = "OPERATION_INTERRUPTED";
 
 /// An operation that this node has claimed. Dropping it without [`LocalOperation::finish`] interrupts the operation.
 pub(crate) struct LocalOperation {
@@ -92,7 +91,9 @@ impl LocalOperation {
     pub(crate) async fn wait_for_slot(&self) -> Result<(), Status> {
         let why =
             "the node is running other heavy operations; this one starts when one of them ends";
-        self.update(|it| operations::set_state(it, OperationState::Waiting, "NODE_BUSY", why));
+        self.update(|it| {
+            operations::set_state(it, OperationState::Waiting, Reason::NodeBusy.as_str(), why)
+        });
         tokio::select! {
             Ok(slot) = self.shared.services.heavy_operations.clone().acquire_owned() => drop(self.slot.set(slot)),
             cause = self.stopped() => return Err(cause),
@@ -150,7 +151,7 @@ impl Shared {
                     last_contact = Instant::now()
                 }
                 // The leader expects no reports while it cannot store them.
-                Err(Error::Refused(it)) if it.reason == "DISK_FULL" => {
+                Err(Error::Refused(it)) if it.reason == Reason::DiskFull => {
                     last_contact = Instant::now()
                 }
                 Ok(OperationState::Cancelled) => self.stop(cancelled()),
@@ -187,7 +188,7 @@ impl Shared {
         let decision = fresh.decide_task(self.author, self.kind.name(), self.database);
         let error = match (decision, fresh.registry.database_by_id(self.database)) {
             (Ok(()), Some(record)) => return record.enabled,
-            (Ok(()), None) => Error::refused("NOT_FOUND", "the database was deleted"),
+            (Ok(()), None) => Error::refused(Reason::NotFound, "the database was deleted"),
             (Err(error), _) => error,
         };
         self.stop(convert::status(error));
@@ -202,8 +203,9 @@ impl Shared {
     fn end_with(&self, status: &Status) {
         let info = status.get_details_error_info();
         // Only transport errors have no reason.
-        let reason = info.as_ref().map_or(INTERRUPTED, |info| &info.reason);
-        let state = if reason == INTERRUPTED {
+        let reason =
+            info.as_ref().map_or(Reason::OperationInterrupted.as_str(), |info| &info.reason);
+        let state = if reason == Reason::OperationInterrupted {
             OperationState::Interrupted
         } else {
             OperationState::Failed
@@ -214,10 +216,10 @@ impl Shared {
 
 fn cancelled() -> Status {
     let message = "The operation was cancelled. Its changes so far remain.";
-    convert::Answer::new(Code::FailedPrecondition, "OPERATION_CANCELLED", message).status()
+    convert::Answer::new(Code::FailedPrecondition, Reason::OperationCancelled, message).status()
 }
 
 fn interrupted() -> Status {
     let message = "The operation lost contact with its client or its database. Start it again.";
-    convert::Answer::new(Code::Unavailable, INTERRUPTED, message).retry().status()
+    convert::Answer::new(Code::Unavailable, Reason::OperationInterrupted, message).retry().status()
 }

@@ -10,6 +10,7 @@ use rookery_edge::{
     convert, database_streams::Authorizer, decision::DatabaseCall, request_streams::Requests,
 };
 use rookery_proto::{
+    Reason,
     document::v1::{
         ConsumeMode, ConsumeRequest, ConsumeResponse, GetSubscriptionRequest,
         GetSubscriptionResponse, consume_request::Message as Incoming,
@@ -230,5 +231,5 @@ async fn wait(worker: &Worker, wake: Wake, index: u64) {
 }
 
 fn is_in_use(status: &Status) -> bool {
-    status.get_details_error_info().is_some_and(|info| info.reason == "SUBSCRIPTION_IN_USE")
+    status.get_details_error_info().is_some_and(|info| info.reason == Reason::SubscriptionInUse)
 }

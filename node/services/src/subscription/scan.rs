@@ -6,7 +6,10 @@ use std::{
 };
 
 use rookery_edge::convert;
-use rookery_proto::document::v1::{Change, ReadChangesRequest, SubscriptionBatch};
+use rookery_proto::{
+    Reason,
+    document::v1::{Change, ReadChangesRequest, SubscriptionBatch},
+};
 use rookery_query::Filter;
 use tonic::{Code, Response, Status};
 
@@ -119,7 +122,7 @@ fn too_expensive(id: &str) -> Status {
         "The subscription's query takes too long for document {id:?}. Simplify its condition, or make the document \
          smaller."
     );
-    let answer = convert::Answer::new(Code::ResourceExhausted, "LIMIT_EXCEEDED", message);
+    let answer = convert::Answer::new(Code::ResourceExhausted, Reason::LimitExceeded, message);
     answer.field("query").with("id", id).status()
 }
 

@@ -6,7 +6,10 @@
 
 use askama::Template;
 use axum::{extract::Query, http::StatusCode, response::Response};
-use rookery_proto::security::v1::{Certificate, Clearance, EditCertificateRequest};
+use rookery_proto::{
+    Reason,
+    security::v1::{Certificate, Clearance, EditCertificateRequest},
+};
 
 use super::{
     CertificateView,
@@ -96,7 +99,7 @@ pub(crate) async fn submit(visit: Visit, FormBody(fields): FormBody<Fields>) -> 
     let Err(status) = calls.security().edit_certificate(request).await else {
         return Ok(notice::done(&c.path(""), Notice::CertificateSaved, &fields.name));
     };
-    if reason(&status) == "CONFIRMATION_REQUIRED" {
+    if reason(&status) == Reason::ConfirmationRequired {
         return Ok(edit_request(&c, &fields, &changed, ConfirmReason::OwnLoss, &frame));
     }
     let error = FieldError::of(&status, &fields);

@@ -7,9 +7,12 @@
 
 use askama::Template;
 use axum::{http::StatusCode, response::Response};
-use rookery_proto::security::v1::{
-    Certificate, GetCertificateRequest, InspectCertificateRequest, InspectCertificateResponse,
-    UploadCertificateRequest, UploadCertificateResponse,
+use rookery_proto::{
+    Reason,
+    security::v1::{
+        Certificate, GetCertificateRequest, InspectCertificateRequest, InspectCertificateResponse,
+        UploadCertificateRequest, UploadCertificateResponse,
+    },
 };
 use tonic::Code;
 
@@ -228,7 +231,7 @@ pub(crate) async fn register(visit: Visit, FormBody(fields): FormBody<Fields>) -
         Err(status) => status,
     };
     if let Some((c, changed)) = overwrite
-        && reason(&status) == "CONFIRMATION_REQUIRED"
+        && reason(&status) == Reason::ConfirmationRequired
     {
         return Ok(confirmation_page(c, &fields, changed, ConfirmReason::OwnLoss, &frame));
     }

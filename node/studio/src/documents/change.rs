@@ -1,8 +1,11 @@
 //! Creating, updating and deleting a document. Each write is conditional on the version that the form was opened with.
 //! On a conflict, the page shows both versions and lets the user choose.
 
-use rookery_proto::document::v1::{
-    DeleteDocumentRequest, Document, Precondition, PutDocumentRequest, precondition::Condition,
+use rookery_proto::{
+    Reason,
+    document::v1::{
+        DeleteDocumentRequest, Document, Precondition, PutDocumentRequest, precondition::Condition,
+    },
 };
 use serde::Deserialize;
 use tonic::{Code, Status};
@@ -216,7 +219,7 @@ fn compared(ours: &Document, now: &Document) -> (Vec<compare::Difference>, bool)
 }
 
 pub(super) fn is_conflict(status: &Status) -> bool {
-    status.code() == Code::Aborted && reason(status) == "CONCURRENCY"
+    status.code() == Code::Aborted && reason(status) == Reason::Concurrency
 }
 
 /// `POST /studio/document/delete`.
