@@ -36,6 +36,7 @@ area!(security);
 
 mod client_configuration;
 pub mod codec;
+mod operation_record;
 mod reason;
 pub mod refusal;
 

@@ -7,7 +7,7 @@
 mod by_query;
 mod compaction;
 
-use std::{collections::BTreeSet, pin::pin, time::Instant};
+use std::{collections::BTreeSet, ops::ControlFlow, pin::pin, time::Instant};
 
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use rookery_authz::{Author, DeniedReason, ServerOperation, TaskRight};
@@ -166,8 +166,8 @@ impl Consensus {
         let mut runner = Runner::default();
         while let Some(group) = self.groups.find(group_id).filter(|group| group.is_leader()) {
             match self.run_step(&group, id, &mut runner).await {
-                Ok(true) => {}
-                Ok(false) => return,
+                Ok(ControlFlow::Continue(())) => {}
+                Ok(ControlFlow::Break(())) => return,
                 Err(error) => {
                     if matches!(error, Error::Storage(_) | Error::Stopped(_)) {
                         tracing::warn!(group = %group_id, id, %error, "operation step failed; will retry");
@@ -179,18 +179,25 @@ impl Consensus {
         }
     }
 
-    /// Runs one step, or waits briefly if there is nothing to do. Returns false if the operation had ended.
-    async fn run_step(&self, group: &Group, id: u64, runner: &mut Runner) -> Result<bool, Error> {
+    /// Runs one step, or waits briefly if there is nothing to do. Returns `Break` if the operation had ended.
+    async fn run_step(
+        &self,
+        group: &Group,
+        id: u64,
+        runner: &mut Runner,
+    ) -> Result<ControlFlow<()>, Error> {
         let record = group.state.read(|read, space| operations::get(read, space, id))?;
-        let Some(record) = record.filter(|it| it.ended_unix_ms == 0) else { return Ok(false) };
+        let Some(record) = record.filter(|it| it.ended_unix_ms == 0) else {
+            return Ok(ControlFlow::Break(()));
+        };
         let failure = match self.try_step(group, &record, runner).await {
-            Ok(()) => return Ok(true),
+            Ok(()) => return Ok(ControlFlow::Continue(())),
             Err(Error::Denied(denied)) => Refusal::from(denied.as_ref()),
             Err(Error::Refused(refusal)) => *refusal,
             Err(error) => return Err(error),
         };
         let step = final_step(&record, OperationState::Failed, &failure);
-        self.propose_step(group, &record, step).await.map(|()| true)
+        self.propose_step(group, &record, step).await.map(ControlFlow::Continue)
     }
 
     /// Prepares and proposes a step. A denial or a refusal means that the operation has failed.
@@ -201,7 +208,7 @@ impl Consensus {
         runner: &mut Runner,
     ) -> Result<(), Error> {
         self.authorize_step(group, record).await?;
-        let step = if self.is_paused(group, record.id) && record.run == 0 {
+        let step = if self.is_paused(group, record.id) && !record.is_local() {
             None
         } else {
             tokio::select! {
@@ -212,7 +219,7 @@ impl Consensus {
         if let Some(step) = step {
             // The registry may have changed while the step was prepared.
             self.authorize_step(group, record).await?;
-            if !self.is_paused(group, record.id) || record.run != 0 {
+            if !self.is_paused(group, record.id) || record.is_local() {
                 return self.propose_step(group, record, step).await;
             }
         }

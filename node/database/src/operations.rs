@@ -174,7 +174,7 @@ impl Command for ReportOperation {
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         let mut record = load(context.state, self.id)?;
         let definition: Option<StartOperation> = context.state.record(&definition_key(self.id))?;
-        let is_unclaimed = record.run == 0 && definition.is_some_and(|it| it.task.is_none());
+        let is_unclaimed = !record.is_local() && definition.is_some_and(|it| it.task.is_none());
         if self.run == 0 || (record.run != self.run && !is_unclaimed) {
             return Ok(DatabaseOutcome::default());
         }

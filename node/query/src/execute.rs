@@ -9,7 +9,7 @@ use super::{
     meter::{Budget, Host, Meter},
     output::Output,
     parser::quote,
-    plan::{Access, Plan},
+    plan::{Access, IndexChoice, Plan},
     request::Bookmark,
     sorting::Sorter,
     source::{BREAK, CONTINUE, Source},
@@ -27,7 +27,8 @@ pub(super) struct Execution {
 
 impl Execution {
     pub(crate) fn new(request: Request, snapshot: Snapshot, budget: Budget) -> Result<Self> {
-        let plan = Plan::new(&request.query, &request.message.index, &snapshot)?;
+        let plan =
+            Plan::new(&request.query, IndexChoice::parse(&request.message.index), &snapshot)?;
         Ok(Self { request, snapshot, plan, budget })
     }
 

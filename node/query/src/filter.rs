@@ -14,6 +14,7 @@ use super::{
     evaluate::Scope,
     meter::{Budget, Host, Meter},
     parser,
+    plan::IndexChoice,
     request::{self, Bookmark},
     syntax::{Column, Condition, Operand, Query, Scalar, Test},
 };
@@ -87,7 +88,9 @@ impl Filter {
         Request {
             message: QueryDocumentsRequest {
                 page_size: page.size,
-                index: if page.may_use_index { "" } else { "-" }.to_owned(),
+                index: if page.may_use_index { IndexChoice::Automatic } else { IndexChoice::None }
+                    .as_str()
+                    .to_owned(),
                 ..QueryDocumentsRequest::default()
             },
             query: Query { columns, ..self.0 },

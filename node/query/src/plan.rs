@@ -67,12 +67,43 @@ struct Fit {
     gives_order: bool,
 }
 
+/// The index that a request asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IndexChoice<'a> {
+    /// The planner chooses.
+    Automatic,
+    /// No index is used.
+    None,
+    /// The index with this name.
+    Named(&'a str),
+}
+
+impl<'a> IndexChoice<'a> {
+    /// Parses the `index` field of a request.
+    pub(crate) fn parse(field: &'a str) -> Self {
+        match field {
+            "" => Self::Automatic,
+            "-" => Self::None,
+            name => Self::Named(name),
+        }
+    }
+
+    /// Returns the value for the `index` field of a request.
+    pub(crate) fn as_str(self) -> &'a str {
+        match self {
+            Self::Automatic => "",
+            Self::None => "-",
+            Self::Named(name) => name,
+        }
+    }
+}
+
 impl Plan {
-    /// Plans a query. `requested` is the name of an index, `-` for no index, or empty.
-    pub(crate) fn new(query: &Query, requested: &str, snapshot: &Snapshot) -> Result<Self> {
+    /// Plans a query.
+    pub(crate) fn new(query: &Query, choice: IndexChoice<'_>, snapshot: &Snapshot) -> Result<Self> {
         let planner = Planner { query, bounds: Bounds::of(query.filter.as_ref()) };
         let mut notes = Vec::new();
-        if !matches!(requested, "" | "-") {
+        if let IndexChoice::Named(requested) = choice {
             let index = requested_index(query, requested, snapshot)?;
             if let Some(access) = planner.group_scan(&index).or_else(|| planner.index_scan(&index))
             {
@@ -100,7 +131,8 @@ impl Plan {
         if best.is_none() && id_ranges.is_none() && !is_plain_list {
             notes.push("no index fits: the collection was scanned".to_owned());
         }
-        let access = best.filter(|_| requested.is_empty()).unwrap_or(Access::Scan(id_ranges));
+        let access =
+            best.filter(|_| choice == IndexChoice::Automatic).unwrap_or(Access::Scan(id_ranges));
         Ok(Self { access, suggestion, notes })
     }
 }
