@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use rookery_base::text::is_invisible;
 use sha2::{Digest as _, Sha256};
 
 use crate::limits;
@@ -43,16 +44,12 @@ fn is_plain(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control() && !matches!(c, '<' | '>' | '&' | '\\');
     }
-    !c.is_control() && !is_format(c)
+    !c.is_control() && !is_invisible(c) && !is_visible_format(c)
 }
 
-/// Returns whether a character is a Unicode format character (Cf), a line or paragraph separator, or invisible.
-fn is_format(c: char) -> bool {
+/// Returns whether a character is a Unicode format character (Cf) that has a glyph or lays out other glyphs.
+fn is_visible_format(c: char) -> bool {
     matches!(c,
-        '\u{ad}' | '\u{34f}' | '\u{600}'..='\u{605}' | '\u{61c}' | '\u{6dd}' | '\u{70f}' | '\u{890}'..='\u{891}'
-        | '\u{8e2}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}' | '\u{180b}'..='\u{180f}'
-        | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{3164}'
-        | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fffb}' | '\u{110bd}' | '\u{110cd}'
-        | '\u{13430}'..='\u{1343f}' | '\u{1bca0}'..='\u{1bca3}' | '\u{1d173}'..='\u{1d17a}'
-        | '\u{e0000}'..='\u{e0fff}')
+        '\u{600}'..='\u{605}' | '\u{6dd}' | '\u{70f}' | '\u{890}'..='\u{891}' | '\u{8e2}' | '\u{110bd}' | '\u{110cd}'
+        | '\u{13430}'..='\u{1343f}')
 }

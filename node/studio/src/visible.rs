@@ -11,6 +11,7 @@
 use std::fmt;
 
 use askama::filters::{Escaper, Html};
+use rookery_base::text::is_invisible;
 
 /// Escapes HTML and writes hidden characters as `‹U+202E›`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,13 +39,7 @@ fn hides(letter: char, before: char) -> bool {
         // Many writing systems and emoji need joiners and variation selectors. After an ASCII character, they only make
         // different names look the same.
         '\u{200c}' | '\u{200d}' | '\u{fe00}'..='\u{fe0f}' => before.is_ascii(),
-        '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' => true, // Control characters.
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' => true, // Text direction.
-        '\u{ad}' | '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' => true,
-        '\u{180b}'..='\u{180f}' | '\u{200b}' | '\u{2028}' | '\u{2029}' => true,
-        '\u{2060}'..='\u{206f}' | '\u{3164}' | '\u{feff}' | '\u{ffa0}' => true,
-        '\u{fff9}'..='\u{fffb}' | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}' => true,
-        _ => false,
+        _ => letter.is_control() || is_invisible(letter),
     }
 }
 
