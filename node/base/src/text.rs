@@ -1,4 +1,14 @@
-//! Finds characters that make displayed text misleading.
+//! Finds characters that make displayed text misleading, and encodes text for URLs.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// Percent-encodes all characters except the unreserved ones (RFC 3986, section 2.3).
+#[must_use]
+pub fn percent_encode(text: &str) -> String {
+    const ENCODED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ENCODED).to_string()
+}
 
 /// Returns whether a string contains an invisible character, or one that changes how its neighbours are displayed.
 #[must_use]

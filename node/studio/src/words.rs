@@ -1,6 +1,7 @@
 //! Formatting of dates, names and numbers.
 
 use jiff::Timestamp;
+pub(crate) use rookery_base::text::percent_encode;
 use rookery_proto::security::v1::{Access, Clearance};
 
 /// The text for a missing value.
@@ -139,20 +140,6 @@ pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
         out.push_str(name);
         out.push('=');
         out.push_str(&percent_encode(value));
-    }
-    out
-}
-
-/// Encodes all but the unreserved characters of a URL (RFC 3986, 2.3).
-#[must_use]
-pub(crate) fn percent_encode(value: &str) -> String {
-    let mut out = String::new();
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
     }
     out
 }

@@ -2,6 +2,7 @@
 
 use prost::Message as _;
 use qrcode::{EcLevel, QrCode, render::unicode::Dense1x2};
+use rookery_base::text::percent_encode;
 use rookery_proto::log::v1::FactorSecret;
 use sha2::{Digest as _, Sha256};
 use zeroize::{Zeroize as _, Zeroizing};
@@ -59,7 +60,7 @@ impl Enrolment {
     /// Returns the URI for authenticator apps: `otpauth://totp/Rookery:alice?secret=…` (Key URI Format).
     #[must_use]
     pub fn uri(&self, account: &str) -> Zeroizing<String> {
-        let account = escaped(account);
+        let account = percent_encode(account);
         let secret = self.secret_base32();
         Zeroizing::new(format!(
             "otpauth://totp/Rookery:{account}?secret={}&issuer=Rookery&algorithm=SHA1&digits=6&period={STEP_SECONDS}",
@@ -82,19 +83,6 @@ pub fn qr_text(text: &str) -> Zeroizing<String> {
         .quiet_zone(true)
         .build();
     Zeroizing::new(drawn)
-}
-
-/// Percent-encodes all characters except the unreserved ones (RFC 3986, section 2.3).
-fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]
