@@ -1,4 +1,4 @@
-//! The lifecycle of a registration on three real nodes (specification, part A24): uploads, edits, disabling, deletions,
+//! The lifecycle of a registration on three real nodes: uploads, edits, disabling, deletions,
 //! purges, duplicates and entries with several certificates.
 
 use std::time::Duration;

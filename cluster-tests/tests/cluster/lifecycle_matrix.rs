@@ -1,7 +1,7 @@
-//! Checks part B.3 of the specification on real nodes: each kind of administrator performs each action on each kind of
-//! certificate.
+//! Checks the rules for managing certificates on real nodes: each kind of administrator performs each action on each
+//! kind of certificate.
 //!
-//! The expected results were written by hand from the specification, independently of the rules in the node. The golden
+//! The expected results were written by hand, independently of the rules in the node. The golden
 //! file also shows the reason for each refusal, to help reviewers.
 
 use std::fmt::Write as _;
@@ -41,7 +41,7 @@ const ACTIONS: [&str; 12] = [
     "enable",
 ];
 
-/// The columns of the table in part B.3.
+/// The columns of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Target {
     Of(Clearance),
@@ -74,7 +74,7 @@ fn allowed(actor: Clearance, action: &str, target: Target) -> Option<bool> {
     };
     let above_operator = matches!(clearance, Clearance::ClusterAdmin | Clearance::ClusterNode);
     let raises = action.starts_with("raise");
-    // The specification denies all of these actions to Users. Operators may not manage certificates with a higher
+    // All of these actions are denied to Users. Operators may not manage certificates with a higher
     // clearance, or raise a certificate to a higher clearance.
     if actor == Clearance::User || actor == Clearance::Operator && (above_operator || raises) {
         return Some(false);

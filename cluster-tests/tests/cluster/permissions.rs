@@ -1,7 +1,7 @@
 //! Calls every RPC with every kind of certificate on every node, and writes all decisions to a golden file.
 //!
 //! The list of RPCs comes from the protobuf files, and the test fails if an RPC has no row in the table. Each row
-//! contains the rule from the specification, and the observed decisions must match it. The golden file is meant for
+//! contains the expected rule, and the observed decisions must match it. The golden file is meant for
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
 mod conflicts;
@@ -38,7 +38,7 @@ use rookery_proto::{
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-/// The specification's rule for a call (part B).
+/// The expected rule for a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
     /// No requirement, not even a certificate.
@@ -56,7 +56,7 @@ enum Rule {
     Absent,
 }
 
-/// The callers, in the order of the columns in the specification.
+/// The callers, in the order of the columns in the table.
 const CALLERS: [&str; 10] = [
     "node",
     "cluster-admin",

@@ -1,4 +1,4 @@
-//! Rules for managing certificates (specification, part B.3).
+//! Rules for managing certificates.
 //!
 //! The operation table determines whether a caller may manage certificates at all, and these rules determine which
 //! ones. They are checked at the edge and again in `apply`, with the registry at that log position. If two

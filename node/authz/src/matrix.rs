@@ -1,7 +1,7 @@
-//! Compares the permission matrix with a golden file and with the tables in the specification.
+//! Compares the permission matrix with a golden file and with hand-written tables.
 //!
-//! The golden file shows how a change to the operation table affects every clearance. The tables below were copied from
-//! the specification by hand and share only the operation names with the table in `operation.rs`. A mistake therefore
+//! The golden file shows how a change to the operation table affects every clearance. The tables below were written
+//! by hand and share only the operation names with the table in `operation.rs`. A mistake therefore
 //! goes unnoticed only if it is in both.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stderr)]
@@ -230,9 +230,7 @@ fn every_operation_has_its_own_rule_id_and_name() {
     assert_eq!(ServerOperation::named("no-such"), None);
 }
 
-/// A row of the specification: its text, the letters for CN CA OP DA RW RO NU UR, and its operations.
-///
-/// If the sources of the specification contradict each other, the letters follow the decisions in its part B.4.
+/// A row of the expected matrix: its text, the letters for CN CA OP DA RW RO NU UR, and its operations.
 type Row = (&'static str, &'static str, &'static [&'static str]);
 
 #[rustfmt::skip]
@@ -352,11 +350,11 @@ const B2: &[Row] = &[
     ("/studio index", "Y Y Y Y Y Y Y -", &["view-studio"]),
 ];
 
-/// Specification rows that have no operation: replication hubs, memory dumps containing
+/// Row numbers that have no operation: replication hubs, memory dumps containing
 /// keys, CPU credits, and raw Raft commands, which would bypass all checks.
 const ABSENT: &[(u32, u32)] = &[(2, 26), (2, 52), (2, 53), (2, 55)];
 
-/// Operations without a row in the specification's tables.
+/// Operations without a row in the numbered tables.
 #[rustfmt::skip]
 const BESIDES: &[Row] = &[
     ("join as a node, with a token", "Y Y Y Y Y Y Y T", &["join-cluster"]),

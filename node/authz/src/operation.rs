@@ -1,6 +1,6 @@
 //! The table of all operations and their access rules.
 //!
-//! The ID of an operation is its row in the permission matrix (specification, parts B.1 and B.2), plus a letter if the
+//! The ID of an operation is its row in the permission matrix (see `matrix.rs`), plus a letter if the
 //! row has several operations. Operations that the matrix reserves for Operators or Cluster Admins are server
 //! operations even if they concern one database, because a User can never be granted them.
 
@@ -263,7 +263,7 @@ operations! {
         "B1.33b" CompactIndexes "compact-indexes" Operator "Compacts a database's index files.";
         "B1.34" ViewMetrics "view-metrics" Operator "Shows the server's metrics.";
         "B1.35" ViewRemoteBuild "view-remote-build" Operator "Shows build information of another server.";
-        // Part B.2 of the matrix.
+        // Rows of the database table that need a server clearance.
         "B2.33a" StartTransactionRecording "start-transaction-recording" ClusterAdmin "Starts recording a database's transactions.";
         "B2.33b" StopTransactionRecording "stop-transaction-recording" ClusterAdmin "Stops recording a database's transactions.";
         "B2.35" ListDatabases "list-databases" RegisteredFiltered "Lists databases.";
@@ -358,7 +358,7 @@ operations! {
         "B2.23" ConfigureStorage "configure-storage" Admin "Configures compression and refresh.";
         "B2.24" ConfigureDatabase "configure-database" Admin "Reads and writes the database's settings.";
         "B2.25" ViewConfiguration "view-configuration" Read "Shows the client configuration.";
-        // Rows 26 and 27 of the specification (replication through a hub) are omitted, because a hub uses its own list
+        // Rows 26 and 27 (replication through a hub) are omitted, because a hub uses its own list
         // of certificates instead of grants.
         "B2.27b" ReceiveReplication "receive-replication" ReadWrite "Merges documents from another database.";
         "B2.28" KillOperation "kill-operation" ReadWrite "Stops a running query or operation.";

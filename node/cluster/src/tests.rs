@@ -423,7 +423,7 @@ fn an_invalid_formation_is_refused_with_the_field_name() {
     }
 }
 
-/// Part B.3 of the specification, checked directly against `apply`.
+/// The rules for managing certificates, checked directly against `apply`.
 #[test]
 fn clearance_is_enforced_when_entries_are_applied() {
     const LOW: &str = "CLEARANCE_TOO_LOW";

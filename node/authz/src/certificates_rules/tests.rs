@@ -36,7 +36,7 @@ fn column(action: Action, clearance: Clearance) -> Target {
     }
 }
 
-/// The cells of part B.3 of the specification: actors, action, and the result for User, Operator, ClusterAdmin and
+/// The expected decisions: actors, action, and the result for User, Operator, ClusterAdmin and
 /// ClusterNode.
 #[test]
 fn every_combination_of_actor_action_and_target_is_checked() {
@@ -80,8 +80,8 @@ fn every_combination_of_actor_action_and_target_is_checked() {
     assert_eq!(seen.len(), Clearance::ALL.len() * Action::ALL.len(), "a row is missing");
 }
 
-/// The other columns of part B.3 ("self" and "loaded server cert"), the last Cluster Admin, and the requirements for
-/// certificates in part A24 of the specification.
+/// The caller's own certificate, a loaded server certificate, the last Cluster Admin, and the requirements for
+/// certificates.
 #[test]
 fn special_cases_match_the_specification() {
     const NO: &str = "MANAGE_FORBIDDEN";
@@ -283,7 +283,7 @@ fn only_self_demotion_requires_confirmation() {
     }
 }
 
-/// Returns the targets to test: those in part B.3 of the specification, plus every clearance change that an edit or
+/// Returns the targets to test: each kind of certificate, plus every clearance change that an edit or
 /// overwrite can make.
 fn matrix_targets(action: Action) -> Vec<(String, Target)> {
     let mut targets = Vec::new();

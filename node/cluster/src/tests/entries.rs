@@ -1,4 +1,4 @@
-//! Tests for entries with several certificates: part A24 of the specification, line by line.
+//! Tests for entries with several certificates.
 
 use rookery_proto::log::v1::SetCertificateState;
 
