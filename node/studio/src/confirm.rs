@@ -26,8 +26,8 @@ pub(crate) struct Confirm {
     pub button: String,
     /// Whether the button is styled as a warning.
     pub is_destructive: bool,
-    /// Why the button is disabled; empty if it is enabled.
-    pub why_not: String,
+    /// Why the button is disabled; `None` if it is enabled.
+    pub why_not: Option<String>,
     /// The target of the "Cancel" link.
     pub back: String,
 }

@@ -265,8 +265,8 @@ fn shown(
             _ => vec![idle.clone()],
         },
         why_not: match frame.why_not(action.operation()) {
-            "" => idle,
-            rule => rule.to_owned(),
+            Some(rule) => Some(rule.to_owned()),
+            None => (!idle.is_empty()).then_some(idle),
         },
         frame: frame.clone(),
         action: "/studio/cluster/node",

@@ -51,13 +51,12 @@ impl Rights {
         matches!(self.0.get(operation), Some(None))
     }
 
-    /// Returns why an operation is not allowed; empty if it is.
+    /// Returns why an operation is not allowed; `None` if it is.
     #[must_use]
-    pub(crate) fn why_not(&self, operation: &str) -> &str {
+    pub(crate) fn why_not(&self, operation: &str) -> Option<&str> {
         match self.0.get(operation) {
-            Some(Some(why)) => why,
-            Some(None) => "",
-            None => "This node does not support the operation.",
+            Some(why) => why.as_deref(),
+            None => Some("This node does not support the operation."),
         }
     }
 }
@@ -72,9 +71,9 @@ mod tests {
         let response = [("read-document", None), ("put-document", Some(why.to_owned()))];
         let rights = Rights::of(response.map(|(name, why)| (name.to_owned(), why)).into_iter());
         for (operation, may, why_not) in [
-            ("read-document", true, ""),
-            ("put-document", false, why),
-            ("delete-document", false, "This node does not support the operation."),
+            ("read-document", true, None),
+            ("put-document", false, Some(why)),
+            ("delete-document", false, Some("This node does not support the operation.")),
         ] {
             assert_eq!((rights.may(operation), rights.why_not(operation)), (may, why_not));
         }

@@ -89,9 +89,9 @@ impl FactorView {
         format!("{PATH}{page}{}", words::query(&[("t", &self.thumbprint)]))
     }
 
-    /// Returns why the user may not change this second factor; empty if they may.
-    fn why_not<'a>(&self, frame: &'a Frame) -> &'a str {
-        if self.is_own() { "" } else { frame.why_not(self.operation) }
+    /// Returns why the user may not change this second factor; `None` if they may.
+    fn why_not<'a>(&self, frame: &'a Frame) -> Option<&'a str> {
+        if self.is_own() { None } else { frame.why_not(self.operation) }
     }
 }
 

@@ -71,8 +71,8 @@ pub(crate) struct Chunk {
 }
 
 /// Refuses a user without permission before they occupy an upload slot. The call itself is authorized as usual.
-pub(crate) fn admit(why_not: &str) -> Result<(), Status> {
-    if why_not.is_empty() { Ok(()) } else { Err(Status::permission_denied(why_not)) }
+pub(crate) fn admit(why_not: Option<&str>) -> Result<(), Status> {
+    why_not.map_or(Ok(()), |why| Err(Status::permission_denied(why)))
 }
 
 /// Reads the text fields, then runs `consume` while the file arrives. `owner` is the user's thumbprint.

@@ -81,7 +81,7 @@ struct Inner {
 /// Whether an operation is allowed, and if not, why.
 struct Right {
     allowed: bool,
-    why_not: String,
+    why_not: Option<String>,
 }
 
 impl Frame {
@@ -105,8 +105,7 @@ impl Frame {
     /// Returns a test frame for the user `who`, with permission for the operations in `may`.
     #[cfg(test)]
     fn of_one(changes: bool, who: WhoAmIResponse, may: &[&str]) -> Self {
-        let right =
-            |name: &&str| ((*name).to_owned(), Right { allowed: true, why_not: String::new() });
+        let right = |name: &&str| ((*name).to_owned(), Right { allowed: true, why_not: None });
         Self(Arc::new(Inner {
             who,
             rights: may.iter().map(right).collect(),
@@ -150,13 +149,15 @@ impl Frame {
         self.0.rights.get(operation).is_some_and(|right| right.allowed)
     }
 
-    /// Returns why an operation is not allowed; empty if it is.
+    /// Returns why an operation is not allowed; `None` if it is.
     #[must_use]
-    pub fn why_not(&self, operation: &str) -> &str {
+    pub fn why_not(&self, operation: &str) -> Option<&str> {
         self.0
             .rights
             .get(operation)
-            .map_or("This node does not support the operation.", |right| &right.why_not)
+            .map_or(Some("This node does not support the operation."), |right| {
+                right.why_not.as_deref()
+            })
     }
 
     /// Returns the state of the user's second factor, and whether one is required.
@@ -327,10 +328,8 @@ fn turned_away(parts: &Parts, status: &Status) -> Response {
 async fn rights(calls: &Calls) -> Result<BTreeMap<String, Right>, Status> {
     let explained = calls.trust().explain(ExplainRequest::default()).await?.into_inner();
     let rights = explained.explanations.into_iter().map(|explanation| {
-        let why_not = match explanation.allowed {
-            true => String::new(),
-            false => why_not(&explanation.rule, &explanation.required, &explanation.have),
-        };
+        let why_not = (!explanation.allowed)
+            .then(|| why_not(&explanation.rule, &explanation.required, &explanation.have));
         (explanation.operation, Right { allowed: explanation.allowed, why_not })
     });
     Ok(rights.collect())

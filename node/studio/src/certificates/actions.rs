@@ -98,21 +98,21 @@ fn named(operations: Operations, clearance: i32) -> &'static str {
     if is_high(clearance) { operations.1 } else { operations.0 }
 }
 
-/// Returns why the user may not perform the action on certificates with this clearance; empty if they may.
+/// Returns why the user may not perform the action on certificates with this clearance; `None` if they may.
 #[must_use]
-pub(super) fn forbids(frame: &Frame, act: Act, clearance: i32) -> String {
+pub(super) fn forbids(frame: &Frame, act: Act, clearance: i32) -> Option<String> {
     let needed = act.operations().iter().map(|it| named(*it, clearance));
     let missing = needed.into_iter().find(|it| !frame.may(it));
-    missing.map_or_else(String::new, |it| frame.why_not(it).to_owned())
+    missing.and_then(|it| frame.why_not(it)).map(str::to_owned)
 }
 
 impl CertificateView {
-    /// Returns why the user may not perform the action on this certificate, including the rule ID; empty if no rule
+    /// Returns why the user may not perform the action on this certificate, including the rule ID; `None` if no rule
     /// checked here forbids it.
     #[must_use]
-    pub(crate) fn why_not(&self, act: Act) -> String {
+    pub(crate) fn why_not(&self, act: Act) -> Option<String> {
         let of_table = forbids(&self.frame, act, self.it.clearance);
-        if !of_table.is_empty() {
+        if of_table.is_some() {
             return of_table;
         }
         let is_node = self.it.clearance == i32::from(Clearance::ClusterNode);
@@ -122,7 +122,7 @@ impl CertificateView {
             (is_node, act.to_a_node()),
         ];
         let forbidding = rules.iter().find(|(holds, why)| *holds && !why.is_empty());
-        forbidding.map_or_else(String::new, |(_, why)| (*why).to_owned())
+        forbidding.map(|(_, why)| (*why).to_owned())
     }
 
     /// Returns whether the user's own certificate is in this registration.
@@ -174,7 +174,7 @@ mod tests {
     /// Returns the rule that forbids each action, in the order of `ALL`; a dot if the action is allowed.
     fn rules(c: &CertificateView) -> String {
         let rule = |act: Act| {
-            let why = c.why_not(act);
+            let why = c.why_not(act).unwrap_or_default();
             let named = why.rsplit_once("(rule ").and_then(|(_, it)| it.strip_suffix(")."));
             assert_eq!(named.is_none(), why.is_empty(), "{why}");
             named.unwrap_or(".").to_owned()
@@ -227,6 +227,6 @@ mod tests {
         let unknown = "This node does not support the operation.";
         let it = Certificate { clearance: Clearance::ClusterAdmin.into(), ..Default::default() };
         let c = CertificateView::new(it, &operator);
-        assert!(ALL.iter().all(|act| c.why_not(*act) == unknown));
+        assert!(ALL.iter().all(|act| c.why_not(*act).as_deref() == Some(unknown)));
     }
 }

@@ -127,8 +127,8 @@ struct ConfirmPage<'a> {
     confirmed: String,
     from: &'a str,
     request_id: String,
-    /// Why the user cannot confirm the change; empty if they can.
-    why_not: String,
+    /// Why the user cannot confirm the change; `None` if they can.
+    why_not: Option<String>,
 }
 
 /// A change that needs confirmation.
@@ -165,7 +165,7 @@ impl Question<'_> {
             confirmed: digest(visitor, &c.it.etag, fields, self.why == ConfirmReason::OwnLoss),
             from: opened_with(fields),
             request_id: super::once::fresh(),
-            why_not: if of_target.is_empty() { of_request } else { of_target },
+            why_not: of_target.or(of_request),
         };
         let code =
             if self.why == ConfirmReason::Stale { StatusCode::CONFLICT } else { StatusCode::OK };

@@ -20,8 +20,8 @@ pub(super) struct Open {
     pub total: u64,
     /// Nodes that did not respond, with the reason.
     pub silent: Vec<String>,
-    /// Why the user may not close connections; empty if they may.
-    pub why_not: String,
+    /// Why the user may not close connections; `None` if they may.
+    pub why_not: Option<String>,
     now: i64,
 }
 
@@ -50,13 +50,10 @@ impl Open {
         }))
     }
 
-    /// Returns why the user cannot close all connections; empty if they can.
+    /// Returns why the user cannot close all connections; `None` if they can.
     #[must_use]
-    pub(super) fn why_not_all(&self) -> &str {
-        match self.why_not.as_str() {
-            "" if self.total == 0 => "No open connections.",
-            why => why,
-        }
+    pub(super) fn why_not_all(&self) -> Option<&str> {
+        self.why_not.as_deref().or((self.total == 0).then_some("No open connections."))
     }
 
     /// Formats a timestamp relative to now.

@@ -60,7 +60,7 @@ pub(crate) async fn disable_form(visit: Visit, Query(document): Query<DatabaseQu
         action: "/studio/database/state",
         is_destructive: true,
         button: "Disable this database".to_owned(),
-        why_not: frame.why_not("disable-database").to_owned(),
+        why_not: frame.why_not("disable-database").map(str::to_owned),
         back: path(&name),
         fields: vec![
             ("db", name),

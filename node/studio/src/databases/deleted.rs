@@ -118,7 +118,7 @@ pub(super) async fn destroy_form(visit: Visit, Query(form): Query<Form>) -> Answ
         ],
         button: "Destroy this database".to_owned(),
         is_destructive: true,
-        why_not: frame.why_not("delete-database").to_owned(),
+        why_not: frame.why_not("delete-database").map(str::to_owned),
         back: PATH.to_owned(),
         frame,
     }))

@@ -225,7 +225,7 @@ pub(super) async fn confirm(visit: Visit, Query(change): Query<Change>) -> Answe
         button: button.to_owned(),
         is_destructive: change.action == Action::Remove
             || (change.action == Action::Replicas && change.replicas < record.replicas),
-        why_not: frame.why_not(operation).to_owned(),
+        why_not: frame.why_not(operation).map(str::to_owned),
         back: subpage(&change.db, "nodes"),
         fields: vec![
             ("db", change.db),

@@ -72,8 +72,8 @@ struct Row {
     operation: Operation,
     path: String,
     cancel_path: String,
-    /// Why the user may not cancel the operation; empty if they may.
-    why_not: String,
+    /// Why the user may not cancel the operation; `None` if they may.
+    why_not: Option<String>,
     started: String,
     ended: String,
     changed: String,
@@ -83,15 +83,15 @@ struct Row {
 impl Row {
     fn new(operation: Operation, database: &str, frame: &Frame, rights: &Rights) -> Self {
         // Cancelling also requires the permission that starts the operation, which has the name of its kind.
-        let why_not = match rights.why_not("kill-operation") {
-            "" if rights.contains(&operation.kind) => rights.why_not(&operation.kind),
-            "" => frame.why_not(&operation.kind),
-            why => why,
-        };
+        let why_not =
+            rights.why_not("kill-operation").or_else(|| match rights.contains(&operation.kind) {
+                true => rights.why_not(&operation.kind),
+                false => frame.why_not(&operation.kind),
+            });
         Self {
             path: path(database, &operation.id),
             cancel_path: subpage_with(database, "operation/cancel", &[("id", &operation.id)]),
-            why_not: why_not.to_owned(),
+            why_not: why_not.map(str::to_owned),
             started: words::moment(operation.started_unix_ms),
             ended: words::moment(operation.ended_unix_ms),
             changed: words::count(operation.changed),

@@ -105,7 +105,7 @@ impl Form {
             action: path,
             button: "Save settings".to_owned(),
             is_destructive: false,
-            why_not: String::new(),
+            why_not: None,
             back: format!("{path}{}", self.query()),
             fields: vec![
                 ("db", self.db),

@@ -166,7 +166,7 @@ pub(super) async fn form(visit: Visit, Query(mut form): Query<Form>) -> Answer {
         action: "/studio/database/subscription",
         button: format!("{verb} this subscription"),
         is_destructive: action != Action::Enable,
-        why_not: rights.why_not("manage-subscription").to_owned(),
+        why_not: rights.why_not("manage-subscription").map(str::to_owned),
         back: subpage(&db, "subscriptions"),
         fields: vec![("db", db), ("action", verb), ("name", name), ("request_id", request_id)],
         frame,

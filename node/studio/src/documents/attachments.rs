@@ -173,7 +173,7 @@ pub(super) async fn delete_form(visit: Visit, Query(selection): Query<Selection>
         fields: document.fields(&frame, [("name", name), ("etag", etag)]),
         button: "Delete this attachment".to_owned(),
         is_destructive: true,
-        why_not: rights.why_not("write-attachment").to_owned(),
+        why_not: rights.why_not("write-attachment").map(str::to_owned),
         back: document.path("/attachments"),
         frame,
     }))

@@ -122,7 +122,7 @@ pub(super) async fn delete_form(visit: Visit, Query(form): Query<CounterForm>) -
         fields: document.fields(&frame, [("name", form.name)]),
         button: "Delete this counter".to_owned(),
         is_destructive: true,
-        why_not: rights.why_not("batch-write").to_owned(),
+        why_not: rights.why_not("batch-write").map(str::to_owned),
         back: document.path("/counters"),
         frame,
     }))

@@ -70,7 +70,7 @@ pub(super) async fn form(
         fields: document.fields(&frame, [("version", revision.etag), ("etag", etag)]),
         button: "Restore".to_owned(),
         is_destructive: false,
-        why_not: rights.why_not("revert-revisions").to_owned(),
+        why_not: rights.why_not("revert-revisions").map(str::to_owned),
         back: document.path("/history"),
         frame,
     }))
@@ -130,7 +130,7 @@ pub(super) async fn delete_history_form(
         fields: document.fields(&frame, []),
         button: "Delete history".to_owned(),
         is_destructive: true,
-        why_not: rights.why_not("delete-revisions").to_owned(),
+        why_not: rights.why_not("delete-revisions").map(str::to_owned),
         back: document.path("/history"),
         frame,
     }))

@@ -113,7 +113,7 @@ pub(super) async fn confirm(visit: Visit, Query(form): Query<Form>) -> Answer {
         action: "/studio/index/action",
         button: format!("{} this index", action.label()),
         is_destructive,
-        why_not: rights.why_not(action.operation()).to_owned(),
+        why_not: rights.why_not(action.operation()).map(str::to_owned),
         back: path(&db, &name),
         fields: vec![
             ("db", db),
