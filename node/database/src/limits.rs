@@ -85,6 +85,8 @@ pub const COST_INDEX_PATH_STEP: usize = 5;
 pub const COST_INDEX_VALUE: usize = 250;
 /// Cost of decoding, encoding and hashing one byte of an indexed value.
 pub const COST_INDEX_BYTE: usize = 5;
+/// Cost of sorting one byte of a changed entry into the store. Keys of one index often share long prefixes.
+pub const COST_INDEX_KEY_BYTE: usize = 3;
 /// Cost of converting one byte to lower case.
 pub const COST_LOWER_BYTE: usize = 20;
 /// Cost of decoding one byte of text and splitting it into terms.

@@ -1,6 +1,9 @@
 //! Decides what two versions of a document become. The result does not depend on which of them is the local one.
 
-use rookery_json::patch;
+use rookery_json::{
+    cost::{measure, of_tree, of_validation},
+    patch,
+};
 use rookery_proto::document::v1::{ConflictRule, ConflictStrategy, ForeignVersion};
 use sha2::{Digest as _, Sha256};
 
@@ -50,11 +53,9 @@ pub(super) fn cost(
         && vector != foreign.vector
         && [local, foreign].iter().any(|it| strategy(rules, it) == ConflictStrategy::Merge);
     let cost = |version: &ForeignVersion| {
-        let union = if may_unite {
-            rookery_json::cost::of_tree(rookery_json::cost::measure(&version.json))
-        } else {
-            0
-        };
+        // Besides its tree, each version is searched for names, and the union is written and validated.
+        let unite = |json| of_tree(measure(json)) + 3 * of_validation(json);
+        let union = if may_unite { unite(&version.json) } else { 0 };
         union
             + version.json.len() * limits::COST_MERGED_BYTE
             + version.vector.len() * limits::COST_VECTOR_PART

@@ -58,8 +58,8 @@ impl Entries {
     }
 
     fn removal_cost(&self) -> usize {
-        let key =
-            |key: &Vec<u8>| limits::COST_WRITTEN_RECORD + key.len() * limits::COST_WRITTEN_BYTE;
+        let byte = limits::COST_WRITTEN_BYTE + limits::COST_INDEX_KEY_BYTE;
+        let key = |key: &Vec<u8>| limits::COST_WRITTEN_RECORD + key.len() * byte;
         let groups = self.groups.iter().map(|(key, group)| group.update_cost(key));
         self.keys.iter().map(key).chain(groups).sum()
     }

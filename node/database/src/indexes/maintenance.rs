@@ -185,10 +185,12 @@ pub(super) fn write_difference(
     let mut size = SizeChange::default();
     let value = u16::try_from(id.len()).map_err(|error| Error::corrupt("ID", error))?.to_be_bytes();
     for key in old.keys.iter().filter(|key| new.keys.binary_search(key).is_err()) {
+        context.count(key.len() * limits::COST_INDEX_KEY_BYTE);
         context.state.replace(key, Some(value.as_slice()), None);
         size.record(key, Some(value.as_slice()), None);
     }
     for key in new.keys.iter().filter(|key| old.keys.binary_search(key).is_err()) {
+        context.count(key.len() * limits::COST_INDEX_KEY_BYTE);
         context.state.replace(key, None, Some(value.to_vec()));
         size.record(key, None, Some(value.as_slice()));
     }

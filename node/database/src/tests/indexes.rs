@@ -205,13 +205,13 @@ fn large_documents_get_a_single_entry() {
 
 #[test]
 fn builds_removals_and_expirations_are_split_by_their_index_work() {
-    // Each document has 0.9 MB of keys, so four of them fill a step.
+    // Each document has 0.9 MB of keys, so three of them fill a step.
     let put = format!(r#"put #{} {{"v":"{}"}} in=c expires=9"#, "x".repeat(500), numbers(1750));
-    let mut session = check(&batch(5, &put));
+    let mut session = check(&batch(4, &put));
     session.check("index i in=c fields=~v\nrun-due\nshow indexes => i Building left=1");
     session.check("index-reset i\nshow indexes => i Building left=1");
     session.check("index-delete i\nindex i in=c fields=~v");
-    session.check("run-due\nshow indexes => i Building left=5, i Removing");
+    session.check("run-due\nshow indexes => i Building left=4, i Removing");
     session.check("due\nat 9\nrun-due\nshow count => 1");
     assert_eq!(entries(&session).len(), 1750);
 }
