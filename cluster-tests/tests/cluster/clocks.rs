@@ -147,8 +147,16 @@ async fn expired_certificate_stays_expired_when_all_clocks_go_back() -> Result<(
     }
     wait_for_log(&cluster, 0, "log_time_floor").await?;
     // The checkpoint is four hours ahead of the clock, but it must not expire documents.
-    let db = Database::create(&cluster, "sessions").await?;
-    db.write(writes::put_expiring("kept", now_unix_ms() + 3_600_000)).await?;
-    only_the_due_document_expires(&db, 0, -7200).await?;
+    let admin = cluster.admin(0)?;
+    admin.create_database("sessions", 1).await?;
+    let expiring = |id, seconds: i64| writes::put_expiring(id, now_unix_ms() + seconds * 1000);
+    admin.batch("sessions", vec![expiring("kept", 3600), expiring("due", -7199)]).await?;
+    eventually("the due document expires", HEAL_LIMIT, async || {
+        let error = admin.get("sessions", "due").await.err();
+        ensure!(error.is_some_and(|it| it.code() == tonic::Code::NotFound));
+        Ok(())
+    })
+    .await?;
+    admin.get("sessions", "kept").await?;
     cluster.finish().await
 }

@@ -92,7 +92,7 @@ pub(super) async fn expensive_batches_are_split_and_applied_once(db: &Database) 
         let index = indexes::definition(&format!("i{number}"), "C", &paths);
         db.callers[0].put_index(&db.name, &index).await?;
     }
-    db.expect_exit(0, "index create DB unique --collection C --field u --unique").await?;
+    db.expect_exit(0, "index put DB unique --collection C --field u --unique").await?;
     let line = |u| {
         let document = format!(r#"{{"u":{u},"a":["{}"]}}"#, "x".repeat(250_000));
         format!(r#"{{"id":"split/","collection":"C","document":{document}}}"#) + "\n"
