@@ -310,6 +310,12 @@ impl Watch {
         self.began.elapsed()
     }
 
+    /// Returns the instant from which [`Self::now`] counts.
+    #[must_use]
+    pub fn origin(&self) -> Instant {
+        self.began
+    }
+
     /// Stops all sessions and returns their outcomes.
     ///
     /// # Errors

@@ -216,11 +216,10 @@ async fn random_permission_histories_are_consistent_on_three_nodes() -> Result<(
         let name = format!("holder-{number}");
         let holder =
             cluster.register(&name, Clearance::User, &[("sales", Access::ReadWrite)]).await?;
-        let began = Instant::now();
         let watch = Watch::start(&cluster, &[0, 1, 2], &holder, SALES, &LINES, PAUSE).await?;
-        let skew = began.elapsed() - watch.now();
+        let origin = watch.origin();
         let (seed, admins, stop) = (dice.random_range(0..u64::MAX), admins.clone(), stop.clone());
-        running.push((watch, tokio::spawn(worker(seed, holder, admins, began + skew, stop))));
+        running.push((watch, tokio::spawn(worker(seed, holder, admins, origin, stop))));
     }
     let until = Instant::now() + Duration::from_secs(seconds);
     trouble(&mut cluster, &mut dice, until).await?;
