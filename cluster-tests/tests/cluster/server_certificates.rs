@@ -410,7 +410,7 @@ async fn future_certificates_are_activated_when_they_become_valid() -> Result<()
     let (mut waits, mut installed) = (0, false);
     loop {
         let status = status(&admin).await?;
-        let requested_at = wall_ms(); // Read the clock last, so that the status is no newer than this time.
+        let requested_at = wall_ms(); // Read the clock after the status, so that this time is later.
         if status.phase != "installing" {
             anyhow::ensure!(
                 requested_at >= begins,

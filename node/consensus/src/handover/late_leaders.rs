@@ -2,7 +2,7 @@
 //!
 //! **The leader of a database cannot reach the leader of the cluster group.** This happens if the link between just
 //! these two nodes is broken, in one direction or both. The database leader still reaches a majority of its group, so
-//! there is no election. But its registry becomes stale ([`crate::freshness`]), so it refuses every request,
+//! no election starts. However, its registry becomes stale ([`crate::freshness`]), so it refuses every request,
 //! including those that its followers forward. Without a transfer, the database would be unavailable until the link
 //! works again.
 //!
