@@ -88,7 +88,6 @@ reasons! {
         NotEmpty = "NOT_EMPTY",
         NotFormed = "NOT_FORMED",
         NotHeldHere = "NOT_HELD_HERE",
-        NoKeys = "NO_KEYS",
         NoNextMasterKey = "NO_NEXT_MASTER_KEY",
         OperationCancelled = "OPERATION_CANCELLED",
         OperationInterrupted = "OPERATION_INTERRUPTED",

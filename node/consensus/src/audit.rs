@@ -9,10 +9,12 @@
 
 pub(crate) mod denials;
 
-use std::time::{Duration, Instant};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rookery_audit::checkpoint;
+use rookery_authz::Permit;
 use rookery_base::names::{GroupId, NodeId, Timestamp};
 use rookery_cluster::audit_view::AuditView;
 use rookery_proto::{
@@ -21,9 +23,9 @@ use rookery_proto::{
     peer::v1::{AuditHashRequest, channel_request, channel_response},
 };
 use rookery_state::{results, storage};
-use tokio::sync::watch;
+use tokio::time::Instant;
 
-use super::{Consensus, Error, Group};
+use super::{Error, Freshness, Group, Groups, LocalNode, Peers, Proposals};
 use crate::limits;
 
 /// Timeout for applying a checkpoint. If it expires, the leader retries the next time its periodic tasks run.
@@ -39,11 +41,33 @@ pub struct PeerHead {
     pub hash: Option<Vec<u8>>,
 }
 
-impl Consensus {
-    /// Returns a watch channel with the sequence number of the last audit record.
-    #[must_use]
-    pub fn audit_changes(&self) -> watch::Receiver<u64> {
-        self.audit_changes.subscribe()
+/// This node's copy of the audit log.
+pub struct AuditLog {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    groups: Arc<Groups>,
+    freshness: Arc<Freshness>,
+    proposals: Arc<Proposals>,
+    /// The last checkpoint that is stored in the sentinel.
+    noted_checkpoint: Mutex<Option<SavedCheckpoint>>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(
+        peers: &Arc<Peers>,
+        proposals: &Arc<Proposals>,
+        noted: Option<AuditCheckpoint>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: proposals.local.clone(),
+            peers: peers.clone(),
+            groups: proposals.groups.clone(),
+            freshness: proposals.freshness.clone(),
+            proposals: proposals.clone(),
+            noted_checkpoint: Mutex::new(
+                noted.map(|checkpoint| SavedCheckpoint { checkpoint, checked: false }),
+            ),
+        })
     }
 
     /// Returns the current audit log, including everything that was acknowledged before this call.
@@ -51,31 +75,31 @@ impl Consensus {
     /// # Errors
     /// An availability error such as [`Error::NoLeader`] if the cluster is unavailable; [`Error::Storage`] if the state
     /// cannot be read.
-    pub async fn audit(&self, deadline: Instant) -> Result<AuditView, Error> {
-        self.linearize_cluster(deadline).await?;
-        self.audit_here()
+    pub async fn view(&self, permit: &Permit, deadline: Instant) -> Result<AuditView, Error> {
+        self.groups.linearize_cluster(deadline).await?;
+        self.view_here(permit)
     }
 
     /// Returns the audit log up to this node's last applied entry.
     ///
     /// # Errors
     /// [`Error::NotMember`] if this node does not belong to a cluster; [`Error::Storage`] if the state cannot be read.
-    pub fn audit_here(&self) -> Result<AuditView, Error> {
-        let group = self.group(GroupId::CLUSTER)?;
+    pub fn view_here(&self, _permit: &Permit) -> Result<AuditView, Error> {
+        let group = self.groups.group(GroupId::CLUSTER)?;
         let (read, space) = group.state.view();
         let head = rookery_cluster::audit_head(&*read, space)?.unwrap_or_default();
-        Ok(AuditView::new(read, space, self.registry(), head))
+        Ok(AuditView::new(read, space, self.local.registry(), head))
     }
 
     /// Returns this node's hash of a record.
-    pub(super) fn audit_hash(&self, sequence: u64) -> Result<Option<Vec<u8>>, Error> {
-        let group = self.group(GroupId::CLUSTER)?;
+    pub(crate) fn audit_hash(&self, sequence: u64) -> Result<Option<Vec<u8>>, Error> {
+        let group = self.groups.group(GroupId::CLUSTER)?;
         Ok(group.state.read(|read, space| rookery_cluster::audit_hash(read, space, sequence))?)
     }
 
     /// Asks every other member for its hash of the last record in `view`.
-    pub async fn audit_heads(&self, view: &AuditView) -> Vec<PeerHead> {
-        let me = self.node_id();
+    pub async fn peer_heads(&self, view: &AuditView) -> Vec<PeerHead> {
+        let me = self.local.node_id();
         let others = view.registry().nodes().filter(|node| node.id != me.0).cloned();
         let requests = others.map(|node| async move {
             let node_id = NodeId(node.id);
@@ -92,7 +116,7 @@ impl Consensus {
         loop {
             let body = channel_request::Body::AuditHash(AuditHashRequest { sequence });
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.ask_peer(node, body, left).await {
+            match self.peers.ask_peer(node, body, left).await {
                 Ok(channel_response::Body::AuditHash(answer)) if !answer.hash.is_empty() => {
                     return Some(answer.hash);
                 }
@@ -108,10 +132,10 @@ impl Consensus {
     // ---- checkpoints ----
 
     /// Writes a checkpoint if one is due. Called periodically on the leader.
-    pub(super) async fn checkpoint_audit(&self, group: &Group) -> Result<(), Error> {
+    pub(crate) async fn checkpoint_audit(&self, group: &Group) -> Result<(), Error> {
         let head = group.state.read(rookery_cluster::audit_head)?.unwrap_or_default();
         let new = head.sequence.saturating_sub(head.checkpoint_sequence);
-        let now = self.time_as_leader();
+        let now = self.freshness.time_as_leader();
         // Checkpoints set a permanent lower bound on the cluster time, so a wrong value could not be corrected.
         if !now.is_confirmed {
             return Ok(());
@@ -120,7 +144,7 @@ impl Consensus {
         let waited =
             u128::from(age_ms.unsigned_abs()) >= limits::AUDIT_CHECKPOINT_INTERVAL.as_millis();
         let has_expiry =
-            self.registry().has_expiry_between(Timestamp(head.checkpoint_unix_ms), now.time);
+            self.local.registry().has_expiry_between(Timestamp(head.checkpoint_unix_ms), now.time);
         if !(has_expiry || new >= limits::AUDIT_CHECKPOINT_RECORDS || (new > 0 && waited)) {
             return Ok(());
         }
@@ -128,7 +152,7 @@ impl Consensus {
         let request = CheckpointAudit { checkpoint, time_only: new == 0 };
         let command =
             ClusterCommand { command: Some(cluster_command::Command::CheckpointAudit(request)) };
-        match self.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await {
+        match self.proposals.propose_as_member(command, Instant::now() + CHECKPOINT_TIMEOUT).await {
             // The head was read before the previous checkpoint was stored.
             Err(Error::Refused(refusal)) if refusal.reason == Reason::AuditCheckpointStale => {
                 return Ok(());
@@ -142,16 +166,16 @@ impl Consensus {
     }
 
     fn signed_checkpoint(&self, head: &AuditHead) -> Result<AuditCheckpoint, Error> {
-        let tls = self.tls();
+        let tls = self.local.tls();
         let mut checkpoint = AuditCheckpoint {
             sequence: head.sequence,
             hash: head.hash.clone(),
-            at_unix_ms: self.time_as_leader().time.0,
-            node_id: self.node_id().0,
+            at_unix_ms: self.freshness.time_as_leader().time.0,
+            node_id: self.local.node_id().0,
             thumbprint: tls.thumbprint().as_bytes().to_vec(),
             ..AuditCheckpoint::default()
         };
-        let message = checkpoint::message(&self.registry().cluster_id, &checkpoint);
+        let message = checkpoint::message(&self.local.registry().cluster_id, &checkpoint);
         let signed = tls.sign(&message).map_err(|error| Error::Stopped(error.to_string()))?;
         checkpoint.scheme = signed.scheme;
         checkpoint.signature = signed.signature;
@@ -160,8 +184,8 @@ impl Consensus {
 
     /// Compares the chain with the checkpoint in the sentinel, and saves a newer checkpoint there. Called periodically
     /// on every node.
-    pub(super) fn note_checkpoint(&self) -> Result<(), Error> {
-        let group = self.group(GroupId::CLUSTER)?;
+    pub(crate) fn note_checkpoint(&self) -> Result<(), Error> {
+        let group = self.groups.group(GroupId::CLUSTER)?;
         let applied = group.state.applied().0;
         let head = group.state.read(rookery_cluster::audit_head)?.unwrap_or_default();
         let mut noted = self.noted_checkpoint.lock();
@@ -184,7 +208,7 @@ impl Consensus {
                 chunk.map_err(|error: results::Error| Error::from(error))
             })?;
             if let Some(checkpoint) = newest {
-                self.sentinel.note_audit(&checkpoint)?;
+                self.local.sentinel.note_audit(&checkpoint)?;
                 *noted = Some(SavedCheckpoint { checkpoint, checked: true });
             }
         } else if let Some(noted) = noted.as_mut() {

@@ -16,6 +16,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -30,7 +31,7 @@ use rookery_proto::{
 };
 use rookery_storage::Level;
 
-use super::{Consensus, Error, Group};
+use super::{Error, Group, Groups, LocalNode};
 use crate::limits;
 
 /// The nodes with full disks.
@@ -71,26 +72,36 @@ impl FullDisks {
     }
 }
 
-impl Consensus {
-    /// Returns whether this node's disk has too little space for ordinary writes.
-    pub(super) fn is_full(&self) -> bool {
-        self.room.level() < Level::Enough
+/// The disk space of all nodes, as far as this node knows it.
+pub(crate) struct DiskSpace {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) full_disks: FullDisks,
+}
+
+impl DiskSpace {
+    pub(crate) fn new(groups: &Arc<Groups>) -> Arc<Self> {
+        Arc::new(Self {
+            local: groups.local.clone(),
+            groups: groups.clone(),
+            full_disks: Default::default(),
+        })
     }
 
     /// Returns the nodes with full disks, including this one, as far as this node knows.
-    pub(super) fn full_nodes(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn full_nodes(&self) -> BTreeSet<NodeId> {
         let leads = self.groups.find(GroupId::CLUSTER).is_some_and(|group| group.is_leader());
         let mut full = if leads {
-            let reported = self.full_disks.reported(Level::Low, self.clock.boot());
+            let reported = self.full_disks.reported(Level::Low, self.local.clock.boot());
             // Keep a copy to use if this node loses leadership, until the next leader sends its own list.
             self.full_disks.heard.lock().clone_from(&reported);
             reported
         } else {
             self.full_disks.heard.lock().clone()
         };
-        full.remove(&self.node_id());
-        if self.is_full() {
-            full.insert(self.node_id());
+        full.remove(&self.local.node_id());
+        if self.local.is_full() {
+            full.insert(self.local.node_id());
         }
         full
     }
@@ -100,22 +111,24 @@ impl Consensus {
     /// # Errors
     /// A `DISK_FULL` refusal if too few voters have space; [`Error::NotLeader`] if this node's disk is full but a
     /// majority has space. In both cases the command was neither written nor sent.
-    pub(super) fn check_room(
+    pub(crate) fn check_room(
         &self,
         group: &Group,
         author: Author,
         proposal: &Proposal,
     ) -> Result<(), Error> {
-        let level = self.room.level();
+        let level = self.local.room.level();
         let needed = match &proposal.command {
-            Some(proposal::Command::Cluster(command)) => self.may_use_reserve(author, command),
+            Some(proposal::Command::Cluster(command)) => {
+                self.local.may_use_reserve(author, command)
+            }
             Some(proposal::Command::Database(command)) if !self.full_nodes().is_empty() => {
                 match group
                     .state
                     .read(|read, space| rookery_database::freeing(read, space, command))?
                 {
                     Freeing::No => false,
-                    Freeing::Deletion => !self.room.is_half_of_reserve_used(),
+                    Freeing::Deletion => !self.local.room.is_half_of_reserve_used(),
                     Freeing::Maintenance => true,
                 }
             }
@@ -124,14 +137,14 @@ impl Consensus {
         if level == Level::None {
             return Err(disk_full(&format!(
                 "the disk of node {} is full, including the space reserved for revocations, so no changes can be saved",
-                self.node_id()
+                self.local.node_id()
             )));
         }
         let voters: BTreeSet<NodeId> = group.raft.voter_ids().map(NodeId).collect();
         if needed {
             return check_reserves(
                 &voters,
-                &self.full_disks.reported(Level::None, self.clock.boot()),
+                &self.full_disks.reported(Level::None, self.local.clock.boot()),
             );
         }
         let full: Vec<NodeId> = self.full_nodes().intersection(&voters).copied().collect();
@@ -144,9 +157,9 @@ impl Consensus {
         if level == Level::Low {
             return Err(disk_full(&format!(
                 "the disk of node {}, which leads this group, is full: {} MiB are free and {} are needed",
-                self.node_id(),
-                self.room.free_bytes() >> 20,
-                self.room.needed_bytes() >> 20,
+                self.local.node_id(),
+                self.local.room.free_bytes() >> 20,
+                self.local.room.needed_bytes() >> 20,
             )));
         }
         if majority_has_room {
@@ -160,16 +173,18 @@ impl Consensus {
 
     /// Returns whether this node has enough disk space to accept entries from a group's leader. `commands` is true if
     /// any of the entries is a command.
-    pub(super) fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
+    pub(crate) fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
         // Always accept membership changes and a new leader's first entry. They take only a few bytes, and even reads
         // would fail without them.
         if !commands {
             return true;
         }
-        match self.room.level() {
+        match self.local.room.level() {
             Level::Enough => true,
             Level::Low if group == GroupId::CLUSTER => true,
-            Level::Low => !self.room.is_last_quarter_reached() && !self.majority_has_space(group),
+            Level::Low => {
+                !self.local.room.is_last_quarter_reached() && !self.majority_has_space(group)
+            }
             Level::None => false,
         }
     }
@@ -185,8 +200,8 @@ impl Consensus {
     }
 
     /// If this node's disk is full, transfers leadership of all its groups to other nodes.
-    pub(super) async fn hand_over_if_disk_full(&self) {
-        if !self.is_full() {
+    pub(crate) async fn hand_over_if_disk_full(&self) {
+        if !self.local.is_full() {
             return;
         }
         for group in self.groups.all() {
@@ -202,7 +217,7 @@ impl Consensus {
     }
 
     fn may_hand_over(&self, group: GroupId) -> bool {
-        let now = self.clock.boot();
+        let now = self.local.clock.boot();
         let mut handed_over = self.full_disks.handed_over.lock();
         let waits = handed_over
             .get(&group)

@@ -1,21 +1,22 @@
 //! Reacts to registry changes: starts and stops groups, updates the channels to other members, and, on a leader,
 //! updates the members of its groups.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use openraft::async_runtime::WatchReceiver as _;
 use rookery_base::names::{GroupId, NodeId};
+use rookery_cluster::Registry;
 use rookery_proto::{
     Reason,
     log::v1::{applied, cluster_outcome},
 };
+use tokio::time::Instant;
 
 use crate::{
-    Consensus, Error, State,
-    membership::{administrator_command, members_of},
+    Consensus, Error, Group, State,
+    error::stopped,
+    groups::voters::{members_of, within},
+    membership::administrator_command,
+    peers::members::member_of,
 };
 
 /// How often this module's periodic tasks run when the registry does not change.
@@ -24,16 +25,16 @@ const DUTY_INTERVAL: Duration = Duration::from_millis(500);
 impl Consensus {
     /// Applies registry changes to this node. Runs until the node stops.
     pub(crate) async fn follow(&self) {
-        let mut registry_changes = self.registry_changes();
+        let mut registry_changes = self.local.registry_changes();
         loop {
-            self.note_leadership(GroupId::CLUSTER);
-            self.watch_groups();
+            self.freshness.note_leadership(GroupId::CLUSTER);
+            self.groups.watch_groups();
             self.follow_registry();
-            match self.note_checkpoint() {
+            match self.audit.note_checkpoint() {
                 Ok(()) | Err(Error::NotLeader | Error::NotMember(_)) => {} // The group is stopping, or has not started.
-                Err(error) => (self.on_fatal)(error.to_string()),
+                Err(error) => (self.local.on_fatal)(error.to_string()),
             }
-            if let Err(error) = self.reconcile_groups().await {
+            if let Err(error) = self.replicas.reconcile_groups().await {
                 tracing::error!(%error, "cannot reconcile the database groups with the registry");
             }
             // Continue after a registry change or after the interval, whichever comes first.
@@ -44,7 +45,7 @@ impl Consensus {
     /// Runs the leader's periodic tasks until the node stops. This is a separate job because a membership change can
     /// take seconds if nodes are down, and must not delay starting new databases.
     pub(crate) async fn lead(&self) {
-        let mut registry_changes = self.registry_changes();
+        let mut registry_changes = self.local.registry_changes();
         loop {
             match self.lead_once().await {
                 Err(error) if error.is_transient() => {}
@@ -62,36 +63,22 @@ impl Consensus {
         }
     }
 
-    /// Stops the node if a group has failed, because of a storage error or an entry that cannot be applied.
-    pub(crate) fn watch_groups(&self) {
-        for group in self.groups.all() {
-            let metrics = group.raft.metrics();
-            let state = metrics.borrow_watched().running_state.clone();
-            if let Err(fatal) = state
-                && !self.jobs.is_ending()
-                && self.groups.find(group.id).is_some()
-            {
-                (self.on_fatal)(format!("group {} stopped: {fatal}", group.id));
-            }
-        }
-    }
-
     pub(crate) fn follow_registry(&self) {
-        let registry = self.registry();
+        let registry = self.local.registry();
         if !registry.is_formed() {
             return;
         }
-        self.refresh_channels();
-        let me = self.node_id();
+        self.peers.refresh_channels();
+        let me = self.local.node_id();
         let next = if registry.is_removed(me) {
-            self.freshness.end();
+            self.local.lease.end();
             State::Removed
         } else if registry.node(me).is_none() {
             State::Joining
         } else {
             State::Member
         };
-        self.state.send_if_modified(|state| {
+        self.local.state.send_if_modified(|state| {
             let changed = *state != next;
             if changed {
                 tracing::info!(state = ?next, "cluster membership");
@@ -104,9 +91,9 @@ impl Consensus {
     /// Runs the leader's periodic tasks once: creates the registry of a new cluster, adds new nodes, removes former
     /// nodes, and writes audit checkpoints.
     pub(crate) async fn lead_once(&self) -> Result<(), Error> {
-        self.hand_over_if_disk_full().await;
-        let registry = self.registry();
-        let cluster = self.group(GroupId::CLUSTER)?;
+        self.disk_space.hand_over_if_disk_full().await;
+        let registry = self.local.registry();
+        let cluster = self.groups.group(GroupId::CLUSTER)?;
         if cluster.is_leader() && !registry.is_formed() {
             self.form_registry().await?;
         }
@@ -115,7 +102,7 @@ impl Consensus {
         }
         for group in self.groups.all() {
             if group.is_leader()
-                && let Err(error) = self.remove_former_members(&group, &registry).await
+                && let Err(error) = self.groups.remove_former_members(&group, &registry).await
             {
                 tracing::info!(group = %group.id, %error, "removed nodes are still in the group");
             }
@@ -127,15 +114,15 @@ impl Consensus {
                 self.add_learner(&cluster, &registry, NodeId(id)).await?;
             }
             self.promote_caught_up(&cluster).await?;
-            if !self.is_full() {
-                self.checkpoint_audit(&cluster).await?;
+            if !self.local.is_full() {
+                self.audit.checkpoint_audit(&cluster).await?;
             }
         }
         Ok(())
     }
 
     pub(crate) async fn form_registry(&self) -> Result<(), Error> {
-        let Some(formation) = &self.formation else { return Ok(()) };
+        let Some(formation) = &self.local.formation else { return Ok(()) };
         let administrators = formation
             .administrators
             .iter()
@@ -157,17 +144,30 @@ impl Consensus {
         }
     }
 
-    /// Returns the unused join tokens, including expired ones.
-    ///
-    /// # Errors
-    /// An availability error such as [`Error::NoLeader`] if the cluster is unavailable; [`Error::Storage`] if the state
-    /// cannot be read.
-    pub async fn join_tokens(
+    /// Adds a registered node to the cluster group as a learner. It becomes a voter once it has caught up.
+    pub(crate) async fn add_learner(
         &self,
-        deadline: Instant,
-    ) -> Result<Vec<rookery_proto::log::v1::JoinTokenRecord>, Error> {
-        self.linearize_cluster(deadline).await?;
-        let group = self.group(GroupId::CLUSTER)?;
-        Ok(group.state.read(rookery_cluster::join_tokens)?)
+        group: &Group,
+        registry: &Registry,
+        id: NodeId,
+    ) -> Result<(), Error> {
+        let Some(member) = member_of(registry, id) else { return Ok(()) };
+        tracing::info!(node = %id, "adding a new member");
+        let added = group.raft.add_learner(id.0, member, false);
+        within(added).await?.map_err(stopped)?;
+        self.new_learners.lock().insert(id);
+        Ok(())
+    }
+
+    /// Promotes the nodes that this leader added, once they have caught up.
+    pub(crate) async fn promote_caught_up(&self, group: &Group) -> Result<(), Error> {
+        let waiting: Vec<NodeId> = self.new_learners.lock().iter().copied().collect();
+        for id in waiting {
+            if matches!(self.groups.keeps_up(group, id).await, Ok(true)) {
+                self.groups.promote(id).await?;
+                self.new_learners.lock().remove(&id);
+            }
+        }
+        Ok(())
     }
 }

@@ -140,3 +140,8 @@ impl From<peer::PeerError> for Error {
         }
     }
 }
+
+/// Returns the error for a Raft call that failed because its group has stopped.
+pub(crate) fn stopped(error: impl std::fmt::Display) -> Error {
+    Error::Stopped(error.to_string())
+}

@@ -27,22 +27,145 @@
 
 pub(crate) mod cluster_time;
 mod renewal;
+mod revocation;
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicI64, AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use rookery_base::names::{NodeId, Timestamp};
-use tokio::sync::{Notify, watch};
+use rookery_authz::{DeniedReason, TaskRight};
+use rookery_base::names::{DatabaseId, NodeId, Thumbprint, Timestamp};
+use rookery_cluster::Registry;
+use rookery_proto::Reason;
+use rookery_storage::Level;
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
-use crate::limits;
+use crate::{DiskSpace, Error, Groups, LocalNode, Peers, State, limits};
+
+/// A fresh registry and the current time, for authorizing a call.
+pub struct Fresh {
+    /// The registry.
+    pub registry: Arc<Registry>,
+    /// The cluster time, as announced by the leader.
+    pub at: Timestamp,
+}
+
+impl Fresh {
+    /// Decides whether an operation of this kind may continue in the name of `author`. If that certificate has expired,
+    /// a renewed one is sufficient.
+    ///
+    /// # Errors
+    /// The denial that a call would get.
+    pub fn decide_task(
+        &self,
+        author: Thumbprint,
+        kind: &str,
+        database: DatabaseId,
+    ) -> Result<(), Error> {
+        let right = TaskRight::named(kind)
+            .ok_or_else(|| Error::refused(Reason::InvalidArgument, "unknown kind of operation"))?;
+        let Self { registry, at } = self;
+        let decide = |thumbprint| {
+            rookery_authz::decide_task(
+                registry.caller(Some(thumbprint)),
+                right,
+                database,
+                *at,
+                registry.revision,
+            )
+        };
+        let Err(denied) = decide(author) else { return Ok(()) };
+        let is_renewed = denied.reason == DeniedReason::CertificateExpired
+            && registry.certificate_details(&author).is_some_and(|certificate| {
+                registry.entry(certificate).any(|it| decide(it.registration.thumbprint).is_ok())
+            });
+        if is_renewed { Ok(()) } else { Err(denied.into()) }
+    }
+}
+
+/// Keeps the registry fresh, grants leases as the leader, and computes the cluster time.
+pub struct Freshness {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) promises: Promises,
+    /// The clocks of the members, from which the leader computes the cluster time.
+    pub(crate) cluster_time: cluster_time::ClusterTime,
+    /// The timestamp of the last entry, in milliseconds since the Unix epoch.
+    last_stamp: AtomicI64,
+}
+
+impl Freshness {
+    pub(crate) fn new(peers: &Arc<Peers>, disk_space: &Arc<DiskSpace>) -> Arc<Self> {
+        Arc::new(Self {
+            local: disk_space.local.clone(),
+            peers: peers.clone(),
+            groups: disk_space.groups.clone(),
+            disk_space: disk_space.clone(),
+            promises: Default::default(),
+            cluster_time: Default::default(),
+            last_stamp: Default::default(),
+        })
+    }
+
+    /// Returns the registry for authorizing a call. It is at least as new as every acknowledged revocation.
+    ///
+    /// # Errors
+    /// [`Error::NotMember`] if this node does not belong to a cluster; [`Error::Stale`] or [`Error::StaleOnFullDisk`]
+    /// if the registry was not confirmed in time.
+    pub async fn fresh(&self, deadline: Instant) -> Result<Fresh, Error> {
+        if let State::Passive(why) = &*self.local.state.borrow() {
+            return Err(Error::NotMember(why.clone()));
+        }
+        // Futures that are rarely awaited are boxed, here and below, so that they do not enlarge every call's future.
+        if self.local.lease_duration().is_zero() {
+            Box::pin(self.renew_freshness()).await?;
+            return Ok(self.fresh_now());
+        }
+        if !self.local.is_fresh() {
+            Box::pin(self.wait_fresh(deadline)).await?;
+        }
+        Ok(self.fresh_now())
+    }
+
+    /// **Invariant:** check freshness before loading the registry, so that the loaded registry is at least as new as
+    /// the one that was checked.
+    fn fresh_now(&self) -> Fresh {
+        let registry = self.local.cluster.registry();
+        Fresh { registry, at: self.local.lease.leader_wall(self.local.clock.boot()) }
+    }
+
+    async fn wait_fresh(&self, deadline: Instant) -> Result<(), Error> {
+        let mut renewals = self.local.lease.subscribe();
+        let deadline = deadline.min(Instant::now() + limits::FRESHNESS_WAIT);
+        self.local.lease.wanted.notify_one();
+        let waited = async {
+            while !self.local.is_fresh() {
+                if renewals.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::time::timeout_at(deadline, waited).await.map_err(|_| match self.local.room.level() {
+            Level::None => Error::StaleOnFullDisk,
+            Level::Low | Level::Enough => Error::Stale,
+        })
+    }
+}
 
 /// The freshness of this node's registry.
 #[derive(Debug)]
-pub(crate) struct Freshness {
+pub(crate) struct Lease {
     /// When the registry becomes stale, in nanoseconds on the boot clock.
     until: AtomicU64,
     /// When the lease from the leader's last response expires, in nanoseconds on the boot clock, or 0 before the first
@@ -58,7 +181,7 @@ pub(crate) struct Freshness {
     pub wanted: Notify,
 }
 
-impl Default for Freshness {
+impl Default for Lease {
     fn default() -> Self {
         Self {
             until: AtomicU64::new(0),
@@ -79,7 +202,7 @@ fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
-impl Freshness {
+impl Lease {
     /// Marks the registry as fresh until `t0 + lease` (step 4 in the module documentation). `leader_wall` is the
     /// approximate cluster time at `now`.
     pub(crate) fn renew(
@@ -131,7 +254,7 @@ impl Freshness {
     }
 
     /// Returns how long ago the lease from the leader's last response expired, or zero if it is still valid. Unlike
-    /// [`Freshness::stale_for`], this does not include the time that this node needs to apply missed entries.
+    /// [`Lease::stale_for`], this does not include the time that this node needs to apply missed entries.
     pub(crate) fn unanswered_for(&self, now: Duration) -> Duration {
         let first = self.answered_until.compare_exchange(
             0,
@@ -216,7 +339,7 @@ mod tests {
 
     #[test]
     fn freshness_expires_one_lease_after_the_request() {
-        let freshness = Freshness::default();
+        let freshness = Lease::default();
         assert!(!freshness.is_fresh(at(0)));
         freshness.renew(at(5_000), L, Timestamp(1_000_000), at(5_200));
         assert!(freshness.is_fresh(at(5_999)));
@@ -231,7 +354,7 @@ mod tests {
 
     #[test]
     fn late_responses_are_ignored() {
-        let freshness = Freshness::default();
+        let freshness = Lease::default();
         assert_eq!(freshness.unanswered_for(at(90_000)), Duration::ZERO, "no request was sent yet");
         assert_eq!(freshness.unanswered_for(at(90_500)), at(500));
         freshness.answered(at(90_500), L);
@@ -265,7 +388,7 @@ mod tests {
 
     #[test]
     fn shorter_of_two_leases_applies() {
-        let freshness = Freshness::default();
+        let freshness = Lease::default();
         assert_eq!(freshness.agreed_lease(L, at(400)), at(400));
         assert_eq!(freshness.agreed_lease(L, at(5_000)), L);
         assert_eq!(freshness.agreed_lease(L, L), L);

@@ -5,7 +5,7 @@
 //! before it performs the action, so the record does not depend on the member that forwarded the call. All these calls
 //! are idempotent, because the voters are a set, and a transfer to the current leader has no effect.
 
-use std::time::Instant;
+use std::sync::Arc;
 
 use rookery_authz::{Permit, ServerOperation};
 use rookery_base::names::{GroupId, NodeId, RequestId, Thumbprint};
@@ -14,11 +14,31 @@ use rookery_proto::{
     log::v1::{ClusterCommand, Proposal, RecordAction, cluster_command::Command, proposal},
     peer::v1::{LeaderCall, forward_request, forward_response, leader_call::Action},
 };
+use tokio::time::{Instant, timeout_at};
 
-use super::{Consensus, Error, Fresh, peers::forwarding, proposals::RETRY_PAUSE};
+use super::{
+    Error, Fresh, Groups, LocalNode, Peers, Proposals, peers::forwarding, proposals::RETRY_PAUSE,
+};
 use crate::limits;
 
-impl Consensus {
+/// Sends calls to the leader of a group, and serves them there.
+pub struct LeaderCalls {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    groups: Arc<Groups>,
+    proposals: Arc<Proposals>,
+}
+
+impl LeaderCalls {
+    pub(crate) fn new(peers: &Arc<Peers>, proposals: &Arc<Proposals>) -> Arc<Self> {
+        Arc::new(Self {
+            local: proposals.local.clone(),
+            peers: peers.clone(),
+            groups: proposals.groups.clone(),
+            proposals: proposals.clone(),
+        })
+    }
+
     /// Asks the leader of a group to perform an action on behalf of the permit's author. The leader records the action
     /// in the audit log first.
     ///
@@ -39,7 +59,8 @@ impl Consensus {
         let mut sent = false;
         loop {
             let sent_before = sent;
-            let error = match self.try_leader(permit, &call, deadline, &mut sent).await {
+            let attempt = self.try_leader(permit, &call, deadline, &mut sent);
+            let error = match timeout_at(deadline, attempt).await.unwrap_or(Err(Error::Timeout)) {
                 Ok(()) => return Ok(()),
                 Err(Error::Refused(_)) if sent_before => return Err(Error::Timeout),
                 Err(error) => error,
@@ -61,15 +82,15 @@ impl Consensus {
         deadline: Instant,
         sent: &mut bool,
     ) -> Result<(), Error> {
-        let leader = self.leader_of_group(GroupId(call.group))?;
-        if leader == self.node_id() {
+        let leader = self.groups.leader_of_group(GroupId(call.group))?;
+        if leader == self.local.node_id() {
             *sent = true;
             return self.lead_here(permit, leader, call, deadline).await;
         }
         let author = forwarding::client(permit.author())?;
         *sent = true;
         let request = forward_request::Call::Lead(call.clone());
-        let given = self.forward(leader, author, request, deadline).await?;
+        let given = self.peers.forward(leader, author, request, deadline).await?;
         let forward_response::Result::Led(_) = given else {
             return Err(Error::unexpected_answer());
         };
@@ -77,7 +98,7 @@ impl Consensus {
     }
 
     /// Serves a client's call that another node forwarded. The client is authorized again with this node's registry.
-    pub(super) async fn serve_leader(
+    pub(crate) async fn serve_leader(
         &self,
         fresh: &Fresh,
         from: NodeId,
@@ -109,16 +130,16 @@ impl Consensus {
         call: &LeaderCall,
         deadline: Instant,
     ) -> Result<(), Error> {
-        if !self.group(GroupId(call.group))?.is_leader() {
+        if !self.groups.group(GroupId(call.group))?.is_leader() {
             return Err(Error::NotLeader);
         }
         self.record_leader_call(permit, from, call, deadline).await?;
         match call.action {
-            Some(Action::Promote(node)) => self.promote(NodeId(node)).await,
-            Some(Action::Demote(node)) => self.demote(NodeId(node)).await,
+            Some(Action::Promote(node)) => self.groups.promote(NodeId(node)).await,
+            Some(Action::Demote(node)) => self.groups.demote(NodeId(node)).await,
             Some(Action::Transfer(to)) => {
                 self.wait_for_successor(GroupId(call.group), NodeId(to)).await?;
-                self.transfer_leader(GroupId(call.group), NodeId(to), deadline).await
+                self.groups.transfer_leader(GroupId(call.group), NodeId(to), deadline).await
             }
             None => Err(malformed()),
         }
@@ -126,8 +147,8 @@ impl Consensus {
 
     /// Refuses a new leader that stays behind, because the group would pause until it has caught up.
     async fn wait_for_successor(&self, group: GroupId, node: NodeId) -> Result<(), Error> {
-        let (group, until) = (self.group(group)?, Instant::now() + limits::CATCH_UP_WAIT);
-        while matches!(self.keeps_up(&group, node).await, Ok(false)) {
+        let (group, until) = (self.groups.group(group)?, Instant::now() + limits::CATCH_UP_WAIT);
+        while matches!(self.groups.keeps_up(&group, node).await, Ok(false)) {
             if Instant::now() >= until {
                 let message = format!(
                     "node {node} is still applying the log of this group, so calls would pause if it became the \
@@ -169,7 +190,7 @@ impl Consensus {
             command: Some(proposal::Command::Cluster(command)),
             origin_node_id: from.0,
         };
-        self.propose(permit.author(), proposal, deadline).await.map(drop)
+        self.proposals.propose(permit.author(), proposal, deadline).await.map(drop)
     }
 }
 

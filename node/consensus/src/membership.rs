@@ -1,4 +1,4 @@
-//! Forms and joins clusters, and changes group membership (`voters`).
+//! Forms and joins clusters.
 //!
 //! A node with an empty data folder is passive. It becomes a member in one of three ways:
 //! 1. `bootstrap`, over the admin socket: creates a single-node cluster. The certificate of the first Cluster Admin is
@@ -9,15 +9,8 @@
 //!    leads alone.
 //! 3. `join`, with a token from a running cluster: the cluster assigns a new node ID.
 
-pub(super) mod voters;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::{Duration, Instant},
-};
-
-use openraft::async_runtime::WatchReceiver as _;
 use rookery_authz::{Clearance, Permit, ServerOperation};
 use rookery_base::{
     config::Formation,
@@ -33,14 +26,14 @@ use rookery_proto::{
     peer::v1::{ProbeRequest, ProbeResponse},
 };
 use rookery_raft::{channel, identity::Identity, types::Member};
+use tokio::time::Instant;
 
-use super::{Consensus, Error, Group, State};
-use crate::limits;
+use crate::{Consensus, Error, State, error::stopped, limits};
 
 /// How often the other nodes are probed before cluster formation.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
-/// How long to wait for a membership change. After a timeout, the change continues and its result is checked later.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `join` waits for the registry of the cluster.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Consensus {
     /// Creates a cluster with only this node and registers the first Cluster Admin.
@@ -48,15 +41,15 @@ impl Consensus {
     /// # Errors
     /// `ALREADY_FORMED` if the node belongs to a cluster, or is configured to form one with others.
     pub async fn bootstrap(
-        &self,
+        self: &Arc<Self>,
         administrator: Vec<u8>,
         name: String,
         deadline: Instant,
     ) -> Result<Arc<Registry>, Error> {
-        let _one_at_a_time = self.becoming.lock().await;
-        let identity = self.identity();
-        let begun = identity.peers.len() == 1 && !self.registry().is_formed();
-        if (identity.is_member() && !begun) || self.formation.is_some() {
+        let _one_at_a_time = self.joining.lock().await;
+        let identity = self.local.identity();
+        let begun = identity.peers.len() == 1 && !self.local.registry().is_formed();
+        if (identity.is_member() && !begun) || self.local.formation.is_some() {
             return Err(Error::refused(
                 Reason::AlreadyFormed,
                 "this node already belongs to a cluster, or is configured to form one with other nodes",
@@ -68,7 +61,7 @@ impl Consensus {
         }
         let administrators = vec![administrator_command(administrator, name)];
         self.propose_formation(administrators, deadline).await?;
-        Ok(self.registry())
+        Ok(self.local.registry())
     }
 
     pub(super) async fn propose_formation(
@@ -76,7 +69,7 @@ impl Consensus {
         administrators: Vec<PutCertificate>,
         deadline: Instant,
     ) -> Result<Applied, Error> {
-        let identity = self.identity();
+        let identity = self.local.identity();
         let nodes: Vec<NodeRecord> =
             identity.peers.iter().map(|(id, member)| node_record(*id, member)).collect();
         let node_certificates = identity
@@ -91,18 +84,19 @@ impl Consensus {
                 node_certificates,
                 administrators,
                 database_id_offset: rand::random_range(limits::DATABASE_ID_OFFSETS),
-                server_cas: self.configured_cas.clone(),
+                server_cas: self.local.configured_cas.clone(),
             })),
         };
         let permit = Permit::internal(ServerOperation::FormCluster, "(setup)");
-        self.propose_cluster(permit, RequestId::random(), command, deadline).await
+        self.proposals.propose_cluster(permit, RequestId::random(), command, deadline).await
     }
 
     fn certificate_of(&self, member: &Member) -> Result<Vec<u8>, Error> {
-        if member.thumbprint == self.thumbprint().as_bytes() {
-            return Ok(self.tls().certificate_der().to_vec());
+        if member.thumbprint == self.local.thumbprint().as_bytes() {
+            return Ok(self.local.tls().certificate_der().to_vec());
         }
-        self.formation
+        self.local
+            .formation
             .iter()
             .flat_map(|formation| &formation.nodes)
             .find(|node| node.thumbprint.as_bytes().as_slice() == member.thumbprint)
@@ -112,35 +106,36 @@ impl Consensus {
 
     fn own_member(&self) -> Member {
         Member {
-            name: self.config.node.name.clone(),
-            peer_address: self.config.advertise.peer.clone(),
-            client_address: self.config.advertise.client.clone(),
-            thumbprint: self.thumbprint().as_bytes().to_vec(),
-            incarnation: self.identity().incarnation.as_bytes().to_vec(),
+            name: self.local.config.node.name.clone(),
+            peer_address: self.local.config.advertise.peer.clone(),
+            client_address: self.local.config.advertise.client.clone(),
+            thumbprint: self.local.thumbprint().as_bytes().to_vec(),
+            incarnation: self.local.identity().incarnation.as_bytes().to_vec(),
             other_thumbprints: Vec::new(),
         }
     }
 
     /// Records durably that this data folder belongs to a cluster, and starts the cluster group.
     async fn become_member(
-        &self,
+        self: &Arc<Self>,
         cluster_id: String,
         node_id: NodeId,
         peers: BTreeMap<NodeId, Member>,
     ) -> Result<(), Error> {
-        let incarnation = self.identity().incarnation;
+        let incarnation = self.local.identity().incarnation;
         let identity = Identity { cluster_id, node_id, incarnation, peers };
-        identity.save(self.store.as_ref())?;
-        self.sentinel.identify(node_id, incarnation)?;
-        self.identity.store(Arc::new(identity));
-        self.state.send_replace(State::Joining);
+        identity.save(self.local.store.as_ref())?;
+        self.local.sentinel.identify(node_id, incarnation)?;
+        self.local.identity.store(Arc::new(identity));
+        self.local.state.send_replace(State::Joining);
         self.begin().await
     }
 
     /// Forms the cluster that the formation file describes, unless it already exists.
-    pub(super) async fn form(&self) {
-        let Some(formation) = self.formation.clone() else { return };
-        let Some(me) = formation.nodes.iter().find(|n| n.thumbprint == self.thumbprint()) else {
+    pub(super) async fn form(self: &Arc<Self>) {
+        let Some(formation) = self.local.formation.clone() else { return };
+        let Some(me) = formation.nodes.iter().find(|n| n.thumbprint == self.local.thumbprint())
+        else {
             self.stay_passive(
                 "the formation file does not list this node's certificate".to_owned(),
             );
@@ -162,7 +157,7 @@ impl Consensus {
                 ProbeResult::Ready(members) => {
                     if let Err(error) = self.become_member(formation.cluster_id, id, members).await {
                         tracing::error!(%error, "failed to form the cluster");
-                        (self.on_fatal)(format!("failed to form the cluster: {error}"));
+                        (self.local.on_fatal)(format!("failed to form the cluster: {error}"));
                     }
                     return;
                 }
@@ -172,7 +167,7 @@ impl Consensus {
     }
 
     fn stay_passive(&self, why: String) {
-        self.state.send_if_modified(|state| {
+        self.local.state.send_if_modified(|state| {
             let next = State::Passive(why.clone());
             if *state == next {
                 return false;
@@ -187,22 +182,22 @@ impl Consensus {
     /// openraft refuses a second initialization. Called at every startup, because a crash may have interrupted the
     /// first attempt.
     pub(super) async fn initialize_if_first(&self) -> Result<(), Error> {
-        let identity = self.identity();
+        let identity = self.local.identity();
         let founder = identity.peers.keys().next() == Some(&identity.node_id);
-        let founded = self.formation.is_some() || identity.peers.len() == 1;
+        let founded = self.local.formation.is_some() || identity.peers.len() == 1;
         if !founder || !founded {
             return Ok(());
         }
         let voters: BTreeMap<u64, Member> =
             identity.peers.iter().map(|(id, member)| (id.0, member.clone())).collect();
-        match self.group(GroupId::CLUSTER)?.raft.initialize(voters).await {
+        match self.groups.group(GroupId::CLUSTER)?.raft.initialize(voters).await {
             Ok(()) | Err(openraft::errors::RaftError::APIError(_)) => Ok(()),
             Err(fatal) => Err(stopped(fatal)),
         }
     }
 
     async fn probe_all(&self, formation: &Formation) -> ProbeResult {
-        let mine = self.identity().incarnation;
+        let mine = self.local.identity().incarnation;
         let mut members = BTreeMap::new();
         let mut silent = Vec::new();
         for node in &formation.nodes {
@@ -214,7 +209,7 @@ impl Consensus {
                 incarnation,
                 other_thumbprints: Vec::new(),
             };
-            if node.thumbprint == self.thumbprint() {
+            if node.thumbprint == self.local.thumbprint() {
                 members.insert(NodeId(node.id), member(mine.as_bytes().to_vec()));
                 continue;
             }
@@ -239,13 +234,13 @@ impl Consensus {
     ) -> Option<ProbeResponse> {
         let request = ProbeRequest {
             cluster_id: formation.cluster_id.clone(),
-            node_name: self.config.node.name.clone(),
-            incarnation: self.identity().incarnation.as_bytes().to_vec(),
+            node_name: self.local.config.node.name.clone(),
+            incarnation: self.local.identity().incarnation.as_bytes().to_vec(),
         };
         let requested = async {
-            let address = self.dial_address(id, member);
+            let address = self.peers.dial_address(id, member);
             let pin = Thumbprint::from_bytes(&member.thumbprint).map_err(std::io::Error::other)?;
-            let connection = channel::connect(&address, self.tls.load(), &[pin]).await?;
+            let connection = channel::connect(&address, self.local.tls.load(), &[pin]).await?;
             let answer = channel::client(connection).probe(request).await;
             answer.map(tonic::Response::into_inner).map_err(std::io::Error::other)
         };
@@ -266,38 +261,38 @@ impl Consensus {
     /// refusal such as `JOIN_TOKEN_REFUSED` if the cluster rejects the request; [`Error::NoLeader`] if the cluster is
     /// unavailable; [`Error::Timeout`] if the deadline expires.
     pub async fn join(
-        &self,
+        self: &Arc<Self>,
         address: &str,
         token_id: String,
         token_secret: Vec<u8>,
         pins: &[Thumbprint],
         deadline: Instant,
     ) -> Result<(String, NodeId), Error> {
-        let _one_at_a_time = self.becoming.lock().await;
-        if self.identity().is_member() || self.formation.is_some() {
+        let _one_at_a_time = self.joining.lock().await;
+        if self.local.identity().is_member() || self.local.formation.is_some() {
             return Err(Error::refused(
                 Reason::AlreadyFormed,
                 "this node already belongs to a cluster, or is configured to form one with other nodes",
             ));
         }
-        let request_id = join_request_id(&token_id, self.identity().incarnation);
+        let request_id = join_request_id(&token_id, self.local.identity().incarnation);
         let request = JoinRequest {
             token_id,
             token_secret,
-            node_name: self.config.node.name.clone(),
-            client_address: self.config.advertise.client.clone(),
-            peer_address: self.config.advertise.peer.clone(),
-            incarnation: self.identity().incarnation.as_bytes().to_vec(),
+            node_name: self.local.config.node.name.clone(),
+            client_address: self.local.config.advertise.client.clone(),
+            peer_address: self.local.config.advertise.peer.clone(),
+            incarnation: self.local.identity().incarnation.as_bytes().to_vec(),
             request_id,
             command_version: rookery_state::results::COMMAND_VERSION,
         };
         let requested = async {
-            let connection = channel::connect(address, self.tls.load(), pins).await;
+            let connection = channel::connect(address, self.local.tls.load(), pins).await;
             let connection = connection.map_err(|error| not_connected(address, &error))?;
             let answer = ClusterServiceClient::new(connection).join(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| join_refused(&status))
         };
-        let answered = tokio::time::timeout_at(deadline.into(), requested).await;
+        let answered = tokio::time::timeout_at(deadline, requested).await;
         let response: JoinResponse = answered.map_err(|_| Error::Timeout)??;
         let peers = response
             .members
@@ -307,10 +302,10 @@ impl Consensus {
         let id = NodeId(response.node_id);
         self.become_member(response.cluster_id.clone(), id, peers).await?;
         // The join is durable, so it has succeeded even if the cluster state takes longer to arrive.
-        let mut state = self.state();
+        let mut state = self.local.watch_state();
         let serves = state.wait_for(|state| *state != State::Joining);
-        let until = deadline.min(Instant::now() + CHANGE_TIMEOUT);
-        drop(tokio::time::timeout_at(until.into(), serves).await);
+        let until = deadline.min(Instant::now() + REGISTRY_TIMEOUT);
+        drop(tokio::time::timeout_at(until, serves).await);
         Ok((response.cluster_id, id))
     }
 
@@ -336,12 +331,6 @@ enum ProbeResult {
     Wiped(String),
     /// All nodes responded.
     Ready(BTreeMap<NodeId, Member>),
-}
-
-pub(super) fn members_of(group: &Group) -> BTreeSet<u64> {
-    let metrics = group.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
 }
 
 pub(super) fn node_record(id: NodeId, member: &Member) -> NodeRecord {
@@ -408,12 +397,4 @@ pub(super) fn join_refused(status: &tonic::Status) -> Error {
         }
         None => join_interrupted(&format!("the connection was lost: {}", status.message())),
     }
-}
-
-pub(super) async fn within<T>(work: impl Future<Output = T>) -> Result<T, Error> {
-    tokio::time::timeout(CHANGE_TIMEOUT, work).await.map_err(|_| Error::Timeout)
-}
-
-pub(super) fn stopped(error: impl std::fmt::Display) -> Error {
-    Error::Stopped(error.to_string())
 }

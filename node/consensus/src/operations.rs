@@ -7,10 +7,10 @@
 mod by_query;
 mod compaction;
 
-use std::{collections::BTreeSet, ops::ControlFlow, pin::pin, time::Instant};
+use std::{collections::BTreeSet, ops::ControlFlow, pin::pin, sync::Arc};
 
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
-use rookery_authz::{Author, DeniedReason, ServerOperation, TaskRight};
+use rookery_authz::ServerOperation;
 use rookery_base::{
     jobs::ShutdownPolicy,
     names::{DatabaseId, GroupId, RequestId, Thumbprint},
@@ -25,12 +25,10 @@ use rookery_proto::{
     operation::v1::OperationState,
     refusal::refusal,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::{Consensus, Error, Fresh, Group};
-use crate::limits;
-
-const LEADER: Author = Author::Internal("operation");
+use super::{Error, Fresh, Freshness, Group, Groups, LocalNode, Proposals, Reads};
+use crate::{limits, proposals::pause::LEADER};
 
 /// What a leader remembers between the steps of one operation.
 #[derive(Default)]
@@ -42,100 +40,68 @@ struct Runner {
     compaction: compaction::Polls,
 }
 
-impl Fresh {
-    /// Decides whether an operation of this kind may continue in the name of `author`. If that certificate has expired,
-    /// a renewed one is sufficient.
-    ///
-    /// # Errors
-    /// The denial that a call would get.
-    pub fn decide_task(
-        &self,
-        author: Thumbprint,
-        kind: &str,
-        database: DatabaseId,
-    ) -> Result<(), Error> {
-        let right = TaskRight::named(kind)
-            .ok_or_else(|| Error::refused(Reason::InvalidArgument, "unknown kind of operation"))?;
-        let Self { registry, at } = self;
-        let decide = |thumbprint| {
-            rookery_authz::decide_task(
-                registry.caller(Some(thumbprint)),
-                right,
-                database,
-                *at,
-                registry.revision,
-            )
-        };
-        let Err(denied) = decide(author) else { return Ok(()) };
-        let is_renewed = denied.reason == DeniedReason::CertificateExpired
-            && registry.certificate_details(&author).is_some_and(|certificate| {
-                registry.entry(certificate).any(|it| decide(it.registration.thumbprint).is_ok())
-            });
-        if is_renewed { Ok(()) } else { Err(denied.into()) }
-    }
+/// Runs the long-running operations of the databases that this node leads.
+pub struct Operations {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) freshness: Arc<Freshness>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) reads: Arc<Reads>,
 }
 
-impl Consensus {
+impl Operations {
+    pub(crate) fn new(reads: &Arc<Reads>) -> Arc<Self> {
+        Arc::new(Self {
+            local: reads.local.clone(),
+            groups: reads.groups.clone(),
+            freshness: reads.freshness.clone(),
+            proposals: reads.proposals.clone(),
+            reads: reads.clone(),
+        })
+    }
+
     /// Records the progress of an operation that runs on this node.
     ///
     /// # Errors
-    /// Same as for [`Consensus::propose_as_member`].
+    /// Same as for [`crate::Proposals::propose_as_member`].
     pub async fn report_operation(
         &self,
         database: DatabaseId,
         report: ReportOperation,
         deadline: Instant,
     ) -> Result<Applied, Error> {
-        let Fresh { registry, at } = self.fresh(deadline).await?;
-        let own = registry.caller(Some(self.thumbprint()));
+        let Fresh { registry, at } = self.freshness.fresh(deadline).await?;
+        let own = registry.caller(Some(self.local.thumbprint()));
         let permit =
             rookery_authz::decide_server(own, ServerOperation::PeerCall, at, registry.revision)?;
-        let report = ReportOperation { runner: self.config.node.name.clone(), ..report };
+        let report = ReportOperation { runner: self.local.config.node.name.clone(), ..report };
         let proposal = self.operation_proposal(database.into(), Command::ReportOperation(report));
-        self.cancel_if_deleted(database, pin!(self.propose(permit.author(), proposal, deadline)))
+        self.local
+            .cancel_if_deleted(
+                database,
+                pin!(self.proposals.propose(permit.author(), proposal, deadline)),
+            )
             .await
-    }
-
-    /// Returns why the operations of a database must wait, if they must.
-    pub(super) fn operations_pause(&self, group: &Group) -> Option<Refusal> {
-        self.pause_of(group, &Proposal::default())
     }
 
     /// Returns whether an operation must wait. One that frees space continues on a full disk.
     fn is_paused(&self, group: &Group, id: u64) -> bool {
         let step = Command::StepOperation(StepOperation { id, ..StepOperation::default() });
-        self.pause_of(group, &self.operation_proposal(group.id, step)).is_some()
-    }
-
-    fn pause_of(&self, group: &Group, proposal: &Proposal) -> Option<Refusal> {
-        if !self.registry().database_by_id(DatabaseId(group.id.0)).is_some_and(|it| it.enabled) {
-            let why = "the database is disabled; the operation continues when it is enabled";
-            return Some(refusal(Reason::DatabaseDisabled, why));
-        }
-        self.disk_pause(group, proposal)
-    }
-
-    fn disk_pause(&self, group: &Group, proposal: &Proposal) -> Option<Refusal> {
-        match self.check_room(group, LEADER, proposal) {
-            Err(Error::Refused(refusal)) => Some(*refusal),
-            _ => None,
-        }
+        self.proposals.pause_of(group, &self.operation_proposal(group.id, step)).is_some()
     }
 
     /// Starts the task for a database group. It ends when the group is deleted.
-    pub(super) fn start_operations_task(&self, id: GroupId) {
-        if let Some(this) = self.arc() {
-            let task = async move { this.watch_operations(id).await };
-            self.jobs.spawn("operations", ShutdownPolicy::Drop, task);
-        }
+    pub(crate) fn start_operations_task(self: &Arc<Self>, id: GroupId) {
+        let this = self.clone();
+        let task = async move { this.watch_operations(id).await };
+        self.local.jobs.spawn("operations", ShutdownPolicy::Drop, task);
     }
 
     /// Keeps a runner going for each active operation while this node is the leader. Every new leader starts its term
     /// with an entry, so waiting for entries also covers failover.
     async fn watch_operations(&self, id: GroupId) {
         let (mut runners, mut running) = (FuturesUnordered::new(), BTreeSet::new());
-        let replica =
-            self.groups.find(id).as_ref().map(std::sync::Arc::downgrade).unwrap_or_default();
+        let replica = self.groups.find(id).as_ref().map(Arc::downgrade).unwrap_or_default();
         while let Some(group) = replica.upgrade().filter(|it| !it.state.is_retired()) {
             let mut applied = group.state.subscribe();
             match group.is_leader().then(|| group.state.read(operations::active)) {
@@ -257,7 +223,7 @@ impl Consensus {
         record: &OperationRecord,
         runner: &mut Runner,
     ) -> Option<StepOperation> {
-        let can_report = self.disk_pause(group, &Proposal::default()).is_none();
+        let can_report = self.proposals.disk_pause(group, &Proposal::default()).is_none();
         runner.last_report.take_if(|(reports, _)| *reports != record.steps || !can_report);
         let (_, since) = runner.last_report.get_or_insert((record.steps, Instant::now()));
         (since.elapsed() >= limits::OPERATION_SILENCE_MAX).then(|| {
@@ -271,7 +237,7 @@ impl Consensus {
     }
 
     async fn authorize_step(&self, group: &Group, record: &OperationRecord) -> Result<(), Error> {
-        let fresh = self.fresh(Instant::now() + limits::OPERATION_STEP_TIMEOUT).await?;
+        let fresh = self.freshness.fresh(Instant::now() + limits::OPERATION_STEP_TIMEOUT).await?;
         let database = DatabaseId(group.id.0);
         // The group of a destroyed database is about to stop, so there is no point in recording a denial.
         fresh.registry.database_by_id(database).ok_or(Error::NotLeader)?;
@@ -300,10 +266,14 @@ impl Consensus {
         step: StepOperation,
     ) -> Result<(), Error> {
         let deadline = Instant::now() + limits::OPERATION_STEP_TIMEOUT;
-        let runner = self.config.node.name.clone();
+        let runner = self.local.config.node.name.clone();
         let step = StepOperation { id: record.id, number: record.steps, runner, ..step };
         let proposal = self.operation_proposal(group.id, Command::StepOperation(step));
-        match self.propose_here(LEADER, proposal, deadline).await.and_then(super::proposals::answer)
+        match self
+            .proposals
+            .propose_here(LEADER, proposal, deadline)
+            .await
+            .and_then(super::proposals::answer)
         {
             Ok(applied) => group.wait_applied(applied.index, deadline).await,
             Err(Error::Refused(it))
@@ -324,9 +294,9 @@ impl Consensus {
         Proposal {
             group: group.0,
             request_id: RequestId::random().as_bytes().to_vec(),
-            registry_revision: self.registry().revision,
+            registry_revision: self.local.registry().revision,
             command: Some(proposal::Command::Database(command)),
-            origin_node_id: self.node_id().0,
+            origin_node_id: self.local.node_id().0,
         }
     }
 }

@@ -1,9 +1,6 @@
-//! The server side of calls between nodes: which peers are admitted, and how each peer call is handled.
+//! The server side of calls between nodes: passes each call to its component, and authorizes forwarded calls.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use rookery_authz::{Author, DatabaseOperation, DeniedReason, RpcRule, ServerOperation};
 use rookery_base::names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp};
@@ -17,19 +14,19 @@ use rookery_raft::{
     handle::Raft,
     peer_service::{PeerHandler, PeerRefusal},
     snapshot::SnapshotSink,
-    types::Member,
 };
 use rookery_storage::Level;
+use tokio::time::Instant;
 
-use super::{Consensus, Denial, Error, Fresh, peers::members::Members, queries::QueryKey};
+use super::{Consensus, Denial, Error, Fresh, queries::QueryKey};
 use crate::limits;
 
 /// The handler that the peer listener calls.
 #[derive(Clone)]
-pub struct Peers(pub Arc<Consensus>);
+pub struct PeerCalls(pub Arc<Consensus>);
 
 #[tonic::async_trait]
-impl PeerHandler for Peers {
+impl PeerHandler for PeerCalls {
     fn raft(&self, group: GroupId) -> Option<Raft> {
         self.0.groups.find(group).map(|group| group.raft.clone())
     }
@@ -39,24 +36,24 @@ impl PeerHandler for Peers {
     }
 
     fn is_member(&self, thumbprint: &Thumbprint) -> bool {
-        self.0.is_any_member(thumbprint)
+        self.0.peers.is_any_member(thumbprint)
     }
 
     fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefusal> {
-        self.0.admit(thumbprint, hello)
+        self.0.peers.admit(thumbprint, hello)
     }
 
     fn still_member(&self, node: NodeId, thumbprint: &Thumbprint) -> bool {
-        self.0.still_member(node, thumbprint)
+        self.0.peers.still_member(node, thumbprint)
     }
 
     fn hello(&self) -> peer::Hello {
-        self.0.identity().hello(self.0.ages.own())
+        self.0.local.identity().hello(self.0.local.ages.own())
     }
 
     async fn read_index(&self, group: GroupId) -> Result<u64, peer::PeerError> {
-        let group = self.0.group(group).map_err(|e| e.to_peer())?;
-        let index = self.0.lead_read_index(&group).await.map_err(|e| e.to_peer())?;
+        let group = self.0.groups.group(group).map_err(|e| e.to_peer())?;
+        let index = self.0.groups.lead_read_index(&group).await.map_err(|e| e.to_peer())?;
         group.notices.release();
         Ok(index)
     }
@@ -66,27 +63,27 @@ impl PeerHandler for Peers {
         from: NodeId,
         request: peer::FreshnessRequest,
     ) -> Result<peer::FreshnessResponse, peer::PeerError> {
-        let boot = self.0.clock.boot();
+        let boot = self.0.local.clock.boot();
         let level = match (request.full, request.exhausted) {
             (_, true) => Level::None,
             (true, false) => Level::Low,
             (false, false) => Level::Enough,
         };
-        self.0.full_disks.report(from, level, boot);
+        self.0.disk_space.full_disks.report(from, level, boot);
         let unanswered = Duration::from_millis(u64::from(request.unanswered_ms));
-        self.0.late_answers.report(from, unanswered, boot);
+        self.0.handover.late_answers.report(from, unanswered, boot);
         if let Some(confirmed) = request.confirmed_unix_ms {
-            self.0.cluster_time.adopt(Timestamp(confirmed), boot);
+            self.0.freshness.cluster_time.adopt(Timestamp(confirmed), boot);
         }
-        self.0.cluster_time.hear(from, Timestamp(request.wall_unix_ms), boot);
-        self.0.answer_freshness(from).await.map_err(|e| e.to_peer())
+        self.0.freshness.cluster_time.hear(from, Timestamp(request.wall_unix_ms), boot);
+        self.0.freshness.answer_freshness(from).await.map_err(|e| e.to_peer())
     }
 
     async fn confirm(
         &self,
         request: peer::ConfirmRequest,
     ) -> Result<peer::ConfirmResponse, peer::PeerError> {
-        let group = self.0.group(GroupId(request.group)).map_err(|e| e.to_peer())?;
+        let group = self.0.groups.group(GroupId(request.group)).map_err(|e| e.to_peer())?;
         let wait = if request.brief { limits::APPLY_LAG_MAX } else { limits::PEER_ANSWER_TIMEOUT };
         match group.wait_applied(request.index, Instant::now() + wait).await {
             Err(Error::Timeout) if request.brief => {}
@@ -97,7 +94,7 @@ impl PeerHandler for Peers {
 
     fn refused(&self, thumbprint: &Thumbprint, why: &PeerRefusal) {
         tracing::debug!(%thumbprint, %why, "peer refused");
-        self.0.note_denial(Denial {
+        self.0.local.note_denial(Denial {
             operation: ServerOperation::PeerCall.name().to_owned(),
             reason: DeniedReason::NotAMember.code().to_owned(),
             rule: ServerOperation::PeerCall.rule_id().to_owned(),
@@ -111,13 +108,13 @@ impl PeerHandler for Peers {
         &self,
         request: peer::AuditHashRequest,
     ) -> Result<peer::AuditHashResponse, peer::PeerError> {
-        let hash = self.0.audit_hash(request.sequence).map_err(|e| e.to_peer())?;
+        let hash = self.0.audit.audit_hash(request.sequence).map_err(|e| e.to_peer())?;
         Ok(peer::AuditHashResponse { hash: hash.unwrap_or_default() })
     }
 
     async fn forward(&self, from: NodeId, request: peer::ForwardRequest) -> peer::ForwardResponse {
         use forward_response::Result as Answer;
-        if self.0.registry().node(from).is_none() {
+        if self.0.local.registry().node(from).is_none() {
             return peer::ForwardResponse {
                 result: Some(Answer::Error(Error::NotLeader.to_peer())),
             };
@@ -127,7 +124,7 @@ impl PeerHandler for Peers {
             Ok(answer) => answer,
             Err(Error::Refused(refusal)) => Answer::Refused(*refusal),
             Err(Error::Denied(denied)) => {
-                self.0.note_denial(Denial {
+                self.0.local.note_denial(Denial {
                     operation: denied.operation.to_owned(),
                     reason: denied.reason.code().to_owned(),
                     rule: denied.rule.to_owned(),
@@ -143,12 +140,15 @@ impl PeerHandler for Peers {
     }
 
     async fn status(&self) -> peer::StatusResponse {
-        peer::StatusResponse { status: Some(self.0.status_local()), members: self.0.vouch() }
+        peer::StatusResponse {
+            status: Some(self.0.status.status_local()),
+            members: self.0.peers.vouch(),
+        }
     }
 
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest) {
-        let Some(member) = self.0.known_member(from) else { return };
-        if let Err(seen) = self.0.ages.hear(from, &member.incarnation, request.age.as_ref()) {
+        let Some(member) = self.0.peers.known_member(from) else { return };
+        if let Err(seen) = self.0.local.ages.hear(from, &member.incarnation, request.age.as_ref()) {
             // A slow channel can deliver an outdated folder age, so a mismatch here does not prove a rollback. The age
             // in the next Hello is authoritative.
             tracing::debug!(peer = %from, %seen, "a peer reported an outdated data folder age");
@@ -156,20 +156,20 @@ impl PeerHandler for Peers {
     }
 
     fn heard_leader(&self, node: NodeId) {
-        self.0.last_appends.note(node);
+        self.0.peers.last_appends.note(node);
     }
 
     fn refuses_pre_vote(&self, group: GroupId, candidate: NodeId) -> bool {
-        self.0.refuses_pre_vote(group, candidate)
+        self.0.groups.refuses_pre_vote(group, candidate)
     }
 
     fn takes_entries(&self, group: GroupId, commands: bool) -> bool {
-        self.0.takes_entries(group, commands)
+        self.0.disk_space.takes_entries(group, commands)
     }
 
     fn snapshot_sink(&self, group: GroupId) -> Option<SnapshotSink> {
         let running = self.0.groups.find(group)?;
-        if !self.0.takes_entries(group, true) {
+        if !self.0.disk_space.takes_entries(group, true) {
             return None;
         }
         match SnapshotSink::begin(&running.state) {
@@ -186,95 +186,11 @@ impl PeerHandler for Peers {
         thumbprint: &Thumbprint,
         request: peer::ProbeRequest,
     ) -> Result<peer::ProbeResponse, tonic::Status> {
-        self.0.answer_probe(thumbprint, &request)
+        self.0.peers.answer_probe(thumbprint, &request)
     }
 }
 
 impl Consensus {
-    /// Checks a peer's certificate and Hello, and returns its node ID.
-    ///
-    /// Refuses removed nodes, nodes from other clusters, and data folders that were wiped or rolled back.
-    fn admit(&self, thumbprint: &Thumbprint, hello: &peer::Hello) -> Result<NodeId, PeerRefusal> {
-        let identity = self.identity();
-        if !identity.is_member() {
-            return Err(PeerRefusal::NotFormed);
-        }
-        if hello.cluster_id != identity.cluster_id {
-            return Err(PeerRefusal::OtherCluster);
-        }
-        let id = NodeId(hello.node_id);
-        let member = self.known_member(id).ok_or(PeerRefusal::NotAMember)?;
-        if !member.has(thumbprint.as_bytes()) {
-            return Err(match self.is_any_member(thumbprint) {
-                true => PeerRefusal::OtherNode,
-                false => PeerRefusal::NotAMember,
-            });
-        }
-        if member.incarnation != hello.incarnation {
-            return Err(PeerRefusal::OtherIncarnation);
-        }
-        let heard = self.ages.hear(id, &hello.incarnation, hello.age.as_ref());
-        heard.map_err(PeerRefusal::RolledBack)?;
-        self.presence.note_process(id, hello.age.as_ref());
-        self.note_address(id, &member, &hello.peer_address);
-        Ok(id)
-    }
-
-    fn still_member(&self, node: NodeId, thumbprint: &Thumbprint) -> bool {
-        let (registry, identity) = (self.cluster.registry(), self.identity.load());
-        let members = Members::new(&registry, &identity);
-        if members.contains(node) {
-            return members.is_certificate_of(node, thumbprint);
-        }
-        let vouched = self.introductions.find(node).filter(|_| !registry.is_removed(node));
-        vouched.is_some_and(|member| member.has(thumbprint.as_bytes()))
-    }
-
-    /// Returns whether a certificate belongs to a current member, including members that were introduced by others
-    /// (`introductions`).
-    #[must_use]
-    pub fn is_any_member(&self, thumbprint: &Thumbprint) -> bool {
-        let (registry, identity) = (self.cluster.registry(), self.identity.load());
-        let members = Members::new(&registry, &identity);
-        let known =
-            members.is_certificate_of_any(thumbprint) || self.introductions.holds(thumbprint);
-        if !known {
-            self.introductions.wanted.notify_one();
-        }
-        known
-    }
-
-    /// Returns a current member with its certificates and data folder.
-    fn known_member(&self, id: NodeId) -> Option<Member> {
-        let (registry, identity) = (self.cluster.registry(), self.identity.load());
-        let member = Members::new(&registry, &identity).get(id);
-        member.or_else(|| self.introductions.find(id).filter(|_| !registry.is_removed(id)))
-    }
-
-    /// Records the lease, confirms leadership and returns the commit index (steps 2 and 3 of `freshness`).
-    async fn answer_freshness(&self, from: NodeId) -> Result<peer::FreshnessResponse, Error> {
-        let received = self.clock.boot();
-        let group = self.group(GroupId::CLUSTER)?;
-        if !group.is_leader() {
-            return Err(Error::NotLeader);
-        }
-        self.note_leadership(GroupId::CLUSTER);
-        self.time_to_announce()?;
-        self.promises.promise(from, received, self.lease());
-        // This node granted the lease above, so it must confirm the index itself. Another leader would not know about
-        // that lease.
-        let commit_index = self.lead_read_index(&group).await?;
-        let lease_ms = u32::try_from(self.lease().as_millis()).unwrap_or(u32::MAX);
-        let now = self.agreed_time();
-        Ok(peer::FreshnessResponse {
-            commit_index,
-            leader_unix_ms: now.time.0,
-            time_confirmed: now.is_confirmed,
-            lease_ms,
-            full_node_ids: self.full_nodes().iter().map(|node| node.0).collect(),
-        })
-    }
-
     /// Serves a client's call that another node forwarded. The client is authorized again on this node, by its
     /// thumbprint.
     async fn serve_forward(
@@ -287,7 +203,7 @@ impl Consensus {
         let author = Thumbprint::from_bytes(&request.author).map_err(|_| malformed())?;
         let left = Duration::from_millis(u64::from(request.deadline_ms)).min(limits::DEADLINE_MAX);
         let deadline = Instant::now() + left;
-        let fresh = self.fresh(deadline).await?;
+        let fresh = self.freshness.fresh(deadline).await?;
         match request.call.ok_or_else(malformed)? {
             forward_request::Call::Propose(mut proposal) => {
                 proposal.origin_node_id = from.0;
@@ -295,8 +211,10 @@ impl Consensus {
                 if needs_enabled_database(&proposal) {
                     enabled(&fresh, GroupId(proposal.group))?;
                 }
-                let applied =
-                    self.propose_here(Author::Certificate(author), proposal, deadline).await?;
+                let applied = self
+                    .proposals
+                    .propose_here(Author::Certificate(author), proposal, deadline)
+                    .await?;
                 Ok(forward_response::Result::Applied(applied))
             }
             forward_request::Call::Read(read) => {
@@ -307,20 +225,21 @@ impl Consensus {
                     return Err(malformed());
                 };
                 let permit = decide_read(&fresh, author, operation, database)?;
-                let bytes = self.serve_forwarded_read(&permit, &read, deadline).await?;
+                let bytes = self.reads.serve_forwarded_read(&permit, &read, deadline).await?;
                 Ok(forward_response::Result::Read(bytes))
             }
             forward_request::Call::Query(step) => {
                 let key = QueryKey { node: from, author, group: step.group, id: step.id };
                 // Cancelling needs no permission, because the client may have just lost access.
                 if matches!(step.action, Some(peer::query_step::Action::Cancel(_))) {
-                    self.queries.forwarded.close(key);
+                    self.reads.queries.forwarded.close(key);
                     return Ok(forward_response::Result::Read(Vec::new()));
                 }
                 let database = GroupId(step.group).database().ok_or_else(malformed)?;
                 let permit =
                     decide_read(&fresh, author, DatabaseOperation::QueryDocuments, database)?;
-                let message = Box::pin(self.serve_forwarded_query(&permit, key, step, deadline));
+                let message =
+                    Box::pin(self.reads.serve_forwarded_query(&permit, key, step, deadline));
                 message.await.map(forward_response::Result::Read)
             }
             forward_request::Call::Replica(call) => {
@@ -328,7 +247,7 @@ impl Consensus {
                 let action = call.action.ok_or_else(malformed)?;
                 enabled(&fresh, GroupId(call.group))?;
                 let answer =
-                    Box::pin(self.serve_replica(&fresh, author, database, action, deadline))
+                    Box::pin(self.reads.serve_replica(&fresh, author, database, action, deadline))
                         .await?;
                 Ok(forward_response::Result::Read(prost::Message::encode_to_vec(&answer)))
             }
@@ -336,54 +255,19 @@ impl Consensus {
                 let key = QueryKey { node: from, author, group: step.group, id: step.id };
                 let database = GroupId(step.group).database().ok_or_else(malformed)?;
                 let permit = decide_export(&fresh, author, database);
-                let message = Box::pin(self.serve_forwarded_export(permit, key, step, deadline));
+                let message =
+                    Box::pin(self.reads.serve_forwarded_export(permit, key, step, deadline));
                 message.await.map(forward_response::Result::Read)
             }
             forward_request::Call::Lead(call) => {
-                self.serve_leader(&fresh, from, author, &call, deadline).await?;
+                self.leader_calls.serve_leader(&fresh, from, author, &call, deadline).await?;
                 Ok(forward_response::Result::Led(peer::LeaderAnswer {}))
             }
             forward_request::Call::Local(call) => {
                 let call = call.call.ok_or_else(malformed)?;
-                self.serve_local(&fresh, author, call).map(forward_response::Result::Local)
+                self.peers.serve_local(&fresh, author, call).map(forward_response::Result::Local)
             }
         }
-    }
-
-    /// Tells a node with an empty data folder whether the cluster is already formed. Before formation, every node in
-    /// the formation file gets a response. Afterwards only current members get one, because a node in the file may have
-    /// been removed.
-    fn answer_probe(
-        &self,
-        thumbprint: &Thumbprint,
-        request: &peer::ProbeRequest,
-    ) -> Result<peer::ProbeResponse, tonic::Status> {
-        let refused = || {
-            tonic::Status::permission_denied("this certificate does not belong to a cluster member")
-        };
-        let (identity, registry) = (self.identity(), self.cluster.registry());
-        let in_formation = self.formation.as_ref().is_some_and(|formation| {
-            !registry.is_formed()
-                && formation.cluster_id == request.cluster_id
-                && formation.nodes.iter().any(|node| node.thumbprint == *thumbprint)
-        });
-        let member =
-            identity.cluster_id == request.cluster_id && registry.member(thumbprint).is_some();
-        if !in_formation && !member {
-            return Err(refused());
-        }
-        let known =
-            identity.peers.iter().find(|(_, member)| member.has(thumbprint.as_bytes())).map(
-                |(id, member)| match self.known_member(*id) {
-                    Some(member) => member.incarnation,
-                    None => member.incarnation.clone(),
-                },
-            );
-        Ok(peer::ProbeResponse {
-            formed: identity.is_member(),
-            incarnation: identity.incarnation.as_bytes().to_vec(),
-            known_incarnation: known.unwrap_or_default(),
-        })
     }
 }
 

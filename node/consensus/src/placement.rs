@@ -7,18 +7,44 @@ mod changes;
 mod observer;
 mod preferred;
 
-use std::time::Instant;
+use std::sync::Arc;
 
-use rookery_base::names::NodeId;
 use rookery_proto::log::v1::{
     ClusterCommand, DatabaseRecord, MaintainDatabase, cluster_command, maintain_database::Decision,
 };
-use rookery_raft::types::{self, Metrics};
+use tokio::time::Instant;
 
-use super::{Consensus, Error, Group};
+use super::{
+    DiskSpace, Error, Freshness, Groups, Handover, LocalNode, Peers, Proposals, StatusReports,
+};
 use crate::limits;
 
-impl Consensus {
+/// Moves replicas and leaders between nodes.
+pub(crate) struct Rebalancer {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    groups: Arc<Groups>,
+    disk_space: Arc<DiskSpace>,
+    freshness: Arc<Freshness>,
+    status: Arc<StatusReports>,
+    handover: Arc<Handover>,
+    proposals: Arc<Proposals>,
+}
+
+impl Rebalancer {
+    pub(crate) fn new(handover: &Arc<Handover>, proposals: &Arc<Proposals>) -> Arc<Self> {
+        Arc::new(Self {
+            local: proposals.local.clone(),
+            peers: handover.peers.clone(),
+            groups: proposals.groups.clone(),
+            disk_space: proposals.disk_space.clone(),
+            freshness: proposals.freshness.clone(),
+            status: proposals.status.clone(),
+            handover: handover.clone(),
+            proposals: proposals.clone(),
+        })
+    }
+
     /// Writes a decision to the cluster log. It is refused if the record has changed in the meantime.
     async fn record_decision(
         &self,
@@ -33,19 +59,8 @@ impl Consensus {
             decision: Some(decision),
         }));
         let deadline = Instant::now() + limits::GROUP_STEP_TIMEOUT;
-        Box::pin(self.propose_as_member(ClusterCommand { command }, deadline)).await?;
+        Box::pin(self.proposals.propose_as_member(ClusterCommand { command }, deadline)).await?;
         tracing::info!(database = record.id, ?decision, reason, "database group updated");
         Ok(())
-    }
-
-    /// Returns whether a node responds in a group that this node leads.
-    fn is_responding(&self, metrics: &Metrics, node: u64) -> bool {
-        node == self.node_id().0
-            || types::answered_within(metrics, node, self.config.raft.leader_lease())
-    }
-
-    /// Returns whether a follower responds and keeps up with this leader.
-    async fn has_caught_up(&self, group: &Group, node: NodeId) -> bool {
-        matches!(self.keeps_up(group, node).await, Ok(true))
     }
 }

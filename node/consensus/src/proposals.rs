@@ -3,41 +3,33 @@
 //! A proposal is retried with the same request ID until its deadline. The state machine stores the result of each
 //! request ID, so a command whose first response was lost is applied only once.
 
-pub(super) mod backlog;
+mod backlog;
 pub(super) mod budget;
-pub(super) mod disk_claims;
+mod disk_claims;
 mod due;
-pub(super) mod ineffective;
+mod ineffective;
+mod node_changes;
+mod own_commands;
+pub(super) mod pause;
 mod repeated;
 
-use std::{
-    collections::BTreeSet,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::join_all;
 use prost::Message as _;
 use rookery_authz::{Author, DatabasePermit, Permit};
-use rookery_base::names::{DatabaseId, GroupId, NodeId, RequestId, Timestamp};
-use rookery_cluster::Registry;
-use rookery_pki::certificates;
+use rookery_base::names::{DatabaseId, GroupId, RequestId, Timestamp};
 use rookery_proto::{
     Reason,
     log::v1::{self as log, Applied, ClusterCommand, DatabaseCommand, Proposal, applied, proposal},
-    peer::v1::{
-        ConfirmRequest, channel_request, channel_response, forward_request, forward_response,
-    },
+    peer::v1::{forward_request, forward_response},
 };
 use rookery_raft::types::CommandBytes;
-use subtle::ConstantTimeEq as _;
-use tokio::sync::MutexGuard;
+use tokio::time::Instant;
 
 use self::{disk_claims::Claim, ineffective::Gate};
 use super::{
-    Consensus, Denial, Error, Group,
+    Denial, DiskSpace, Error, Freshness, Group, Groups, LocalNode, StatusReports,
     peer_calls::{client_operation, decide_proposal},
     peers::forwarding,
 };
@@ -46,7 +38,35 @@ use crate::limits;
 /// Delay before a proposal is retried if its leader is unknown or not ready.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
-impl Consensus {
+/// The write path: checks commands, and writes them to the log of their group.
+pub struct Proposals {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) disk_space: Arc<DiskSpace>,
+    pub(crate) freshness: Arc<Freshness>,
+    pub(crate) status: Arc<StatusReports>,
+    disk_claims: disk_claims::DiskClaims,
+    backlogs: backlog::Backlogs,
+    ineffective: ineffective::IneffectiveCommands,
+    /// Held from the quorum check for removing a node until that removal has its response.
+    node_removal: tokio::sync::Mutex<()>,
+}
+
+impl Proposals {
+    pub(crate) fn new(disk_space: &Arc<DiskSpace>, status: &Arc<StatusReports>) -> Arc<Self> {
+        Arc::new(Self {
+            local: status.local.clone(),
+            groups: status.groups.clone(),
+            disk_space: disk_space.clone(),
+            freshness: status.freshness.clone(),
+            status: status.clone(),
+            disk_claims: Default::default(),
+            backlogs: Default::default(),
+            ineffective: Default::default(),
+            node_removal: Default::default(),
+        })
+    }
+
     /// Proposes an authorized command to the cluster group and waits until it is applied here. A revocation also waits
     /// until no node authorizes calls with an older registry.
     ///
@@ -64,10 +84,10 @@ impl Consensus {
             .await
     }
 
-    /// Same as [`Consensus::propose_cluster`], for a command that requires access to a database.
+    /// Same as [`Self::propose_cluster`], for a command that requires access to a database.
     ///
     /// # Errors
-    /// Same as for [`Consensus::propose_cluster`].
+    /// Same as for [`Self::propose_cluster`].
     pub async fn propose_cluster_for_database(
         &self,
         permit: &DatabasePermit,
@@ -93,11 +113,12 @@ impl Consensus {
             request_id: request_id.as_bytes().to_vec(),
             registry_revision,
             command: Some(proposal::Command::Cluster(command)),
-            origin_node_id: self.node_id().0,
+            origin_node_id: self.local.node_id().0,
         };
-        let applied = self.propose(author, proposal, deadline).await?;
+        // Boxed, because many handlers contain this future and few calls await it.
+        let applied = Box::pin(self.propose(author, proposal, deadline)).await?;
         // Clients must be able to read their own writes on this node too.
-        let group = self.group(GroupId::CLUSTER)?;
+        let group = self.groups.group(GroupId::CLUSTER)?;
         group.wait_applied(applied.index, deadline).await?;
         Ok(applied)
     }
@@ -105,7 +126,7 @@ impl Consensus {
     /// Proposes an authorized command to a database group and waits until the leader has applied it.
     ///
     /// # Errors
-    /// Same as for [`Consensus::propose_cluster`].
+    /// Same as for [`Self::propose_cluster`].
     pub async fn propose_database(
         &self,
         permit: DatabasePermit,
@@ -124,13 +145,13 @@ impl Consensus {
             request_id: request_id.as_bytes().to_vec(),
             registry_revision: permit.revision(),
             command: Some(proposal::Command::Database(command)),
-            origin_node_id: self.node_id().0,
+            origin_node_id: self.local.node_id().0,
         };
         let work = pin!(self.propose(permit.author(), proposal, deadline));
-        self.cancel_if_deleted(permit.database(), work).await
+        self.local.cancel_if_deleted(permit.database(), work).await
     }
 
-    pub(super) async fn propose(
+    pub(crate) async fn propose(
         &self,
         author: Author,
         proposal: Proposal,
@@ -184,8 +205,8 @@ impl Consensus {
         if proposal.group == GroupId::CLUSTER.0 {
             return Ok(());
         }
-        let fresh = self.fresh(deadline).await?;
-        decide_proposal(&fresh, self.node_id(), &author, proposal)?
+        let fresh = self.freshness.fresh(deadline).await?;
+        decide_proposal(&fresh, self.local.node_id(), &author, proposal)?
             .map_err(|()| Error::unexpected_answer())
     }
 
@@ -197,19 +218,19 @@ impl Consensus {
         sent: &mut bool,
     ) -> Result<Applied, Error> {
         let group = GroupId(proposal.group);
-        let leader = self.leader_of_group(group)?;
-        if leader == self.node_id() {
+        let leader = self.groups.leader_of_group(group)?;
+        if leader == self.local.node_id() {
             *sent = true;
             return self.propose_here(author, proposal.clone(), deadline).await;
         }
-        let replica = self.serving_group(group);
+        let replica = self.groups.serving_group(group);
         if let Some(group) = &replica {
             group.note_use();
         }
         let author = forwarding::client(author)?;
         *sent = true;
         let call = forward_request::Call::Propose(proposal.clone());
-        let given = self.forward_to_leader(group, leader, author, call, deadline).await;
+        let given = self.groups.forward_to_leader(group, leader, author, call, deadline).await;
         if replica.is_none() {
             self.groups.note_forwarded(group, leader, given.is_ok());
         }
@@ -219,38 +240,17 @@ impl Consensus {
         Ok(applied)
     }
 
-    /// Returns the leader of a group. If the group does not run on this node, returns one of its members, rotating
-    /// through them on retries.
-    pub(super) fn leader_of_group(&self, id: GroupId) -> Result<NodeId, Error> {
-        if let Some(group) = self.serving_group(id) {
-            return group.leader().ok_or(Error::NoLeader);
-        }
-        if let Some(leader) = self.groups.leader_hint(id) {
-            return Ok(leader);
-        }
-        let registry = self.registry();
-        let holders = id
-            .database()
-            .and_then(|id| registry.database_by_id(id).cloned())
-            .ok_or(Error::NoLeader)?;
-        // A member that is not the leader returns an error, and the retry goes to the next member.
-        let turn = usize::try_from(self.clock.boot().as_millis() / RETRY_PAUSE.as_millis())
-            .unwrap_or_default();
-        let count = holders.node_ids.len().max(1);
-        holders.node_ids.get(turn % count).map(|id| NodeId(*id)).ok_or(Error::NoLeader)
-    }
-
     /// Proposes a command locally. openraft returns an error if this node is not the group's leader.
-    pub(super) async fn propose_here(
+    pub(crate) async fn propose_here(
         &self,
         author: Author,
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<Applied, Error> {
-        let group = self.group(GroupId(proposal.group))?;
+        let group = self.groups.group(GroupId(proposal.group))?;
         group.note_use();
         self.check_version(&proposal)?;
-        self.check_time(&proposal)?;
+        self.freshness.check_time(&proposal)?;
         if let Some(applied) = self.repeated_batch(&group, author, &proposal)? {
             return Ok(applied);
         }
@@ -283,7 +283,8 @@ impl Consensus {
             Some(proposal::Command::Database(command)) => rookery_database::since(command),
             None => return Ok(()),
         };
-        self.registry()
+        self.local
+            .registry()
             .require_version(version)
             .map_err(|refusal| Error::Refused(Box::new(refusal)))
     }
@@ -297,8 +298,8 @@ impl Consensus {
     ) -> Result<Applied, Error> {
         let mut place = self.enter_backlog(group, author, &proposal, deadline).await?;
         let claim = self.claim_disk_space(group, author, &proposal, deadline).await?;
-        self.check_room(group, author, &proposal)?;
-        let before = self.registry();
+        self.disk_space.check_room(group, author, &proposal)?;
+        let before = self.local.registry();
         let revoking = match &proposal.command {
             Some(proposal::Command::Cluster(command)) => {
                 rookery_cluster::takes_rights_away(&before, command)
@@ -315,9 +316,9 @@ impl Consensus {
             return Ok(applied);
         }
         if revoking {
-            self.wait_revoked(&before, applied.index, term, deadline).await?;
+            self.freshness.wait_revoked(&before, applied.index, term, deadline).await?;
         } else if group.id == GroupId::CLUSTER {
-            self.wait_known(applied.index, term, deadline).await;
+            self.freshness.wait_known(applied.index, term, deadline).await;
         }
         Ok(applied)
     }
@@ -332,7 +333,7 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<(Applied, u64), Error> {
         use openraft::errors::{ClientWriteError, RaftError};
-        self.renew_lease(group).await?;
+        self.groups.renew_lease(group).await?;
         let command = self.stamp(author, proposal);
         let bytes = CommandBytes(Bytes::from(command.encode_to_vec()));
         let written = if let Some(claim) = claim {
@@ -341,7 +342,7 @@ impl Consensus {
                 .hold_during(Box::pin(async move { raft.client_write(bytes).await }), deadline)
                 .await
         } else {
-            tokio::time::timeout_at(deadline.into(), group.raft.client_write(bytes)).await.ok()
+            tokio::time::timeout_at(deadline, group.raft.client_write(bytes)).await.ok()
         };
         match written.ok_or(Error::Timeout)? {
             Ok(response) => match response.data.0 {
@@ -359,16 +360,16 @@ impl Consensus {
     /// Adds the cluster's time, its command version and the database size limit to the command. `apply` uses only these
     /// values, so that all replicas get the same result.
     fn stamp(&self, author: Author, proposal: Proposal) -> log::Command {
-        let registry = self.registry();
+        let registry = self.local.registry();
         let database = registry.database_by_id(DatabaseId(proposal.group));
         let (author, internal_reason) = match author {
             Author::Certificate(thumbprint) => (thumbprint.as_bytes().to_vec(), String::new()),
             Author::Internal(reason) => (Vec::new(), reason.to_owned()),
             Author::Anonymous => (Vec::new(), String::new()),
         };
-        let mut at = Timestamp(self.entry_time());
+        let mut at = Timestamp(self.freshness.entry_time());
         if GroupId(proposal.group) == GroupId::CLUSTER {
-            at = self.cluster_time.floored(at);
+            at = self.freshness.cluster_time.floored(at);
         }
         log::Command {
             version: registry.command_version(),
@@ -398,7 +399,7 @@ impl Consensus {
             Some((operation, _)) => (operation.name(), operation.rule_id()),
             None => (operation.name(), operation.rule_id()),
         };
-        self.note_denial(Denial {
+        self.local.note_denial(Denial {
             operation: name.to_owned(),
             reason: refusal.reason.clone(),
             rule: rule.to_owned(),
@@ -406,210 +407,6 @@ impl Consensus {
             details: refusal.message.clone(),
             ..Denial::default()
         });
-    }
-
-    /// Makes the removal of a node wait until all earlier ones are applied. Two removals that are checked at the same
-    /// time would each count the other's node as a voter that stays. Returns `None` for other commands.
-    async fn serialize_removal(
-        &self,
-        group: &Group,
-        proposal: &Proposal,
-        deadline: Instant,
-    ) -> Result<Option<MutexGuard<'_, ()>>, Error> {
-        let Some(proposal::Command::Cluster(ClusterCommand {
-            command: Some(log::cluster_command::Command::RemoveNode(_)),
-        })) = &proposal.command
-        else {
-            return Ok(None);
-        };
-        let guard = tokio::time::timeout_at(deadline.into(), self.node_removal.lock()).await;
-        let guard = guard.map_err(|_| Error::Timeout)?;
-        // The log can hold a removal from an earlier leader, or from a caller that has given up.
-        let last_index = group.metrics().last_log_index.unwrap_or(0);
-        let until = deadline.min(Instant::now() + limits::GROUP_STEP_TIMEOUT);
-        // A new leader may have truncated these entries. The caller retries there.
-        group.wait_applied(last_index, until).await.map_err(|_| Error::NotLeader)?;
-        Ok(Some(guard))
-    }
-
-    /// Checks a command that adds or removes a node before it reaches the log. `apply` cannot check whether other nodes
-    /// are reachable, but checks join tokens again.
-    async fn check_nodes(
-        &self,
-        group: &Group,
-        proposal: &Proposal,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        use log::cluster_command::Command;
-        let Some(proposal::Command::Cluster(command)) = &proposal.command else { return Ok(()) };
-        if let Some(Command::JoinNode(join)) = &command.command {
-            self.check_token(group, join, deadline).await?;
-        }
-        if let Some(Command::RemoveNode(remove)) = &command.command
-            && !self.registry().is_removed(NodeId(remove.node_id))
-        {
-            self.check_removal(NodeId(remove.node_id)).await?;
-        }
-        Ok(())
-    }
-
-    /// Refuses a join request with an invalid token or an unsuitable certificate. Anybody can send such a request, so
-    /// it is checked before it reaches the log.
-    async fn check_token(
-        &self,
-        group: &Group,
-        join: &log::JoinNode,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        self.linearize_cluster(deadline).await?;
-        let joined = rookery_base::names::Thumbprint::of(&join.certificate);
-        if self.registry().members_of(&joined).any(|node| node.incarnation == join.incarnation) {
-            return Ok(()); // A node is retrying after a lost response.
-        }
-        let tokens = group.state.read(rookery_cluster::join_tokens)?;
-        let now = self.leader_time().0; // This time is fresh, because the call was just authorized.
-        let valid = tokens.iter().any(|token| {
-            token.id == join.token_id
-                && bool::from(token.secret_digest.ct_eq(&join.secret_digest))
-                && now <= token.expires_unix_ms
-        });
-        if valid {
-            let unfit = |e: certificates::InputError| {
-                Error::refused(Reason::InvalidArgument, format!("the node's certificate {e}"))
-            };
-            let parsed = certificates::parse(&join.certificate).map_err(unfit)?;
-            return certificates::check_registrable(
-                &parsed,
-                certificates::Usage::Node,
-                Timestamp(now),
-            )
-            .map_err(unfit);
-        }
-        let why = "the join token is invalid, expired or already used; ask an administrator for a new one";
-        Err(Error::refused(Reason::JoinTokenRefused, why))
-    }
-
-    /// Refuses to remove a node unless the remaining reachable nodes form a majority of the voters in each of its
-    /// groups. This is necessary because a removed node is disconnected immediately.
-    async fn check_removal(&self, leaving: NodeId) -> Result<(), Error> {
-        let nodes = self.status_all().await;
-        let up: BTreeSet<u64> = nodes
-            .iter()
-            .filter(|status| status.reachable)
-            .filter_map(|status| status.node.as_ref().map(|node| node.id))
-            .filter(|id| *id != leaving.0)
-            .collect();
-        let groups = nodes.iter().flat_map(|status| &status.groups);
-        // Replicas that are joining or have left report outdated voters, so use the most advanced one of each group.
-        let mut groups: Vec<_> = groups.collect();
-        groups.sort_by_key(|it| std::cmp::Reverse((it.group_id, it.term, it.last_log_index)));
-        groups.dedup_by_key(|group| group.group_id);
-        for group in groups.iter().rev().filter(|group| group.voters.contains(&leaving.0)) {
-            let staying = group.voters.iter().filter(|id| up.contains(id)).count();
-            if staying <= group.voters.len() / 2 {
-                let otherwise = if GroupId(group.group_id) == GroupId::CLUSTER {
-                    "demote the node (`rookery cluster demote`)"
-                } else {
-                    "move the database off the node (`rookery db group`)"
-                };
-                let why = format!(
-                    "without node {leaving}, group `{}` would lose its quorum (only {staying} of {} voters online): \
-                     bring any offline nodes back first, or {otherwise}",
-                    group.group,
-                    group.voters.len()
-                );
-                return Err(Error::refused(Reason::NodeInUse, why));
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until no node can authorize calls with a registry older than `index` (step 5 of `freshness`).
-    ///
-    /// `term` is the term of the entry. If this node has not recorded its leadership in that term, either it has not
-    /// yet noticed that it is the leader, or another leader wrote the entry. In both cases, this node does not know
-    /// which leases have been granted, so it waits until every possible lease has expired.
-    pub(super) async fn wait_revoked(
-        &self,
-        before: &Registry,
-        index: u64,
-        term: u64,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        self.promises.lead(term, self.clock.boot());
-        let me = self.node_id();
-        let after = self.registry();
-        let nodes: BTreeSet<NodeId> = before
-            .all_nodes()
-            .chain(after.all_nodes())
-            .map(|record| NodeId(record.id))
-            .filter(|id| *id != me)
-            .collect();
-        let waits = nodes.into_iter().map(|node| self.wait_confirmed(node, index));
-        tokio::time::timeout_at(deadline.into(), join_all(waits))
-            .await
-            .map_err(|_| Error::Timeout)?;
-        Ok(())
-    }
-
-    /// Waits for the other nodes to apply a change that revokes nothing, so that the client sees it on any node. A node
-    /// that does not respond may still decide with its older registry until its lease expires. The wait is limited,
-    /// because security does not depend on it. Revocations use `wait_revoked`.
-    async fn wait_known(&self, index: u64, term: u64, deadline: Instant) {
-        self.promises.lead(term, self.clock.boot());
-        let me = self.node_id();
-        let registry = self.registry();
-        let others = registry.nodes().map(|record| NodeId(record.id)).filter(|id| *id != me);
-        let waits = others.map(|node| async move {
-            let body =
-                channel_request::Body::Confirm(ConfirmRequest { index, ..Default::default() });
-            if self.ask_peer(node, body, limits::GRANT_KNOWN_WAIT).await.is_err() {
-                self.wait_confirmed(node, index).await;
-            }
-        });
-        let until = deadline.min(Instant::now() + limits::GRANT_LEASE_WAIT);
-        drop(tokio::time::timeout_at(until.into(), join_all(waits)).await);
-    }
-
-    /// Waits until `node` has applied `index`, or until every freshness lease granted to it has expired.
-    async fn wait_confirmed(&self, node: NodeId, index: u64) {
-        let over = self.promises.over(node, self.lease());
-        loop {
-            let left = over.saturating_sub(self.clock.boot());
-            if left.is_zero() {
-                return;
-            }
-            let body =
-                channel_request::Body::Confirm(ConfirmRequest { index, ..Default::default() });
-            match self.ask_peer(node, body, left).await {
-                Ok(channel_response::Body::Confirm(answer)) if answer.applied_index >= index => {
-                    return;
-                }
-                Ok(_) | Err(_) => {}
-            }
-            let left = over.saturating_sub(self.clock.boot());
-            tokio::time::sleep(left.min(Duration::from_millis(20))).await;
-        }
-    }
-
-    /// Sends a call to a peer and waits up to `timeout` for the response.
-    pub(super) async fn ask_peer(
-        &self,
-        node: NodeId,
-        body: channel_request::Body,
-        timeout: Duration,
-    ) -> Result<channel_response::Body, Error> {
-        self.ask_peer_until(node, body, Instant::now() + timeout).await
-    }
-
-    pub(super) async fn ask_peer_until(
-        &self,
-        node: NodeId,
-        body: channel_request::Body,
-        deadline: Instant,
-    ) -> Result<channel_response::Body, Error> {
-        let channel = self.channels()?.peer(node).ok_or(Error::NoLeader)?;
-        Ok(channel.call(body, deadline.into()).await?)
     }
 }
 

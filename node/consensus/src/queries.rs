@@ -7,11 +7,7 @@
 
 mod exports;
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{
     StreamExt as _, TryStreamExt as _,
@@ -33,11 +29,11 @@ use rookery_query::{Request, Scheduler, Snapshot};
 use rookery_raft::state_machine::MachineError;
 use tokio::{
     runtime::Handle,
-    time::{sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 pub use self::exports::ExportMessages;
-use super::{Consensus, Error, Group, peers::forwarding};
+use super::{Error, Group, Peers, Reads, peers::forwarding};
 use crate::limits;
 
 /// The messages of a running query. Dropping the stream cancels the query.
@@ -102,11 +98,11 @@ impl<M> Drop for OpenQuery<M> {
     }
 }
 
-impl Consensus {
+impl Reads {
     /// Starts a query on this node, or on a node that holds the database.
     ///
     /// # Errors
-    /// Same as for [`Consensus::read`].
+    /// Same as for [`Self::read`].
     pub async fn query(
         &self,
         permit: &DatabasePermit,
@@ -116,17 +112,17 @@ impl Consensus {
         let work = async {
             let stale_ok = request.message().stale_ok;
             let forward = || self.query_there(permit, request.message().encode_to_vec(), deadline);
-            let Some(group) = self.readable_replica(permit.database(), stale_ok) else {
+            let Some(group) = self.groups.readable_replica(permit.database(), stale_ok) else {
                 return Box::pin(forward()).await;
             };
             if !stale_ok
-                && let Some(messages) = self.linearize_or(&group, deadline, forward).await?
+                && let Some(messages) = self.groups.linearize_or(&group, deadline, forward).await?
             {
                 return Ok(messages);
             }
             self.query_here(&group, permit, request, deadline)
         };
-        self.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
+        self.local.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
     }
 
     fn query_here(
@@ -146,7 +142,7 @@ impl Consensus {
     }
 
     /// Starts an authorized query on the current state of a local replica.
-    pub(super) fn query_replica(
+    pub(crate) fn query_replica(
         &self,
         group: &Group,
         request: Request,
@@ -155,12 +151,12 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<QueryMessages, Error> {
         // Renewed certificates share the limits of their registration.
-        let owner = author.map(|it| self.registry().primary(&it));
+        let owner = author.map(|it| self.local.registry().primary(&it));
         let messages = self.queries.scheduler.start(
             request,
             snapshot(group, registry_revision)?,
             owner,
-            deadline,
+            deadline.into_std(),
         )?;
         Ok(messages.map_err(Error::from).boxed())
     }
@@ -174,10 +170,10 @@ impl Consensus {
         let author = forwarding::client(permit.author())?;
         let group = GroupId::from(permit.database()).0;
         let mut last = Error::NoLeader;
-        for node in self.other_replicas(permit.database())? {
-            let consensus = self.arc().ok_or(Error::NotLeader)?;
+        for node in self.groups.other_replicas(permit.database())? {
+            let peers = self.peers.clone();
             let key = QueryKey { node, author, group, id: rand::random() };
-            let mut remote = RemoteQuery { consensus, key, deadline, wrap: M::call, is_open: true };
+            let mut remote = RemoteQuery { peers, key, deadline, wrap: M::call, is_open: true };
             match remote
                 .step::<M>(Action::Start(request.clone()), limits::PEER_ANSWER_TIMEOUT)
                 .await
@@ -195,7 +191,7 @@ impl Consensus {
 
     /// Starts or continues a query for another node. Returns the next message, or an empty response if that message is
     /// not ready yet.
-    pub(super) async fn serve_forwarded_query(
+    pub(crate) async fn serve_forwarded_query(
         &self,
         permit: &DatabasePermit,
         key: QueryKey,
@@ -210,9 +206,10 @@ impl Consensus {
             })?;
             let request = Request::new(message, Reader::from(permit)).map_err(refused)?;
             // A forwarded query is never forwarded again, so this node must hold the database.
-            let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
+            let group =
+                self.groups.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
             if !request.message().stale_ok {
-                self.linearize_unless_behind(&group, step_deadline).await?;
+                self.groups.linearize_unless_behind(&group, step_deadline).await?;
             }
             let messages = self.query_here(&group, permit, request, deadline)?;
             self.queries.forwarded.open(key, messages, deadline)?;
@@ -230,7 +227,7 @@ impl<M: Streamed> Forwarded<M> {
         }
         let forwarded = Arc::downgrade(&self.0);
         let expiry = tokio::spawn(async move {
-            sleep_until((deadline + limits::DEADLINE_SLACK).into()).await;
+            sleep_until(deadline + limits::DEADLINE_SLACK).await;
             if let Some(forwarded) = forwarded.upgrade() {
                 forwarded.lock().remove(&key);
             }
@@ -260,7 +257,7 @@ impl<M: Streamed> Forwarded<M> {
 
 /// A query that runs on the node `key.node`. Dropping it cancels the query there.
 struct RemoteQuery {
-    consensus: Arc<Consensus>,
+    peers: Arc<Peers>,
     key: QueryKey,
     deadline: Instant,
     wrap: fn(QueryStep) -> Call,
@@ -290,10 +287,8 @@ impl RemoteQuery {
         wait: Duration,
     ) -> Result<Option<M>, Error> {
         let until = (Instant::now() + wait).min(self.deadline + limits::DEADLINE_SLACK);
-        let response = self
-            .consensus
-            .forward(self.key.node, self.key.author, self.call(action), until)
-            .await?;
+        let response =
+            self.peers.forward(self.key.node, self.key.author, self.call(action), until).await?;
         let forward_response::Result::Read(bytes) = response else {
             return Err(Error::unexpected_answer());
         };
@@ -319,12 +314,12 @@ impl Drop for RemoteQuery {
         if self.is_open
             && let Ok(runtime) = Handle::try_current()
         {
-            let (consensus, key, call) =
-                (self.consensus.clone(), self.key, self.call(Action::Cancel(true)));
+            let (peers, key, call) =
+                (self.peers.clone(), self.key, self.call(Action::Cancel(true)));
             runtime.spawn(async move {
                 // If this call fails, the query ends at its deadline.
                 let until = Instant::now() + limits::PEER_ANSWER_TIMEOUT;
-                drop(consensus.forward(key.node, key.author, call, until).await);
+                drop(peers.forward(key.node, key.author, call, until).await);
             });
         }
     }

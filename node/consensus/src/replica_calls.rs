@@ -6,7 +6,7 @@ mod compactions;
 mod scan_queue;
 mod transactions;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prost::Message as _;
 use rookery_authz::{DatabaseOperation, DatabasePermit, ServerOperation};
@@ -18,10 +18,10 @@ use rookery_raft::log_compaction;
 use rookery_state::storage::{Read, Space};
 use tokio::{
     task::spawn_blocking,
-    time::{timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
-use super::{Consensus, Error, Fresh, Group, peers::forwarding};
+use super::{Error, Fresh, Group, Reads, peers::forwarding};
 use crate::limits;
 
 /// The state of the replica calls on this node.
@@ -55,7 +55,7 @@ fn authorize(
     .map(drop)?)
 }
 
-impl Consensus {
+impl Reads {
     /// Sends a call to the replica on `node`, or else to the first replica that is available.
     ///
     /// # Errors
@@ -70,7 +70,7 @@ impl Consensus {
         let (author, database) = (forwarding::client(permit.author())?, permit.database());
         let nodes = match node {
             Some(node) => vec![node],
-            None => [vec![self.node_id()], self.other_replicas(database)?].concat(),
+            None => [vec![self.local.node_id()], self.groups.other_replicas(database)?].concat(),
         };
         let mut last = Error::NoLeader;
         for node in nodes {
@@ -84,7 +84,7 @@ impl Consensus {
     }
 
     /// Sends a call to one node, which may be this one.
-    pub(super) async fn call_replica(
+    pub(crate) async fn call_replica(
         &self,
         node: NodeId,
         author: Thumbprint,
@@ -92,12 +92,13 @@ impl Consensus {
         action: Action,
         deadline: Instant,
     ) -> Result<ReplicaAnswer, Error> {
-        if node == self.node_id() {
-            let fresh = self.fresh(deadline).await?;
+        if node == self.local.node_id() {
+            let fresh = self.freshness.fresh(deadline).await?;
             return self.serve_replica(&fresh, author, database, action, deadline).await;
         }
         let call = ReplicaCall { group: database.0, action: Some(action) };
-        let response = self.forward(node, author, forward_request::Call::Replica(call), deadline);
+        let response =
+            self.peers.forward(node, author, forward_request::Call::Replica(call), deadline);
         let forward_response::Result::Read(bytes) = response.await? else {
             return Err(Error::unexpected_answer());
         };
@@ -105,7 +106,7 @@ impl Consensus {
     }
 
     /// Authorizes a call and serves it from this node's replica.
-    pub(super) async fn serve_replica(
+    pub(crate) async fn serve_replica(
         &self,
         fresh: &Fresh,
         author: Thumbprint,
@@ -115,11 +116,11 @@ impl Consensus {
     ) -> Result<ReplicaAnswer, Error> {
         authorize(fresh, author, database, action)?;
         let stale_ok = matches!(action, Action::Status(_) | Action::Compact(_));
-        let group = self.readable_replica(database, stale_ok).ok_or(Error::NotLeader)?;
+        let group = self.groups.readable_replica(database, stale_ok).ok_or(Error::NotLeader)?;
         let mut answer = ReplicaAnswer::default();
         match action {
             Action::Status(_) => {
-                answer.disk_bytes = self.store.disk_bytes(group.id)?;
+                answer.disk_bytes = self.local.store.disk_bytes(group.id)?;
                 let age = group.state.oldest_view_age();
                 answer.oldest_read_age_ms = age.and_then(|age| age.as_millis().try_into().ok());
             }
@@ -139,8 +140,8 @@ impl Consensus {
             }
             Action::Compact(operation) => {
                 let compactions = &self.replica_calls.compactions;
-                let hold = Duration::from_millis(self.config.raft.hold_entries_ms);
-                let (replica, committer) = (group.clone(), self.committer.clone());
+                let hold = Duration::from_millis(self.local.config.raft.hold_entries_ms);
+                let (replica, committer) = (group.clone(), self.groups.committer.clone());
                 // The log still contains the deleted documents. If it cannot be purged, the state is compacted anyway.
                 let purge = async move {
                     let (raft, state, transfers) =
@@ -151,7 +152,7 @@ impl Consensus {
                     drop(committer.drained().await);
                 };
                 if let Some(sizes) =
-                    compactions.poll(&self.store, group.id, operation, purge).await?
+                    compactions.poll(&self.local.store, group.id, operation, purge).await?
                 {
                     answer.disk_bytes_before = Some(sizes.bytes_before);
                     answer.disk_bytes = sizes.bytes_after;
@@ -169,11 +170,15 @@ impl Consensus {
         deadline: Instant,
         scan: impl FnOnce(&dyn Read, Space, u64) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let work = self.cancel_if_deleted(DatabaseId(group.id.0), async {
-            self.linearize(group, deadline).await?;
+        let work = self.local.cancel_if_deleted(DatabaseId(group.id.0), async {
+            self.groups.linearize(group, deadline).await?;
             let (applied, _) = group.state.applied();
             // An entry can be applied before this node has written it to its own log.
-            self.committer.drained().await.map_err(|error| Error::Stopped(error.to_string()))?;
+            self.groups
+                .committer
+                .drained()
+                .await
+                .map_err(|error| Error::Stopped(error.to_string()))?;
             let turn = self.replica_calls.scans.wait(author).await;
             let (view, space) = group.state.view();
             let task = spawn_blocking(move || {
@@ -184,6 +189,6 @@ impl Consensus {
             group.check_not_retired()?;
             result
         });
-        timeout_at(deadline.into(), work).await.unwrap_or(Err(Error::Timeout))
+        timeout_at(deadline, work).await.unwrap_or(Err(Error::Timeout))
     }
 }

@@ -1,5 +1,7 @@
 //! The status of the cluster's nodes and groups, as each node sees them.
 
+use std::sync::Arc;
+
 use futures::future::join_all;
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 use rookery_base::names::{GroupId, NodeId, Thumbprint};
@@ -7,26 +9,44 @@ use rookery_proto::{
     cluster::v1::{GroupStatus, Node, NodeStatus},
     peer::v1::{StatusRequest, channel_request, channel_response},
 };
+use tokio::time::{Instant, timeout_at};
 
-use super::{Consensus, Group};
+use super::{Freshness, Group, Groups, LocalNode, Peers};
 use crate::limits;
 
-impl Consensus {
-    /// Returns the status of every node in the registry, with its groups. A node that does not respond is marked as
-    /// unreachable.
-    pub async fn status_all(&self) -> Vec<NodeStatus> {
-        let registry = self.registry();
-        let requests = registry.nodes().map(|record| self.status_of(NodeId(record.id)));
-        join_all(requests).await
+/// Reports the status of nodes and groups.
+pub struct StatusReports {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) freshness: Arc<Freshness>,
+}
+
+impl StatusReports {
+    pub(crate) fn new(freshness: &Arc<Freshness>) -> Arc<Self> {
+        Arc::new(Self {
+            local: freshness.local.clone(),
+            peers: freshness.peers.clone(),
+            groups: freshness.groups.clone(),
+            freshness: freshness.clone(),
+        })
     }
 
-    pub(super) async fn status_of(&self, id: NodeId) -> NodeStatus {
-        if id == self.node_id() {
+    /// Returns the status of every node in the registry, with its groups. A node that does not respond is marked as
+    /// unreachable. If the deadline expires, returns only the status of this node.
+    pub async fn status_all(&self, deadline: Instant) -> Vec<NodeStatus> {
+        let registry = self.local.registry();
+        let requests = registry.nodes().map(|record| self.status_of(NodeId(record.id)));
+        timeout_at(deadline, join_all(requests)).await.unwrap_or_else(|_| vec![self.status_local()])
+    }
+
+    pub(crate) async fn status_of(&self, id: NodeId) -> NodeStatus {
+        if id == self.local.node_id() {
             return self.status_local();
         }
         let body = channel_request::Body::Status(StatusRequest {});
         if let Ok(channel_response::Body::Status(answer)) =
-            self.ask_peer(id, body, limits::PEER_ANSWER_TIMEOUT).await
+            self.peers.ask_peer(id, body, limits::PEER_ANSWER_TIMEOUT).await
             && let Some(status) = answer.status
         {
             return NodeStatus { node: self.node(id), ..status };
@@ -38,25 +58,25 @@ impl Consensus {
     #[must_use]
     pub fn status_local(&self) -> NodeStatus {
         NodeStatus {
-            node: self.node(self.node_id()),
+            node: self.node(self.local.node_id()),
             reachable: true,
             groups: self.groups.all().iter().map(|group| self.group_status(group)).collect(),
-            authorization_fresh: self.is_fresh(),
-            registry_revision: self.registry().revision,
+            authorization_fresh: self.local.is_fresh(),
+            registry_revision: self.local.registry().revision,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             resident_bytes: resident_bytes(),
             certificate_not_after_unix_ms: self.certificate_not_after(),
-            disk_free_bytes: self.room.free_bytes(),
-            disk_full: self.is_full(),
-            disk_reserve_held: self.room.reserve_held(),
-            clock_offset_ms: self.clock_offset_ms(),
-            time_confirmed: self.is_time_confirmed(),
+            disk_free_bytes: self.local.room.free_bytes(),
+            disk_full: self.local.is_full(),
+            disk_reserve_held: self.local.room.reserve_held(),
+            clock_offset_ms: self.freshness.clock_offset_ms(),
+            time_confirmed: self.freshness.is_time_confirmed(),
         }
     }
 
     /// Returns the expiry time of this node's current certificate, or 0 if the certificate cannot be parsed.
     fn certificate_not_after(&self) -> i64 {
-        let identity = self.tls();
+        let identity = self.local.tls();
         let parsed = rookery_pki::certificates::parse(identity.certificate_der());
         parsed.map_or(0, |parsed| parsed.not_after.0)
     }
@@ -64,7 +84,7 @@ impl Consensus {
     /// Returns a node with its registry record and its role in the cluster group.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<Node> {
-        let registry = self.registry();
+        let registry = self.local.registry();
         let record = registry.node(id)?;
         let voter = self
             .groups
@@ -90,7 +110,7 @@ impl Consensus {
     pub fn group_status(&self, group: &Group) -> GroupStatus {
         let metrics = group.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let registry = self.registry();
+        let registry = self.local.registry();
         let name = match group.id.database() {
             None => "cluster".to_owned(),
             Some(id) => registry.database_label(id),
@@ -119,12 +139,6 @@ impl Consensus {
             learners: membership.learner_ids().collect(),
             state_hash: hex::encode(hash.to_bytes()),
         }
-    }
-
-    /// Returns the groups that run on this node.
-    #[must_use]
-    pub fn groups(&self) -> Vec<std::sync::Arc<Group>> {
-        self.groups.all()
     }
 }
 

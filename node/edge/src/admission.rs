@@ -130,14 +130,14 @@ impl Edge {
         rpc: &Rpc,
     ) -> Result<usize, Status> {
         let RequestExtensions { connection, deadline, session } = arrived;
-        let (at, registry) = (self.clock.wall(), self.engine.registry());
+        let (at, registry) = (self.clock.wall(), self.consensus.local.registry());
         let anonymous = connection.certificate.is_none();
         let context = CallContext { deadline, at, registry, connection, well_known: None, session };
         let denied = match decide(&context, rule) {
             Ok(()) => return Ok(bytes_max(context.registration(), rule, rpc)),
             Err(denied) => denied,
         };
-        if anonymous && self.engine.state() == rookery_consensus::State::Member {
+        if anonymous && self.consensus.local.state() == rookery_consensus::State::Member {
             return Err(self.denied(&denied, &context, ""));
         }
         let context = self.context(extensions).await?;

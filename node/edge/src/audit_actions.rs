@@ -51,7 +51,8 @@ impl Edge {
         };
         let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
         let written = self
-            .engine
+            .consensus
+            .proposals
             .propose_cluster(permit, RequestId::random(), command, context.deadline)
             .await;
         written.map(drop).map_err(convert::status)
@@ -74,7 +75,7 @@ impl Edge {
             ..recorded(permit.operation().name(), &target, &details)
         };
         let command = ClusterCommand { command: Some(Command::RecordAction(action)) };
-        let writing = self.engine.propose_cluster_for_database(
+        let writing = self.consensus.proposals.propose_cluster_for_database(
             permit,
             RequestId::random(),
             command,
@@ -87,7 +88,7 @@ impl Edge {
     /// if any.
     pub fn denied(&self, denied: &Denied, context: &CallContext, database: &str) -> Status {
         self.metrics.decided(denied.operation, denied.reason.code());
-        self.engine.note_denial(Denial {
+        self.consensus.local.note_denial(Denial {
             operation: denied.operation.to_owned(),
             reason: denied.reason.code().to_owned(),
             rule: denied.rule.to_owned(),

@@ -128,7 +128,7 @@ impl DatabaseStream {
     ) -> Result<Self, Status> {
         // Renewed certificates share the limit of their registration.
         let owner = call.context.thumbprint().map(|it| call.context.registry.primary(&it));
-        let mut registry_changes = edge.engine.registry_changes();
+        let mut registry_changes = edge.consensus.local.registry_changes();
         registry_changes.mark_changed(); // The registry may have changed since the call was authorized.
         Ok(Self {
             _slot: slots.take(owner)?,

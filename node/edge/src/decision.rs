@@ -273,7 +273,7 @@ impl Edge {
         extensions: &Extensions,
     ) -> Result<CallContext, Status> {
         let arrived = arrived(extensions)?;
-        match self.engine.state() {
+        match self.consensus.local.state() {
             State::Member => self.fresh(arrived).await,
             State::Passive(_) | State::Joining | State::Removed => Ok(CallContext {
                 deadline: arrived.deadline,
@@ -288,7 +288,7 @@ impl Edge {
 
     pub(super) async fn context(&self, extensions: &Extensions) -> Result<CallContext, Status> {
         let arrived = arrived(extensions)?;
-        match self.engine.state() {
+        match self.consensus.local.state() {
             State::Member => self.fresh(arrived).await,
             state @ (State::Passive(_) | State::Joining | State::Removed) => {
                 Err(convert::not_serving(&state))
@@ -298,7 +298,7 @@ impl Edge {
 
     async fn fresh(&self, arrived: RequestExtensions) -> Result<CallContext, Status> {
         let RequestExtensions { connection, deadline, session } = arrived;
-        let fresh = self.engine.fresh(deadline).await.map_err(convert::status)?;
+        let fresh = self.consensus.freshness.fresh(deadline).await.map_err(convert::status)?;
         let (at, registry) = (fresh.at, fresh.registry);
         let context = CallContext { deadline, at, registry, connection, well_known: None, session };
         self.recognise(context).await

@@ -4,7 +4,7 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use rookery_consensus::State;
+use rookery_consensus::{Consensus, State};
 use rookery_proto::Reason;
 use tokio::{
     sync::{OwnedSemaphorePermit, watch},
@@ -17,7 +17,7 @@ use tonic_health::pb::{
     health_server::Health as Service,
 };
 
-use crate::{connections::Connection, convert, engine::Engine, rpcs};
+use crate::{connections::Connection, convert, rpcs};
 
 /// Maximum time that a check waits for a fresh registry.
 const FRESH_WITHIN: Duration = Duration::from_millis(200);
@@ -25,15 +25,15 @@ const FRESH_WITHIN: Duration = Duration::from_millis(200);
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether a node can currently serve calls.
-pub async fn serves(engine: &dyn Engine) -> bool {
-    engine.state() == State::Member
-        && engine.is_reached()
-        && engine.fresh(Instant::now() + FRESH_WITHIN).await.is_ok()
+pub async fn serves(consensus: &Consensus) -> bool {
+    consensus.local.state() == State::Member
+        && consensus.groups.is_reached()
+        && consensus.freshness.fresh(Instant::now() + FRESH_WITHIN).await.is_ok()
 }
 
 /// The health service.
 pub struct Health {
-    engine: Arc<dyn Engine>,
+    consensus: Arc<Consensus>,
     /// The latest status, shared by all `Watch` streams. `None` before the first check.
     watched: watch::Receiver<Option<ServingStatus>>,
 }
@@ -41,11 +41,11 @@ pub struct Health {
 impl Health {
     /// Starts the health check task. The task exits when the service and all its streams are dropped.
     #[must_use]
-    pub fn new(engine: Arc<dyn Engine>) -> Self {
+    pub fn new(consensus: Arc<Consensus>) -> Self {
         let (sender, watched) = watch::channel(None);
-        let checked = engine.clone();
+        let checked = consensus.clone();
         tokio::spawn(async move {
-            // The task must exit as soon as the last stream closes, because it keeps the engine and the store open.
+            // The task must exit as soon as the last stream closes, because it keeps consensus and the store open.
             let checking = async {
                 while !sender.is_closed() {
                     let now = Some(status(checked.as_ref()).await);
@@ -58,12 +58,12 @@ impl Health {
                 () = sender.closed() => {}
             }
         });
-        Self { engine, watched }
+        Self { consensus, watched }
     }
 }
 
-async fn status(engine: &dyn Engine) -> ServingStatus {
-    if serves(engine).await { ServingStatus::Serving } else { ServingStatus::NotServing }
+async fn status(consensus: &Consensus) -> ServingStatus {
+    if serves(consensus).await { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 /// Returns whether a service exists. The empty name means the whole server.
@@ -88,7 +88,7 @@ impl Service for Health {
             let answer = convert::Answer::new(tonic::Code::NotFound, Reason::NotFound, message);
             return Err(answer.with("kind", "service").status());
         }
-        Ok(Response::new(response(status(self.engine.as_ref()).await)))
+        Ok(Response::new(response(status(&self.consensus).await)))
     }
 
     type WatchStream =

@@ -8,7 +8,7 @@
 //! admission       rate limit, caller and size, before reading the message   refused callers use no memory
 //! decision        fresh registry, caller, authorization                     a permit for this request only
 //! (services)      the RPC's handler: parses each field once
-//! engine          consensus, with the permit                                the result, recorded in the log
+//! (consensus)     the write or the read, with the permit                    the result, recorded in the log
 //! convert         converts the result or error for the client
 //! ```
 //!
@@ -41,7 +41,6 @@ pub mod convert;
 mod cpu_pool;
 pub mod database_streams;
 pub mod decision;
-pub mod engine;
 mod error_details;
 mod evictable;
 pub mod expiry;
@@ -72,11 +71,12 @@ pub mod unregistered_certificates;
 use std::sync::Arc;
 
 use rookery_base::clock::Clock;
+use rookery_consensus::Consensus;
 use rookery_crypto::SealingKey;
 use rookery_pki::tls::CurrentIdentity;
 
 use self::{
-    allowance::Budget, cpu_pool::Work, engine::Engine, live::Live, metrics::Metrics,
+    allowance::Budget, cpu_pool::Work, live::Live, metrics::Metrics,
     unregistered_certificates::Recognition,
 };
 
@@ -103,7 +103,7 @@ pub struct Pages {
 /// State shared by all handlers.
 pub struct Edge {
     /// The layers below.
-    pub engine: Arc<dyn Engine>,
+    pub consensus: Arc<Consensus>,
     /// This node.
     pub node: Node,
     /// The clock of this node. Authorization decisions in a cluster use the leader's clock instead.

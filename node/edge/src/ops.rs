@@ -15,10 +15,11 @@ use hyper_util::{
     server::conn::auto,
     service::TowerToHyperService,
 };
+use rookery_consensus::Consensus;
 use tokio::{net::TcpListener, sync::Semaphore, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Edge, engine::Engine, expiry, health, limits};
+use crate::{Edge, expiry, health, limits};
 
 /// Returns the router of the ops listener.
 pub fn router(edge: Arc<Edge>) -> Router {
@@ -30,27 +31,27 @@ pub fn router(edge: Arc<Edge>) -> Router {
 }
 
 async fn ready(State(edge): State<Arc<Edge>>) -> Response {
-    if health::serves(edge.engine.as_ref()).await {
+    if health::serves(&edge.consensus).await {
         return "ready\n".into_response();
     }
-    let state = format!("not ready: {}\n", state_name(edge.engine.as_ref()));
+    let state = format!("not ready: {}\n", state_name(&edge.consensus));
     (StatusCode::SERVICE_UNAVAILABLE, state).into_response()
 }
 
-fn state_name(engine: &dyn Engine) -> &'static str {
+fn state_name(consensus: &Consensus) -> &'static str {
     use rookery_consensus::State;
-    match engine.state() {
+    match consensus.local.state() {
         State::Passive(_) => "passive",
         State::Joining => "joining",
-        State::Member if !engine.is_reached() => "no leader reaches this node",
+        State::Member if !consensus.groups.is_reached() => "no leader reaches this node",
         State::Member => "the registry is stale",
         State::Removed => "removed",
     }
 }
 
 async fn metrics_page(State(edge): State<Arc<Edge>>) -> Response {
-    let status = edge.engine.status_local().await;
-    let certificates = expiry::survey(&edge.engine.registry(), edge.clock.wall());
+    let status = edge.consensus.status.status_local();
+    let certificates = expiry::survey(&edge.consensus.local.registry(), edge.clock.wall());
     let page = edge.metrics.encode(&status, &certificates);
     let mut response = page.into_response();
     let kind =

@@ -153,7 +153,7 @@ impl OwnCertificate {
     /// Keeps this node's certificate in sync with the cluster log and the configured certificate source. Runs until the
     /// node stops.
     pub async fn run(self: Arc<Self>) {
-        let mut changes = self.consensus.registry_changes();
+        let mut changes = self.consensus.local.registry_changes();
         loop {
             let stepped = self.step().await;
             let failed = stepped.is_err();
@@ -195,7 +195,7 @@ impl OwnCertificate {
         *self.candidate.lock() = Some(Arc::new(found));
         self.wake.notify_one();
         let waits =
-            self.consensus.registry().replacement().is_some_and(rookery_cluster::is_running);
+            self.consensus.local.registry().replacement().is_some_and(rookery_cluster::is_running);
         Ok((thumbprint, if waits { PollResult::Waiting } else { PollResult::Taken }))
     }
 

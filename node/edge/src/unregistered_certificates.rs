@@ -92,7 +92,7 @@ impl Edge {
         let renew = RenewCertificate { der: certificate.der.to_vec() };
         let command = ClusterCommand { command: Some(Command::RenewCertificate(renew)) };
         let sibling = &found.sibling.registration;
-        match self.engine.propose_as_member(command, context.deadline).await {
+        match self.consensus.proposals.propose_as_member(command, context.deadline).await {
             Ok(_) => tracing::info!(
                 thumbprint = %certificate.thumbprint,
                 follows = %sibling.thumbprint,
@@ -104,7 +104,8 @@ impl Edge {
                 thumbprint = %certificate.thumbprint, %error, "a renewed certificate was not registered"
             ),
         }
-        let fresh = self.engine.fresh(context.deadline).await.map_err(convert::status)?;
+        let fresh =
+            self.consensus.freshness.fresh(context.deadline).await.map_err(convert::status)?;
         Ok(CallContext { at: fresh.at, registry: fresh.registry, ..context })
     }
 

@@ -11,7 +11,7 @@
 //! and exits immediately, because further work could depend on data that was never written.
 
 pub mod commands;
-pub mod engine;
+pub mod layers;
 pub mod router;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -20,7 +20,6 @@ use anyhow::{Context as _, bail};
 use axum::Router;
 use rookery_authz::{DeniedReason, ServerOperation};
 use rookery_base::{
-    clock::{Clock as _, SystemClock},
     config::{Config, Formation},
     fault,
     jobs::Jobs,
@@ -28,32 +27,22 @@ use rookery_base::{
     os::{self, OpenFilesLimit},
     telemetry,
 };
-use rookery_consensus::{Consensus, Denial, Parts, Peers};
-use rookery_crypto::{Keyring, OpenedKeyring, SealingKey};
+use rookery_consensus::{Consensus, Denial, PeerCalls};
 use rookery_edge::{
-    Edge, Node, admin_socket,
-    allowance::Budget,
-    connections::{Bounds, Connections},
-    grpc,
+    admin_socket, grpc,
     listener::{self, Admission, Listener, Refusals, RegistrationCheck, Surface},
-    live::Live,
-    metrics::Metrics,
     ops,
-    own_certificate::{self, IdentityStore, OwnCertificate, Source},
-    unregistered_certificates::Recognition,
+    own_certificate::{self, Source},
 };
-use rookery_pki::{
-    certificates,
-    tls::{self, TlsIdentity},
-};
-use rookery_proto::{Reason, log::v1::Sentinel as SentinelRecord};
-use rookery_raft::{identity::Identity, peer_service};
+use rookery_pki::tls::{self};
+use rookery_proto::Reason;
+use rookery_raft::peer_service;
 use rookery_services::{
     Services,
     background::{self, Background},
-    node_keys::{self, NodeKeys},
+    node_keys::{self},
 };
-use rookery_storage::{Rocks, Room, Sentinel};
+use rookery_storage::Rocks;
 use tokio::{
     net::{TcpListener, UnixListener},
     signal::unix::{SignalKind, signal},
@@ -63,7 +52,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::engine::RaftEngine;
+use self::layers::{Host, Layers, OnFatal};
 
 /// How long shutdown waits for background jobs that finish by themselves.
 const JOBS_END: Duration = Duration::from_secs(1);
@@ -105,7 +94,7 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
 pub fn check(config: &Config) -> anyhow::Result<()> {
     Source::of(&config.tls).read()?;
     config.formation.file.as_deref().map(Formation::load).transpose()?;
-    read_cas(config)?;
+    layers::read_cas(config)?;
     rookery_crypto::check_data_folder(&config.node.data)?;
     let (current, next) = node_keys::sources(&config.encryption)?;
     Ok(rookery_crypto::check_master_key(&config.node.data, &current, next.as_ref())?)
@@ -189,41 +178,6 @@ impl Sockets {
     }
 }
 
-/// The encrypted storage of a data folder.
-struct Storage {
-    store: Arc<Rocks>,
-    room: Arc<Room>,
-    keyring: Arc<Keyring>,
-    /// Whether the keyring was opened with the next master key, as happens during a master key rotation.
-    by_next: bool,
-    sealing: Arc<SealingKey>,
-    kept: IdentityStore,
-    sentinel: Sentinel,
-    /// The sentinel's contents from the previous run.
-    expected: Option<SentinelRecord>,
-}
-
-impl Storage {
-    /// Opens the storage. Blocks the thread. The sentinel is opened before the store, because it shows whether a folder
-    /// without a store is new or has lost its store.
-    fn open(config: &Config) -> anyhow::Result<Self> {
-        let folder = &config.node.data;
-        let (current, next) = node_keys::sources(&config.encryption)?;
-        let OpenedKeyring { keyring, by_next } =
-            rookery_crypto::open_keyring(folder, &current, next.as_ref())?;
-        let room = Arc::new(Room::open(folder, config.storage.reserve_bytes())?);
-        let (sentinel, expected) = Sentinel::open(folder, &keyring)?;
-        let named = |file: &str| format!("{} cannot be used", folder.join(file).display());
-        let sealing = SealingKey::open_or_make(folder, &keyring);
-        let sealing = Arc::new(sealing.with_context(|| named(rookery_crypto::SEALING_KEY_FILE))?);
-        let kept = IdentityStore::open(folder, keyring.clone());
-        let kept = kept.with_context(|| named(own_certificate::KEPT_FILE))?;
-        let cache_bytes = config.storage.cache_bytes(os::memory::usable_bytes().unwrap_or(0));
-        let store = Rocks::open_within(folder, keyring.clone(), room.clone(), cache_bytes)?;
-        Ok(Self { store, room, keyring, by_next, sealing, kept, sentinel, expected })
-    }
-}
-
 /// A running node.
 struct RunningNode {
     consensus: Arc<Consensus>,
@@ -244,106 +198,26 @@ impl RunningNode {
         sockets: Sockets,
         fatal: mpsc::Sender<String>,
     ) -> anyhow::Result<Self> {
-        let source = Source::of(&config.tls);
-        let found = spawn_blocking({
-            let source = source.clone();
-            move || source.read()
-        });
-        let found = found.await?;
-        let formation = config.formation.file.as_deref().map(Formation::load).transpose()?;
-        let configured_cas = read_cas(&config)?;
-        let storage = spawn_blocking({
-            let config = config.clone();
-            move || Storage::open(&config)
-        });
-        let Storage { store, room, keyring, by_next, sealing, mut kept, sentinel, expected } =
-            storage.await??;
-        let member = Identity::load_or_make(store.as_ref())?.is_member();
-        let tls = own_certificate::begin(&mut kept, found, member)?;
-        warn_of_dates(&tls.load());
-        let node = Node {
-            name: config.node.name.clone(),
-            identity: tls.clone(),
-            sealing: sealing.clone(),
-        };
+        let on_fatal: OnFatal = Arc::new(move |why| drop(fatal.try_send(why))); // Only the first reason is reported.
+        let Layers { services, store, formation, .. } =
+            Layers::start(&config, Host::system(open_files), on_fatal.clone()).await?;
         let admin = bind_admin_socket(&config)?; // The folder exists and is locked by now.
-        let sentinel = Arc::new(sentinel);
-        let on_fatal: Arc<dyn Fn(String) + Send + Sync> = {
-            let fatal = fatal.clone();
-            Arc::new(move |why| drop(fatal.try_send(why))) // Only the first reason is reported.
-        };
-        let parts = Parts {
-            config: config.clone(),
-            formation: formation.clone(),
-            configured_cas: configured_cas.clone(),
-            store: store.clone(),
-            room,
-            tls: tls.clone(),
-            clock: Arc::new(SystemClock),
-            sentinel: sentinel.clone(),
-            expected,
-            on_fatal: on_fatal.clone(),
-        };
-        store.on_failure({
-            let fatal = fatal.clone();
-            move |why| drop(fatal.try_send(why.to_owned()))
-        });
-        sentinel.on_failure(move |why| drop(fatal.try_send(why.to_owned())));
-        let consensus = Consensus::start(parts).await?;
-        warn_of_unused_cas(&configured_cas, &consensus.registry());
-        let clock = Arc::new(SystemClock);
-        let own = OwnCertificate::new(
-            consensus.clone(),
-            source,
-            kept,
-            tls.clone(),
-            sealing.clone(),
-            clock,
-        );
-        let keys = NodeKeys::start(node_keys::Parts {
-            config: config.clone(),
-            store: store.clone(),
-            keyring,
-            by_next,
-            sealing,
-            sentinel,
-            own: own.clone(),
-        })?;
         let mut running = Self {
-            consensus: consensus.clone(),
-            store: store.clone(),
+            consensus: services.consensus.clone(),
+            store,
             jobs: Jobs::new(on_fatal),
             clients: CancellationToken::new(),
             client_tasks: Vec::new(),
             peers: CancellationToken::new(),
             peer_tasks: Vec::new(),
         };
-        let metrics = Arc::new(Metrics::default());
-        let live = Arc::new(Live {
-            client: Connections::new(
-                Bounds::CLIENT.within(limits::client_connections_max(open_files)),
-            ),
-            peer: Connections::new(Bounds::PEER.within(limits::peer_connections_max(open_files))),
-            metrics: metrics.clone(),
-        });
-        consensus.serve_with(live.clone());
-        let edge = Arc::new(Edge {
-            engine: Arc::new(RaftEngine { consensus: consensus.clone(), own: own.clone() }),
-            node,
-            clock: Arc::new(SystemClock),
-            metrics,
-            work: Default::default(),
-            recognition: Recognition::default(),
-            live,
-            budget: Budget::new(&config.clients),
-        });
-        let services = Services::new(edge, Some(keys));
         running.serve(&config, sockets, admin, &services, formation)?;
+        let own = services.own_certificate.clone();
         running.peer_tasks.push(tokio::spawn(own.clone().run()));
         running.peer_tasks.push(tokio::spawn(own_certificate::watch(own)));
         tracing::info!(
             node = config.node.name,
-            certificate = %tls.load().thumbprint(),
+            certificate = %services.node.identity.load().thumbprint(),
             client = %config.listen.client,
             peer = %config.listen.peer,
             "started"
@@ -372,7 +246,7 @@ impl RunningNode {
             registered: Some(registered_clients(self.consensus.clone())),
             refusals: None,
         };
-        let service = peer_service::service(Arc::new(Peers(self.consensus.clone())));
+        let service = peer_service::service(Arc::new(PeerCalls(self.consensus.clone())));
         let peer = Listener {
             surface: Surface::Peer,
             tcp: sockets.peer,
@@ -431,35 +305,6 @@ impl RunningNode {
     }
 }
 
-/// Logs an error if the node's certificate has expired. The node still starts, because it needs to run to receive a new
-/// one.
-fn warn_of_dates(identity: &TlsIdentity) {
-    if identity.not_after() < SystemClock.wall() {
-        tracing::error!(
-            thumbprint = %identity.thumbprint(),
-            "this node's certificate has EXPIRED: clients are refused until you replace the file or run `rookery cert \
-             server replace`. The admin socket and peer connections still work"
-        );
-    }
-}
-
-/// Returns the certificates in `tls.ca`.
-fn read_cas(config: &Config) -> anyhow::Result<Vec<Vec<u8>>> {
-    let Some(path) = &config.tls.ca else { return Ok(Vec::new()) };
-    let failed = || format!("cannot read {} (tls.ca)", path.display());
-    certificates::authorities(&std::fs::read(path).with_context(failed)?).with_context(failed)
-}
-
-/// Logs a warning if a change of `tls.ca` has no effect, because the cluster already has its list of CAs.
-fn warn_of_unused_cas(configured: &[Vec<u8>], registry: &rookery_cluster::Registry) {
-    if registry.is_formed() && configured.iter().any(|der| !registry.server_cas.contains(der)) {
-        tracing::warn!(
-            "tls.ca contains a CA that this cluster does not list. The setting applies only when a cluster is \
-             created: add the CA with `rookery cert server ca add`, or remove the setting"
-        );
-    }
-}
-
 fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)> {
     let path = config.admin_socket();
     let listener = admin_socket::bind(&path)
@@ -472,8 +317,8 @@ fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)>
 fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admission {
     Arc::new(move |certificate| {
         let Some(certificate) = certificate else { return false };
-        let registry = consensus.registry();
-        if consensus.is_any_member(&certificate.thumbprint) {
+        let registry = consensus.local.registry();
+        if consensus.peers.is_any_member(&certificate.thumbprint) {
             // Compare the full certificate if it is in the local registry. For a member that is not there yet, the
             // thumbprint match is enough.
             let registered = registry.certificate(&certificate.thumbprint);
@@ -486,15 +331,17 @@ fn members_only(consensus: Arc<Consensus>, formation: Option<Formation>) -> Admi
 
 /// Returns a predicate that checks whether a client's certificate is registered, or will be registered on its first
 /// call under the renewal policy.
-fn registered_clients(consensus: Arc<Consensus>) -> RegistrationCheck {
+pub fn registered_clients(consensus: Arc<Consensus>) -> RegistrationCheck {
     Arc::new(move |certificate| {
-        let registry = consensus.registry();
+        let registry = consensus.local.registry();
         match registry.identity(&certificate.thumbprint) {
             Some(registration) => !registration.disabled,
-            None => {
-                rookery_cluster::renewable(&registry, &certificate.der, consensus.leader_time())
-                    .is_ok()
-            }
+            None => rookery_cluster::renewable(
+                &registry,
+                &certificate.der,
+                consensus.local.leader_time(),
+            )
+            .is_ok(),
         }
     })
 }
@@ -506,7 +353,7 @@ fn note_refused_peers(consensus: Arc<Consensus>) -> Refusals {
             Some(_) => DeniedReason::NotAMember,
             None => DeniedReason::CertificateRequired,
         };
-        consensus.note_denial(Denial {
+        consensus.local.note_denial(Denial {
             operation: ServerOperation::PeerCall.name().to_owned(),
             reason: reason.code().to_owned(),
             rule: ServerOperation::PeerCall.rule_id().to_owned(),
@@ -521,7 +368,7 @@ fn note_refused_peers(consensus: Arc<Consensus>) -> Refusals {
 /// Returns the function that writes an audit record when the admin socket refuses a user.
 fn note_refused_users(consensus: Arc<Consensus>) -> admin_socket::Refusals {
     Arc::new(move |user| {
-        consensus.note_denial(Denial {
+        consensus.local.note_denial(Denial {
             operation: "admin-socket".to_owned(),
             reason: Reason::UserRefused.to_string(),
             remote: user.map_or_else(|| "an unknown user".to_owned(), |user| format!("uid {user}")),

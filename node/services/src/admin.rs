@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rookery_base::names::{self, CertificateName, Thumbprint, ThumbprintPrefix};
 use rookery_cluster::Registry;
 use rookery_consensus::State;
-use rookery_edge::{convert, health};
+use rookery_edge::{convert, health, join_token_text::JoinToken};
 use rookery_pki::certificates::{self, Usage};
 use rookery_proto::{
     admin::v1::{
@@ -43,11 +43,11 @@ impl Service {
         &self,
         _asked: GetNodeStateRequest,
     ) -> Result<GetNodeStateResponse, Status> {
-        let engine = &self.0.engine;
-        let status = engine.status_local().await;
-        let state = engine.state();
+        let consensus = &self.0.consensus;
+        let status = consensus.status.status_local();
+        let state = consensus.local.state();
         let identity = self.0.node.identity.load();
-        let registry = engine.registry();
+        let registry = consensus.local.registry();
         Ok(GetNodeStateResponse {
             ca_pem: Anchors::new(&registry, &identity, self.0.clock.wall()).pem(),
             client_addresses: registry.nodes().map(|node| node.client_address.clone()).collect(),
@@ -86,11 +86,13 @@ impl Service {
                 "must not be the certificate of this node",
             ));
         }
-        let formed = self.0.engine.bootstrap(der, name).await.map_err(convert::status)?;
+        let (consensus, deadline) = (&self.0.consensus, Instant::now() + limits::DEADLINE_DEFAULT);
+        let formed = consensus.bootstrap(der, name.as_str().to_owned(), deadline).await;
+        let formed = formed.map_err(convert::status)?;
         tracing::info!(cluster_id = formed.cluster_id, admin = %thumbprint, "bootstrapped");
         Ok(BootstrapResponse {
-            cluster_id: formed.cluster_id,
-            node_id: formed.node_id.0,
+            cluster_id: formed.cluster_id.clone(),
+            node_id: consensus.local.node_id().0,
             admin_thumbprint: thumbprint.to_string(),
         })
     }
@@ -103,9 +105,13 @@ impl Service {
         rookery_base::config::host_and_port(&request.address)
             .map_err(|why| convert::invalid("address", why))?;
         let text = zeroize::Zeroizing::new(request.token);
-        let token = text.parse().map_err(|why| convert::invalid("token", why))?;
-        let joined = self.0.engine.join(request.address, token).await.map_err(convert::status)?;
-        Ok(JoinClusterResponse { cluster_id: joined.cluster_id, node_id: joined.node_id.0 })
+        let token: JoinToken = text.parse().map_err(|why| convert::invalid("token", why))?;
+        let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
+        let secret = token.expose_secret().to_vec();
+        let joined =
+            self.0.consensus.join(&request.address, token.id, secret, &token.pins, deadline);
+        let (cluster_id, node_id) = joined.await.map_err(convert::status)?;
+        Ok(JoinClusterResponse { cluster_id, node_id: node_id.0 })
     }
 
     /// Registers a certificate on behalf of the node's owner.
@@ -153,7 +159,7 @@ impl Service {
         &self,
         request: RevokeCertificateRequest,
     ) -> Result<RevokeCertificateResponse, Status> {
-        let thumbprint = complete(&self.0.engine.registry(), &request.thumbprint)?;
+        let thumbprint = complete(&self.0.consensus.local.registry(), &request.thumbprint)?;
         let delete =
             log::OwnerDelete { thumbprint: thumbprint.as_bytes().to_vec(), force: request.force };
         self.by_owner(owner_command::Command::Delete(delete)).await?;
@@ -167,7 +173,7 @@ impl Service {
         request: ExportRecoveryRequest,
     ) -> Result<ExportRecoveryResponse, Status> {
         let force = request.force;
-        let keys = self.0.keys.clone().ok_or_else(node_keys::no_keys)?;
+        let keys = self.0.keys.clone();
         let before = keys.exported().map_err(|error| node_keys::status(&error))?;
         if before.is_some() && !force {
             return Err(node_keys::status(&node_keys::Error::Exported));
@@ -207,7 +213,7 @@ impl Service {
     }
 
     async fn as_member(&self, command: Command) -> Result<(), Status> {
-        match self.0.engine.state() {
+        match self.0.consensus.local.state() {
             State::Member => {}
             state @ (State::Passive(_) | State::Joining | State::Removed) => {
                 return Err(convert::not_serving(&state));
@@ -216,7 +222,7 @@ impl Service {
         let command = log::ClusterCommand { command: Some(command) };
         rookery_cluster::check(&command).map_err(convert::refusal)?;
         let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
-        let applied = self.0.engine.propose_as_member(command, deadline).await;
+        let applied = self.0.consensus.proposals.propose_as_member(command, deadline).await;
         applied.map(drop).map_err(convert::status)
     }
 
@@ -228,12 +234,12 @@ impl Service {
             State::Removed => {
                 "the node was removed from its cluster; its data folder can no longer be used"
             }
-            State::Member if health::serves(self.0.engine.as_ref()).await => "",
+            State::Member if health::serves(&self.0.consensus).await => "",
             State::Member => {
-                let status = self.0.engine.status_local().await;
+                let status = self.0.consensus.status.status_local();
                 if status.disk_full && !status.disk_reserve_held {
                     "the node's disk is full, so its certificate registry may be stale"
-                } else if !self.0.engine.is_reached() {
+                } else if !self.0.consensus.groups.is_reached() {
                     "no leader reaches this node; check that a majority of the nodes is running, and that they can \
                      connect to the address in advertise.peer"
                 } else {

@@ -69,7 +69,7 @@ impl Service {
             .field(&[u8::from(request.oldest_first)]);
         let start = page_start(&binding, &request.page_token)?;
         let start = start.map(|position| sequence(&position)).transpose()?;
-        let view = self.services.engine.audit(permit, context.deadline).await;
+        let view = self.services.consensus.audit.view(&permit, context.deadline).await;
         let view = view.map_err(convert::status)?;
         let page = Page { size, filter, oldest_first: request.oldest_first };
         let looked = spawn_blocking(move || page.read_records(&view, start)).await;
@@ -89,7 +89,7 @@ impl Service {
         let filter = Filter::parse(request.filter.as_ref().unwrap_or(&Default::default()))?;
         let after = match request.after_sequence {
             0 => {
-                let view = self.services.engine.audit(permit, context.deadline).await;
+                let view = self.services.consensus.audit.view(&permit, context.deadline).await;
                 view.map_err(convert::status)?.head().sequence
             }
             given => given,
@@ -110,7 +110,7 @@ impl Service {
         let Call { permit, context, .. } = call;
         let walk = self.walks.clone().try_acquire_owned();
         let walk = walk.map_err(|_| busy("audit log scans"))?;
-        let view = self.services.engine.audit(permit, context.deadline).await;
+        let view = self.services.consensus.audit.view(&permit, context.deadline).await;
         let view = Arc::new(view.map_err(convert::status)?);
         let walked = spawn_blocking({
             let view = view.clone();
@@ -120,7 +120,7 @@ impl Service {
             }
         });
         let walked = walked.await.map_err(lost)?;
-        let heads = self.services.engine.audit_heads(&view).await;
+        let heads = self.services.consensus.audit.peer_heads(&view).await;
         let own = self.services.node.identity.load().thumbprint();
         let node_id = context.registry.member(&own).map_or(0, |node| node.id);
         Ok(walks::verify_response(node_id, walked, heads))
@@ -136,7 +136,7 @@ impl Service {
         let walk = self.walks.clone().try_acquire_owned();
         let walk = walk.map_err(|_| busy("audit log scans"))?;
         self.services.audited_as(&context, Some(id), operation, "audit log", "").await?;
-        let view = self.services.engine.audit(permit, context.deadline).await;
+        let view = self.services.consensus.audit.view(&permit, context.deadline).await;
         let view = view.map_err(convert::status)?;
         let own = self.services.node.identity.load();
         let node_id = context.registry.member(&own.thumbprint()).map_or(0, |node| node.id);
@@ -258,14 +258,14 @@ impl Tail {
     /// Runs until the reader disconnects, loses access or is too slow. Access is checked before each batch, and every
     /// second if there are no new records.
     async fn run(mut self) -> Result<(), Status> {
-        let mut changes = self.edge.engine.audit_changes();
+        let mut changes = self.edge.consensus.local.audit_changes();
         loop {
             changes.mark_unchanged();
             let deadline = Deadline(Instant::now() + limits::FRESHNESS_WAIT);
             self.extensions.insert(deadline);
             let operation = ServerOperation::ViewAudit;
             let (permit, _) = self.edge.decide_extensions(&self.extensions, operation).await?;
-            let view = self.edge.engine.audit_here(&permit).map_err(convert::status)?;
+            let view = self.edge.consensus.audit.view_here(&permit).map_err(convert::status)?;
             if self.pass_on(view).await? {
                 continue;
             }

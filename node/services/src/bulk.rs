@@ -245,7 +245,8 @@ pub(super) async fn propose(
         return Ok(Err(refusal));
     }
     let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
-    let applied = services.engine.propose_database(permit, id, command, deadline).await;
+    let applied =
+        services.consensus.proposals.propose_database(permit, id, command, deadline).await;
     let refusal = match applied.map(|applied| applied.outcome) {
         Ok(Some(applied::Outcome::Database(outcome))) => return Ok(Ok(outcome)),
         Ok(Some(applied::Outcome::Refusal(refusal))) => refusal,

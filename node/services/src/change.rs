@@ -134,7 +134,7 @@ impl Feed {
     /// Waits until the database may have changed since the last read.
     async fn wait_for_entries(&self) {
         sleep_until(self.last_read + limits::FEED_READ_INTERVAL_MIN).await;
-        let Some(mut replica) = self.services.engine.watch_replica(self.database) else {
+        let Some(mut replica) = self.services.consensus.groups.watch_replica(self.database) else {
             return sleep(limits::FEED_POLL_INTERVAL).await;
         };
         // If the replica has stopped, the next read reports why.
@@ -144,7 +144,7 @@ impl Feed {
     /// Reads the next changes and advances the cursor.
     async fn read(&mut self) -> Result<Response<WatchChangesResponse>, Status> {
         self.last_read = Instant::now();
-        let replica = self.services.engine.watch_replica(self.database);
+        let replica = self.services.consensus.groups.watch_replica(self.database);
         // The local replica may be behind the cursor if another node served the last read.
         self.request.stale_ok = self.last_read < self.next_linearizable
             && replica.is_some_and(|replica| replica.borrow().index >= self.index);

@@ -51,7 +51,8 @@ impl Service {
         let Call { message: request, permit, context, .. } = call;
         let id = request_id(&request.request_id)?;
         let command = command(0, request.configuration, request.expected_revision)?;
-        let applied = self.0.engine.propose_cluster(permit, id, command, context.deadline).await;
+        let applied =
+            self.0.consensus.proposals.propose_cluster(permit, id, command, context.deadline).await;
         Ok(SetClientConfigurationResponse { revision: new_revision(applied)? })
     }
 
@@ -65,7 +66,8 @@ impl Service {
             command(permit.database().0, request.configuration, request.expected_revision)?;
         let applied = self
             .0
-            .engine
+            .consensus
+            .proposals
             .propose_cluster_for_database(&permit, id, command, context.deadline)
             .await;
         Ok(SetDatabaseClientConfigurationResponse { revision: new_revision(applied)? })

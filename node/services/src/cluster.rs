@@ -11,7 +11,6 @@ use rookery_edge::{
     join_token_text::{JoinToken, SECRET_BYTES, secret_digest},
 };
 use rookery_proto::{
-    Reason,
     cluster::v1::{
         CreateJoinTokenRequest, CreateJoinTokenResponse, DatabasePlacement, DemoteNodeRequest,
         DemoteNodeResponse, GetStatusRequest, GetStatusResponse, GetTopologyRequest,
@@ -24,7 +23,7 @@ use rookery_proto::{
     log::v1::{self as log, cluster_command::Command},
     peer::v1::leader_call::Action,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{Services, limits, propose, request_id, unexpected_outcome};
 
@@ -41,7 +40,7 @@ impl Service {
         call: Call<GetTopologyRequest>,
     ) -> Result<GetTopologyResponse, Status> {
         let Call { context, .. } = call;
-        let status = self.0.engine.status_local().await;
+        let status = self.0.consensus.status.status_local();
         let nodes = self.members(&context.registry).into_iter();
         // Clear the fields that only joining nodes need.
         let public = |node| Node { incarnation: Vec::new(), other_thumbprints: Vec::new(), ..node };
@@ -59,9 +58,9 @@ impl Service {
     ) -> Result<GetStatusResponse, Status> {
         let Call { message: request, context, .. } = call;
         let nodes = if request.local_only {
-            vec![self.0.engine.status_local().await]
+            vec![self.0.consensus.status.status_local()]
         } else {
-            self.0.engine.status_all(context.deadline).await
+            self.0.consensus.status.status_all(context.deadline).await
         };
         let cluster_id = context.registry.cluster_id.clone();
         let lacking =
@@ -109,7 +108,7 @@ impl Service {
         call: Call<ListJoinTokensRequest>,
     ) -> Result<ListJoinTokensResponse, Status> {
         let Call { permit, context, .. } = call;
-        let tokens = self.0.engine.join_tokens(permit, context.deadline).await;
+        let tokens = self.0.consensus.groups.join_tokens(&permit, context.deadline).await;
         let tokens = tokens.map_err(convert::status)?.into_iter();
         let open = tokens.filter(|token| token.expires_unix_ms > context.at.0);
         let tokens = open
@@ -142,7 +141,7 @@ impl Service {
         let log::cluster_outcome::Outcome::Node(joined) = outcome else {
             return Err(unexpected_outcome());
         };
-        let registry = self.0.engine.registry();
+        let registry = self.0.consensus.local.registry();
         Ok(JoinResponse {
             cluster_id: registry.cluster_id.clone(),
             node_id: joined.id,
@@ -173,9 +172,12 @@ impl Service {
         let id = request_id(&request.request_id)?; // A retry is harmless, because promoting a voter has no effect.
         let node = member(request.node_id, &context)?;
         let (group, action) = (GroupId::CLUSTER, Action::Promote(node.0));
-        let engine = &self.0.engine;
-        let promoted = engine.ask_leader(permit, group, action, Some(id), context.deadline).await;
-        self.with_leader_hint(promoted, group).await?;
+        let consensus = &self.0.consensus;
+        let promoted = consensus
+            .leader_calls
+            .ask_leader(&permit, group, action, Some(id), context.deadline)
+            .await;
+        promoted.map_err(convert::status)?;
         Ok(PromoteNodeResponse {})
     }
 
@@ -187,9 +189,12 @@ impl Service {
         let id = request_id(&request.request_id)?; // A retry is harmless, because demoting a learner has no effect.
         let node = member(request.node_id, &context)?;
         let (group, action) = (GroupId::CLUSTER, Action::Demote(node.0));
-        let engine = &self.0.engine;
-        let demoted = engine.ask_leader(permit, group, action, Some(id), context.deadline).await;
-        self.with_leader_hint(demoted, group).await?;
+        let consensus = &self.0.consensus;
+        let demoted = consensus
+            .leader_calls
+            .ask_leader(&permit, group, action, Some(id), context.deadline)
+            .await;
+        demoted.map_err(convert::status)?;
         Ok(DemoteNodeResponse {})
     }
 
@@ -200,9 +205,10 @@ impl Service {
         let Call { message: request, permit, context, .. } = call;
         let group = group(&request.group, &context)?;
         let to = member(request.node_id, &context)?;
-        let (engine, action) = (&self.0.engine, Action::Transfer(to.0));
-        let moved = engine.ask_leader(permit, group, action, None, context.deadline).await;
-        self.with_leader_hint(moved, group).await?;
+        let (consensus, action) = (&self.0.consensus, Action::Transfer(to.0));
+        let moved =
+            consensus.leader_calls.ask_leader(&permit, group, action, None, context.deadline).await;
+        moved.map_err(convert::status)?;
         Ok(TransferLeaderResponse {})
     }
 
@@ -214,7 +220,7 @@ impl Service {
         let Call { message: request, permit, context, .. } = call;
         let group = group(&request.group, &context)?;
         self.0.audited(&context, operation, &format!("group {group}"), "").await?;
-        let built = self.0.engine.trigger_snapshot(permit, group, context.deadline).await;
+        let built = self.0.consensus.groups.snapshot(&permit, group, context.deadline).await;
         let snapshot_index = built.map_err(convert::status)?;
         Ok(TriggerSnapshotResponse { snapshot_index })
     }
@@ -223,51 +229,7 @@ impl Service {
 impl Service {
     /// Returns the members with their roles in the cluster group, as known to this node.
     fn members(&self, registry: &Registry) -> Vec<Node> {
-        registry.nodes().filter_map(|node| self.0.engine.member(NodeId(node.id))).collect()
-    }
-
-    /// Converts an error from a leader-only operation. Names the leader if it is a different node.
-    fn led_elsewhere(
-        &self,
-        error: rookery_consensus::Error,
-        group: GroupId,
-        leader: u64,
-    ) -> Status {
-        let rookery_consensus::Error::NotLeader = error else { return convert::status(error) };
-        let Some(node) = self.0.engine.member(NodeId(leader)) else {
-            return convert::status(rookery_consensus::Error::NoLeader);
-        };
-        convert::Answer::new(
-            Code::Unavailable,
-            Reason::NotLeader,
-            format!(
-                "This operation must run on the group leader. Connect to node {} at {}.",
-                node.name, node.client_address
-            ),
-        )
-        .with("group_id", group)
-        .with("leader_id", node.id)
-        .with("leader_address", node.client_address)
-        .retry()
-        .status()
-    }
-
-    /// Returns the ID of a group's leader, or 0 if this node does not know it.
-    async fn leader(&self, group: GroupId) -> u64 {
-        let status = self.0.engine.status_local().await;
-        let groups = status.groups.iter();
-        groups.filter(|status| status.group_id == group.0).map(|status| status.leader_id).sum()
-    }
-
-    async fn with_leader_hint<T>(
-        &self,
-        result: Result<T, rookery_consensus::Error>,
-        group: GroupId,
-    ) -> Result<T, Status> {
-        match result {
-            Ok(done) => Ok(done),
-            Err(error) => Err(self.led_elsewhere(error, group, self.leader(group).await)),
-        }
+        registry.nodes().filter_map(|node| self.0.consensus.status.node(NodeId(node.id))).collect()
     }
 }
 

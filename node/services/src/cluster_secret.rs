@@ -17,8 +17,9 @@
 
 use rookery_base::names::Thumbprint;
 use rookery_cluster::Registry;
+use rookery_consensus::Consensus;
 use rookery_crypto::{ClusterSecret, SealingKey, SealingPublicKey};
-use rookery_edge::{convert, engine::Engine};
+use rookery_edge::convert;
 use rookery_proto::{
     Reason,
     log::v1::{
@@ -73,15 +74,15 @@ impl From<Error> for Status {
 
 /// This node's handle to the cluster secrets.
 pub(crate) struct Secrets<'a> {
-    engine: &'a dyn Engine,
+    consensus: &'a Consensus,
     sealing: &'a SealingKey,
 }
 
 impl<'a> Secrets<'a> {
     /// Creates a handle that decrypts secrets with this node's sealing key.
     #[must_use]
-    pub(crate) fn new(engine: &'a dyn Engine, sealing: &'a SealingKey) -> Self {
-        Self { engine, sealing }
+    pub(crate) fn new(consensus: &'a Consensus, sealing: &'a SealingKey) -> Self {
+        Self { consensus, sealing }
     }
 
     /// Returns the secret for encrypting new data. Creates it on first use.
@@ -89,11 +90,11 @@ impl<'a> Secrets<'a> {
     /// # Errors
     /// Returns an [`Error`] if the secret cannot be created or decrypted.
     pub(crate) async fn current(&self, deadline: Instant) -> Result<ClusterSecret, Error> {
-        let registry = self.engine.fresh(deadline).await?.registry;
+        let registry = self.consensus.freshness.fresh(deadline).await?.registry;
         if registry.current_cluster_secret().is_none() {
             self.make(&registry, 0, deadline).await?;
         }
-        let registry = self.engine.fresh(deadline).await?.registry;
+        let registry = self.consensus.freshness.fresh(deadline).await?.registry;
         let record = registry.current_cluster_secret().ok_or(Error::NotSealedHere(0))?;
         self.open(&registry, record)
     }
@@ -161,7 +162,7 @@ impl<'a> Secrets<'a> {
 
     async fn put(&self, command: Command, deadline: Instant) -> Result<(), Error> {
         let command = ClusterCommand { command: Some(command) };
-        match self.engine.propose_as_member(command, deadline).await {
+        match self.consensus.proposals.propose_as_member(command, deadline).await {
             Ok(_) => Ok(()),
             Err(rookery_consensus::Error::Refused(why)) if why.reason == Reason::Concurrency => {
                 Ok(())
@@ -175,7 +176,7 @@ impl<'a> Secrets<'a> {
     /// # Errors
     /// Returns an [`Error`] if a step failed. The next round retries it.
     pub(crate) async fn tend(&self) -> Result<(), Error> {
-        let registry = self.engine.registry();
+        let registry = self.consensus.local.registry();
         let Some(current) = registry.current_cluster_secret() else { return Ok(()) };
         if !self.is_responsible(current).await {
             return Ok(());
@@ -209,7 +210,7 @@ impl<'a> Secrets<'a> {
     /// Returns whether this node is responsible for maintaining the secret. The leader is responsible if it has the
     /// secret. Otherwise, any member that has the secret is.
     async fn is_responsible(&self, current: &ClusterSecretRecord) -> bool {
-        let status = self.engine.status_local().await;
+        let status = self.consensus.status.status_local();
         let me = status.node.as_ref().map_or(0, |node| node.id);
         let leader = status.groups.iter().find(|group| group.group == "cluster");
         let leader = leader.map_or(0, |group| group.leader_id);

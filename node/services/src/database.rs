@@ -60,7 +60,7 @@ impl Service {
         let outcome = propose(&self.0, permit, &context, id, command).await?;
         let record = database_of(outcome)?;
         self.await_leader(&record, &context).await;
-        let record = Some(self.record(&record, &self.0.engine.registry()));
+        let record = Some(self.record(&record, &self.0.consensus.local.registry()));
         Ok(CreateDatabaseResponse { record })
     }
 
@@ -112,7 +112,7 @@ impl Service {
         let name = name(&request.name)?;
         let record = context.registry.database(&name);
         let record = record.ok_or_else(|| convert::not_found("database", &name))?;
-        let nodes = self.0.engine.status_all(context.deadline).await;
+        let nodes = self.0.consensus.status.status_all(context.deadline).await;
         let members = database_group::members(&context.registry, record, &nodes);
         let record = Some(self.record(record, &context.registry));
         let record = record.map(|record| DatabaseRecord { members, ..record });
@@ -245,7 +245,7 @@ impl Service {
             };
             let look = until.min(Instant::now() + Duration::from_secs(1));
             let Ok(mut read) = PendingRead::new(&request, &permit) else { return };
-            match self.0.engine.read(&permit, &mut read, look).await {
+            match self.0.consensus.reads.read(&permit, &mut read, look).await {
                 Ok(()) | Err(rookery_consensus::Error::Refused(_)) => return, // The group has responded.
                 Err(_) => sleep(LEADER_INTERVAL).await,
             }

@@ -30,12 +30,16 @@ impl Services {
     ) -> Result<(DatabaseOutcome, Option<Position>), Status> {
         let id = request_id(id)?;
         rookery_database::check(&command).map_err(to_status)?;
-        let applied =
-            match self.engine.propose_database(permit, id, command, context.deadline).await {
-                Ok(applied) => applied,
-                Err(rookery_consensus::Error::Refused(refusal)) => return Err(to_status(*refusal)),
-                Err(error) => return Err(convert::status(error)),
-            };
+        let applied = match self
+            .consensus
+            .proposals
+            .propose_database(permit, id, command, context.deadline)
+            .await
+        {
+            Ok(applied) => applied,
+            Err(rookery_consensus::Error::Refused(refusal)) => return Err(to_status(*refusal)),
+            Err(error) => return Err(convert::status(error)),
+        };
         let position =
             Position { index: applied.index, registry_revision: applied.registry_revision };
         match applied.outcome {

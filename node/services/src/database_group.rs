@@ -131,7 +131,7 @@ impl Service {
         if record.change().is_some() || before == after || after.voters.is_empty() {
             return Ok(());
         }
-        let nodes = self.services().engine.status_all(context.deadline).await;
+        let nodes = self.services().consensus.status.status_all(context.deadline).await;
         let is_up = |id| reachable(&nodes, id).is_some();
         if before.has_quorum(is_up) && after.has_quorum(is_up) {
             return Ok(());
@@ -175,7 +175,7 @@ impl Services {
         // Wait briefly for the final state.
         let until = context.deadline.min(Instant::now() + limits::GROUP_STEP_TIMEOUT);
         loop {
-            let change = find(&self.engine.registry(), database, operation);
+            let change = find(&self.consensus.local.registry(), database, operation);
             let next = Instant::now() + limits::GROUP_STEP_INTERVAL;
             if next >= until || change.as_ref().is_none_or(|it| it.ended_unix_ms != 0) {
                 return Ok(change);

@@ -40,8 +40,13 @@ impl Service {
         let request =
             rookery_query::Request::new(message, (&permit).into()).map_err(convert::refusal)?;
         let (unread, deadline) = (context.connection.unread.clone(), context.deadline);
-        let messages =
-            self.0.engine.query(&permit, request, deadline).await.map_err(convert::status)?;
+        let messages = self
+            .0
+            .consensus
+            .reads
+            .query(&permit, request, deadline)
+            .await
+            .map_err(convert::status)?;
         let reserved = messages.then(move |message| {
             let unread = unread.clone();
             async move {

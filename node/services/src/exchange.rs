@@ -37,7 +37,8 @@ impl Service {
         self.0.audited(context, ServerOperation::ExportDatabase, &target, details).await?;
         let messages = self
             .0
-            .engine
+            .consensus
+            .reads
             .export(&call.permit, format, context.deadline)
             .await
             .map_err(convert::status)?;

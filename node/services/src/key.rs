@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::{
     Services,
-    node_keys::{Error, NodeKeys, no_keys, status},
+    node_keys::{Error, status},
 };
 
 service! {
@@ -31,7 +31,7 @@ impl Service {
         call: Call<GetKeyStatusRequest>,
     ) -> Result<GetKeyStatusResponse, Status> {
         let Call { context, .. } = call;
-        let (keys, registry) = (self.keys()?, context.registry);
+        let (keys, registry) = (self.0.keys.clone(), context.registry);
         let status = self.blocking(move || keys.status(|group| group_name(&registry, group)));
         status.await
     }
@@ -42,7 +42,7 @@ impl Service {
     ) -> Result<RotateMasterKeyResponse, Status> {
         let operation = ServerOperation::RotateKey;
         let Call { context, .. } = call;
-        let keys = self.keys()?;
+        let keys = self.0.keys.clone();
         self.0.audited(&context, operation, &self.0.node.name, "master key").await?;
         self.blocking(move || keys.rotate_master()).await
     }
@@ -53,7 +53,7 @@ impl Service {
     ) -> Result<RotateDataKeyResponse, Status> {
         let operation = ServerOperation::RotateKey;
         let Call { message: request, context, .. } = call;
-        let keys = self.keys()?;
+        let keys = self.0.keys.clone();
         let (subject, words) = subject(&request, &context.registry)?;
         if let Subject::Group(group) = subject
             && !keys.holds(group)
@@ -71,10 +71,6 @@ impl Service {
 }
 
 impl Service {
-    fn keys(&self) -> Result<Arc<NodeKeys>, Status> {
-        self.0.keys.clone().ok_or_else(no_keys)
-    }
-
     /// Runs `work` on a separate thread, because it may wait for a disk, a command or a user.
     async fn blocking<T: Send + 'static>(
         &self,

@@ -78,6 +78,7 @@ use rookery_edge::{
     Edge, convert,
     database_streams::StreamSlots,
     decision::{CallContext, DatabaseCall},
+    own_certificate::OwnCertificate,
     unread::Room,
 };
 use rookery_proto::{
@@ -95,8 +96,10 @@ use self::{node_keys::NodeKeys, second_factor::code_checks::CodeChecks};
 pub struct Services {
     /// The edge layer, with the access checks and the layers below.
     pub edge: Arc<Edge>,
-    /// The keys of this node. `None` only in tests, where a node may have no data folder.
-    pub keys: Option<Arc<NodeKeys>>,
+    /// The keys of this node.
+    pub keys: Arc<NodeKeys>,
+    /// The certificate of this node.
+    pub own_certificate: Arc<OwnCertificate>,
     /// Second-factor code checks in progress.
     pub code_checks: Arc<CodeChecks>,
     /// Open database streams.
@@ -112,10 +115,15 @@ pub struct Services {
 impl Services {
     /// Creates the services of a node.
     #[must_use]
-    pub fn new(edge: Arc<Edge>, keys: Option<Arc<NodeKeys>>) -> Arc<Self> {
+    pub fn new(
+        edge: Arc<Edge>,
+        keys: Arc<NodeKeys>,
+        own_certificate: Arc<OwnCertificate>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             edge,
             keys,
+            own_certificate,
             code_checks: Arc::default(),
             stream_slots: Arc::default(),
             feed_pacer: change::Pacer::default(),
@@ -140,7 +148,7 @@ impl Services {
                 return Ok(Response::new(answer));
             }
             let mut read = PendingRead::new(&call.message, permit).map_err(invalid_read)?;
-            let answered = self.engine.read(permit, &mut read, context.deadline).await;
+            let answered = self.consensus.reads.read(permit, &mut read, context.deadline).await;
             answered.map_err(convert::status)?;
             let mut answer = read.into_response().ok_or_else(unexpected_outcome)?;
             call.message.add_group_changes(&mut answer, changes);
@@ -220,7 +228,8 @@ async fn propose_renamed(
     };
     let command = ClusterCommand { command: Some(command) };
     check(&command).map_err(refused)?;
-    let proposed = edge.engine.propose_cluster(permit, id, command, context.deadline).await;
+    let proposed =
+        edge.consensus.proposals.propose_cluster(permit, id, command, context.deadline).await;
     let applied = match proposed {
         Ok(applied) => applied,
         Err(rookery_consensus::Error::Refused(refusal)) => return Err(refused(*refusal)),

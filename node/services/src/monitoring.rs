@@ -131,7 +131,7 @@ impl Service {
     /// Returns all members, or only this node, sorted by ID.
     fn nodes(&self, context: &CallContext, local_only: bool) -> Vec<NodeId> {
         if local_only {
-            return vec![self.0.engine.node_id()];
+            return vec![self.0.consensus.local.node_id()];
         }
         context.registry.nodes().map(|node| NodeId(node.id)).collect()
     }
@@ -161,10 +161,10 @@ impl Service {
         nodes: Vec<NodeId>,
         call: impl Fn(NodeId) -> Ask,
     ) -> Vec<(NodeId, Result<Answer, Silence>)> {
-        let own = self.0.engine.node_id();
+        let own = self.0.consensus.local.node_id();
         let others = nodes.iter().filter(|node| **node != own);
         let others = others.map(|node| (*node, LocalCall { call: Some(call(*node)) })).collect();
-        let response = self.0.engine.ask_nodes(permit, others, context.deadline).await;
+        let response = self.0.consensus.peers.ask_nodes(permit, others, context.deadline).await;
         let mut response = response.into_iter();
         let answer = |node: NodeId| {
             let response = match node == own {

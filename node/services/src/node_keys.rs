@@ -371,13 +371,3 @@ fn sentence(words: &str) -> String {
     let first = letters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(letters).chain(['.']).collect()
 }
-
-/// Returns the error for a node without a data folder. Occurs only in tests.
-pub fn no_keys() -> Status {
-    convert::Answer::new(
-        Code::FailedPrecondition,
-        Reason::NoKeys,
-        "This node has no encryption keys.",
-    )
-    .status()
-}

@@ -208,7 +208,11 @@ impl Services {
         }
         let request = GetOperationRequest { database: database.to_owned(), id: id.to_owned() };
         let mut read = PendingRead::new(&request, &permit).map_err(convert::refusal)?;
-        self.engine.read(&permit, &mut read, context.deadline).await.map_err(convert::status)?;
+        self.consensus
+            .reads
+            .read(&permit, &mut read, context.deadline)
+            .await
+            .map_err(convert::status)?;
         read.into_response().and_then(|it| it.operation).ok_or_else(unexpected_outcome)
     }
 }

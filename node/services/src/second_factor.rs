@@ -52,7 +52,7 @@ impl Service {
         rookery_crypto::random(&mut *random)
             .map_err(|why| convert::internal("The random number generator failed", why))?;
         let enrolment = Enrolment::new(&random);
-        let secrets = Secrets::new(self.0.engine.as_ref(), &self.0.node.sealing);
+        let secrets = Secrets::new(&self.0.consensus, &self.0.node.sealing);
         let secret = secrets.current(context.deadline).await?;
         let enrol = log::EnrolSecondFactor {
             thumbprint: thumbprint.as_bytes().to_vec(),
@@ -267,9 +267,9 @@ async fn open_session(
 ) -> Result<NewSession, Status> {
     let _one_at_a_time = services.code_checks.begin(holder).ok_or_else(busy)?;
     // Read the registry only now, so that it includes the result of the previous code check.
-    let fresh = services.engine.fresh(deadline).await.map_err(convert::status)?;
+    let fresh = services.consensus.freshness.fresh(deadline).await.map_err(convert::status)?;
     let record = in_force(&fresh, &holder, &wish)?;
-    let secrets = Secrets::new(services.engine.as_ref(), &services.node.sealing);
+    let secrets = Secrets::new(&services.consensus, &services.node.sealing);
     let content = secrets.open_factor(&fresh.registry, record)?;
     let Some(proof) = matching(&content, &wish.proof, record, fresh.at)? else {
         return Err(wrong_code(services, &holder, deadline).await);
@@ -389,6 +389,6 @@ async fn as_member(
     deadline: Instant,
 ) -> Result<Outcome, Status> {
     let command = ClusterCommand { command: Some(command) };
-    let applied = services.engine.propose_as_member(command, deadline).await;
+    let applied = services.consensus.proposals.propose_as_member(command, deadline).await;
     outcome(applied.map_err(convert::status)?)
 }

@@ -452,7 +452,7 @@ impl Service {
         };
         // Use the latest registry, because the certificate may have a grant for a database that was created after the
         // call was authorized.
-        let registry = self.0.engine.registry();
+        let registry = self.0.consensus.local.registry();
         certificate_view::record(record, &registry, context.at)
     }
 }

@@ -93,7 +93,7 @@ impl Service {
         // request ID.
         let command = Command::StartCertificateReplacement(start);
         let outcome = propose(&self.0, permit, &context, RequestId::random(), command).await?;
-        let replacement = replacement_of(outcome, &self.0.engine.registry())?;
+        let replacement = replacement_of(outcome, &self.0.consensus.local.registry())?;
         Ok(ReplaceServerCertificatesResponse { unchanged: false, replacement: Some(replacement) })
     }
 
@@ -121,7 +121,7 @@ impl Service {
         let abort = log::AbortCertificateReplacement { id: running.id.clone() };
         let command = Command::AbortCertificateReplacement(abort);
         let outcome = propose(&self.0, permit, &context, id, command).await?;
-        let replacement = replacement_of(outcome, &self.0.engine.registry())?;
+        let replacement = replacement_of(outcome, &self.0.consensus.local.registry())?;
         let replacement = Some(replacement);
         Ok(AbortServerCertificateReplacementResponse { replacement })
     }
@@ -131,9 +131,9 @@ impl Service {
         call: Call<ReloadServerCertificateRequest>,
     ) -> Result<ReloadServerCertificateResponse, Status> {
         let operation = ServerOperation::ReloadServerCertificate;
-        let Call { permit, context, .. } = call;
+        let Call { context, .. } = call;
         self.0.audited(&context, operation, &self.0.node.name, "").await?;
-        let looked = self.0.engine.reload_certificate(permit).await;
+        let looked = self.0.own_certificate.poll_source().await;
         let (thumbprint, looked) = looked.map_err(|error| {
             let message = format!("Cannot load this node's certificate: {error}.");
             convert::Answer::new(Code::FailedPrecondition, Reason::CertificateSource, message)

@@ -19,6 +19,6 @@ mod sentinel;
 
 pub use counts::operation_counts;
 pub use rocks::{FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Walk, verify};
-pub use room::{Level, RESERVE_FILE, Room};
+pub use room::{Level, Probe, RESERVE_FILE, Room, free_bytes};
 pub use rotation::{Phase, Progress, Rotation, Subject};
 pub use sentinel::Sentinel;

@@ -69,6 +69,9 @@ pub struct Look {
     pub reserve_held: bool,
 }
 
+/// Returns the free space of the file system that holds a folder, in bytes.
+pub type Probe = Box<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
+
 /// The free space monitor for one data folder.
 pub struct Room {
     folder: PathBuf,
@@ -84,8 +87,7 @@ pub struct Room {
     unflushed_bytes: AtomicU64,
     /// The sum of all [`Claim`]s.
     claimed_bytes: Arc<AtomicU64>,
-    /// Returns the file system's free space in bytes. Replaced in tests.
-    probe: Box<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>,
+    probe: Probe,
 }
 
 impl Room {
@@ -113,11 +115,11 @@ impl Room {
         }
     }
 
-    fn with_probe(
-        folder: &Path,
-        reserve_bytes: u64,
-        probe: Box<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>,
-    ) -> Result<Self> {
+    /// Same as [`Room::open`], but gets the free space from `probe`.
+    ///
+    /// # Errors
+    /// Same as for [`Room::open`].
+    pub fn with_probe(folder: &Path, reserve_bytes: u64, probe: Probe) -> Result<Self> {
         let path = folder.join(RESERVE_FILE);
         let held = is_allocated(&path, reserve_bytes).map_err(|error| failed(&path, &error))?;
         if !held {
@@ -332,7 +334,10 @@ fn failed(path: &Path, error: &io::Error) -> Error {
 }
 
 /// Returns the number of bytes available to non-root users.
-fn free_bytes(folder: &Path) -> io::Result<u64> {
+///
+/// # Errors
+/// The file system fails.
+pub fn free_bytes(folder: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(folder)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -17,11 +17,7 @@
 //!
 //! A crash loses the last second of denials. A graceful shutdown writes them to the audit log first.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use rookery_authz::DeniedReason;
@@ -30,9 +26,10 @@ use rookery_proto::{
     Reason,
     log::v1::{self as log, ClusterCommand, RecordDenials, cluster_command},
 };
+use tokio::time::Instant;
 
 use crate::{
-    Consensus, Error, State, limits,
+    AuditLog, Error, LocalNode, State, limits,
     proposals::budget::{Budget, Rate},
 };
 
@@ -312,7 +309,7 @@ fn cut(mut text: String) -> String {
     text
 }
 
-impl Consensus {
+impl LocalNode {
     /// Records a denial for the audit log. Never waits. Does nothing if there is no cluster.
     pub fn note_denial(&self, denial: Denial) {
         let registry = self.cluster.registry();
@@ -321,9 +318,11 @@ impl Consensus {
             self.denials.note(cut_early(denial), registered, self.clock.wall());
         }
     }
+}
 
+impl AuditLog {
     /// Writes the recorded denials about every second. Runs on every member until the node stops.
-    pub(crate) async fn write_denials(self: Arc<Self>) {
+    pub(crate) async fn write_denials(&self) {
         let mut under_way = None;
         loop {
             tokio::time::sleep(limits::DENIALS_INTERVAL).await;
@@ -336,7 +335,7 @@ impl Consensus {
         let batch = match under_way {
             Some(batch) => batch,
             None => {
-                let denials = self.denials.take(self.clock.boot());
+                let denials = self.local.denials.take(self.local.clock.boot());
                 if denials.is_empty() {
                     return None;
                 }
@@ -347,7 +346,7 @@ impl Consensus {
         let command = cluster_command::Command::RecordDenials(denials);
         let command = ClusterCommand { command: Some(command) };
         let deadline = Instant::now() + WRITE_TIMEOUT;
-        match self.propose_as_member_under(batch.id, command, deadline).await {
+        match self.proposals.propose_as_member_under(batch.id, command, deadline).await {
             Ok(_) => None,
             // Keep the batch until disk space is available. New denials are still collected in the meantime.
             Err(Error::Refused(refusal)) if refusal.reason == Reason::DiskFull => Some(batch),
@@ -374,7 +373,7 @@ impl Consensus {
     /// Writes the recorded denials during graceful shutdown, if the log accepts them within
     /// [`limits::DENIALS_INTERVAL`].
     pub(crate) async fn write_last_denials(&self) {
-        if *self.state.borrow() == State::Member {
+        if *self.local.state.borrow() == State::Member {
             let written = self.write_noted(None);
             drop(tokio::time::timeout(limits::DENIALS_INTERVAL, written).await);
         }

@@ -15,7 +15,7 @@
 //! [`limits::CLOCKS_WAITED_FOR`], and then announces an unconfirmed time, so that calls can be authorized.
 //!
 //! **Invariant:** a command that bases something permanent on its timestamp enters a log only with a confirmed time
-//! ([`Consensus::check_time`]).
+//! ([`crate::Freshness::check_time`]).
 //!
 //! If all clocks were set back, for example because their batteries died, expired certificates would be accepted again.
 //! Therefore the last audit log checkpoint is a *floor* for the time of certificates and of the cluster group
@@ -35,7 +35,7 @@ use rookery_proto::{
     log::v1::{Proposal, cluster_command::Command, proposal},
 };
 
-use crate::{Consensus, Error, limits};
+use crate::{Error, Freshness, limits};
 
 /// The confirmed time, and the leader's view of the other members' clocks.
 #[derive(Debug)]
@@ -242,7 +242,7 @@ fn agree(first_ms: i64, second_ms: i64) -> bool {
     Duration::from_millis(first_ms.abs_diff(second_ms)) <= limits::CLOCKS_AGREE
 }
 
-impl Consensus {
+impl Freshness {
     /// Returns whether this node knows a time that no single wrong clock can have determined.
     #[must_use]
     pub fn is_time_confirmed(&self) -> bool {
@@ -250,18 +250,20 @@ impl Consensus {
     }
 
     pub(crate) fn confirmed_time(&self) -> Option<Timestamp> {
-        self.cluster_time.confirmed(self.clock.boot())
+        self.cluster_time.confirmed(self.local.clock.boot())
     }
 
     /// Returns how far this node's clock is ahead of the cluster time, or 0 if that time is not known.
     pub(crate) fn clock_offset_ms(&self) -> i64 {
-        let time = self.confirmed_time().or_else(|| self.is_fresh().then(|| self.leader_time()));
-        time.map_or(0, |time| self.clock.wall().0.saturating_sub(time.0))
+        let time = self
+            .confirmed_time()
+            .or_else(|| self.local.is_fresh().then(|| self.local.leader_time()));
+        time.map_or(0, |time| self.local.clock.wall().0.saturating_sub(time.0))
     }
 
     /// Updates the floor from the last checkpoint, and applies it to `time`.
     pub(crate) fn apply_time_floor(&self, time: Timestamp) -> Timestamp {
-        if self.config.authorization.log_time_floor
+        if self.local.config.authorization.log_time_floor
             && let Some(group) = self.groups.find(GroupId::CLUSTER)
             && let Ok(Some(head)) = group.state.read(rookery_cluster::audit_head)
         {
@@ -275,7 +277,11 @@ impl Consensus {
     /// the result.
     pub(crate) fn entry_time(&self) -> i64 {
         let Some(Timestamp(now)) = self.confirmed_time() else {
-            return if self.is_fresh() { self.leader_time().0 } else { self.clock.wall().0 };
+            return if self.local.is_fresh() {
+                self.local.leader_time().0
+            } else {
+                self.local.clock.wall().0
+            };
         };
         let next = |last: i64| if agree(last, now) { last.max(now) } else { now };
         next(self.last_stamp.update(Ordering::Relaxed, Ordering::Relaxed, next))
@@ -287,6 +293,32 @@ impl Consensus {
             return Err(Error::refused(Reason::TimeUnconfirmed, UNCONFIRMED));
         }
         Ok(())
+    }
+
+    /// Returns the cluster time, which determines when certificates and tokens expire. Only valid while this node leads
+    /// the cluster group.
+    pub(crate) fn time_as_leader(&self) -> Moment {
+        let mut moment = self.agreed_time();
+        moment.time = self.apply_time_floor(moment.time);
+        moment
+    }
+
+    /// Same as [`Self::time_as_leader`], but without the floor. Each node applies that itself.
+    pub(super) fn agreed_time(&self) -> Moment {
+        let group = self.groups.find(GroupId::CLUSTER);
+        let voters = group.map_or(usize::MAX, |group| group.raft.voter_ids().count());
+        self.cluster_time.now(self.local.clock.wall(), self.local.clock.boot(), voters)
+    }
+
+    /// Returns the result of [`Self::agreed_time`] if the leader is ready to announce it to other nodes.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] for a short time after a full cluster restart, while the time may depend on a single wrong
+    /// clock.
+    pub(super) fn time_to_announce(&self) -> Result<Moment, Error> {
+        let moment = self.agreed_time();
+        let may_announce = self.cluster_time.may_announce(moment, self.local.clock.boot());
+        may_announce.then_some(moment).ok_or(Error::Stale)
     }
 }
 

@@ -14,8 +14,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -29,8 +32,9 @@ use rookery_proto::{
     peer::v1::{PresenceRequest, channel_request},
 };
 use rookery_raft::types::{self, Metrics};
+use tokio::time::Instant;
 
-use crate::{Consensus, Error, Group};
+use crate::{Error, Group, Groups};
 
 /// How often databases are checked for idleness.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,10 +132,10 @@ struct Position {
     last: Option<u64>,
 }
 
-impl Consensus {
+impl Groups {
     /// Stops the Raft timers of idle databases, and restarts them on activity. Runs until the node stops.
     pub(crate) async fn rest_idle_databases(&self) {
-        if self.config.raft.idle_ms == 0 {
+        if self.local.config.raft.idle_ms == 0 {
             return;
         }
         let mut look = tokio::time::interval(LOOK_INTERVAL);
@@ -140,7 +144,7 @@ impl Consensus {
             look.tick().await;
             let mut now = BTreeMap::new();
             let mut followers = BTreeSet::new();
-            for group in self.groups.all().iter().filter(|group| group.id != GroupId::CLUSTER) {
+            for group in self.all().iter().filter(|group| group.id != GroupId::CLUSTER) {
                 let metrics = group.raft.metrics();
                 let metrics = metrics.borrow_watched();
                 let position = Position {
@@ -153,14 +157,14 @@ impl Consensus {
                 let since = known.map_or_else(Instant::now, |(_, since)| *since);
                 let rests = self.may_rest(&metrics, since.elapsed());
                 group.set_rest(rests);
-                if rests && metrics.current_leader == Some(self.node_id().0) {
+                if rests && metrics.current_leader == Some(self.local.node_id().0) {
                     let nodes = metrics.membership_config.membership().nodes();
                     followers.extend(nodes.map(|(node, _)| NodeId(*node)));
                 }
                 now.insert(group.id, (position, since));
             }
-            followers.remove(&self.node_id());
-            *self.presence.followers.lock() = followers;
+            followers.remove(&self.local.node_id());
+            *self.peers.presence.followers.lock() = followers;
             before = now;
         }
     }
@@ -168,22 +172,22 @@ impl Consensus {
     /// Returns whether a database may stop its timers on this node. `unchanged` is the time since its position last
     /// changed.
     fn may_rest(&self, metrics: &Metrics, unchanged: Duration) -> bool {
-        let idle = Duration::from_millis(self.config.raft.idle_ms);
-        let lease = self.config.raft.leader_lease();
+        let idle = Duration::from_millis(self.local.config.raft.idle_ms);
+        let lease = self.local.config.raft.leader_lease();
         let Some(leader) = metrics.current_leader.map(NodeId) else { return false };
         let applied = metrics.last_applied.as_ref().map(|log_id| log_id.index);
         if unchanged < idle || applied != metrics.last_log_index {
             return false;
         }
-        if leader != self.node_id() {
-            return self.last_appends.is_heard(leader, lease)
-                && self.presence.runs_for(leader, idle);
+        if leader != self.local.node_id() {
+            return self.peers.last_appends.is_heard(leader, lease)
+                && self.peers.presence.runs_for(leader, idle);
         }
         // The leader keeps sending heartbeats until the followers have stopped their Raft timers. It does not wait for
         // a node that is offline: the timers start again when that node is back.
         let answers = |node| {
             types::answered_within(metrics, node, lease)
-                || self.presence.answered_within(NodeId(node), lease)
+                || self.peers.presence.answered_within(NodeId(node), lease)
         };
         let has_all = |node| {
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&node)?.as_ref());
@@ -194,11 +198,11 @@ impl Consensus {
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let up = voters.iter().filter(|voter| **voter == leader.0 || answers(**voter)).count();
         // If its registry is stale, this node must transfer leadership of its databases (`late_leaders`).
-        self.is_fresh()
+        self.local.is_fresh()
             && unchanged >= idle + 2 * LOOK_INTERVAL
             && up > voters.len() / 2
             && others.all(|node| {
-                self.presence.runs_for(NodeId(node), idle + 2 * LOOK_INTERVAL)
+                self.peers.presence.runs_for(NodeId(node), idle + 2 * LOOK_INTERVAL)
                     && (has_all(node) || !answers(node))
             })
     }
@@ -206,7 +210,7 @@ impl Consensus {
     /// Renews the lease of an idle database that this node leads. Without the lease, openraft accepts no entries.
     ///
     /// # Errors
-    /// Same as for [`Consensus::lead_read_index`].
+    /// Same as for [`Self::lead_read_index`].
     pub(crate) async fn renew_lease(&self, group: &Group) -> Result<(), Error> {
         if group.rest.is_on() {
             Box::pin(self.lead_read_index(group)).await?;
@@ -216,22 +220,22 @@ impl Consensus {
     }
 
     /// Sends presence messages to the followers of idle databases. Runs until the node stops.
-    pub(crate) async fn show_presence(&self) {
-        let times = &self.config.raft;
+    pub(crate) async fn show_presence(self: &Arc<Self>) {
+        let times = &self.local.config.raft;
         let mut beat = tokio::time::interval(Duration::from_millis(times.heartbeat_ms));
         loop {
             beat.tick().await;
-            let followers = self.presence.followers.lock().clone();
+            let followers = self.peers.presence.followers.lock().clone();
             for node in followers {
-                let Some(this) = self.arc() else { return };
+                let this = self.clone();
                 let telling = async move {
                     let presence = channel_request::Body::Presence(PresenceRequest {});
-                    let timeout = this.config.raft.leader_lease();
-                    if this.ask_peer(node, presence, timeout).await.is_ok() {
-                        this.presence.note_answer(node);
+                    let timeout = this.local.config.raft.leader_lease();
+                    if this.peers.ask_peer(node, presence, timeout).await.is_ok() {
+                        this.peers.presence.note_answer(node);
                     }
                 };
-                self.jobs.spawn("presence", ShutdownPolicy::Drop, telling);
+                self.local.jobs.spawn("presence", ShutdownPolicy::Drop, telling);
             }
         }
     }
@@ -240,16 +244,16 @@ impl Consensus {
     pub(crate) fn refuses_pre_vote(&self, group: GroupId, candidate: NodeId) -> bool {
         // After the timers have started again, openraft itself does not refuse pre-votes until it receives a heartbeat.
         // Therefore this check continues for one more lease.
-        let lease = self.config.raft.leader_lease();
-        let Some(group) = self.groups.find(group).filter(|group| group.rest.was_on(lease)) else {
+        let lease = self.local.config.raft.leader_lease();
+        let Some(group) = self.find(group).filter(|group| group.rest.was_on(lease)) else {
             return false;
         };
         match group.leader() {
-            Some(leader) if leader == self.node_id() => {
+            Some(leader) if leader == self.local.node_id() => {
                 group.wake(); // The candidate needs heartbeats to discover the leader.
                 true
             }
-            Some(leader) => leader != candidate && self.last_appends.is_heard(leader, lease),
+            Some(leader) => leader != candidate && self.peers.last_appends.is_heard(leader, lease),
             None => false,
         }
     }

@@ -4,17 +4,15 @@
 //! another. Lag is therefore measured in time: a replica is behind if it cannot apply what its leader has applied
 //! within [`limits::APPLY_LAG_MAX`].
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesOrdered};
 use openraft::async_runtime::WatchReceiver as _;
 use rookery_base::names::NodeId;
 use rookery_proto::peer::v1::{ConfirmRequest, channel_request, channel_response};
+use tokio::time::Instant;
 
-use crate::{Consensus, Error, Group, limits};
+use crate::{Error, Group, Groups, limits};
 
 /// Time for a follower's response to arrive, after it has waited for its replica.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,7 +30,7 @@ impl Group {
     }
 }
 
-impl Consensus {
+impl Groups {
     /// Returns whether a follower keeps up with this leader.
     ///
     /// # Errors
@@ -43,7 +41,7 @@ impl Consensus {
         let request = ConfirmRequest { index, group: group.id.0, brief: true };
         let timeout = limits::APPLY_LAG_MAX + RESPONSE_TIMEOUT;
         let response =
-            self.ask_peer(node, channel_request::Body::Confirm(request), timeout).await?;
+            self.peers.ask_peer(node, channel_request::Body::Confirm(request), timeout).await?;
         let channel_response::Body::Confirm(response) = response else {
             return Err(Error::unexpected_answer());
         };
@@ -68,7 +66,7 @@ impl Consensus {
         None
     }
 
-    /// Same as [`Consensus::linearize`], but fails with [`Error::NotLeader`] if this replica is behind.
+    /// Same as [`Self::linearize`], but fails with [`Error::NotLeader`] if this replica is behind.
     pub(crate) async fn linearize_unless_behind(
         &self,
         group: &Group,
@@ -107,5 +105,10 @@ impl Consensus {
             other => return other.map(Some),
         }
         self.linearize(group, deadline).await.map(|()| None)
+    }
+
+    /// Returns whether a follower responds and keeps up with this leader.
+    pub(crate) async fn has_caught_up(&self, group: &Group, node: NodeId) -> bool {
+        matches!(self.keeps_up(group, node).await, Ok(true))
     }
 }

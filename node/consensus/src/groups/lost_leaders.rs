@@ -9,7 +9,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -17,8 +17,9 @@ use rookery_base::{
     config,
     names::{GroupId, NodeId},
 };
+use tokio::time::Instant;
 
-use crate::{Consensus, Group};
+use crate::{Group, Groups};
 
 /// Interval between checks for silent leaders.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
@@ -46,29 +47,30 @@ impl LastAppends {
     }
 }
 
-impl Consensus {
+impl Groups {
     /// Returns whether this node leads the cluster, or has recently received a message from a leader. Otherwise it
     /// cannot serve, even if its own calls to the leader succeed and keep its registry fresh.
     #[must_use]
     pub fn is_reached(&self) -> bool {
-        let within = 2 * self.config.raft.leader_lease();
-        self.leads_cluster() || self.last_appends.0.lock().values().any(|at| at.elapsed() < within)
+        let within = 2 * self.local.config.raft.leader_lease();
+        self.leads_cluster()
+            || self.peers.last_appends.0.lock().values().any(|at| at.elapsed() < within)
     }
 
     /// Starts elections to replace lost leaders. Runs until the node stops.
     pub(crate) async fn replace_lost_leaders(&self) {
-        let times = &self.config.raft;
+        let times = &self.local.config.raft;
         let mut look = tokio::time::interval(LOOK_INTERVAL);
         let mut before = Instant::now();
         loop {
             look.tick().await;
             let since_last_look = before.elapsed();
             before = Instant::now();
-            let silent = self.last_appends.silent(times.leader_lease());
+            let silent = self.peers.last_appends.silent(times.leader_lease());
             if silent.is_empty() {
                 continue;
             }
-            for group in self.groups.all() {
+            for group in self.all() {
                 let Some((leader, silence)) =
                     group.leader().and_then(|leader| silent.get_key_value(&leader))
                 else {
@@ -88,7 +90,7 @@ impl Consensus {
     /// A replica that is still applying old entries could not serve as the leader of a database, so it lets the others
     /// go first. openraft's own timer still starts its election later.
     fn turn(&self, group: &Group, leader: NodeId) -> Option<Turn> {
-        Turn::new(&group.raft.voter_ids().collect(), leader, self.node_id(), group.id)
+        Turn::new(&group.raft.voter_ids().collect(), leader, self.local.node_id(), group.id)
             .filter(|_| group.may_campaign())
             .filter(|_| group.id == GroupId::CLUSTER || !group.has_backlog())
     }

@@ -4,11 +4,19 @@
 //! share its response. A read that arrives during a round waits for the next one, because the index must be taken after
 //! the read began.
 
-use std::time::Instant;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
-use tokio::sync::{mpsc, oneshot};
+use openraft::ReadPolicy;
+use rookery_base::names::{GroupId, NodeId};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
 
-use crate::{Error, limits};
+use crate::{Error, Group, Groups, limits};
 
 type Waiter = oneshot::Sender<Result<u64, Shared>>;
 
@@ -56,6 +64,7 @@ impl From<Shared> for Error {
 #[derive(Debug, Clone)]
 pub struct ReadRounds {
     waiting: mpsc::Sender<Waiter>,
+    rounds: Arc<AtomicU64>,
 }
 
 impl ReadRounds {
@@ -66,9 +75,12 @@ impl ReadRounds {
         Fut: Future<Output = Result<u64, Error>> + Send,
     {
         let (waiting, mut incoming) = mpsc::channel::<Waiter>(limits::READS_WAITING_MAX);
+        let rounds = Arc::new(AtomicU64::new(0));
+        let started = rounds.clone();
         tokio::spawn(async move {
             let mut round = Vec::new();
             while incoming.recv_many(&mut round, limits::READS_WAITING_MAX).await > 0 {
+                started.fetch_add(1, Ordering::Relaxed);
                 let answer = ask().await.map_err(Shared::from);
                 for waiter in round.drain(..) {
                     // The reader may have given up.
@@ -76,7 +88,13 @@ impl ReadRounds {
                 }
             }
         });
-        Self { waiting }
+        Self { waiting, rounds }
+    }
+
+    /// Returns how many rounds have started.
+    #[must_use]
+    pub fn rounds(&self) -> u64 {
+        self.rounds.load(Ordering::Relaxed)
     }
 
     /// Returns the index that must be applied before serving a read that starts now.
@@ -95,6 +113,89 @@ impl ReadRounds {
                 .map_err(|_| Error::Stopped("the group was shut down".to_owned()))?
                 .map_err(Error::from)
         };
-        tokio::time::timeout_at(deadline.into(), request).await.map_err(|_| Error::Timeout)?
+        tokio::time::timeout_at(deadline, request).await.map_err(|_| Error::Timeout)?
+    }
+}
+
+impl Groups {
+    /// Waits until this node has applied everything that was committed when the call began.
+    ///
+    /// # Errors
+    /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
+    /// deadline expires.
+    pub(crate) async fn linearize(&self, group: &Group, deadline: Instant) -> Result<(), Error> {
+        let index = self.wait_for_read_index(group, deadline).await?;
+        group.wait_applied(index, deadline).await
+    }
+
+    /// Returns a read index. Retries while the group has no leader.
+    pub(crate) async fn wait_for_read_index(
+        &self,
+        group: &Group,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
+        loop {
+            group.check_not_retired()?;
+            match group.reads.index(deadline).await {
+                Ok(index) => return Ok(index),
+                Err(error) if error.is_transient() => {
+                    let pause = std::time::Duration::from_millis(20);
+                    if Instant::now() + pause >= deadline {
+                        return Err(error);
+                    }
+                    tokio::time::sleep(pause).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Waits until this node's registry contains everything that was committed when the call began.
+    ///
+    /// # Errors
+    /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
+    /// deadline expires.
+    pub async fn linearize_cluster(&self, deadline: Instant) -> Result<(), Error> {
+        let group = self.group(GroupId::CLUSTER)?;
+        self.linearize(&group, deadline).await
+    }
+
+    /// Returns a read index: from openraft if this node leads the group, otherwise from the leader.
+    pub(super) async fn ask_read_index(&self, id: GroupId) -> Result<u64, Error> {
+        let group = self.group(id)?;
+        match group.leader() {
+            Some(leader) if leader == self.local.node_id() => self.lead_read_index(&group).await,
+            Some(leader) => self.remote_read_index(id, leader).await,
+            None => Err(Error::NoLeader),
+        }
+    }
+
+    /// Returns the read index of a group that this node leads, confirmed by a quorum.
+    pub(crate) async fn lead_read_index(&self, group: &Group) -> Result<u64, Error> {
+        use openraft::errors::{LinearizableReadError, RaftError};
+        if group.is_founding.load(Ordering::Relaxed) {
+            return Err(Error::NotLeader);
+        }
+        let request = group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        let timeout = self.local.config.raft.leader_lease();
+        match tokio::time::timeout(timeout, request).await {
+            Err(_) => Err(Error::NoQuorum),
+            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+            Ok(Err(RaftError::Fatal(e))) => Err(Error::Stopped(e.to_string())),
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
+                Err(Error::NotLeader)
+            }
+            Ok(Err(RaftError::APIError(_))) => Err(Error::NoQuorum),
+        }
+    }
+
+    async fn remote_read_index(&self, id: GroupId, leader: NodeId) -> Result<u64, Error> {
+        use rookery_proto::peer::v1::{ReadIndexRequest, channel_request, channel_response};
+        let body = channel_request::Body::ReadIndex(ReadIndexRequest { group: id.0 });
+        let answer = self.peers.ask_peer(leader, body, crate::limits::PEER_ANSWER_TIMEOUT).await?;
+        let channel_response::Body::ReadIndex(answer) = answer else {
+            return Err(Error::unexpected_answer());
+        };
+        Ok(answer.index)
     }
 }

@@ -18,7 +18,7 @@ use std::{
 use rookery_raft::{applied::GroupState, state_machine::MachineError};
 use rookery_state::storage::StateHash;
 
-use crate::{Consensus, limits};
+use crate::{Groups, limits};
 
 /// The result of checking a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,12 +29,12 @@ pub(crate) enum Finding {
     Other(u64),
 }
 
-impl Consensus {
+impl Groups {
     /// Checks the states of all groups periodically. Runs until the node stops.
     pub(crate) async fn scrub(&self) {
         loop {
             tokio::time::sleep(limits::SCRUB_PAUSE).await;
-            for group in self.groups.all() {
+            for group in self.all() {
                 self.scrub_group(&group.state).await;
                 tokio::time::sleep(limits::SCRUB_PAUSE).await;
             }
@@ -61,7 +61,7 @@ impl Consensus {
         if let Some(why) = fatal(&found)
             && !state.is_retired()
         {
-            (self.on_fatal)(format!("the state of group {group} cannot be trusted: {why}"));
+            (self.local.on_fatal)(format!("the state of group {group} cannot be trusted: {why}"));
         }
     }
 }

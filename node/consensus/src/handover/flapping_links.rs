@@ -5,44 +5,34 @@
 //! complete log. The leader therefore stops sending on these channels until its lease has expired and the followers
 //! have elected another node. For Raft, this is the same as a short partition.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use rookery_base::names::NodeId;
+use tokio::time::Instant;
 
-use crate::{Consensus, limits};
+use crate::{Handover, limits};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Consensus {
+impl Handover {
     /// Suspends flapping channels if their peers can replace this node as a leader. Runs until the node stops.
     pub(crate) async fn watch_links(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let flapping = self.flapping_peers();
+            let flapping = self.peers.flapping_peers();
             if flapping.is_empty() || !self.is_replaceable_by(&flapping) {
                 continue;
             }
             tracing::info!(peers = ?flapping, "connections to most voters keep breaking; stepping down as leader");
-            self.set_suspended(&flapping, true);
-            let until = Instant::now() + 2 * self.config.raft.leader_lease();
+            self.peers.set_suspended(&flapping, true);
+            let until = Instant::now() + 2 * self.local.config.raft.leader_lease();
             while Instant::now() < until && self.is_replaceable_by(&flapping) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
-            self.set_suspended(&flapping, false);
+            self.peers.set_suspended(&flapping, false);
             // Pause before trying again. If every node's links are flapping, changing leaders does not help and would
             // only cause repeated elections.
             tokio::time::sleep(limits::HANDOVER_PAUSE).await;
         }
-    }
-
-    /// Returns the IDs of the members whose channels are flapping.
-    pub(crate) fn flapping_peers(&self) -> BTreeSet<u64> {
-        let Ok(channels) = self.channels() else { return BTreeSet::new() };
-        let all = channels.members().into_iter().filter_map(|node| channels.peer(node));
-        all.filter(|channel| channel.is_flapping()).map(|channel| channel.node().0).collect()
     }
 
     /// Returns whether this node leads a group in which `peers` are a majority of the voters.
@@ -51,13 +41,6 @@ impl Consensus {
             .all()
             .iter()
             .any(|group| group.is_leader() && is_majority(peers, &group.raft.voter_ids().collect()))
-    }
-
-    fn set_suspended(&self, nodes: &BTreeSet<u64>, suspended: bool) {
-        let Ok(channels) = self.channels() else { return };
-        for channel in nodes.iter().filter_map(|node| channels.peer(NodeId(*node))) {
-            channel.set_suspended(suspended);
-        }
     }
 }
 

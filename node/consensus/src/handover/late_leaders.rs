@@ -13,15 +13,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use openraft::async_runtime::{Instant as _, WatchReceiver as _};
 use parking_lot::Mutex;
 use rookery_base::names::{GroupId, NodeId};
 use rookery_storage::Level;
+use tokio::time::Instant;
 
-use crate::{Consensus, Group, limits};
+use crate::{Group, Handover, limits};
 
 /// Tracks which followers report that this leader is too slow to renew their registry leases.
 #[derive(Debug, Default)]
@@ -64,7 +65,7 @@ impl LateAnswers {
     }
 }
 
-impl Consensus {
+impl Handover {
     /// Transfers leadership of the cluster group if this node leads it and responds too late. Runs until the node
     /// stops.
     pub(crate) async fn watch_answers(&self) {
@@ -76,7 +77,7 @@ impl Consensus {
                 continue;
             };
             let voters: BTreeSet<u64> = group.raft.voter_ids().collect();
-            let (now, led_since) = (self.clock.boot(), self.promises.led_since());
+            let (now, led_since) = (self.local.clock.boot(), self.freshness.promises.led_since());
             if !self.late_answers.are_too_many(&voters, led_since, now) {
                 if now.saturating_sub(led_since) >= 2 * limits::STALE_LEADER_TIMEOUT {
                     tried.clear();
@@ -104,7 +105,7 @@ impl Consensus {
         let mut tried: BTreeMap<GroupId, BTreeSet<u64>> = BTreeMap::new();
         loop {
             look.tick().await;
-            let stale = self.freshness.stale_for(self.clock.boot());
+            let stale = self.local.lease.stale_for(self.local.clock.boot());
             if stale.is_zero() {
                 tried.clear();
             }
@@ -119,7 +120,7 @@ impl Consensus {
                 continue;
             }
             handed_over = Some(Instant::now());
-            let why = match self.room.level() {
+            let why = match self.local.room.level() {
                 Level::None => "has no disk space for the certificate registry",
                 Level::Low | Level::Enough => "has lost contact with the cluster leader",
             };

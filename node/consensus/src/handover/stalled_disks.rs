@@ -4,13 +4,14 @@
 //! followers store its entries, but the leader itself can neither apply them nor respond. Other nodes can still serve
 //! reads and authorize calls. On the stalled leader, both fail at their deadlines, and its readiness check fails too.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::Instant;
 
-use crate::{Consensus, limits};
+use crate::{Handover, limits};
 
-impl Consensus {
+impl Handover {
     /// Transfers leadership of all groups away from this node if a disk write takes too long. Runs until the node
     /// stops.
     pub(crate) async fn watch_disk(&self) {
@@ -18,7 +19,7 @@ impl Consensus {
         let mut handed_over: Option<Instant> = None;
         loop {
             look.tick().await;
-            let waited = [&self.committer, &self.cluster_committer]
+            let waited = [&self.groups.committer, &self.groups.cluster_committer]
                 .iter()
                 .filter_map(|committer| Some(committer.writing_since()?.elapsed()))
                 .max();

@@ -1,27 +1,25 @@
 //! Transfers leadership of groups to other nodes.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use openraft::async_runtime::WatchReceiver as _;
 use rookery_base::names::{GroupId, NodeId};
 use rookery_raft::types;
+use tokio::time::Instant;
 
-use crate::{Consensus, Group, limits};
+use crate::{Group, Handover, limits};
 
 /// How long to wait for another node to take over a group.
 const HAND_OVER: Duration = Duration::from_secs(3);
 
-impl Consensus {
+impl Handover {
     /// Transfers leadership of a group from this node to another voter. Prefers responsive voters, then voters with a
     /// stable link, then voters with free disk space, then voters that are not behind, then the longest log.
     pub(crate) async fn hand_over(&self, group: &Group) {
         self.hand_over_excluding(group, &BTreeSet::new()).await;
     }
 
-    /// Like [`Consensus::hand_over`], but excludes the nodes in `not`. Returns the selected node, even if the transfer
+    /// Like [`Self::hand_over`], but excludes the nodes in `not`. Returns the selected node, even if the transfer
     /// to it failed.
     pub(crate) async fn hand_over_excluding(
         &self,
@@ -32,16 +30,16 @@ impl Consensus {
         let mut to = *successors.first()?;
         // Entries of the cluster group are small, and its handovers are the most urgent.
         if successors.len() > 1 && group.id != GroupId::CLUSTER {
-            to = self.first_that_keeps_up(group, &successors).await.unwrap_or(to);
+            to = self.groups.first_that_keeps_up(group, &successors).await.unwrap_or(to);
         }
         self.hand_over_to(group, to).await;
         Some(to.0)
     }
 
-    /// Like [`Consensus::hand_over`], but does nothing while all successors are behind.
+    /// Like [`Self::hand_over`], but does nothing while all successors are behind.
     pub(crate) async fn hand_over_without_pause(&self, group: &Group) {
         let successors = self.successors(group, &BTreeSet::new());
-        if let Some(to) = self.first_that_keeps_up(group, &successors).await {
+        if let Some(to) = self.groups.first_that_keeps_up(group, &successors).await {
             self.hand_over_to(group, to).await;
         }
     }
@@ -51,7 +49,8 @@ impl Consensus {
         if !group.is_leader() {
             return Vec::new();
         }
-        let (me, full, flapping) = (self.node_id().0, self.full_nodes(), self.flapping_peers());
+        let (me, full, flapping) =
+            (self.local.node_id().0, self.disk_space.full_nodes(), self.peers.flapping_peers());
         let metrics = group.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
@@ -71,7 +70,7 @@ impl Consensus {
     }
 
     async fn hand_over_to(&self, group: &Group, to: NodeId) {
-        match self.transfer_leader(group.id, to, Instant::now() + HAND_OVER).await {
+        match self.groups.transfer_leader(group.id, to, Instant::now() + HAND_OVER).await {
             Ok(()) => tracing::info!(group = %group.id, to = to.0, "transferred leadership"),
             Err(error) => tracing::info!(group = %group.id, %error, "leadership transfer failed"),
         }

@@ -1,8 +1,6 @@
 //! Finds the documents for the next step of a patch or delete by query. The queries count against the limits of the
 //! certificate that started the operation.
 
-use std::time::Instant;
-
 use futures::TryStreamExt as _;
 use rookery_base::names::DatabaseId;
 use rookery_database::requests::Reader;
@@ -11,11 +9,12 @@ use rookery_proto::{
     log::v1::{ChangeByQuery, OperationRecord, QueryMatch, StepOperation},
 };
 use rookery_query::{Filter, FilterPage};
+use tokio::time::Instant;
 
 use super::{Runner, author};
-use crate::{Consensus, Error, Group, limits};
+use crate::{Error, Group, Operations, limits};
 
-impl Consensus {
+impl Operations {
     pub(super) async fn query_step(
         &self,
         group: &Group,
@@ -117,9 +116,9 @@ impl Consensus {
         let reader = reader(group, record)?;
         let deadline = Instant::now() + limits::OPERATION_STEP_TIMEOUT;
         // A former leader must not skip documents because its replica is outdated.
-        self.linearize(group, deadline).await?;
+        self.groups.linearize(group, deadline).await?;
         let request = filter.into_request(page, reader);
-        let mut messages = self.query_replica(group, request, reader.caller, 0, deadline)?;
+        let mut messages = self.reads.query_replica(group, request, reader.caller, 0, deadline)?;
         let mut matches = Vec::new();
         while let Some(message) = messages.try_next().await? {
             let rows = message.rows.into_iter();

@@ -2,8 +2,6 @@
 //!
 //! The cursor lists the IDs of the nodes that are done, so that the group and its leader can change in between.
 
-use std::time::Instant;
-
 use rookery_base::names::{DatabaseId, NodeId};
 use rookery_database::operations;
 use rookery_proto::{
@@ -12,8 +10,9 @@ use rookery_proto::{
     operation::v1::OperationState,
     peer::v1::{ReplicaAnswer, replica_call::Action},
 };
+use tokio::time::Instant;
 
-use crate::{Consensus, Error, Group, limits};
+use crate::{Error, Group, Operations, limits};
 
 /// What the leader knows from its earlier polls.
 #[derive(Default)]
@@ -36,7 +35,7 @@ impl Polls {
     }
 }
 
-impl Consensus {
+impl Operations {
     /// Polls the compaction on the next replica. Returns `None` while it is running.
     pub(super) async fn compaction_step(
         &self,
@@ -45,8 +44,8 @@ impl Consensus {
         polls: &mut Polls,
     ) -> Result<Option<StepOperation>, Error> {
         let database = DatabaseId(group.id.0);
-        let mut nodes = self.other_replicas(database)?;
-        nodes.push(self.node_id());
+        let mut nodes = self.groups.other_replicas(database)?;
+        nodes.push(self.local.node_id());
         nodes.retain(|node| !record.cursor.split(' ').any(|done| done.parse() == Ok(node.0)));
         // The order of the replicas can change between polls.
         nodes.sort_by_key(|node| polls.compacting != Some(*node));
@@ -76,11 +75,17 @@ impl Consensus {
         polls: &mut Polls,
     ) -> Result<bool, Error> {
         let author = super::author(record)?;
-        let name =
-            self.registry().node_or_removed(node).map(|it| it.name.clone()).unwrap_or_default();
+        let name = self
+            .local
+            .registry()
+            .node_or_removed(node)
+            .map(|it| it.name.clone())
+            .unwrap_or_default();
         let deadline = Instant::now() + limits::COMPACTION_POLL_TIMEOUT;
-        let result =
-            self.call_replica(node, author, database, Action::Compact(record.id), deadline).await;
+        let result = self
+            .reads
+            .call_replica(node, author, database, Action::Compact(record.id), deadline)
+            .await;
         let (reason, message) = match result {
             Ok(ReplicaAnswer { disk_bytes_before: Some(before), disk_bytes, .. }) => {
                 progress.changed += 1;
@@ -98,7 +103,7 @@ impl Consensus {
                 return Ok(false);
             }
             Err(Error::Refused(refusal)) => (refusal.reason, refusal.message),
-            Err(error) if error.is_unavailable() && node != self.node_id() => {
+            Err(error) if error.is_unavailable() && node != self.local.node_id() => {
                 if polls.should_retry(node, Instant::now()) {
                     return Ok(false);
                 }

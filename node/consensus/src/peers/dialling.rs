@@ -11,7 +11,7 @@ use rookery_raft::{
     types::Member,
 };
 
-use crate::{Consensus, Error, peers::members::Members};
+use crate::{Error, Peers, peers::members::Members};
 
 /// A peer address that a member has announced, and the registered address that it replaces.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct Move {
     to: String,
 }
 
-impl Consensus {
+impl Peers {
     /// Dials the address that an authenticated member has announced in its Hello.
     pub(crate) fn note_address(&self, id: NodeId, member: &Member, address: &str) {
         if address == member.peer_address {
@@ -37,7 +37,7 @@ impl Consensus {
 
     /// Opens channels to the other current members, and closes channels to former members.
     pub(crate) fn refresh_channels(&self) {
-        let (registry, identity) = (self.registry(), self.identity());
+        let (registry, identity) = (self.local.registry(), self.local.identity());
         let me = identity.node_id;
         let known = Members::new(&registry, &identity);
         self.introductions.settle(&registry, &known);
@@ -68,20 +68,25 @@ impl Consensus {
     }
 
     pub(crate) fn open_channels(&self) {
-        let identity = self.identity();
+        let identity = self.local.identity();
         let peer = channel::PeerIdentity {
             cluster_id: identity.cluster_id.clone(),
             node_id: identity.node_id,
             incarnation: identity.incarnation,
-            peer_address: self.config.advertise.peer.clone(),
-            tls: self.tls.clone(),
-            ages: self.ages.clone(),
+            peer_address: self.local.config.advertise.peer.clone(),
+            tls: self.local.tls.clone(),
+            ages: self.local.ages.clone(),
         };
         self.channels.get_or_init(|| Channels::new(Arc::new(peer), self.dial_overrides()));
     }
 
     pub(crate) fn dial_overrides(&self) -> BTreeMap<String, String> {
-        self.config.peers.iter().map(|(name, peer)| (name.clone(), peer.dial.clone())).collect()
+        self.local
+            .config
+            .peers
+            .iter()
+            .map(|(name, peer)| (name.clone(), peer.dial.clone()))
+            .collect()
     }
 
     pub(crate) fn dial_address(&self, id: NodeId, member: &Member) -> String {

@@ -4,19 +4,19 @@
 use rookery_base::names::NodeId;
 use rookery_proto::peer::v1::{FolderAgeRequest, channel_request};
 
-use crate::{Consensus, limits};
+use crate::{Peers, limits};
 
-impl Consensus {
+impl Peers {
     /// Advances this node's folder age (see `folder_age`) once a second while its Raft logs grow, and reports it to the
     /// peers.
     pub(crate) async fn advance_folder_age(&self) {
         loop {
             tokio::time::sleep(limits::FOLDER_TICK_INTERVAL).await;
-            let sentinel = self.sentinel.clone();
+            let sentinel = self.local.sentinel.clone();
             let ticked = tokio::task::spawn_blocking(move || sentinel.tick()).await;
             // The sentinel reports its own failures.
             let Ok(Ok(Some(age))) = ticked else { continue };
-            self.ages.grow(age.clone());
+            self.local.ages.grow(age.clone());
             let tell = |node: NodeId| {
                 let age = Some(age.clone());
                 let body = channel_request::Body::FolderAge(FolderAgeRequest { age });
@@ -31,11 +31,11 @@ impl Consensus {
     /// Persists the peers' folder ages when they change. Runs until the node stops.
     pub(crate) async fn remember_ages(&self) {
         loop {
-            self.ages.wanted.notified().await;
-            let (ages, store) = (self.ages.clone(), self.store.clone());
+            self.local.ages.wanted.notified().await;
+            let (ages, store) = (self.local.ages.clone(), self.local.store.clone());
             let written = tokio::task::spawn_blocking(move || ages.write(store.as_ref())).await;
             if let Ok(Err(error)) = written {
-                (self.on_fatal)(error.to_string());
+                (self.local.on_fatal)(error.to_string());
             }
         }
     }

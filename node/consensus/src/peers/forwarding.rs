@@ -2,10 +2,8 @@
 //!
 //! The other node authorizes the client again, using the client's thumbprint and its own fresh registry.
 
-use std::{pin::pin, time::Instant};
-
 use rookery_authz::Author;
-use rookery_base::names::{GroupId, NodeId, Thumbprint};
+use rookery_base::names::{NodeId, Thumbprint};
 use rookery_proto::{
     log::v1::Refusal,
     peer::v1::{
@@ -14,8 +12,9 @@ use rookery_proto::{
     },
 };
 use rookery_raft::channel::CallError;
+use tokio::time::Instant;
 
-use crate::{Consensus, Error, limits};
+use crate::{Error, Peers};
 
 /// Why a forwarded call failed.
 #[derive(Debug)]
@@ -62,7 +61,7 @@ pub(crate) fn client(author: Author) -> Result<Thumbprint, Error> {
     author.thumbprint().ok_or(Error::NotLeader)
 }
 
-impl Consensus {
+impl Peers {
     /// Forwards a client's call to another node. Returns the response; the caller checks whether it matches the call.
     pub(crate) async fn forward(
         &self,
@@ -80,7 +79,7 @@ impl Consensus {
         let channel = self.channels().ok().and_then(|channels| channels.peer(to));
         let channel = channel
             .ok_or_else(|| CallError::Unreachable("the node is not a cluster member".into()))?;
-        let answer = channel.call(body, deadline.into()).await?;
+        let answer = channel.call(body, deadline).await?;
         let channel_response::Body::Forward(response) = answer else {
             return Err(ForwardError::Unexpected);
         };
@@ -91,64 +90,5 @@ impl Consensus {
                 Ok(given)
             }
         }
-    }
-
-    /// Forwards a retryable call to the leader of a group. Stops waiting for the response once another node is the
-    /// leader: a paused leader does not respond, and its connection only times out after several seconds.
-    pub(crate) async fn forward_to_leader(
-        &self,
-        group: GroupId,
-        leader: NodeId,
-        author: Thumbprint,
-        call: Call,
-        deadline: Instant,
-    ) -> Result<Given, ForwardError> {
-        let leader_now = || self.serving_group(group).and_then(|group| group.leader());
-        let answer = pin!(self.forward(leader, author, call, deadline));
-        unless_replaced(leader, leader_now, answer)
-            .await
-            .unwrap_or_else(|| Err(CallError::Closed.into()))
-    }
-}
-
-/// Waits for a response from `leader`. Returns `None` if the leader changes first.
-async fn unless_replaced<T>(
-    leader: NodeId,
-    leader_now: impl Fn() -> Option<NodeId>,
-    answer: impl Future<Output = T>,
-) -> Option<T> {
-    let replaced = async {
-        // Poll for a leader change. Most calls complete within one polling interval, so this is cheap.
-        while leader_now().is_none_or(|now| now == leader) {
-            tokio::time::sleep(limits::LEADER_LOOK_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        answer = answer => Some(answer),
-        () = replaced => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{cell::Cell, future::pending, time::Duration};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn call_is_abandoned_only_when_the_leader_changes() {
-        let (first, second) = (NodeId(1), NodeId(2));
-        let leads = Cell::new(Some(first));
-        let slow = tokio::time::sleep(3 * limits::LEADER_LOOK_INTERVAL);
-        assert_eq!(unless_replaced(first, || leads.get(), slow).await, Some(()));
-
-        leads.set(None); // An election is under way.
-        let slow = tokio::time::sleep(3 * limits::LEADER_LOOK_INTERVAL);
-        assert_eq!(unless_replaced(first, || leads.get(), slow).await, Some(()));
-
-        leads.set(Some(second));
-        let given_up = unless_replaced(first, || leads.get(), pending::<()>());
-        assert_eq!(tokio::time::timeout(Duration::from_secs(10), given_up).await, Ok(None));
     }
 }

@@ -25,7 +25,7 @@ use rookery_raft::types::{Member, member_from, member_to};
 use tokio::sync::Notify;
 
 use super::members::Members;
-use crate::{Consensus, limits};
+use crate::{Peers, limits};
 
 /// Members that this node knows only because a known member vouches for them.
 #[derive(Debug, Default)]
@@ -96,10 +96,10 @@ impl Introductions {
     }
 }
 
-impl Consensus {
+impl Peers {
     /// Returns the current members, for nodes that request them.
     pub(crate) fn vouch(&self) -> Vec<Peer> {
-        let (registry, identity) = (self.registry(), self.identity());
+        let (registry, identity) = (self.local.registry(), self.local.identity());
         let members = Members::new(&registry, &identity).all();
         members.iter().map(|(id, member)| member_to(id.0, member)).collect()
     }
@@ -109,13 +109,13 @@ impl Consensus {
     pub(crate) async fn learn_members(&self) {
         loop {
             self.introductions.wanted.notified().await;
-            let (registry, identity) = (self.registry(), self.identity());
+            let (registry, identity) = (self.local.registry(), self.local.identity());
             let known = Members::new(&registry, &identity);
             for id in known.all().into_keys().filter(|id| *id != identity.node_id) {
                 let body = channel_request::Body::Status(StatusRequest {});
                 let request = self.ask_peer(id, body, limits::PEER_ANSWER_TIMEOUT);
                 if let Ok(channel_response::Body::Status(answer)) = request.await {
-                    let learned = self.clock.boot();
+                    let learned = self.local.clock.boot();
                     self.introductions.learn(&registry, &known, id, learned, answer.members);
                 }
             }

@@ -9,7 +9,7 @@
 //! A node that does not respond in time is reported as [`Silence`]. The timeout is the same as for other calls to
 //! peers.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use futures::future::join_all;
 use rookery_authz::{
@@ -27,9 +27,10 @@ use rookery_proto::{
     },
 };
 use rookery_raft::channel::CallError;
+use tokio::time::Instant;
 
 use super::forwarding::{self, ForwardError};
-use crate::{Consensus, Error, Fresh, limits};
+use crate::{Error, Fresh, Peers, limits};
 
 /// Access to this node's connections and metrics.
 pub trait Local: Send + Sync + 'static {
@@ -135,10 +136,10 @@ fn operation(call: &Call) -> ServerOperation {
     }
 }
 
-impl Consensus {
+impl Peers {
     /// Installs the handler for this node's connections and metrics. Only the first call has an effect.
     pub fn serve_with(&self, local: Arc<dyn Local>) {
-        let _first = self.local.set(local);
+        let _first = self.node_calls.set(local);
     }
 
     /// Sends each node its call, on behalf of the permit's author. Returns the responses in the order of the calls.
@@ -187,7 +188,7 @@ impl Consensus {
                 certificates_rules::decide(actor.clearance, Action::Cut, &target)?;
             }
         }
-        let local = self.local.get().ok_or(Error::NoLeader)?;
+        let local = self.node_calls.get().ok_or(Error::NoLeader)?;
         serve(&**local, &permit, &call)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each step compares the committed Raft membership with the record, so any leader can continue after any step.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{ChangeMembers, Precondition};
@@ -17,12 +17,13 @@ use rookery_proto::{
     peer::v1::{ConfirmRequest, channel_request},
 };
 use rookery_raft::types::{Member, Metrics};
+use tokio::time::Instant;
 
 use crate::{
-    Consensus, Error, Group,
-    groups::layout_of,
+    Error, Group, Rebalancer,
+    error::stopped,
+    groups::{layout_of, voters::within},
     limits,
-    membership::{stopped, within},
     peers::members::member_of,
 };
 
@@ -58,10 +59,10 @@ fn next_step(change: &GroupChange, committed: &Layout, was_learner: bool) -> Ste
     }
 }
 
-impl Consensus {
+impl Rebalancer {
     /// Carries out the changes of all databases that this node leads, concurrently. Runs until the node stops.
     pub(crate) async fn change_groups(&self) {
-        let mut registry_changes = self.registry_changes();
+        let mut registry_changes = self.local.registry_changes();
         let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             for group in self.groups.all() {
@@ -78,7 +79,7 @@ impl Consensus {
 
     /// Returns the record of a database if it has a change in progress and this node leads it.
     fn changing_record(&self, group: &Group) -> Option<Arc<DatabaseRecord>> {
-        let record = self.registry().database_by_id(group.id.database()?).cloned()?;
+        let record = self.local.registry().database_by_id(group.id.database()?).cloned()?;
         (record.change().is_some() && group.is_leader()).then_some(record)
     }
 
@@ -107,9 +108,9 @@ impl Consensus {
     ) -> Result<Option<(Arc<DatabaseRecord>, Metrics)>, Error> {
         let deadline = Instant::now() + limits::GROUP_STEP_TIMEOUT;
         let vote = group.metrics().vote;
-        self.linearize_cluster(deadline).await?;
+        self.groups.linearize_cluster(deadline).await?;
         let Some(record) = self.changing_record(group) else { return Ok(None) };
-        let index = self.lead_read_index(group).await?;
+        let index = self.groups.lead_read_index(group).await?;
         group.wake();
         group.wait_applied(index, deadline).await?;
         let metrics = group.metrics();
@@ -130,7 +131,7 @@ impl Consensus {
         }
         // A change that a node started in its own name has no certificate to revoke.
         let Ok(author) = Thumbprint::from_bytes(&change.author) else { return Ok(None) };
-        let fresh = self.fresh(Instant::now() + limits::GROUP_STEP_TIMEOUT).await?;
+        let fresh = self.freshness.fresh(Instant::now() + limits::GROUP_STEP_TIMEOUT).await?;
         match fresh.decide_task(author, change_operation(change.kind()).name(), database) {
             Err(Error::Denied(denied)) => Ok(Some(denied.reason.code())),
             other => other.map(|()| None),
@@ -148,21 +149,23 @@ impl Consensus {
             return self.record_decision(&record, Decision::DenyChange(change.id), reason).await;
         }
         let committed = layout_of(&metrics);
-        if committed.nodes.iter().any(|node| self.registry().is_removed(NodeId(*node))) {
+        if committed.nodes.iter().any(|node| self.local.registry().is_removed(NodeId(*node))) {
             return Ok(()); // The leader's duties drop these nodes first.
         }
         let (node, ids) = (change.node_id, BTreeSet::from([change.node_id]));
-        let is_up = |node| self.is_responding(&metrics, node);
+        let is_up = |node| self.local.is_responding(&metrics, node);
         let keeps_quorum = record.target().has_quorum(is_up);
         match next_step(change, &committed, record.learner_ids.contains(&node)) {
             Step::AddLearner => self.add_replica(group, &metrics, change).await,
             Step::Promote
-                if keeps_quorum && is_up(node) && self.has_caught_up(group, NodeId(node)).await =>
+                if keeps_quorum
+                    && is_up(node)
+                    && self.groups.has_caught_up(group, NodeId(node)).await =>
             {
                 commit(group, &metrics, ChangeMembers::AddVoterIds(ids)).await
             }
-            Step::Demote if keeps_quorum && node == self.node_id().0 => {
-                self.hand_over_without_pause(group).await;
+            Step::Demote if keeps_quorum && node == self.local.node_id().0 => {
+                self.handover.hand_over_without_pause(group).await;
                 Ok(())
             }
             Step::Demote if keeps_quorum => {
@@ -199,7 +202,7 @@ impl Consensus {
     /// Returns whether a node is unreachable for longer than a restart takes.
     async fn stays_unreachable(&self, node: NodeId) -> bool {
         let until = Instant::now() + limits::RESTART_WAIT;
-        while !self.status_of(node).await.reachable {
+        while !self.status.status_of(node).await.reachable {
             if Instant::now() >= until {
                 return true;
             }
@@ -215,7 +218,7 @@ impl Consensus {
         metrics: &Metrics,
         change: &GroupChange,
     ) -> Result<(), Error> {
-        let (registry, node) = (self.registry(), NodeId(change.node_id));
+        let (registry, node) = (self.local.registry(), NodeId(change.node_id));
         let ahead = registry.additions_to(node.0).filter(|other| other.id < change.id).count();
         if ahead >= limits::DATABASES_JOINING_MAX {
             return Ok(());
@@ -227,7 +230,7 @@ impl Consensus {
             index: change.id,
             ..Default::default()
         });
-        self.ask_peer(node, confirm, limits::PEER_ANSWER_TIMEOUT).await?;
+        self.peers.ask_peer(node, confirm, limits::PEER_ANSWER_TIMEOUT).await?;
         commit(group, metrics, ChangeMembers::AddNodes([(node.0, member)].into())).await
     }
 }

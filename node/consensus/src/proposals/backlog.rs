@@ -4,11 +4,7 @@
 //! revoked. Each entry therefore takes a part of its author's window, according to the cost of the author's recent
 //! entries. The window is small, so other writers of the database and its readers do not wait for long.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use rookery_authz::Author;
 use rookery_base::{
@@ -17,11 +13,11 @@ use rookery_base::{
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout_at,
+    time::{Instant, timeout_at},
 };
 
 use crate::{
-    Consensus, Error, Group,
+    Error, Group, Proposals,
     limits::{self, UNAPPLIED_ENTRIES_MAX},
 };
 use rookery_proto::log::v1::Proposal;
@@ -97,7 +93,7 @@ impl Drop for Place {
     }
 }
 
-impl Consensus {
+impl Proposals {
     /// Waits until the author may add another entry to a database. Returns `None` if the limit does not apply.
     pub(super) async fn enter_backlog(
         &self,
@@ -113,8 +109,8 @@ impl Consensus {
         let mut permit = window.try_enter();
         if permit.is_none() {
             // On full disks, the entries ahead of this one may never commit.
-            self.check_room(group, author, proposal)?;
-            let entered = timeout_at(deadline.into(), Box::pin(window.enter())).await;
+            self.disk_space.check_room(group, author, proposal)?;
+            let entered = timeout_at(deadline, Box::pin(window.enter())).await;
             permit = entered.map_err(|_| Error::Timeout)?;
             // The author may have lost the permission while waiting. The caller's retry reports why.
             let decided = Box::pin(self.decide_again(author, proposal, deadline)).await;

@@ -10,7 +10,7 @@
 //! A group holds at most half of the shares, so that a stalled database does not block the others. A single command
 //! that needs more still claims all that it needs, and runs alone in its group.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use rookery_authz::Author;
 use rookery_proto::log::v1::{
@@ -19,11 +19,11 @@ use rookery_proto::log::v1::{
 use rookery_raft::types::GroupQuota;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout_at,
+    time::{Instant, timeout_at},
 };
 
 use crate::{
-    Consensus, Error, Group,
+    Error, Group, Proposals,
     limits::{self, DISK_SHARES, GROUP_DISK_SHARES_MAX},
 };
 
@@ -65,13 +65,13 @@ impl Claim {
     ) -> Option<T> {
         let task = tokio::spawn(async move {
             let _shares = self.0;
-            timeout_at((deadline + limits::DISK_CLAIM_GRACE).into(), write).await
+            timeout_at(deadline + limits::DISK_CLAIM_GRACE, write).await
         });
-        timeout_at(deadline.into(), task).await.ok()?.ok()?.ok()
+        timeout_at(deadline, task).await.ok()?.ok()?.ok()
     }
 }
 
-impl Consensus {
+impl Proposals {
     /// Waits until the command fits on the disk together with those in flight. Returns `None` if it needs no claim.
     pub(super) async fn claim_disk_space(
         &self,
@@ -81,7 +81,8 @@ impl Consensus {
         deadline: Instant,
     ) -> Result<Option<Claim>, Error> {
         let Some(proposal::Command::Database(command)) = &proposal.command else { return Ok(None) };
-        let spare_bytes = self.room.free_bytes().saturating_sub(self.room.needed_bytes());
+        let spare_bytes =
+            self.local.room.free_bytes().saturating_sub(self.local.room.needed_bytes());
         let of_writes = |writes| shares(writes, group.machine.amplifies_puts(), spare_bytes);
         let shares = if matches!(command.command, Some(Command::StepOperation(_))) {
             shares_of(
@@ -106,9 +107,9 @@ impl Consensus {
             return Ok(Some(claim));
         }
         // On full disks, the commands ahead of this one may never commit.
-        self.check_room(group, author, proposal)?;
+        self.disk_space.check_room(group, author, proposal)?;
         let waiting = self.disk_claims.claim(&group.disk_quota, shares);
-        let Ok(Some(claim)) = timeout_at(deadline.into(), waiting).await else {
+        let Ok(Some(claim)) = timeout_at(deadline, waiting).await else {
             return Err(Error::Timeout);
         };
         // The author may have lost the permission while waiting. The caller's retry reports why, because only the caller

@@ -3,10 +3,7 @@
 //! Each replica has its own task, so a stuck group does not delay the others. The task sleeps until an entry is applied
 //! or the next item is due. This also covers failover, because every new leader starts its term with an entry.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use rookery_authz::Author;
 use rookery_base::{
@@ -17,10 +14,10 @@ use rookery_proto::{
     Reason,
     log::v1::{DatabaseCommand, Proposal, RunDue, database_command, proposal},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::answer;
-use crate::{Consensus, Error, Group, limits};
+use crate::{Error, Group, Proposals, limits};
 
 /// The time of a database's next due item, cached by applied index.
 #[derive(Default)]
@@ -43,16 +40,12 @@ impl NextDue {
     }
 }
 
-impl Consensus {
+impl Proposals {
     /// Starts the task for a database group. It ends when the group is deleted.
-    pub(crate) fn start_due_task(&self, id: GroupId) {
-        if let Some(this) = self.arc() {
-            self.jobs.spawn(
-                "due list",
-                ShutdownPolicy::Drop,
-                async move { this.watch_due(id).await },
-            );
-        }
+    pub(crate) fn start_due_task(self: &Arc<Self>, id: GroupId) {
+        let this = self.clone();
+        let task = async move { this.watch_due(id).await };
+        self.local.jobs.spawn("due list", ShutdownPolicy::Drop, task);
     }
 
     async fn watch_due(&self, id: GroupId) {
@@ -87,12 +80,12 @@ impl Consensus {
     /// Processes all items that are due now. Returns the time until the next item, or `None` if there is no item or
     /// this node is not the leader.
     async fn run_due(&self, group: &Group, next: &mut NextDue) -> Result<Option<Duration>, Error> {
-        let started = self.entry_time();
+        let started = self.freshness.entry_time();
         while group.is_leader() {
             let Some(Timestamp(due)) = next.get(group).await? else { break };
             // Use the clock that timestamps the entry. With any other clock, `apply` might find nothing to do. Items
             // that become due during this round wait for the next round, so that they share an entry.
-            let now = self.entry_time();
+            let now = self.freshness.entry_time();
             if due > started.min(now) {
                 let wait_ms = u64::try_from(due.saturating_sub(now)).unwrap_or(0);
                 return Ok(Some(Duration::from_millis(wait_ms)));
@@ -105,7 +98,7 @@ impl Consensus {
     /// Proposes one entry and waits until its changes are readable.
     async fn propose_due(&self, group: &Group) -> Result<(), Error> {
         let deadline = Instant::now() + limits::DUE_PROPOSAL_TIMEOUT;
-        let registry = self.fresh(deadline).await?.registry;
+        let registry = self.freshness.fresh(deadline).await?.registry;
         if !registry.database_by_id(DatabaseId(group.id.0)).is_some_and(|record| record.enabled) {
             return Err(Error::refused(Reason::DatabaseDisabled, "the database is disabled"));
         }
@@ -118,7 +111,7 @@ impl Consensus {
                 writes: Vec::new(),
                 command,
             })),
-            origin_node_id: self.node_id().0,
+            origin_node_id: self.local.node_id().0,
         };
         // Boxed to keep the tasks of idle databases small.
         let proposing =

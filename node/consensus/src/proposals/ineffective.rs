@@ -10,10 +10,7 @@
 //! 3. On a full disk, only commands that revoke existing permissions may use the reserved disk space. Once that space
 //!    runs low, only administrators' commands may use it.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -28,9 +25,10 @@ use rookery_proto::{
     },
 };
 use rookery_state::results;
+use tokio::time::Instant;
 
 use super::budget::{Budget, Rate};
-use crate::{Consensus, Error, Group, limits};
+use crate::{Error, Group, LocalNode, Proposals, limits};
 
 const RATE: Rate =
     Rate { burst: limits::INEFFECTIVE_COMMANDS_BURST, refill: limits::INEFFECTIVE_COMMANDS_REFILL };
@@ -70,7 +68,7 @@ impl IneffectiveCommands {
 pub(crate) enum Gate {
     /// The command is answered without a log entry.
     Answered(Box<Applied>),
-    /// The command may be written to the log. Pass the rate limit token to [`Consensus::settle`] once the outcome is
+    /// The command may be written to the log. Pass the rate limit token to [`crate::Proposals::settle`] once the outcome is
     /// known. Cluster members are not rate-limited and get no token.
     Open(Option<Token>),
 }
@@ -81,7 +79,7 @@ pub(crate) struct Token {
     is_unprivileged: bool,
 }
 
-impl Consensus {
+impl Proposals {
     /// Screens a command before it reaches the log: responds directly to no-ops (rule 1) and enforces the rate limit
     /// (rule 2).
     ///
@@ -103,15 +101,16 @@ impl Consensus {
         else {
             return Ok(Gate::Open(None));
         };
-        if self.registry().member(&author).is_some() {
+        if self.local.registry().member(&author).is_some() {
             return Ok(Gate::Open(None));
         }
         if let Some(answer) = self.idle_answer(group, &author, proposal, command, deadline).await? {
             return Ok(Gate::Answered(Box::new(answer)));
         }
-        let is_unprivileged = rookery_cluster::is_unprivileged(&self.registry(), &author, command);
+        let is_unprivileged =
+            rookery_cluster::is_unprivileged(&self.local.registry(), &author, command);
         let tokens = if is_unprivileged { tokens_for(command) } else { 1 };
-        if self.ineffective.take(author, tokens, self.clock.boot()) {
+        if self.ineffective.take(author, tokens, self.local.clock.boot()) {
             return Ok(Gate::Open(Some(Token { author, is_unprivileged })));
         }
         Err(Error::Refused(Box::new(too_many(command))))
@@ -132,7 +131,7 @@ impl Consensus {
         let screen = || -> Result<Gate, Error> {
             let (index, _) = group.state.applied();
             let (view, space) = group.state.view();
-            let now = Timestamp(self.entry_time());
+            let now = Timestamp(self.freshness.entry_time());
             let outcome =
                 rookery_database::idle_outcome(view.as_ref(), space, index + 1, now, command);
             // The view of a deleted database may be unreadable.
@@ -147,7 +146,7 @@ impl Consensus {
             return Ok(Gate::Open(None));
         }
         // If this node is no longer the leader, its state may be outdated.
-        Box::pin(self.linearize(group, deadline)).await?;
+        Box::pin(self.groups.linearize(group, deadline)).await?;
         screen()
     }
 
@@ -175,33 +174,36 @@ impl Consensus {
         command: &ClusterCommand,
         deadline: Instant,
     ) -> Result<Option<Applied>, Error> {
-        if matches!(rookery_cluster::idle_answer(&self.registry(), author, command), Ok(None)) {
+        if matches!(rookery_cluster::idle_answer(&self.local.registry(), author, command), Ok(None))
+        {
             return Ok(None);
         }
         // Perform a linearizable read first: if this node is no longer the leader, its registry may be missing the
         // session.
-        self.linearize_cluster(deadline).await?;
+        self.groups.linearize_cluster(deadline).await?;
         if let Ok(id) = RequestId::from_bytes(&proposal.request_id)
             && group.state.read(|read, space| results::is_kept(read, space, id))?
         {
             return Ok(None);
         }
         let (index, _) = group.state.applied();
-        let registry = self.registry();
+        let registry = self.local.registry();
         let answer = rookery_cluster::idle_answer(&registry, author, command);
         let answer = answer.map_err(|refusal| Error::Refused(Box::new(refusal)))?;
         let Some(outcome) = answer else { return Ok(None) };
         // Another call may have just ended the session. Wait, because the response guarantees that the session has
         // ended on every node.
         let term = group.raft.metrics().borrow_watched().current_term;
-        self.wait_revoked(&registry, index, term, deadline).await?;
+        self.freshness.wait_revoked(&registry, index, term, deadline).await?;
         Ok(Some(Applied {
             index,
             registry_revision: registry.revision,
             outcome: Some(applied::Outcome::Cluster(ClusterOutcome { outcome: Some(outcome) })),
         }))
     }
+}
 
+impl LocalNode {
     /// Returns whether a command may use the reserved space on a full disk (rule 3 in the module documentation).
     pub(crate) fn may_use_reserve(&self, author: Author, command: &ClusterCommand) -> bool {
         let registry = self.registry();

@@ -5,9 +5,9 @@ use rookery_base::names::Timestamp;
 use rookery_proto::log::v1::{Applied, Proposal, proposal};
 use rookery_state::results;
 
-use crate::{Consensus, Error, Group};
+use crate::{Error, Group, Proposals};
 
-impl Consensus {
+impl Proposals {
     /// Returns the result of a bulk batch that was already applied. The state may lag behind: if the result is missing
     /// here, the state machine still finds it.
     pub(super) fn repeated_batch(
@@ -24,7 +24,7 @@ impl Consensus {
         if !results::is_bulk(command) {
             return Ok(None);
         }
-        let (id, now) = (&proposal.request_id, Timestamp(self.entry_time()));
+        let (id, now) = (&proposal.request_id, Timestamp(self.freshness.entry_time()));
         Ok(group.state.read(|read, space| results::kept(read, space, id, author, command, now))?)
     }
 }

@@ -1,7 +1,5 @@
 //! Runs exports on a snapshot of this node's replica, or on a node that has a replica.
 
-use std::time::Instant;
-
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use rookery_authz::DatabasePermit;
@@ -13,9 +11,10 @@ use rookery_proto::{
     peer::v1::{QueryStep, forward_request::Call, query_step::Action},
     refusal::refusal,
 };
+use tokio::time::Instant;
 
 use super::{Messages, QueryKey, Streamed, refused, snapshot};
-use crate::{Consensus, Error, Group, limits};
+use crate::{Error, Group, Reads, limits};
 
 /// The messages of a running export. Dropping the stream releases its snapshot.
 pub type ExportMessages = Messages<ExportDatabaseResponse>;
@@ -37,11 +36,11 @@ impl Streamed for ExportDatabaseResponse {
     }
 }
 
-impl Consensus {
+impl Reads {
     /// Starts an export that contains all acknowledged writes. The deadline applies only to the start.
     ///
     /// # Errors
-    /// Same as for [`Consensus::read`].
+    /// Same as for [`Self::read`].
     pub async fn export(
         &self,
         permit: &DatabasePermit,
@@ -52,15 +51,15 @@ impl Consensus {
             let request = ExportDatabaseRequest { database: String::new(), format: format.into() };
             let until = deadline + limits::STREAM_LIFE_MAX;
             let forward = || self.query_there(permit, request.encode_to_vec(), until);
-            let Some(group) = self.readable_replica(permit.database(), false) else {
+            let Some(group) = self.groups.readable_replica(permit.database(), false) else {
                 return forward().await;
             };
-            match self.linearize_or(&group, deadline, forward).await? {
+            match self.groups.linearize_or(&group, deadline, forward).await? {
                 Some(messages) => Ok(messages),
                 None => export_here(&group, permit, format),
             }
         };
-        self.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
+        self.local.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
     }
 
     /// Starts, continues or cancels an export for another node. Cancelling needs no permit.
@@ -81,8 +80,9 @@ impl Consensus {
             let request = ExportDatabaseRequest::decode(bytes.as_slice()).map_err(|_| {
                 Error::refused(Reason::InvalidArgument, "the forwarded export is malformed")
             })?;
-            let group = self.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
-            self.linearize_unless_behind(&group, deadline).await?;
+            let group =
+                self.groups.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
+            self.groups.linearize_unless_behind(&group, deadline).await?;
             let messages = export_here(&group, &permit, request.format())?;
             exports.open(key, messages, deadline + limits::STREAM_LIFE_MAX)?;
         }

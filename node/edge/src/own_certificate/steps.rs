@@ -4,10 +4,7 @@
 //! Every step can be repeated, and everything that determines the next step is stored in the log or on this node's
 //! disk. A node that was killed at any point therefore resumes where it left off.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use rookery_base::names::{NodeId, Thumbprint};
 use rookery_cluster::Registry;
@@ -23,6 +20,7 @@ use rookery_proto::log::v1::{
     report_certificate_replacement::Report,
 };
 use rustls_pki_types::CertificateDer;
+use tokio::time::Instant;
 
 use super::{Error, OwnCertificate};
 use crate::limits;
@@ -64,9 +62,9 @@ enum From {
 
 impl OwnCertificate {
     pub(super) async fn step(&self) -> Result<(), Error> {
-        let registry = self.consensus.registry();
-        let me = self.consensus.node_id();
-        if !self.consensus.identity().is_member() {
+        let registry = self.consensus.local.registry();
+        let me = self.consensus.local.node_id();
+        if !self.consensus.local.identity().is_member() {
             return self.switch_before_formation();
         }
         if registry.node(me).is_none() {
@@ -101,7 +99,7 @@ impl OwnCertificate {
         running: &CertificateReplacement,
     ) -> Result<(), Error> {
         let due = rookery_cluster::swap_reason(registry, running, self.clock.wall()).is_some();
-        if !due || !self.consensus.leads_cluster() {
+        if !due || !self.consensus.groups.leads_cluster() {
             return Ok(());
         }
         let activate = ActivateCertificateReplacement { id: running.id.clone() };
@@ -134,7 +132,7 @@ impl OwnCertificate {
         swapped?;
         // Wait for the peer connections to reconnect with the new certificate before reporting success. Once every node
         // has reported, the old certificates are revoked, which would break any connection still using one.
-        self.consensus.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
+        self.consensus.peers.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
         self.report(running, node, Report::Swapped(Done {})).await
     }
 
@@ -206,13 +204,13 @@ impl OwnCertificate {
             let renew = RenewNodeCertificate { node_id: me.0, certificate };
             self.renew(renew, thumbprint, registry.revision).await?;
         }
-        if !self.consensus.registry().is_certificate_of(me, &thumbprint) {
+        if !self.consensus.local.registry().is_certificate_of(me, &thumbprint) {
             return Err(Error::Waits); // Committed, but not applied on this node yet.
         }
         // Do not wait for offline nodes. They can still recognise this node by its old certificate, which remains
         // stored.
-        let index = self.consensus.registry().revision;
-        let _all = self.consensus.known_to_all(index).await;
+        let index = self.consensus.local.registry().revision;
+        let _all = self.consensus.peers.known_to_all(index).await;
         self.present(&found, From::Source)?;
         let mut candidate = self.candidate.lock();
         if candidate.as_ref().is_some_and(|it| it.thumbprint() == thumbprint) {
@@ -253,11 +251,11 @@ impl OwnCertificate {
             return Ok(());
         }
         // While a node is missing, both certificates stay registered, unless an administrator revokes the old one.
-        let deferred = !self.consensus.known_to_all(record.revision).await;
+        let deferred = !self.consensus.peers.known_to_all(record.revision).await;
         if deferred && is_recorded {
             return Ok(());
         }
-        self.consensus.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
+        self.consensus.peers.channels_renewed(Instant::now() + CHANNELS_TIMEOUT).await;
         let keep = current.as_bytes().to_vec();
         let retire = RetireNodeCertificates { node_id: me.0, keep, deferred };
         self.propose(Command::RetireNodeCertificates(retire)).await?;
@@ -285,7 +283,7 @@ impl OwnCertificate {
     /// Refuses a certificate that would lock out the clients which accept the current one. An expired or untrusted
     /// certificate can be replaced with any other, because a refusal would then protect no client.
     fn keeps_clients(&self, found: &TlsIdentity, issuer: &str) -> Result<(), Error> {
-        let (registry, current) = (self.consensus.registry(), self.current.load());
+        let (registry, current) = (self.consensus.local.registry(), self.current.load());
         let now = self.clock.wall();
         let is_trusted =
             |it: &TlsIdentity| certificates::is_trusted(it.chain(), &registry.server_cas[..], now);
@@ -304,7 +302,7 @@ impl OwnCertificate {
     /// If the cluster no longer recognizes the current certificate, switches to a stored one that it does recognize.
     fn heal(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
         let current = self.current.load().thumbprint();
-        if !self.consensus.is_fresh() || registry.is_certificate_of(me, &current) {
+        if !self.consensus.local.is_fresh() || registry.is_certificate_of(me, &current) {
             return Ok(());
         }
         let Some(record) = registry.node(me) else { return Ok(()) };
@@ -337,7 +335,7 @@ impl OwnCertificate {
 
     /// Deletes the keys of certificates that the cluster has removed from this node's record.
     fn forget(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
-        if !self.consensus.is_fresh() {
+        if !self.consensus.local.is_fresh() {
             return Ok(());
         }
         let Some(record) = registry.node(me) else { return Ok(()) };
@@ -355,7 +353,7 @@ impl OwnCertificate {
     async fn propose(&self, command: Command) -> Result<(), Error> {
         let command = ClusterCommand { command: Some(command) };
         let deadline = Instant::now() + STEP_TIMEOUT;
-        match self.consensus.propose_as_member(command, deadline).await {
+        match self.consensus.proposals.propose_as_member(command, deadline).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_unavailable() => Err(Error::Waits),
             Err(error @ rookery_consensus::Error::Refused(_)) => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{Router, middleware, routing::get};
 use rookery_edge::{
-    Pages, admission, call, grpc::admitted, health, landing, own_expiry, reflection,
+    Edge, Pages, admission, call, grpc::admitted, health, landing, own_expiry, reflection,
 };
 use rookery_services::Services;
 use tonic_health::pb::health_server::HealthServer;
@@ -16,9 +16,15 @@ const PAGES: Pages = Pages { label: rookery_studio::label, is_upload: rookery_st
 /// # Errors
 /// The embedded API description cannot be read.
 pub fn of_clients(services: &Arc<Services>) -> Result<Router, tonic_reflection::server::Error> {
-    let edge = &services.edge;
-    let router = rookery_services::of_clients(services);
-    let health = HealthServer::new(health::Health::new(edge.engine.clone()));
+    around(rookery_services::of_clients(services), &services.edge)
+}
+
+/// Adds health checks, reflection, the pages and the common layers to a router of the services.
+///
+/// # Errors
+/// Same as for [`of_clients`].
+pub fn around(router: Router, edge: &Arc<Edge>) -> Result<Router, tonic_reflection::server::Error> {
+    let health = HealthServer::new(health::Health::new(edge.consensus.clone()));
     let router = admitted(router, edge, health);
     let router = admitted(router, edge, reflection::v1(edge)?);
     let router = admitted(router, edge, reflection::v1alpha(edge)?);

@@ -59,11 +59,10 @@ fn framed(flag: u8, message: &[u8]) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_are_refused_before_their_message_is_read_and_audited_once() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
+    let mut refused = 0;
     for who in [None, Some(identity("stranger"))] {
         let mut client = fixture.connect(who.as_ref()).await;
-        fixture.fake.denials.lock().clear();
-        let mut refused = 0;
         for (rpc, rule) in of_clients() {
             let open = |rule| matches!(rule, ServerRule::Public | ServerRule::JoinToken);
             if matches!(rule, RpcRule::Server(operation) if open(operation.rule())) {
@@ -79,14 +78,14 @@ async fn callers_are_refused_before_their_message_is_read_and_audited_once() {
             }
         }
         assert!(refused > 50);
-        assert_eq!(fixture.fake.denials.lock().len(), refused);
+        assert_eq!(fixture.audited_denials(refused).await, refused);
     }
 }
 
 /// HTTP/2 closes a connection after 1,024 stream resets, so this test sends more refused requests than that.
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_whose_messages_arrive_late_leave_the_connection_open() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.connect(Some(&identity("stranger"))).await;
     let calls = stream::iter(0..1_200).map(|_| async {
         let late = stream::once(async {
@@ -101,7 +100,7 @@ async fn refusals_whose_messages_arrive_late_leave_the_connection_open() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_size_limit_depends_on_rpc_and_caller() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let (reader, writer) = (identity("reader"), identity("writer"));
     fixture.register(&reader, Clearance::User, &[("sales", Access::Read)]).await;
@@ -137,7 +136,7 @@ async fn message_size_limit_depends_on_rpc_and_caller() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_is_reassembled_regardless_of_framing() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let client = fixture.as_root().await;
     let gzip = |data: &[u8]| {
@@ -178,7 +177,7 @@ async fn message_is_reassembled_regardless_of_framing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_connections_of_a_certificate_share_its_rate_limit() {
-    let fixture = Fixture::with_rates(Clients { calls_per_second: 1, mib_per_second: 0 });
+    let fixture = Fixture::with_rates(Clients { calls_per_second: 1, mib_per_second: 0 }).await;
     let began = Instant::now();
     let clients = [fixture.as_root().await, fixture.as_root().await];
     let mut passed = 0;

@@ -41,7 +41,7 @@ async fn sent(fixture: &Fixture, bytes: &[u8]) -> (Vec<u8>, Duration) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plaintext_connection_is_closed_without_a_reply() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let random: Vec<u8> = (0..4096_u32).map(|n| (n * 31 % 251) as u8).collect();
     let inputs: [(&str, &[u8]); 6] = [
         ("HTTP/1.1", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
@@ -61,7 +61,7 @@ async fn plaintext_connection_is_closed_without_a_reply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_tls_gets_only_an_alert() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let garbage = [[0x16, 3, 1, 0, 32].as_slice(), &[0xff; 32]].concat();
     let huge = [0x16, 3, 1, 0xff, 0xff].to_vec();
     for (what, bytes) in [("TLS 1.1", tls11_hello()), ("garbage", garbage), ("huge", huge)] {
@@ -77,7 +77,7 @@ async fn invalid_tls_gets_only_an_alert() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_handshake_times_out() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     for bytes in [&[][..], &[0x16], &[0x16, 3, 1]] {
         let (back, took) = sent(&fixture, bytes).await;
         assert_eq!(back, b"");
@@ -97,7 +97,7 @@ async fn slow_handshake_times_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn half_open_handshakes_do_not_block_other_clients() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let mut held = Vec::new();
     for _ in 0..BOUNDS.handshakes_max * 3 {
         held.push(TcpStream::connect(fixture.address).await.unwrap());
@@ -113,7 +113,7 @@ async fn half_open_handshakes_do_not_block_other_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn access_depends_on_the_certificate_and_not_on_alpn() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let call = "rookery.database.v1.DatabaseService/ListDatabases";
     let stranger = identity("stranger");
     for alpn in [&[b"h2".as_slice()][..], &[]] {
@@ -130,7 +130,7 @@ async fn access_depends_on_the_certificate_and_not_on_alpn() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_cannot_set_the_identity() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.root.thumbprint().to_string();
     let client = fixture.connect(None).await;
     for name in [
@@ -187,7 +187,7 @@ fn gzip_zeros(runs: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_messages_get_a_documented_status_without_schema() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.as_root().await;
     let path = "/rookery.database.v1.DatabaseService/CreateDatabase";
     let bomb = gzip_zeros(limits::MESSAGE_BYTES_MAX / 258 + 10);
@@ -219,7 +219,7 @@ async fn malformed_messages_get_a_documented_status_without_schema() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn public_pages_need_no_certificate_and_reveal_no_state() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     for who in [None, Some(&fixture.root)] {
         let stream = fixture.tls(who, &[b"http/1.1"]).await;
         let io = hyper_util::rt::TokioIo::new(stream);

@@ -10,6 +10,7 @@ use rookery_proto::{
     document::v1 as document,
     security::v1::{self as security, Access, Clearance},
 };
+use rookery_storage::Level;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
@@ -17,7 +18,7 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus}
 use tonic_types::StatusExt as _;
 use zeroize::Zeroizing;
 
-use super::{Client, Fixture, fake::Mood, reason};
+use super::{Client, Fixture, reason};
 
 fn code_and_reason<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();
@@ -52,7 +53,7 @@ async fn who_am_i(client: &Client) -> security::WhoAmIResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn document_round_trips_byte_for_byte() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("Sales").await;
     let client = fixture.as_root().await;
     let json = r#"{"b": 12345678901234567890123, "a":-0}"#;
@@ -66,7 +67,7 @@ async fn document_round_trips_byte_for_byte() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn user_gets_the_same_error_for_forbidden_and_missing_databases() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     fixture.create_database("wages").await;
     let alice = identity("alice");
@@ -92,7 +93,7 @@ async fn user_gets_the_same_error_for_forbidden_and_missing_databases() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_callers_with_access_learn_that_a_database_is_disabled() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let (alice, bob) = (identity("alice"), identity("bob"));
     fixture.register(&alice, Clearance::User, &[("sales", Access::ReadWrite)]).await;
@@ -116,7 +117,7 @@ async fn only_callers_with_access_learn_that_a_database_is_disabled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_are_filtered_by_access_and_paginated() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     for name in ["c", "a", "B", "d"] {
         fixture.create_database(name).await;
     }
@@ -147,7 +148,7 @@ async fn lists_are_filtered_by_access_and_paginated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn generated_certificate_has_the_granted_access() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let request = security::GenerateCertificateRequest {
         name: "Alice / sales".into(),
@@ -190,7 +191,7 @@ async fn generated_certificate_has_the_granted_access() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_am_i_is_public_and_hides_the_cluster_from_unknown_callers() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let stranger = identity("stranger");
     let anonymous = who_am_i(&fixture.connect(None).await).await;
     let unknown = who_am_i(&fixture.connect(Some(&stranger)).await).await;
@@ -203,13 +204,13 @@ async fn who_am_i_is_public_and_hides_the_cluster_from_unknown_callers() {
     assert_eq!((anonymous.node.as_str(), unknown.node.as_str()), ("", ""));
     let root = who_am_i(&fixture.as_root().await).await;
     assert_eq!((root.registered, root.clearance()), (true, Clearance::ClusterAdmin));
-    fixture.fake.be(Mood::Passive);
+    let fixture = Fixture::passive().await;
     assert!(!who_am_i(&fixture.as_root().await).await.registered);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_discards_the_private_key() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     let certificate = rookery_pki::certificates::certificate_pem(alice.certificate_der());
     let key = rookery_pki::certificates::pem("PRIVATE KEY", alice.expose_key_der());
@@ -251,7 +252,7 @@ async fn upload_discards_the_private_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_cannot_manage_higher_clearances() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let operator = identity("operator");
     fixture.register(&operator, Clearance::Operator, &[]).await;
     let client = fixture.connect(Some(&operator)).await;
@@ -280,7 +281,7 @@ async fn operator_cannot_manage_higher_clearances() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edits_check_the_expected_etag() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
     let client = fixture.as_root().await;
@@ -324,7 +325,7 @@ async fn edits_check_the_expected_etag() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_ends_streams_with_a_reason_and_closes_the_connection() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::Operator, &[]).await;
     let client = fixture.connect(Some(&alice)).await;
@@ -359,17 +360,19 @@ async fn revocation_ends_streams_with_a_reason_and_closes_the_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_are_refused_without_a_fresh_registry() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.as_root().await;
     let list = "rookery.database.v1.DatabaseService/ListDatabases";
-    let health = async || {
+    let health = async |client: &Client| {
         let answer = client.health().check(HealthCheckRequest::default()).await;
         answer.unwrap().into_inner().status()
     };
-    assert_eq!(health().await, ServingStatus::Serving);
-    for (mood, why) in [(Mood::Full, "its disk is full"), (Mood::Stale, "it cannot reach a leader")]
+    assert_eq!(health(&client).await, ServingStatus::Serving);
+    fixture.set_stale(true);
+    for (level, why) in
+        [(Level::None, "its disk is full"), (Level::Enough, "it cannot reach a leader")]
     {
-        fixture.fake.be(mood);
+        fixture.set_disk(level);
         let request = database::ListDatabasesRequest::default();
         let status = client.databases().list_databases(request).await.unwrap_err();
         assert_eq!(reason(&status), "AUTHORIZATION_STALE");
@@ -377,19 +380,20 @@ async fn calls_are_refused_without_a_fresh_registry() {
         assert!(status.message().contains(why), "{status:?}");
         assert!(status.get_details_retry_info().unwrap().retry_delay.is_some());
     }
-    assert_eq!(health().await, ServingStatus::NotServing);
-    fixture.fake.be(Mood::Passive);
+    assert_eq!(health(&client).await, ServingStatus::NotServing);
+    let fixture = Fixture::passive().await;
+    let client = fixture.as_root().await;
     let answer = client.empty(list).await;
     assert_eq!((answer.code, answer.reason.as_str()), (Code::FailedPrecondition, "NOT_FORMED"));
-    assert!(!answer.message.contains("n2"), "{}", answer.message);
-    assert_eq!(health().await, ServingStatus::NotServing);
+    assert!(!answer.message.contains("`rookery join` to join one"), "{}", answer.message);
+    assert_eq!(health(&client).await, ServingStatus::NotServing);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exceeded_deadline_reports_an_unknown_outcome() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
-    fixture.fake.be(Mood::Silent);
+    fixture.lose_quorum("sales").await;
     let client = fixture.as_root().await;
     let mut request = tonic::Request::new(document::PutDocumentRequest {
         database: "sales".into(),
@@ -411,7 +415,7 @@ async fn exceeded_deadline_reports_an_unknown_outcome() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_fields_are_reported_with_their_path() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let client = fixture.as_root().await;
     let write = |json: &str, precondition| document::Write {
@@ -464,7 +468,7 @@ async fn invalid_fields_are_reported_with_their_path() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_get_the_same_error_for_unknown_and_admin_certificates() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let operator = identity("operator");
     fixture.register(&operator, Clearance::Operator, &[]).await;
     let client = fixture.connect(Some(&operator)).await;
@@ -497,7 +501,7 @@ async fn operators_get_the_same_error_for_unknown_and_admin_certificates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_tokens_are_shown_once_and_admit_one_node() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let create = cluster::CreateJoinTokenRequest::default();
     let made = root.cluster().create_join_token(create).await.unwrap().into_inner();
@@ -532,14 +536,12 @@ async fn join_tokens_are_shown_once_and_admit_one_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_only_operations_report_the_leader() {
-    let fixture = Fixture::start();
+async fn only_voter_and_unknown_node_cannot_be_demoted() {
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let demote = cluster::DemoteNodeRequest { node_id: 1, request_id: String::new() };
     let status = root.cluster().demote_node(demote).await.unwrap_err();
-    assert_eq!((status.code(), reason(&status)), (Code::Unavailable, "NOT_LEADER".into()));
-    let info = status.get_details_error_info().unwrap();
-    assert_eq!(info.metadata["leader_address"], "n1.example:7443");
+    assert_eq!((status.code(), reason(&status)), (Code::FailedPrecondition, "LAST_VOTER".into()));
     let unknown = cluster::DemoteNodeRequest { node_id: 99, request_id: String::new() };
     let answer = root.cluster().demote_node(unknown).await;
     assert_eq!(code_and_reason(answer), (Code::NotFound, "NOT_FOUND".to_owned()));
@@ -547,13 +549,15 @@ async fn leader_only_operations_report_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_and_decisions_are_counted() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.as_root().await.empty("rookery.cluster.v1.ClusterService/GetTopology").await;
     fixture.connect(None).await.empty("rookery.cluster.v1.ClusterService/GetTopology").await;
     fixture.connect(None).await.empty("made.up/Name").await;
-    let status = rookery_edge::engine::Engine::status_local(fixture.fake.as_ref()).await;
-    let survey =
-        rookery_edge::expiry::survey(&fixture.edge.engine.registry(), fixture.edge.clock.wall());
+    let status = fixture.edge.consensus.status.status_local();
+    let survey = rookery_edge::expiry::survey(
+        &fixture.edge.consensus.local.registry(),
+        fixture.edge.clock.wall(),
+    );
     let page = fixture.edge.metrics.encode(&status, &survey);
     for line in [
         r#"rookery_requests_total{rpc="rookery.cluster.v1.ClusterService/GetTopology",code="OK"} 1"#,

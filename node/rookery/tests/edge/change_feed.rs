@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
-use rookery_authz::Author;
+use rookery_authz::decide_server;
 use rookery_base::{limits, names::RequestId};
 use rookery_pki::tls::testing::identity;
 use rookery_proto::{
     database::v1::{DeleteDatabaseRequest, DisableDatabaseRequest},
-    document::v1::{PutDocumentRequest, WatchChangesRequest, WatchChangesResponse},
+    document::v1::{
+        DeleteDocumentRequest, PutDocumentRequest, WatchChangesRequest, WatchChangesResponse,
+    },
     log::v1::{ClusterCommand, CreateDatabase, DeleteDatabase, cluster_command::Command},
     security::v1::{Access, Clearance},
 };
+use rookery_storage::Level;
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
-use super::{Client, Fixture, fake::Mood, reason, slow_clients::until};
+use super::{Client, Fixture, fixture::deadline, reason, slow_clients::until};
 
 type Feed = Streaming<WatchChangesResponse>;
 
@@ -26,9 +29,8 @@ fn request() -> WatchChangesRequest {
 }
 
 async fn start() -> (Fixture, Client) {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
-    fixture.fake.stale_reads.lock().clear(); // Creating a database reads it once.
     let root = fixture.as_root().await;
     (fixture, root)
 }
@@ -61,17 +63,26 @@ async fn end_reason(mut feed: Feed) -> String {
 
 #[tokio::test]
 async fn feed_follows_writes_with_and_without_a_replica() {
-    for has_replica in [true, false] {
+    // A node with a full disk does not rely on its replica, and accepts only deletes.
+    for (level, has_replica) in [(Level::Enough, true), (Level::Low, false)] {
         let (fixture, root) = start().await;
-        *fixture.fake.has_replicas.lock() = has_replica;
-        put(&root, "a1", "{}").await;
+        for id in ["a1", "a2", "b1"] {
+            put(&root, id, "{}").await;
+        }
+        fixture.set_disk(level);
         let mut feed = watch(&root, WatchChangesRequest { prefix: "a".into(), ..request() }).await;
         assert!(next_ids(&mut feed).await.is_empty());
-        put(&root, "b1", "{}").await;
-        put(&root, "a2", "{}").await;
+        let linearizable_reads = fixture.group("sales").reads.rounds();
+        for id in ["b1", "a2"] {
+            let delete = DeleteDocumentRequest {
+                database: "sales".into(),
+                id: id.into(),
+                ..Default::default()
+            };
+            root.documents().delete_document(delete).await.unwrap();
+        }
         assert_eq!(next_ids(&mut feed).await, ["a2"]);
-        let stale_ok = fixture.fake.stale_reads.lock().clone();
-        assert_eq!(stale_ok[..2], [false, has_replica]);
+        assert_eq!(fixture.group("sales").reads.rounds() == linearizable_reads, has_replica);
 
         let all = WatchChangesRequest { from_start: true, until_current: true, ..request() };
         let mut feed = watch(&root, all).await;
@@ -105,20 +116,32 @@ async fn idle_feed_ends_with_the_error_of_a_new_call() {
 
 #[tokio::test]
 async fn feed_does_not_follow_a_recreated_database() {
+    rookery_base::cpu::start_control().unwrap();
     let (fixture, root) = start().await;
     let feed = idle_feed(&root).await;
-    // The runtime has one thread, so the stream cannot run between these commands.
-    for command in [
-        Command::DeleteDatabase(DeleteDatabase { name: "sales".into(), keep_seconds: 0 }),
-        Command::CreateDatabase(CreateDatabase { name: "sales".into(), ..Default::default() }),
-    ] {
-        let author = Author::Certificate(fixture.root.thumbprint());
-        fixture.fake.apply_cluster(
-            author,
-            RequestId::random(),
-            ClusterCommand { command: Some(command) },
-        );
-    }
+    let (consensus, registry) = (fixture.edge.consensus.clone(), fixture.registry());
+    let author = Some(fixture.root.thumbprint());
+    let (done, is_done) = std::sync::mpsc::channel();
+    rookery_base::cpu::control().spawn(async move {
+        for command in [
+            Command::DeleteDatabase(DeleteDatabase { name: "sales".into(), keep_seconds: 0 }),
+            Command::CreateDatabase(CreateDatabase { name: "sales".into(), ..Default::default() }),
+        ] {
+            let command = ClusterCommand { command: Some(command) };
+            let (operation, now) =
+                (rookery_cluster::operation(&command), consensus.local.leader_time());
+            let permit =
+                decide_server(registry.caller(author), operation, now, registry.revision).unwrap();
+            consensus
+                .proposals
+                .propose_cluster(permit, RequestId::random(), command, deadline())
+                .await
+                .unwrap();
+        }
+        done.send(()).unwrap();
+    });
+    // This blocks the only thread of the runtime, so the stream cannot run between the commands.
+    is_done.recv().unwrap();
     put(&root, "a", "{}").await;
     assert_eq!(end_reason(feed).await, "NOT_FOUND");
 }
@@ -126,11 +149,11 @@ async fn feed_does_not_follow_a_recreated_database() {
 #[tokio::test]
 async fn feed_ends_on_a_stale_registry_and_at_shutdown() {
     let (fixture, root) = start().await;
-    *fixture.fake.has_replicas.lock() = false;
+    fixture.set_disk(Level::Low); // The feed then polls.
     let feed = idle_feed(&root).await;
-    fixture.fake.be(Mood::Stale);
+    fixture.set_stale(true);
     assert_eq!(end_reason(feed).await, "AUTHORIZATION_STALE");
-    fixture.fake.be(Mood::Serving);
+    fixture.set_stale(false);
     let feed = idle_feed(&root).await;
     fixture.stop.cancel();
     assert_eq!(end_reason(feed).await, "NODE_STOPPED");
@@ -140,11 +163,12 @@ async fn feed_ends_on_a_stale_registry_and_at_shutdown() {
 async fn idle_feed_sends_a_cursor_from_a_linearizable_read() {
     let (fixture, root) = start().await;
     let mut feed = idle_feed(&root).await;
+    let linearizable_reads = fixture.group("sales").reads.rounds();
     let message =
         timeout(rookery_services::limits::FEED_CURSOR_INTERVAL + SOON, feed.message()).await;
     let message = message.unwrap().unwrap().unwrap();
     assert!(message.current && !message.cursor.is_empty());
-    assert_eq!(*fixture.fake.stale_reads.lock(), [false, false]);
+    assert_eq!(fixture.group("sales").reads.rounds(), linearizable_reads + 1);
 }
 
 #[tokio::test]
@@ -159,11 +183,12 @@ async fn slow_reader_holds_one_message_and_loses_nothing() {
     let mut feed = watch(&root, all).await;
     put(&fixture.as_root().await, "e", "{}").await;
     assert!((json.len()..=limits::PAGE_BYTES_MAX).contains(&unread.used_bytes()));
-    assert_eq!(fixture.fake.stale_reads.lock().len(), 1, "the feed read ahead");
+    // If the feed had read ahead, it would report the old version of this document too.
+    put(&fixture.as_root().await, "c", "{}").await;
     let mut ids = Vec::new();
     while ids.len() < 5 {
         ids.extend(next_ids(&mut feed).await);
     }
-    assert_eq!(ids, ["a", "b", "c", "d", "e"]);
+    assert_eq!(ids, ["a", "b", "d", "e", "c"]);
     until("an idle feed holds a reservation", || unread.used_bytes() == 0).await;
 }

@@ -14,7 +14,7 @@ async fn inspect(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_a_file_registers_nothing() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let operator = identity("operator");
     fixture.register(&operator, Clearance::Operator, &[]).await;
     let client = fixture.connect(Some(&operator)).await;
@@ -48,7 +48,7 @@ async fn inspecting_a_file_registers_nothing() {
 /// Tests a certificate like the ones that `openssl req -x509` creates by default.
 #[tokio::test(flavor = "multi_thread")]
 async fn self_signed_ca_certificate_is_shown_as_refused_with_a_hint() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -61,7 +61,7 @@ async fn self_signed_ca_certificate_is_shown_as_refused_with_a_hint() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn password_is_never_echoed_and_a_wrong_one_is_reported() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let password = "correct horse".to_owned();
     let request = security::ExportServerCertificatesRequest { password };
@@ -84,7 +84,7 @@ async fn password_is_never_echoed_and_a_wrong_one_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_requires_operator_clearance() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let user = identity("user");
     fixture.register(&user, Clearance::User, &[]).await;
     for (who, code) in [

@@ -1,11 +1,11 @@
-//! Tests of the edge with real TLS, HTTP/2 and state machines, but without Raft.
+//! Tests of the edge and the services, with real TLS and HTTP/2, on a single node in this process.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::wildcard_enum_match_arm)]
 
 mod admission;
 mod bad_input;
 mod calls;
 mod change_feed;
-mod fake;
+mod fixture;
 mod inspect;
 mod monitoring;
 mod queries;
@@ -21,122 +21,27 @@ mod studio_data;
 mod studio_history;
 mod trust;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rookery::server::router;
-use rookery_base::{clock::SystemClock, config};
-use rookery_crypto::SealingKey;
-use rookery_edge::{
-    Edge, Node,
-    allowance::Budget,
-    connections::{Bounds, Connections},
-    engine::Engine as _,
-    listener::{self, Listener, Surface},
-    live::Live,
-    metrics::Metrics,
-    unregistered_certificates::Recognition,
-};
 use rookery_pki::tls::{self, CurrentIdentity, PinnedCertificate, TlsIdentity, testing::identity};
 use rookery_proto::{
     database::v1 as database,
     security::v1::{self as security, Access, Clearance},
 };
-use rookery_services::Services;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use self::fake::Fake;
-
-/// A listening node and the administrator's certificate.
-struct Fixture {
-    address: SocketAddr,
-    fake: Arc<Fake>,
-    edge: Arc<Edge>,
-    connections: Arc<Connections>,
-    root: TlsIdentity,
-    server: TlsIdentity,
-    stop: CancellationToken,
-}
-
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        self.stop.cancel();
-    }
-}
-
-/// The limits for clients, with a short handshake timeout.
-const BOUNDS: Bounds = Bounds {
-    connections_max: 64,
-    per_address_max: 64,
-    handshakes_max: 8,
-    handshakes_per_address_max: 8,
-    strangers_max: 32,
-    strangers_per_address_max: 32,
-    handshake_timeout: Duration::from_millis(400),
-    stranger_idle_timeout: Duration::from_secs(2),
-    unread_time_min: Duration::from_millis(100),
-};
+use self::fixture::{BOUNDS, Fixture};
 
 impl Fixture {
-    fn start() -> Self {
-        Self::with_rates(config::Clients::default())
-    }
-
-    fn with_rates(rates: config::Clients) -> Self {
-        let (server, root) = (identity("n1.example"), identity("root"));
-        let connections = Connections::new(BOUNDS);
-        let fake =
-            Fake::formed(server.certificate_der(), root.certificate_der(), connections.clone());
-        let current = CurrentIdentity::new(server.clone());
-        let metrics = Arc::new(Metrics::default());
-        let edge = Arc::new(Edge {
-            engine: fake.clone(),
-            node: Node {
-                name: "n1".into(),
-                identity: current.clone(),
-                sealing: Arc::new(SealingKey::make().unwrap()),
-            },
-            clock: Arc::new(SystemClock),
-            metrics: metrics.clone(),
-            work: Default::default(),
-            recognition: Recognition::default(),
-            live: Arc::new(Live {
-                client: connections.clone(),
-                peer: Connections::new(Bounds::PEER),
-                metrics: metrics.clone(),
-            }),
-            budget: Budget::new(&rates),
-        });
-        let tcp = listener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let address = tcp.local_addr().unwrap();
-        let stop = CancellationToken::new();
-        let listener = Listener {
-            surface: Surface::Client,
-            tcp,
-            tls: tls::client_port_config(&current, false).unwrap(),
-            router: router::of_clients(&Services::new(edge.clone(), None)).unwrap(),
-            connections: connections.clone(),
-            metrics: edge.metrics.clone(),
-            admission: None,
-            registered: Some({
-                let fake = fake.clone();
-                Arc::new(move |it| fake.registry().identity(&it.thumbprint).is_some())
-            }),
-            refusals: None,
-        };
-        tokio::spawn(listener::serve(listener, stop.clone()));
-        Self { address, fake, edge, connections, root, server, stop }
-    }
-
     /// Connects with or without a certificate.
     async fn connect(&self, who: Option<&TlsIdentity>) -> Client {
         self.connect_as(who, &[b"h2"]).await
@@ -211,6 +116,7 @@ async fn handshake(
     };
     config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let stream = TcpStream::connect(address).await.unwrap();
+    stream.set_nodelay(true).unwrap();
     let name = ServerName::try_from("n1.example").unwrap();
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
 }
@@ -292,7 +198,11 @@ impl Client {
         let response = self.sender.clone().send_request(request).await.unwrap();
         let http = response.status().as_u16();
         let first = Status::from_header_map(response.headers());
-        let collected = response.into_body().collect().await.unwrap();
+        // A live stream never ends by itself. It has been accepted if its headers contain no status.
+        let is_live = first.is_none() && path.ends_with("/TailRecords");
+        let first = if is_live { Some(Status::ok("")) } else { first };
+        let collected =
+            if is_live { <_>::default() } else { response.into_body().collect().await.unwrap() };
         let status = first
             .or_else(|| collected.trailers().and_then(Status::from_header_map))
             .unwrap_or_else(|| Status::unknown("no status"));

@@ -43,7 +43,7 @@ async fn who_am_i(client: &Client) -> security::WhoAmIResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closing_connections_ends_streams_and_keeps_permissions() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
     let client = fixture.connect(Some(&alice)).await;
@@ -71,7 +71,7 @@ async fn closing_connections_ends_streams_and_keeps_permissions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closing_connections_requires_permission_to_disable_the_certificate() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let (operator, other, user, admin) =
         (identity("operator"), identity("other"), identity("user"), identity("admin"));
     fixture.register(&operator, Clearance::Operator, &[]).await;
@@ -101,9 +101,7 @@ async fn closing_connections_requires_permission_to_disable_the_certificate() {
     check(as_operator, &operator, Err("OWN_CERTIFICATE")).await;
     check(as_operator, &fixture.server, Err("MANAGE_FORBIDDEN")).await;
     check(as_admin, &fixture.server, Err("MANAGE_FORBIDDEN")).await;
-    let denials: Vec<String> =
-        fixture.fake.denials.lock().iter().map(|it| it.reason.clone()).collect();
-    assert_eq!(denials.len(), 6, "each denial is recorded: {denials:?}");
+    assert_eq!(fixture.audited_denials(6).await, 6, "each denial is recorded");
     check(as_operator, &other, Ok(1)).await;
     check(as_operator, &user, Ok(1)).await;
     check(as_operator, &stranger, Ok(1)).await;
@@ -112,7 +110,7 @@ async fn closing_connections_requires_permission_to_disable_the_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closing_connections_validates_the_target() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let alice = thumbprint(&identity("alice"));
     for (whose, node, id, expected) in [
@@ -154,22 +152,22 @@ async fn answered(client: &Client, request: http::Request<tonic::body::Body>) ->
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
-async fn counted(fixture: &Fixture) -> String {
-    let engine = &fixture.edge.engine;
-    let survey = expiry::survey(&engine.registry(), fixture.edge.clock.wall());
-    fixture.edge.metrics.encode(&engine.status_local().await, &survey)
+fn counted(fixture: &Fixture) -> String {
+    let consensus = &fixture.edge.consensus;
+    let survey = expiry::survey(&consensus.local.registry(), fixture.edge.clock.wall());
+    fixture.edge.metrics.encode(&consensus.status.status_local(), &survey)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_and_their_calls_are_counted_separately() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let (status, page) = get(&root, "/studio").await;
     assert_eq!(status, 200, "{page}");
     assert!(page.contains("Calls per second") && page.contains("Healthy."), "{page}");
     let (status, _) = get(&root, "/studio/no-such-page").await;
     assert_eq!(status, 404);
-    let text = counted(&fixture).await;
+    let text = counted(&fixture);
     for line in [
         r#"rookery_requests_total{rpc="studio",code="OK"} 1"#,
         r#"rookery_requests_total{rpc="studio",code="NOT_FOUND"} 1"#,
@@ -187,14 +185,14 @@ async fn pages_and_their_calls_are_counted_separately() {
             text.lines().filter(|it| it.starts_with(r#"rookery_requests_total{rpc="rookery."#));
         rpcs.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     };
-    let text = counted(&fixture).await;
+    let text = counted(&fixture);
     let timed = format!("rookery_request_seconds_count {}", calls(&text));
     assert!(text.contains(&timed), "latency is not recorded for pages: {timed}\n{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_page_lists_connections_and_restricts_closing_them() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let (operator, user) = (identity("operator"), identity("user"));
     fixture.register(&operator, Clearance::Operator, &[]).await;
     fixture.register(&user, Clearance::User, &[]).await;

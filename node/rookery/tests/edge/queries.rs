@@ -9,7 +9,7 @@ use super::{Fixture, reason};
 
 #[tokio::test]
 async fn query_stream_is_authorized_again_for_each_message() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let (root, reader) = (fixture.as_root().await, fixture.as_root().await);
     let json = format!(r#"{{"a":"{}"}}"#, "x".repeat(20_000)).into_bytes();

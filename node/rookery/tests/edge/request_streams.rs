@@ -20,7 +20,7 @@ use super::{Client, Fixture, reason};
 
 /// Creates a subscription. Also returns a valid acknowledgement.
 async fn start(rates: Clients) -> (Fixture, Client, Vec<u8>) {
-    let fixture = Fixture::with_rates(rates);
+    let fixture = Fixture::with_rates(rates).await;
     fixture.create_database("sales").await;
     let root = fixture.as_root().await;
     let (database, name, query) = ("sales".into(), "s".into(), "from Orders".into());

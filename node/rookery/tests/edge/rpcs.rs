@@ -75,7 +75,7 @@ async fn check(who: &str, client: &Client, clearance: Option<Clearance>, certifi
 #[tokio::test(flavor = "multi_thread")]
 async fn every_rpc_is_authorized_for_every_kind_of_caller() {
     use rookery_proto::security::v1::Clearance as Number;
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     check("anonymous", &fixture.connect(None).await, None, false).await;
     let stranger = identity("stranger");
     check("a stranger", &fixture.connect(Some(&stranger)).await, None, true).await;
@@ -92,7 +92,7 @@ async fn every_rpc_is_authorized_for_every_kind_of_caller() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_and_admin_rpcs_are_not_served_on_the_client_listener() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.as_root().await;
     for rpc in [
         "rookery.peer.v1.PeerService/Channel",
@@ -112,7 +112,7 @@ async fn peer_and_admin_rpcs_are_not_served_on_the_client_listener() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn query_string_does_not_affect_authorization() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let rpc = "rookery.security.v1.SecurityService/ListCertificates?x=1";
     let answer = fixture.connect(None).await.empty(rpc).await;
     assert_eq!(answer.reason, "CERTIFICATE_REQUIRED");

@@ -1,21 +1,11 @@
 //! Starts a complete node, bootstraps it over its admin socket, calls it, stops it, and starts it again.
 
-use std::{
-    fs,
-    net::SocketAddr,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use rookery::server;
-use rookery_base::config::Config;
 use rookery_edge::listener;
-use rookery_pki::{
-    certificates,
-    tls::{TlsIdentity, testing::identity},
-};
+use rookery_pki::tls::{TlsIdentity, testing::identity};
 use rookery_proto::{
     admin::v1::{self as admin, admin_service_client::AdminServiceClient},
     audit::v1 as audit,
@@ -33,49 +23,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
 
-use super::{Client, connect, reason};
-
-/// The data folder, configuration and certificates of a node.
-struct Site {
-    folder: tempfile::TempDir,
-    config: Config,
-    node: TlsIdentity,
-}
-
-fn free_address() -> SocketAddr {
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    socket.local_addr().unwrap()
-}
-
-fn write_private(path: &Path, content: &[u8]) -> PathBuf {
-    fs::write(path, content).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
-    path.to_owned()
-}
+use super::{
+    Client, connect,
+    fixture::{Site, free_address, write_private},
+    reason,
+};
 
 impl Site {
-    fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        let node = identity("n1.example");
-        let mut config = Config::default();
-        config.node.name = "n1".into();
-        config.node.data = at("data");
-        config.listen.client = free_address();
-        config.listen.peer = free_address();
-        config.listen.ops = free_address();
-        config.advertise.client = config.listen.client.to_string();
-        config.advertise.peer = config.listen.peer.to_string();
-        let certificate = certificates::certificate_pem(node.certificate_der());
-        let key = certificates::pem("PRIVATE KEY", node.expose_key_der());
-        config.tls.certificate = write_private(&at("node.crt"), certificate.as_bytes());
-        config.tls.key = write_private(&at("node.key"), key.expose().as_bytes());
-        let mut master = [0_u8; 32];
-        getrandom::fill(&mut master).unwrap();
-        config.encryption.master_key_file = Some(write_private(&at("master.key"), &master));
-        Self { folder, config, node }
-    }
-
     async fn run(&self) -> Run {
         let stop = CancellationToken::new();
         let (config, stopped) = (self.config.clone(), stop.clone());

@@ -1,15 +1,10 @@
 //! Certificate replacements that are refused before anything is written to the log.
 
-use rookery_edge::engine::Engine as _;
 use rookery_pki::{
     certificates::{certificate_pem, pem},
     tls::testing::certificate,
 };
-use rookery_proto::{
-    log::v1::{self as log, cluster_command::Command},
-    security::v1 as security,
-};
-use tokio::time::{Duration, Instant};
+use rookery_proto::security::v1 as security;
 use tonic::Code;
 
 use super::{Client, Fixture, reason};
@@ -39,22 +34,18 @@ async fn is_under_way(client: &Client) -> bool {
 /// not start.
 #[tokio::test(flavor = "multi_thread")]
 async fn replacement_is_refused_if_a_node_has_no_sealing_key() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.as_root().await;
-    let revision = fixture.fake.registry().revision;
+    let revision = fixture.registry().revision;
     let refused = client.server_certificates().replace_server_certificates(replace()).await;
     let refused = refused.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
     assert_eq!(reason(&refused), "SEALING_KEY_MISSING");
     assert!(refused.message().contains("n1"), "{refused:?}");
     assert!(!is_under_way(&client).await);
-    assert_eq!(fixture.fake.registry().revision, revision);
+    assert_eq!(fixture.registry().revision, revision);
 
-    let key = fixture.edge.node.sealing.public().as_bytes().to_vec();
-    let register = Command::RegisterSealingKey(log::RegisterSealingKey { node_id: 1, key });
-    let command = log::ClusterCommand { command: Some(register) };
-    let deadline = Instant::now() + Duration::from_secs(5);
-    fixture.fake.propose_as_member(command, deadline).await.unwrap();
+    fixture.register_sealing_key().await;
     client.server_certificates().replace_server_certificates(replace()).await.unwrap();
     assert!(is_under_way(&client).await);
 }

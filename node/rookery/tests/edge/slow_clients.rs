@@ -34,7 +34,7 @@ pub(super) async fn until(what: &str, holds: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_have_few_health_streams_and_are_disconnected_when_idle() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let root = fixture.as_root().await;
     let stranger = identity("stranger");
     let check = async |who| {
@@ -66,7 +66,7 @@ fn get_large() -> GetDocumentRequest {
 }
 
 async fn fixture_with_large_document() -> Fixture {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     for (id, json) in [("large", large_document()), ("small", b"{}".to_vec())] {
         let (database, id) = ("sales".into(), id.into());

@@ -3,13 +3,10 @@
 
 mod certificates;
 
-use rookery_edge::{engine::Engine as _, second_factor};
-use rookery_proto::{
-    log::v1::{self as log, ClusterCommand, cluster_command::Command},
-    security::v1::{self as security, Clearance},
-};
+use rookery_edge::second_factor;
+use rookery_proto::security::v1::{self as security, Clearance};
 
-use super::{fake::Mood, *};
+use super::*;
 
 /// A simulated browser. It keeps cookies and sends the headers that identify the origin of a request.
 struct Browser {
@@ -142,7 +139,7 @@ const MULTIPART: (&str, &str) = ("content-type", "multipart/form-data; boundary=
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_response_is_a_page_with_security_headers() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let long = format!("t={}", "a".repeat(rookery_base::limits::STUDIO_FORM_BYTES_MAX));
     type Case<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)], &'a str, u16, &'a str);
@@ -205,7 +202,7 @@ async fn every_response_is_a_page_with_security_headers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn browser_requests_cannot_reach_grpc_services() {
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::Operator, &[]).await;
     let thumbprint = alice.thumbprint().to_string();
@@ -236,7 +233,7 @@ async fn browser_requests_cannot_reach_grpc_services() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_visitor_sees_the_reason_and_cannot_change_anything() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let (stranger, alice) = (identity("stranger"), identity("alice"));
     fixture.register(&alice, Clearance::Operator, &[]).await;
     let disable = security::DisableCertificateRequest {
@@ -276,16 +273,17 @@ async fn denied_visitor_sees_the_reason_and_cannot_change_anything() {
             is_guarded(browser.post(path, &form).await.has(403, title), false);
         }
     }
-    fixture.fake.be(Mood::Passive);
-    let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
+    let passive = Fixture::passive().await;
+    let mut root = Browser::of(&passive, Some(&passive.root)).await;
     root.get("/studio").await.has(409, "does not belong to a cluster yet");
-    fixture.fake.be(Mood::Stale);
+    let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
+    fixture.set_stale(true);
     root.get("/studio").await.has(503, "cannot reach a leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_are_escaped_and_round_trip_unchanged() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let mallory = identity("mallory");
@@ -330,7 +328,7 @@ async fn names_are_escaped_and_round_trip_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_first_visit_takes_less_than_a_hundred_kilobytes() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     for number in 0..60 {
         fixture.register(&identity(&format!("holder {number}")), Clearance::User, &[]).await;
     }
@@ -348,15 +346,6 @@ async fn a_first_visit_takes_less_than_a_hundred_kilobytes() {
         println!("a first visit of 50 certificates, {coding}: {bytes} bytes");
         assert!(bytes < bytes_max, "{coding}: {bytes} bytes");
     }
-}
-
-/// Registers the sealing key of the fixture's node. A real node does this after joining.
-async fn with_sealing_key(fixture: &Fixture) {
-    let key = fixture.edge.node.sealing.public().as_bytes().to_vec();
-    let register = Command::RegisterSealingKey(log::RegisterSealingKey { node_id: 1, key });
-    let command = ClusterCommand { command: Some(register) };
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
-    fixture.fake.propose_as_member(command, deadline).await.unwrap();
 }
 
 /// Returns the one-time code for the current time step plus `offset`.
@@ -381,8 +370,8 @@ fn between<'t>(text: &'t str, before: &str, after: &str) -> &'t str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_factor_is_set_up_activated_used_and_removed() {
-    let fixture = Fixture::start();
-    with_sealing_key(&fixture).await;
+    let fixture = Fixture::start().await;
+    fixture.register_sealing_key().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::Operator, &[]).await;
     let mut browser = Browser::of(&fixture, Some(&alice)).await;
@@ -472,8 +461,8 @@ async fn second_factor_is_set_up_activated_used_and_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn required_second_factor_blocks_everything_but_its_setup() {
-    let fixture = Fixture::start();
-    with_sealing_key(&fixture).await;
+    let fixture = Fixture::start().await;
+    fixture.register_sealing_key().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::Operator, &[]).await;
     let origin = format!("https://{}", fixture.address).parse().unwrap();
@@ -504,8 +493,8 @@ async fn required_second_factor_blocks_everything_but_its_setup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_is_generated_with_a_second_factor() {
-    let fixture = Fixture::start();
-    with_sealing_key(&fixture).await;
+    let fixture = Fixture::start().await;
+    fixture.register_sealing_key().await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let form = "name=alice&clearance=operator&days=30&second-factor=yes";
     let made = root.post("/studio/certificates/generate", form).await;

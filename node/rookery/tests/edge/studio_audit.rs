@@ -1,12 +1,16 @@
 //! The audit page and its live updates. No record is lost between loading the page, pausing, and reconnecting.
 
+use hyper::body::Incoming;
+use tokio::time::timeout_at;
+
 use super::{
+    fixture::deadline,
     studio_data::{Browser, PageReply, started, unescaped},
     *,
 };
 
-/// Returns the events of a live stream. The fake engine ends the stream after the existing records.
-async fn events(root: &Browser, path: &str, last: Option<&str>) -> String {
+/// Opens a live stream.
+async fn follow(root: &Browser, path: &str, last: Option<&str>) -> Incoming {
     let origin = format!("https://{}", root.client.address);
     let mut request = http::Request::builder().uri(format!("{origin}{path}"));
     if let Some(last) = last {
@@ -16,8 +20,17 @@ async fn events(root: &Browser, path: &str, last: Option<&str>) -> String {
     let answer = root.client.sender.clone().send_request(request).await.unwrap();
     assert_eq!(answer.status(), 200, "{path}");
     assert_eq!(answer.headers()["content-type"], "text/event-stream");
-    let bytes = answer.into_body().collect().await.unwrap().to_bytes();
-    String::from_utf8(bytes.to_vec()).unwrap()
+    answer.into_body()
+}
+
+/// Reads the events of a live stream until they contain the record `sequence`.
+async fn events_until(mut stream: Incoming, sequence: u64) -> String {
+    let mut text = String::new();
+    while !sequences(&text).contains(&sequence) {
+        let frame = timeout_at(deadline(), stream.frame()).await.unwrap().unwrap().unwrap();
+        text.push_str(std::str::from_utf8(frame.data_ref().unwrap()).unwrap());
+    }
+    text
 }
 
 /// Returns a page's live update URL.
@@ -38,19 +51,19 @@ async fn live_stream_starts_after_the_last_record_of_the_page() {
     let newest = sequences(&page.text)[0];
     let here = live(&page);
     assert_eq!(here, format!("/studio/audit/live?after={newest}"));
-    assert_eq!(sequences(&events(&root, &here, None).await), [0_u64; 0]);
     // Records written after the page was loaded are included, no matter when the live updates start.
     for name in ["one", "two"] {
         fixture.create_database(name).await;
     }
-    let response = events(&root, &here, None).await;
+    let response = events_until(follow(&root, &here, None).await, newest + 2).await;
     assert_eq!(sequences(&response), [newest + 2, newest + 1]);
     assert!(response.contains(&format!("id: {}\n", newest + 2)), "{response}");
     // A reconnecting browser sends the ID of its last event.
     let last = (newest + 1).to_string();
-    assert_eq!(sequences(&events(&root, &here, Some(&last)).await), [newest + 2]);
+    let response = events_until(follow(&root, &here, Some(&last)).await, newest + 2).await;
+    assert_eq!(sequences(&response), [newest + 2]);
     // Without a start position, the stream starts with the next new record.
-    assert_eq!(sequences(&events(&root, "/studio/audit/live", None).await), [0_u64; 0]);
+    let from_now = follow(&root, "/studio/audit/live", None).await;
     // Live updates use the page's filters, even if no record matches yet.
     let page = root.get("/studio/audit?operation=enable-database").await;
     page.check(200, &["id=\"no-records\""], &[]);
@@ -60,7 +73,12 @@ async fn live_stream_starts_after_the_last_record_of_the_page() {
     root.post("/studio/database/state", &fields).await.check(303, &[], &[]);
     let fields = [("db", "sales"), ("to", "enabled")];
     root.post("/studio/database/state", &fields).await.check(303, &[], &[]);
-    assert_eq!(sequences(&events(&root, &here, None).await), [newest + 4]);
+    let response = events_until(follow(&root, &here, None).await, newest + 4).await;
+    assert_eq!(sequences(&response), [newest + 4]);
+    assert_eq!(
+        sequences(&events_until(from_now, newest + 4).await).iter().min(),
+        Some(&(newest + 3))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

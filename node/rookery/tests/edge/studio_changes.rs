@@ -2,7 +2,6 @@
 //! twice.
 
 use super::{
-    fake::Mood,
     studio_data::{Browser, started},
     *,
 };
@@ -32,7 +31,7 @@ async fn failed_read_does_not_report_a_change_outcome() {
         ("/studio/database/state", &[("db", "sales")], 400),
         ("/studio/database/delete", &[("db", "missing"), ("typed", "missing")], 404),
         ("/studio/databases/create", &[("name", "sales"), ("node:n1", "on")], 409),
-        ("/studio/cluster/node", &[("node", "1"), ("action", "transfer")], 503),
+        ("/studio/cluster/node", &[("node", "1"), ("action", "demote")], 409),
         ("/studio/cluster/node", &[("node", "9"), ("action", "remove")], 404),
         ("/studio/cluster/token", &[("minutes", "x")], 400),
         ("/studio/nothing", &[], 404),
@@ -42,7 +41,7 @@ async fn failed_read_does_not_report_a_change_outcome() {
         shown.check(http, &[NOTHING], &[UNKNOWN, "request_id,"]);
         assert_eq!(shown.text.matches(NOTHING).count(), 1, "{path}: {}", shown.text);
     }
-    fixture.fake.be(Mood::Stale);
+    fixture.set_stale(true);
     root.get("/studio").await.check(503, &["cannot reach a leader"], &[NOTHING]);
     let fields = [("db", "sales"), ("to", "disabled")];
     root.post("/studio/database/state", &fields).await.check(503, &[NOTHING], &[UNKNOWN]);
@@ -53,11 +52,11 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     let (fixture, root) = started().await;
     let id = new_id(&root).await;
     let create = [("name", "new"), ("node:n1", "on"), ("request_id", id.as_str())];
-    fixture.fake.be(Mood::Unanswered);
+    fixture.set_responses_lost(true);
     let response = root.post("/studio/databases/create", &create).await;
     response.check(504, &[UNKNOWN, "/studio/databases\"", AGAIN], &[NOTHING, "same request_id"]);
     assert_eq!(response.value("request_id"), id, "the retry keeps the request ID");
-    fixture.fake.be(Mood::Serving);
+    fixture.set_responses_lost(false);
     let again = root.post("/studio/databases/create", &create).await;
     again.check(303, &[], &[]);
     assert_eq!(again.location, "/studio/database?db=new");
@@ -65,30 +64,30 @@ async fn unknown_outcome_is_reported_and_the_retry_is_applied_once() {
     // The document page keeps the entered text.
     let id = new_id(&root).await;
     let put = [("db", "sales"), ("id", "a"), ("json", "{\"n\":1}"), ("request_id", id.as_str())];
-    fixture.fake.be(Mood::Unanswered);
+    fixture.set_responses_lost(true);
     let response = root.post("/studio/document", &put).await;
     response.check(504, &[UNKNOWN, AGAIN, "preserved below"], &[NOTHING]);
     assert_eq!(response.value("request_id"), id);
-    fixture.fake.be(Mood::Serving);
+    fixture.set_responses_lost(false);
     let page = "/studio/document?db=sales&id=a";
     let etag = root.get(page).await.value("etag");
     root.post("/studio/document", &put).await.check(303, &[], &[]);
     assert_eq!(root.get(page).await.value("etag"), etag, "the first version is still stored");
 
     // Without a request ID (as in a form from an older version), the page does not offer to resubmit the form.
-    fixture.fake.be(Mood::Unanswered);
+    fixture.set_responses_lost(true);
     let state = [("db", "sales"), ("to", "disabled")];
     root.post("/studio/database/state", &state).await.check(504, &[UNKNOWN], &[NOTHING, AGAIN]);
     let delete = [("db", "new"), ("typed", "new"), ("request_id", id.as_str())];
     root.post("/studio/database/delete", &delete).await.check(504, &[UNKNOWN, AGAIN], &[NOTHING]);
     // If the response with a new join token is lost, the token cannot be shown again.
-    fixture.fake.be(Mood::Serving);
+    fixture.set_responses_lost(false);
     let id = new_id(&root).await;
-    fixture.fake.be(Mood::Unanswered);
+    fixture.set_responses_lost(true);
     let token = [("minutes", "5"), ("request_id", id.as_str())];
     let response = root.post("/studio/cluster/token", &token).await;
     response.check(504, &[UNKNOWN, "can be revoked"], &[NOTHING, AGAIN]);
-    fixture.fake.be(Mood::Serving);
+    fixture.set_responses_lost(false);
     root.get("/studio/databases").await.check(200, &["disabled"], &["db=new"]);
     root.get("/studio/cluster").await.check(200, &["Active join token"], &[]);
 }

@@ -103,7 +103,7 @@ impl Browser {
 }
 
 pub(super) async fn started() -> (Fixture, Browser) {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let browser = Browser::of(&fixture, &fixture.root).await;
     (fixture, browser)

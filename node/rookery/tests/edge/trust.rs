@@ -1,7 +1,6 @@
 //! Well-known admins, renewed certificates, and usage tracking.
 
 use rookery_base::names::Thumbprint;
-use rookery_edge::engine::Engine as _;
 use rookery_pki::tls::{TlsIdentity, testing::identity};
 use rookery_proto::{
     admin::v1::{self as owner},
@@ -9,23 +8,16 @@ use rookery_proto::{
     log::v1::{self as log, cluster_command::Command},
     security::v1::{self as security, Clearance},
 };
-use rookery_services::{Services, admin};
-use tokio::time::{Duration, Instant};
+use rookery_services::admin;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use super::{Client, Fixture, reason};
 
-async fn by_node(fixture: &Fixture, command: Command) {
-    let command = log::ClusterCommand { command: Some(command) };
-    let deadline = Instant::now() + Duration::from_secs(5);
-    fixture.fake.propose_as_member(command, deadline).await.unwrap();
-}
-
 async fn declare(fixture: &Fixture, thumbprints: &[Thumbprint]) {
     let thumbprints = thumbprints.iter().map(|it| it.as_bytes().to_vec()).collect();
     let declare = log::DeclareWellKnownAdmins { node_id: 1, thumbprints };
-    by_node(fixture, Command::DeclareWellKnownAdmins(declare)).await;
+    fixture.by_node(Command::DeclareWellKnownAdmins(declare)).await;
 }
 
 async fn topology(client: &Client) -> Result<(), Status> {
@@ -46,7 +38,7 @@ fn issued(ca: &str, key: &rcgen::KeyPair, from: i32, to: i32) -> TlsIdentity {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn validity_dates_apply_to_well_known_admins() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let key = rcgen::KeyPair::generate().unwrap();
     let expired = issued("CA", &key, 2000, 2001);
     let good = identity("breakglass");
@@ -68,7 +60,7 @@ async fn validity_dates_apply_to_well_known_admins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_certificate_is_registered_by_its_first_call_or_not_at_all() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let key = rcgen::KeyPair::generate().unwrap();
     let old = issued("CA", &key, 2020, 2060);
     fixture.register(&old, Clearance::Operator, &[]).await;
@@ -77,27 +69,23 @@ async fn an_unknown_certificate_is_registered_by_its_first_call_or_not_at_all() 
     assert_eq!(reason(&topology(&client).await.unwrap_err()), "CERTIFICATE_UNKNOWN");
     let policy = log::SecurityPolicyRecord { renewal: 2, ..Default::default() };
     let set = log::SetSecurityPolicy { policy: Some(policy), expected_revision: 0 };
-    by_node_as_admin(&fixture, set).await;
+    fixture.by_node(Command::SetSecurityPolicy(set)).await;
     // The next call on the same connection works.
     topology(&client).await.unwrap();
-    let registry = fixture.fake.registry();
+    let registry = fixture.registry();
     assert_eq!(registry.certificate(&new.thumbprint()).unwrap().clearance.title(), "Operator");
     let before = registry.revision;
     for stranger in [issued("another CA", &key, 2020, 2080), identity("stranger")] {
         let client = fixture.connect(Some(&stranger)).await;
         assert_eq!(reason(&topology(&client).await.unwrap_err()), "CERTIFICATE_UNKNOWN");
     }
-    assert_eq!(fixture.fake.registry().revision, before, "strangers write nothing");
+    assert_eq!(fixture.registry().revision, before, "strangers write nothing");
 }
 
 /// Sets the policy. The author is the node, which also has the permissions of a Cluster Admin.
-async fn by_node_as_admin(fixture: &Fixture, set: log::SetSecurityPolicy) {
-    by_node(fixture, Command::SetSecurityPolicy(set)).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn use_is_recorded_once_a_minute_and_only_for_accepted_certificates() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let (user, stranger) = (identity("user"), identity("stranger"));
     fixture.register(&user, Clearance::User, &[]).await;
     let (client, unknown) =
@@ -122,8 +110,8 @@ async fn use_is_recorded_once_a_minute_and_only_for_accepted_certificates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_socket_validates_registrations() {
-    let fixture = Fixture::start();
-    let service = admin::Service::new(&Services::new(fixture.edge.clone(), None));
+    let fixture = Fixture::start().await;
+    let service = admin::Service::new(&fixture.services);
     let trust = |der: &[u8], name: &str, clearance: i32| {
         let (certificate, name) = (der.to_vec(), name.to_owned());
         let request =
@@ -154,7 +142,10 @@ async fn admin_socket_validates_registrations() {
     }
     trust(new.certificate_der(), "back", admin).await.unwrap();
     topology(&fixture.connect(Some(&new)).await).await.unwrap();
-    fixture.fake.be(super::fake::Mood::Passive);
-    let refused = trust(identity("later").certificate_der(), "later", admin).await.unwrap_err();
+    let passive = admin::Service::new(&Fixture::passive().await.services);
+    let (certificate, name) = (new.certificate_der().to_vec(), "later".to_owned());
+    let request =
+        owner::TrustCertificateRequest { certificate, name, clearance: admin, grants: vec![] };
+    let refused = passive.trust_certificate(request).await.unwrap_err();
     assert_eq!(reason(&refused), "NOT_FORMED");
 }

@@ -16,8 +16,8 @@ const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn keep(node: Arc<Background>, _: CancellationToken) {
     let edge = &node.edge;
     every(SECRETS_INTERVAL, || async {
-        if edge.engine.state() == State::Member {
-            Secrets::new(edge.engine.as_ref(), &edge.node.sealing).tend().await?;
+        if edge.consensus.local.state() == State::Member {
+            Secrets::new(&edge.consensus, &edge.node.sealing).tend().await?;
         }
         Ok::<_, Error>(())
     })

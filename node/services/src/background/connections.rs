@@ -15,10 +15,10 @@ const SESSIONS_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn close_revoked(node: Arc<Background>, _: CancellationToken) {
     let (consensus, live) = (&node.consensus, &node.edge.live);
     let connections = [&live.client, &live.peer];
-    let mut changes = consensus.registry_changes();
-    let mut before = consensus.registry();
+    let mut changes = consensus.local.registry_changes();
+    let mut before = consensus.local.registry();
     while changes.changed().await.is_ok() {
-        let after = consensus.registry();
+        let after = consensus.local.registry();
         let lost = rookery_cluster::to_disconnect(&before, &after);
         if !lost.is_empty() {
             tracing::info!(certificates = ?lost, revision = after.revision, "permissions were revoked");
@@ -33,7 +33,7 @@ pub(super) async fn close_expired(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);
     loop {
         tokio::time::sleep(limits::EXPIRY_LOOK_INTERVAL).await;
-        let ended = connections.expire(consensus.leader_time());
+        let ended = connections.expire(consensus.local.leader_time());
         if ended > 0 {
             tracing::info!(connections = ended, "certificates have expired");
         }
@@ -46,11 +46,11 @@ pub(super) async fn end_sessions(node: Arc<Background>, _: CancellationToken) {
     let (consensus, connections) = (&node.consensus, &node.edge.live.client);
     let mut ticks = interval(SESSIONS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut looked = consensus.leader_time();
+    let mut looked = consensus.local.leader_time();
     loop {
         ticks.tick().await;
-        let now = consensus.leader_time();
-        let ended: Vec<_> = consensus.registry().sessions_ended(looked, now).collect();
+        let now = consensus.local.leader_time();
+        let ended: Vec<_> = consensus.local.registry().sessions_ended(looked, now).collect();
         if !ended.is_empty() {
             tracing::info!(certificates = ?ended, "sessions have expired");
             connections.revoke(&ended);
@@ -65,7 +65,7 @@ pub(super) async fn prefer_members(node: Arc<Background>, _: CancellationToken) 
     let (consensus, connections) = (&node.consensus, &node.edge.live.peer);
     loop {
         let names: Vec<_> =
-            consensus.registry().nodes().map(|node| node.peer_address.clone()).collect();
+            consensus.local.registry().nodes().map(|node| node.peer_address.clone()).collect();
         let mut addresses = Vec::new();
         for name in names {
             if let Ok(found) = tokio::net::lookup_host(name).await {

@@ -1,10 +1,11 @@
 //! Destroys deleted databases when their keep time is over.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use rookery_base::jobs::every;
 use rookery_consensus::{Consensus, Error, Fresh};
 use rookery_proto::log::v1::{ClusterCommand, DestroyDeletedDatabase, cluster_command::Command};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Background;
@@ -16,11 +17,11 @@ pub(super) async fn destroy_regularly(node: Arc<Background>, _: CancellationToke
 }
 
 async fn destroy_expired(consensus: &Consensus) -> Result<(), Error> {
-    if !consensus.leads_cluster() || !consensus.is_time_confirmed() {
+    if !consensus.groups.leads_cluster() || !consensus.freshness.is_time_confirmed() {
         return Ok(());
     }
     let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
-    let Fresh { registry, at } = consensus.fresh(deadline).await?;
+    let Fresh { registry, at } = consensus.freshness.fresh(deadline).await?;
     let expired: Vec<u64> = registry
         .databases()
         .filter(|record| record.deletion.is_some_and(|it| it.kept_until_unix_ms <= at.0))
@@ -28,7 +29,10 @@ async fn destroy_expired(consensus: &Consensus) -> Result<(), Error> {
         .collect();
     for id in expired {
         let command = Command::DestroyDeletedDatabase(DestroyDeletedDatabase { id, expired: true });
-        consensus.propose_as_member(ClusterCommand { command: Some(command) }, deadline).await?;
+        consensus
+            .proposals
+            .propose_as_member(ClusterCommand { command: Some(command) }, deadline)
+            .await?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Logs notices about certificates that expire soon.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use rookery_authz::{Clearance, Registration};
 use rookery_base::{jobs::every, names::Timestamp};
@@ -8,6 +8,7 @@ use rookery_cluster::{Certificate, Registry, expiry_threshold};
 use rookery_consensus::{Consensus, Error, Fresh, State};
 use rookery_pki::certificates;
 use rookery_proto::log::v1::{ClusterCommand, ExpiryNotice, NoteExpiry, cluster_command::Command};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Background;
@@ -24,7 +25,7 @@ pub(super) async fn tell_regularly(node: Arc<Background>, _: CancellationToken) 
 /// Logs a warning for each of the cluster's CAs that expires within 30 days.
 pub(super) async fn warn_of_cas(node: Arc<Background>, _: CancellationToken) {
     loop {
-        let (registry, at) = (node.consensus.registry(), node.edge.clock.wall());
+        let (registry, at) = (node.consensus.local.registry(), node.edge.clock.wall());
         for ca in registry.server_cas.iter().filter_map(|der| certificates::parse(der).ok()) {
             if expiry_threshold(ca.not_after, at).is_some() {
                 tracing::warn!(
@@ -40,11 +41,11 @@ pub(super) async fn warn_of_cas(node: Arc<Background>, _: CancellationToken) {
 }
 
 async fn record_due_notices(consensus: &Consensus) -> Result<(), Error> {
-    if *consensus.state().borrow() != State::Member || !consensus.leads_cluster() {
+    if consensus.local.state() != State::Member || !consensus.groups.leads_cluster() {
         return Ok(());
     }
     let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
-    let Fresh { registry, at } = consensus.fresh(deadline).await?;
+    let Fresh { registry, at } = consensus.freshness.fresh(deadline).await?;
     let due: Vec<(Arc<Certificate>, u32)> =
         due_notices(&registry, at).take(limits::EXPIRY_NOTICES_PER_COMMAND_MAX).collect();
     if due.is_empty() {
@@ -58,7 +59,7 @@ async fn record_due_notices(consensus: &Consensus) -> Result<(), Error> {
     let command = ClusterCommand { command: Some(Command::NoteExpiry(note)) };
     // The cluster records the notice before this node logs it. If leadership is lost in between, the notice may be
     // missing from the log output, but it never appears twice.
-    consensus.propose_as_member(command, deadline).await?;
+    consensus.proposals.propose_as_member(command, deadline).await?;
     due.iter().for_each(|(certificate, days)| log_notice(&certificate.registration, *days, at));
     Ok(())
 }

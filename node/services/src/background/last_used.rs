@@ -33,7 +33,7 @@ pub(super) async fn record_regularly(node: Arc<Background>, stop: CancellationTo
 
 /// Reports all certificate usage that the cluster has not recorded yet, in commands of bounded size.
 async fn record(edge: &Edge, within: Duration) {
-    let registry = edge.engine.registry();
+    let registry = edge.consensus.local.registry();
     let news = |(thumbprint, minute): &(Thumbprint, i64)| {
         registry.last_use(thumbprint).is_none_or(|last| last_used::minute(last.at) < *minute)
     };
@@ -49,7 +49,8 @@ async fn record(edge: &Edge, within: Duration) {
         };
         let record = RecordUse { node_id, uses: chunk.iter().map(used).collect() };
         let command = ClusterCommand { command: Some(Command::RecordUse(record)) };
-        let response = edge.engine.propose_as_member(command, Instant::now() + within).await;
+        let response =
+            edge.consensus.proposals.propose_as_member(command, Instant::now() + within).await;
         if let Err(error) = response {
             tracing::debug!(%error, "could not record certificate usage");
             edge.recognition.uses.put_back(chunk.iter().copied());

@@ -1,10 +1,7 @@
 //! Keeps this node's registry record up to date: its addresses, the public key that other nodes use to encrypt secrets
 //! for it, and the highest command version that it supports.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use rookery_base::config::{Advertise, host_and_port};
 use rookery_cluster::COMMAND_VERSION;
@@ -13,6 +10,7 @@ use rookery_proto::log::v1::{
     ClusterCommand, DeclareCommandVersion, NodeRecord, RegisterSealingKey, SetNodeAddresses,
     cluster_command::Command,
 };
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Background;
@@ -24,15 +22,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) async fn keep_current(node: Arc<Background>, _: CancellationToken) {
     let consensus = &node.consensus;
     let key = node.edge.node.sealing.public();
-    let mut changes = consensus.registry_changes();
+    let mut changes = consensus.local.registry_changes();
     warn_of_uncovered_host(&node);
     loop {
-        let record = consensus.registry().node(consensus.node_id()).cloned();
+        let record = consensus.local.registry().node(consensus.local.node_id()).cloned();
         if let Some((what, command)) =
             record.and_then(|it| next_update(&it, key.as_bytes(), &node.advertise))
         {
             let command = ClusterCommand { command: Some(command) };
-            match consensus.propose_as_member(command, Instant::now() + PROPOSAL_TIMEOUT).await {
+            match consensus
+                .proposals
+                .propose_as_member(command, Instant::now() + PROPOSAL_TIMEOUT)
+                .await
+            {
                 Ok(_) => tracing::info!("registered this node's {what}"),
                 Err(error) => {
                     if error.is_unavailable() {
@@ -53,8 +55,8 @@ pub(super) async fn keep_current(node: Arc<Background>, _: CancellationToken) {
 
 /// Logs a warning if the node has moved to a host that its certificate does not name.
 fn warn_of_uncovered_host(node: &Background) {
-    let (registry, address) = (node.consensus.registry(), &node.advertise.client);
-    if registry.node(node.consensus.node_id()).is_some_and(|it| it.client_address != *address)
+    let (registry, address) = (node.consensus.local.registry(), &node.advertise.client);
+    if registry.node(node.consensus.local.node_id()).is_some_and(|it| it.client_address != *address)
         && let Ok((host, _)) = host_and_port(address)
         && !certificates::covers_host(node.edge.node.identity.load().certificate_der(), host)
     {

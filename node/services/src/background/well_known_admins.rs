@@ -1,13 +1,11 @@
 //! Registers the well-known admins in this node's configuration with the cluster.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use rookery_base::names::Thumbprint;
 use rookery_consensus::{Consensus, Error, State};
 use rookery_proto::log::v1::{ClusterCommand, DeclareWellKnownAdmins, cluster_command::Command};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Background;
@@ -22,7 +20,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// the cluster or started with a new configuration.
 pub(super) async fn declare(node: Arc<Background>, _: CancellationToken) {
     let (consensus, wanted) = (&node.consensus, &node.well_known_admins);
-    let mut state = consensus.state();
+    let mut state = consensus.local.watch_state();
     loop {
         if state.wait_for(|state| *state == State::Member).await.is_err() {
             return;
@@ -39,15 +37,15 @@ pub(super) async fn declare(node: Arc<Background>, _: CancellationToken) {
 
 async fn try_declare(consensus: &Consensus, wanted: &[Thumbprint]) -> Result<(), Error> {
     let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
-    let fresh = consensus.fresh(deadline).await?;
-    let me = consensus.node_id();
+    let fresh = consensus.freshness.fresh(deadline).await?;
+    let me = consensus.local.node_id();
     if fresh.registry.declared_by(me) == wanted {
         return Ok(());
     }
     let thumbprints = wanted.iter().map(|it| it.as_bytes().to_vec()).collect();
     let declare = DeclareWellKnownAdmins { node_id: me.0, thumbprints };
     let command = Some(Command::DeclareWellKnownAdmins(declare));
-    consensus.propose_as_member(ClusterCommand { command }, deadline).await?;
+    consensus.proposals.propose_as_member(ClusterCommand { command }, deadline).await?;
     tracing::warn!(
         admins = ?wanted,
         "this node's configuration declares well-known admins: Cluster Admins without a registration"

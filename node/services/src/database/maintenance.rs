@@ -29,8 +29,12 @@ impl Service {
         call: DatabaseCall<GetStorageStatisticsRequest>,
     ) -> Result<GetStorageStatisticsResponse, Status> {
         let Call { permit, context, .. } = call;
-        let counting =
-            self.0.engine.inspect_replica(&permit, None, Action::Count(true), context.deadline);
+        let counting = self.0.consensus.reads.inspect_replica(
+            &permit,
+            None,
+            Action::Count(true),
+            context.deadline,
+        );
         let statistics =
             counting.await.map_err(convert::status)?.statistics.ok_or_else(unexpected_outcome)?;
         let statuses = self.replica_statuses(&permit, &context).await;
@@ -53,7 +57,8 @@ impl Service {
         let limit =
             page_token::page_size(message.limit).map_err(|why| convert::invalid("limit", why))?;
         let action = Action::Transactions(u32::try_from(limit).unwrap_or(u32::MAX));
-        let listing = self.0.engine.inspect_replica(&permit, None, action, context.deadline);
+        let listing =
+            self.0.consensus.reads.inspect_replica(&permit, None, action, context.deadline);
         let transactions = listing.await.map_err(convert::status)?.transactions;
         let statuses = self.replica_statuses(&permit, &context).await;
         let oldest_read_age_ms =
@@ -106,7 +111,7 @@ impl Service {
         let (mut names, mut calls) = (Vec::new(), Vec::new());
         for node in record.node_ids.iter().filter_map(|id| context.registry.node(NodeId(*id))) {
             names.push(node.name.clone());
-            calls.push(self.0.engine.inspect_replica(
+            calls.push(self.0.consensus.reads.inspect_replica(
                 permit,
                 Some(NodeId(node.id)),
                 Action::Status(true),

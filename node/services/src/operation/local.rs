@@ -174,7 +174,13 @@ impl Shared {
         let progress = Some(self.progress.lock().clone());
         let report =
             ReportOperation { id: self.id, run: self.run, runner: String::new(), progress };
-        match self.services.engine.report_operation(self.database, report, deadline).await?.outcome
+        match self
+            .services
+            .consensus
+            .operations
+            .report_operation(self.database, report, deadline)
+            .await?
+            .outcome
         {
             Some(applied::Outcome::Database(outcome)) => Ok(outcome.operation_state()),
             _ => Err(Error::unexpected_answer()),
@@ -184,7 +190,9 @@ impl Shared {
     /// Returns whether the work may continue now. Stops it if the permission or the database is gone.
     async fn authorize(&self) -> bool {
         let deadline = Instant::now() + limits::OPERATION_REPORT_TIMEOUT;
-        let Ok(fresh) = self.services.engine.fresh(deadline).await else { return false };
+        let Ok(fresh) = self.services.consensus.freshness.fresh(deadline).await else {
+            return false;
+        };
         let decision = fresh.decide_task(self.author, self.kind.name(), self.database);
         let error = match (decision, fresh.registry.database_by_id(self.database)) {
             (Ok(()), Some(record)) => return record.enabled,

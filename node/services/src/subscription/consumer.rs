@@ -221,7 +221,9 @@ async fn wait(worker: &Worker, wake: Wake, index: u64) {
         Wake::At(time) => sleep_until(time).await,
         Wake::OnChange => {
             sleep(limits::SUBSCRIPTION_POLL_INTERVAL).await;
-            let Some(mut replica) = worker.services.engine.watch_replica(worker.database_id) else {
+            let Some(mut replica) =
+                worker.services.consensus.groups.watch_replica(worker.database_id)
+            else {
                 return sleep(limits::FEED_POLL_INTERVAL).await;
             };
             let changed = async { replica.wait_for(|applied| applied.index > index).await.is_ok() };

@@ -46,7 +46,7 @@ impl Worker {
 
     /// Returns whether this node has a replica that has applied the entry at `index`.
     pub(super) fn can_read_locally(&self, index: u64) -> bool {
-        let replica = self.services.engine.watch_replica(self.database_id);
+        let replica = self.services.consensus.groups.watch_replica(self.database_id);
         replica.is_some_and(|replica| replica.borrow().index >= index)
     }
 }

@@ -94,7 +94,7 @@ fn pem(who: &TlsIdentity) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[("sales", Access::Read)]).await;
@@ -160,7 +160,7 @@ async fn edit_that_differs_from_the_reviewed_one_needs_a_new_confirmation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn going_back_to_the_form_does_not_undo_a_concurrent_change() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
     let t = alice.thumbprint().to_string();
@@ -192,7 +192,7 @@ async fn going_back_to_the_form_does_not_undo_a_concurrent_change() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn self_demotion_needs_its_own_confirmation() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let boss = identity("boss");
     fixture.register(&boss, Clearance::ClusterAdmin, &[]).await;
     let t = boss.thumbprint().to_string();
@@ -215,7 +215,7 @@ async fn self_demotion_needs_its_own_confirmation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edit_sends_only_changed_fields_so_restricted_edits_succeed() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let (operator, node) = (identity("operator"), identity("foreign"));
     fixture.register(&operator, Clearance::Operator, &[]).await;
     fixture.register(&node, Clearance::ClusterNode, &[]).await;
@@ -262,7 +262,7 @@ async fn edit_sends_only_changed_fields_so_restricted_edits_succeed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_reports_validity_and_ignored_content() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
@@ -308,7 +308,7 @@ async fn upload_reports_validity_and_ignored_content() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overwrite_is_reviewed_and_confirmed_like_an_edit() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let (alice, boss) = (identity("alice"), identity("boss"));
     fixture.register(&alice, Clearance::User, &[]).await;
     fixture.register(&boss, Clearance::ClusterAdmin, &[]).await;
@@ -362,7 +362,7 @@ async fn overwrite_is_reviewed_and_confirmed_like_an_edit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_rule() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let foreign = identity("foreign");
     fixture.register(&foreign, Clearance::ClusterNode, &[]).await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
@@ -397,7 +397,7 @@ async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_rule()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn banner_lists_the_first_certificates_to_expire_and_counts_the_rest() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.as_root().await;
     for days in [9, 4, 7, 3, 8, 5, 6] {
         let name = format!("ends in {days}");
@@ -427,7 +427,7 @@ async fn banner_lists_the_first_certificates_to_expire_and_counts_the_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_form_that_is_sent_twice_generates_once_and_says_what_to_do() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let mut form = root.get(GENERATE).await.has(200, "max=\"7300\"").hidden();
     let first_id = form["request_id"].clone();
@@ -480,7 +480,7 @@ async fn a_form_that_is_sent_twice_generates_once_and_says_what_to_do() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn package_for_a_signing_request_is_described_as_having_no_key() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(["own".to_owned()]).unwrap();
@@ -504,7 +504,7 @@ async fn package_for_a_signing_request_is_described_as_having_no_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_form_says_which_databases_it_leaves_out() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let client = fixture.as_root().await;
     for number in 0..201 {
         let name = format!("db{number:03}");
@@ -525,7 +525,7 @@ async fn the_form_says_which_databases_it_leaves_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploading_the_current_server_certificate_reports_no_change() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let key = rookery_pki::certificates::pem("PRIVATE KEY", fixture.server.expose_key_der());
     let file = format!("{}{}", pem(&fixture.server), key.expose());
@@ -539,7 +539,7 @@ async fn uploading_the_current_server_certificate_reports_no_change() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disabling_needs_confirmation_and_each_notice_is_shown_once() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let alice = identity("alice");
     fixture.register(&alice, Clearance::User, &[]).await;
     let t = alice.thumbprint().to_string();
@@ -563,7 +563,7 @@ async fn disabling_needs_confirmation_and_each_notice_is_shown_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_documents_access_and_databases_are_confirmed() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     fixture.create_database("sales").await;
     fixture.register(&identity("alice"), Clearance::User, &[]).await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;

@@ -6,28 +6,27 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rookery_base::{jobs::ShutdownPolicy, names::NodeId};
 use rookery_raft::types::Metrics;
+use tokio::time::Instant;
 
-use crate::{Consensus, Group};
+use crate::{Group, Replicas};
 
 /// Maximum time for the first election, and again for the transfer.
 const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-impl Consensus {
+impl Replicas {
     /// Arranges for the right founder to lead a database that this node has just initialized.
-    pub(super) fn spread_leader(&self, group: Arc<Group>, founders: &[u64]) {
+    pub(super) fn spread_leader(self: &Arc<Self>, group: Arc<Group>, founders: &[u64]) {
         let turn = usize::try_from(group.id.0.saturating_sub(1)).unwrap_or(0);
         let first = founders.iter().rev().nth(turn % founders.len().max(1)).copied().map(NodeId);
-        let (Some(first), Some(this)) = (first.filter(|id| *id != self.node_id()), self.arc())
-        else {
-            return;
-        };
+        let Some(first) = first.filter(|id| *id != self.local.node_id()) else { return };
+        let this = self.clone();
         group.is_founding.store(true, Ordering::Relaxed);
-        self.jobs.spawn("first leader", ShutdownPolicy::Drop, async move {
+        self.local.jobs.spawn("first leader", ShutdownPolicy::Drop, async move {
             this.pass_first_lead(&group, first).await;
             group.is_founding.store(false, Ordering::Relaxed);
         });
@@ -40,10 +39,10 @@ impl Consensus {
             group.raft.wait(Some(STEP_TIMEOUT)).metrics(has_leader, "a leader").await.is_ok();
         if is_elected
             && group.is_leader()
-            && !self.full_nodes().contains(&first)
-            && matches!(self.keeps_up(group, first).await, Ok(true))
+            && !self.disk_space.full_nodes().contains(&first)
+            && matches!(self.groups.keeps_up(group, first).await, Ok(true))
             && let Err(error) =
-                self.transfer_leader(group.id, first, Instant::now() + STEP_TIMEOUT).await
+                self.groups.transfer_leader(group.id, first, Instant::now() + STEP_TIMEOUT).await
         {
             tracing::info!(group = %group.id, %error, "leadership transfer failed");
         }

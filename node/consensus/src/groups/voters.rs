@@ -1,52 +1,26 @@
 //! Group membership changes: promotes learners, demotes voters, removes nodes, and transfers leadership.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{collections::BTreeSet, time::Duration};
 
-use openraft::ChangeMembers;
+use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
+use rookery_authz::Permit;
 use rookery_base::names::{GroupId, NodeId};
 use rookery_cluster::Registry;
 use rookery_proto::Reason;
 use rookery_raft::types::{self, Member, Metrics};
+use tokio::time::Instant;
 
-use crate::{
-    Consensus, Error, Group,
-    membership::{members_of, stopped, within},
-    peers::members::member_of,
-};
+use crate::{Error, Group, Groups, error::stopped};
 
-impl Consensus {
-    /// Adds a registered node to the cluster group as a learner. It becomes a voter once it has caught up.
-    pub(crate) async fn add_learner(
-        &self,
-        group: &Group,
-        registry: &Registry,
-        id: NodeId,
-    ) -> Result<(), Error> {
-        let Some(member) = member_of(registry, id) else { return Ok(()) };
-        tracing::info!(node = %id, "adding a new member");
-        let added = group.raft.add_learner(id.0, member, false);
-        within(added).await?.map_err(stopped)?;
-        self.taking_in.lock().insert(id);
-        Ok(())
-    }
+/// How long to wait for a membership change. After a timeout, the change continues and its result is checked later.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Promotes the nodes that this leader added, once they have caught up.
-    pub(crate) async fn promote_caught_up(&self, group: &Group) -> Result<(), Error> {
-        let waiting: Vec<NodeId> = self.taking_in.lock().iter().copied().collect();
-        for id in waiting {
-            if matches!(self.keeps_up(group, id).await, Ok(true)) {
-                self.promote(id).await?;
-                self.taking_in.lock().remove(&id);
-            }
-        }
-        Ok(())
-    }
-
+impl Groups {
     /// Promotes a cluster group learner to voter.
     ///
     /// # Errors
     /// [`Error::NotLeader`] if another node is the leader; a refusal if the change is not possible now.
-    pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn promote(&self, id: NodeId) -> Result<(), Error> {
         self.change(GroupId::CLUSTER, ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true)
             .await
     }
@@ -55,7 +29,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`Error::NotLeader`] if another node is the leader; a refusal if the change is not possible now.
-    pub async fn demote(&self, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn demote(&self, id: NodeId) -> Result<(), Error> {
         self.change(GroupId::CLUSTER, ChangeMembers::RemoveVoters(BTreeSet::from([id.0])), true)
             .await
     }
@@ -84,7 +58,7 @@ impl Consensus {
     /// # Errors
     /// [`Error::NotLeader`] if another node is the leader; a refusal if the node is not a voter; [`Error::Timeout`] if
     /// it does not take over in time.
-    pub async fn transfer_leader(
+    pub(crate) async fn transfer_leader(
         &self,
         group: GroupId,
         to: NodeId,
@@ -94,7 +68,7 @@ impl Consensus {
         if !group.is_leader() {
             return Err(Error::NotLeader);
         }
-        if to == self.node_id() {
+        if to == self.local.node_id() {
             return Ok(());
         }
         if !group.raft.voter_ids().any(|voter| voter == to.0) {
@@ -119,7 +93,12 @@ impl Consensus {
     ///
     /// # Errors
     /// [`Error::Timeout`] if the deadline expires; [`Error::Stopped`] if the group has stopped.
-    pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<u64, Error> {
+    pub async fn snapshot(
+        &self,
+        _permit: &Permit,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
         let group = self.group(group)?;
         let applied = group.state.applied().0;
         group.raft.trigger().snapshot().await.map_err(stopped)?;
@@ -191,4 +170,14 @@ fn not_changed(
             format!("the group rejected the membership change: {error}"),
         ),
     }
+}
+
+pub(crate) fn members_of(group: &Group) -> BTreeSet<u64> {
+    let metrics = group.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
+}
+
+pub(crate) async fn within<T>(work: impl Future<Output = T>) -> Result<T, Error> {
+    tokio::time::timeout(CHANGE_TIMEOUT, work).await.map_err(|_| Error::Timeout)
 }
