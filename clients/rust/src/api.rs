@@ -2,15 +2,13 @@
 
 use rookery_proto::{
     Page, PageRequest, Request, audit::v1 as audit, cluster::v1 as cluster,
-    database::v1 as database, document::v1 as document, security::v1 as security,
+    document::v1 as document, security::v1 as security,
 };
-use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
     Client, Error,
     client::{Kind, message_bytes_max},
-    error::Failure,
 };
 
 /// Determines how a request can be retried, and generates its request ID if that field is empty. A request whose ID is
@@ -25,31 +23,6 @@ fn kind(request: &mut impl Request, secret: bool, next: impl FnOnce() -> Uuid) -
         Ok(id) => Kind::Write(id),
         Err(_) => Kind::Read,
     }
-}
-
-/// Runs the checks that must pass before a request is sent.
-macro_rules! precheck {
-    (delete_database, $client:expr, $request:expr) => {
-        if $request.keep_seconds != 0 {
-            let list = database::ListDeletedDatabasesRequest::default();
-            check_can_keep(Box::pin($client.list_deleted_databases(list)).await)?;
-        }
-    };
-    ($method:ident, $client:expr, $request:expr) => {};
-}
-
-/// Fails during an upgrade, because an older node would ignore the keep time and destroy the database.
-fn check_can_keep(
-    response: Result<database::ListDeletedDatabasesResponse, Error>,
-) -> Result<(), Error> {
-    match response {
-        Ok(list) if list.can_keep => return Ok(()),
-        Ok(_) => {}
-        Err(Error::Server(failure)) if failure.code == Code::Unimplemented => {}
-        Err(error) => return Err(error),
-    }
-    let message = "a deleted database cannot be kept while some nodes run an older version; upgrade them first";
-    Err(Error::Precondition(Box::new(Failure::local(Code::FailedPrecondition, message))))
 }
 
 macro_rules! methods {
@@ -81,7 +54,6 @@ macro_rules! methods {
                 &self,
                 mut request: rookery_proto::$area::v1::$request,
             ) -> Result<rookery_proto::$area::v1::$response, Error> {
-                precheck!($method, self, request);
                 let kind = kind(&mut request, $secret, || self.next_request_id());
                 self.$call(kind, request, |channel, request| async move {
                     rookery_proto::$area::v1::$client_module::$client::new(channel)
@@ -234,21 +206,5 @@ impl Client {
     /// Returns an [`Error`] if the call fails.
     pub async fn whoami(&self) -> Result<security::WhoAmIResponse, Error> {
         self.who_am_i(security::WhoAmIRequest {}).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keep_time_is_sent_only_if_all_nodes_support_it() {
-        let list =
-            |can_keep| database::ListDeletedDatabasesResponse { can_keep, ..Default::default() };
-        check_can_keep(Ok(list(true))).unwrap();
-        let old_node = Error::Server(Box::new(Failure::local(Code::Unimplemented, "")));
-        for response in [Ok(list(false)), Err(old_node)] {
-            assert!(matches!(check_can_keep(response), Err(Error::Precondition(_))));
-        }
     }
 }

@@ -219,7 +219,7 @@ async fn every_kind_of_denial_is_recorded_within_seconds() -> Result<()> {
         peer_address: "127.0.0.1:10".into(),
         incarnation: vec![1; 16],
         request_id: request_id(),
-        command_version: 2,
+        command_version: 1,
     };
     anyhow::ensure!(on(Some(&stranger))?.cluster().join(join).await.is_err());
     let peer = cluster.nodes[0].addresses.peer;

@@ -439,7 +439,7 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
             peer_address: "127.0.0.1:10".into(),
             incarnation: vec![1; 16],
             request_id: request_id(),
-            command_version: 2,
+            command_version: 1,
         }),
         "RemoveNode" => {
             bytes(&cluster::RemoveNodeRequest { node_id: 999, request_id: request_id() })

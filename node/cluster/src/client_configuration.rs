@@ -8,7 +8,6 @@ use rookery_proto::{
     log::v1::{DatabaseRecord, Refusal, SetClientConfiguration},
     refusal::{refusal_at, with},
 };
-use rookery_state::results::OPERATIONS_COMMAND_VERSION;
 
 use super::{
     ApplyContext, Outcome, Registry, check,
@@ -41,10 +40,6 @@ impl Command for SetClientConfiguration {
             0 => Authority::Clearance,
             id => Authority::Database(DatabaseOperation::PutClientConfiguration, DatabaseId(id)),
         }
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {

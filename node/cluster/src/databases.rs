@@ -15,7 +15,6 @@ use rookery_proto::{
     },
     refusal::{refusal, refusal_at},
 };
-use rookery_state::results::{FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION};
 
 use crate::{ApplyContext, Error, Outcome, Registry, check, command::Command, limits, records};
 
@@ -48,8 +47,7 @@ impl Command for CreateDatabase {
             return Err(refusal(Reason::LimitExceeded, message).into());
         }
         let node_ids = state.place(self)?;
-        let is_maintained = state.entry.version >= OPERATIONS_COMMAND_VERSION;
-        let replication = is_maintained.then(|| replication(self)).transpose()?;
+        let replication = Some(replication(self)?);
         let mut settings = state.settings()?;
         let record = DatabaseRecord {
             id: settings.next_database_id,
@@ -129,13 +127,6 @@ impl Command for SetDatabaseLimit {
 impl Command for DeleteDatabase {
     fn operation(&self) -> ServerOperation {
         ServerOperation::DeleteDatabase
-    }
-
-    fn since(&self) -> u32 {
-        match self.keep_seconds {
-            0 => FIRST_COMMAND_VERSION,
-            _ => OPERATIONS_COMMAND_VERSION,
-        }
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -15,7 +15,6 @@ use rookery_proto::{
     },
     refusal::{refusal, refusal_at},
 };
-use rookery_state::results::OPERATIONS_COMMAND_VERSION;
 
 use super::{ApplyContext, Outcome, Registry, check, command::Command, done};
 use crate::limits;
@@ -47,10 +46,6 @@ impl ApplyContext<'_, '_> {
 impl Command for RestoreDeletedDatabase {
     fn operation(&self) -> ServerOperation {
         ServerOperation::RestoreDeletedDatabase
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -95,10 +90,6 @@ impl Command for DestroyDeletedDatabase {
         if self.expired { ServerOperation::PeerCall } else { ServerOperation::DeleteDatabase }
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (record, deletion) = state.registry.kept_database(self.id)?;
         // The database may have been restored and deleted again since the leader checked.
@@ -113,12 +104,6 @@ impl Command for DestroyDeletedDatabase {
 }
 
 impl Registry {
-    /// Returns whether all members support keeping a deleted database.
-    #[must_use]
-    pub fn can_keep_databases(&self) -> bool {
-        self.command_version() >= OPERATIONS_COMMAND_VERSION
-    }
-
     /// Returns a name for a database that is unique even if it was deleted and its name was reused.
     #[must_use]
     pub fn database_label(&self, id: DatabaseId) -> String {

@@ -22,7 +22,7 @@ use rookery_proto::{
     },
     refusal::{refusal, refusal_at, with},
 };
-use rookery_state::results::{OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::Stop;
 
 use self::placement::{Placement as _, change_operation};
 use crate::{ApplyContext, Outcome, Registry, check, command::Command, limits};
@@ -30,10 +30,6 @@ use crate::{ApplyContext, Outcome, Registry, check, command::Command, limits};
 impl Command for ChangeDatabaseGroup {
     fn operation(&self) -> ServerOperation {
         change_operation(self.kind())
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -68,10 +64,6 @@ impl Command for CancelDatabaseChange {
         ServerOperation::SetDatabaseDistribution
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn revokes(&self, _: &Registry) -> bool {
         false
     }
@@ -86,10 +78,6 @@ impl Command for CancelDatabaseChange {
 impl Command for SetDatabaseReplicas {
     fn operation(&self) -> ServerOperation {
         ServerOperation::SetDatabaseDistribution
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -132,10 +120,6 @@ impl Command for OrderDatabaseNodes {
         ServerOperation::ReorderDatabaseNodes
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn check(&self) -> Result<(), Refusal> {
         check::database_name(&self.name)?;
         super::databases::check_node_names(&self.nodes)
@@ -164,10 +148,6 @@ impl Command for OrderDatabaseNodes {
 impl Command for MaintainDatabase {
     fn operation(&self) -> ServerOperation {
         ServerOperation::PeerCall
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -254,15 +234,10 @@ impl ApplyContext<'_, '_> {
     }
 
     fn node_in_use(&self, databases: &[String]) -> Refusal {
-        let advice = if self.entry.version < OPERATIONS_COMMAND_VERSION {
-            "Delete them first"
-        } else {
-            "Wait until they have three replicas, or move them off this node with `rookery db group`. Restore \
-             or destroy deleted ones first"
-        };
         let names = databases[..databases.len().min(limits::REFUSAL_NAMES_MAX)].join(", ");
         let message = format!(
-            "{} databases have too few replicas to remain available without this node: {names}. {advice}",
+            "{} databases have too few replicas to remain available without this node: {names}. Wait until they have \
+             three replicas, or move them off this node with `rookery db group`. Restore or destroy deleted ones first",
             databases.len()
         );
         with(refusal_at(Reason::NodeInUse, "node_id", message), "databases", names)

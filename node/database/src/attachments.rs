@@ -23,7 +23,7 @@ use rookery_proto::{
     },
     refusal::{refusal, refusal_at},
 };
-use rookery_state::results::{Error, OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::{Error, Stop};
 
 pub(super) use self::writes::check_name;
 use super::{
@@ -136,10 +136,6 @@ impl Command for StoreChunk {
         Some(DatabaseOperation::WriteAttachment)
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn check(&self) -> Result<(), Refusal> {
         check_content(&self.content_id, &self.sha256)?;
         let shortest = if self.sha256.is_empty() {
@@ -189,10 +185,6 @@ impl Command for StoreChunk {
 impl Command for DiscardUpload {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::WriteAttachment)
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -11,7 +11,7 @@ use rookery_proto::{
         document_write::{Condition, Operation},
     },
 };
-use rookery_state::results::{OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::Stop;
 
 use super::{
     check::invalid,
@@ -27,7 +27,7 @@ impl Command for BulkBatch {
     }
 
     fn since(&self) -> u32 {
-        self.writes.since().max(OPERATIONS_COMMAND_VERSION)
+        self.writes.since()
     }
 
     fn input_cost(&self) -> usize {

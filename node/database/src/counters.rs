@@ -8,7 +8,7 @@ use rookery_proto::{
     document::v1::AddToCounter,
     log::v1::{CountersRecord, DocumentResult, DocumentWrite, Refusal, SetCounter},
 };
-use rookery_state::results::{Error, OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::{Error, Stop};
 
 use super::{
     Size,
@@ -63,10 +63,6 @@ impl Write for AddToCounter {
 impl Write for SetCounter {
     fn operation(&self) -> DatabaseOperation {
         DatabaseOperation::WriteSeries
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn target(&self, _: &str) -> Target<'_> {

@@ -50,8 +50,6 @@ pub(super) enum Kind {
     Tombstone = 4,
     /// A history has entries to trim or delete. The item is the document ID.
     History = 5,
-    /// All histories are checked against new rules. There is at most one such item.
-    Sweep = 6,
     /// An ended operation is deleted. The item is its ID.
     Operation = 7,
     /// A worker's hold on a subscription expires. The item is the name of the subscription.
@@ -62,20 +60,24 @@ pub(super) enum Kind {
     Conflict = 13,
 }
 
-const KINDS: [Kind; 6] =
-    [Kind::Expiry, Kind::Refresh, Kind::Value, Kind::Tombstone, Kind::History, Kind::Sweep];
-
-/// Kinds from later command versions. Adding them to `KINDS` would change the order in which existing entries run.
-const LATER_KINDS: &[Kind] = &[Kind::Conflict, Kind::Operation, Kind::Hold, Kind::Attachment];
+const KINDS: [Kind; 9] = [
+    Kind::Expiry,
+    Kind::Refresh,
+    Kind::Value,
+    Kind::Tombstone,
+    Kind::History,
+    Kind::Conflict,
+    Kind::Operation,
+    Kind::Hold,
+    Kind::Attachment,
+];
 
 /// Returns all kinds in the order for a log index. They take turns going first, so that a backlog of one kind does not
 /// starve the others.
-fn kinds_in_turn(index: u64) -> Vec<Kind> {
-    let (mut kinds, mut later) = (KINDS.to_vec(), LATER_KINDS.to_vec());
-    let round = index / KINDS.len() as u64;
+fn kinds_in_turn(index: u64) -> [Kind; KINDS.len()] {
+    let mut kinds = KINDS;
     kinds.rotate_left((index % KINDS.len() as u64) as usize);
-    later.rotate_left((index % LATER_KINDS.len() as u64) as usize);
-    if round.is_multiple_of(2) { [kinds, later] } else { [later, kinds] }.concat()
+    kinds
 }
 
 impl Kind {
@@ -153,7 +155,6 @@ impl Kind {
             | Self::History
             | Self::Conflict
             | Self::Attachment
-            | Self::Sweep
             | Self::Operation
             | Self::Hold => 0,
         };
@@ -197,7 +198,6 @@ impl Kind {
             Self::History => history::clean_up(context, &text(&item.name)?, budget)?,
             Self::Attachment => attachments::clean_up(context, &item.name, budget)?,
             Self::Conflict => conflicts::expire(context, &text(&item.name)?, budget)?,
-            Self::Sweep => history::continue_sweep(context, budget)?,
             Self::Operation => budget.spend(operations::expire(context, &item.name)?),
             Self::Hold => budget.spend(subscriptions::expire_hold(context, &text(&item.name)?)?),
         }
@@ -254,7 +254,7 @@ pub fn next_due(read: &dyn Read, space: Space) -> Result<Option<Timestamp>, Erro
     }
     let floors = state.record(FLOORS)?.unwrap_or_default();
     let mut first_items = Vec::new();
-    for kind in KINDS.iter().chain(LATER_KINDS) {
+    for kind in KINDS {
         first_items.extend(kind.items(&state, &settings, &floors, i64::MAX, 1)?);
     }
     Ok(first_items.iter().map(|item| item.due_unix_ms).min().map(Timestamp))

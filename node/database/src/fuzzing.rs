@@ -386,11 +386,7 @@ fn operations_seed() -> Vec<u8> {
     };
     let rules = |versions_max| {
         let rules = vec![RevisionRule { versions_max, ..<_>::default() }];
-        other(Kind::SetRevisionRules(SetRevisionRules {
-            rules,
-            starts_operation: true,
-            ..<_>::default()
-        }))
+        other(Kind::SetRevisionRules(SetRevisionRules { rules, ..<_>::default() }))
     };
     let patch = Patch { change: Some(Change::MergePatch(r#"{"x":1}"#.into())), ..<_>::default() };
     let revert = log::RevertDatabase { to_unix_ms: NOW + 3_600_000, ..<_>::default() };

@@ -7,7 +7,7 @@
 //! **Invariant:** a version is removed only as the rule of its own collection allows. Otherwise any writer could erase a
 //! history by moving the document to another collection.
 
-use std::{cmp::Ordering, ops::ControlFlow};
+use std::cmp::Ordering;
 
 use prost::Message as _;
 use rookery_authz::DatabaseOperation;
@@ -129,41 +129,6 @@ pub(super) fn clean_up(
     }
     budget.spend(0);
     history.save(context, next_trim)
-}
-
-/// Schedules a check of all histories against the current rules. Restarts a sweep that is already running.
-pub(super) fn start_sweep(context: &mut Context<'_, '_>) -> Result<(), Error> {
-    Ok(context.state.put(&sweep_key(), Vec::new())?)
-}
-
-pub(super) fn is_sweeping(state: &impl Records) -> Result<bool, Error> {
-    Ok(state.bytes(&sweep_key())?.is_some())
-}
-
-/// Checks the next batch of histories. The value of the due item is the ID at which the sweep continues.
-pub(super) fn continue_sweep(
-    context: &mut Context<'_, '_>,
-    budget: &mut Budget,
-) -> Result<(), Error> {
-    let from = Prefix::History.key(context.state.get(&sweep_key())?.unwrap_or_default());
-    // Read one more ID than the budget can cover, so that the loop below completes only if no histories remain.
-    let mut ids = Vec::new();
-    context.state.each(&Prefix::History.key(""), &from, |key, _| {
-        ids.push(records::name_in(key)?);
-        Ok(if ids.len() > limits::DUE_ITEMS_MAX {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        })
-    })?;
-    for id in ids {
-        clean_up(context, &id, budget)?;
-        if budget.is_exhausted() {
-            return Ok(context.state.put(&sweep_key(), id.into_bytes())?);
-        }
-    }
-    context.state.delete(&sweep_key())?;
-    Ok(())
 }
 
 impl Command for DeleteRevisions {
@@ -377,8 +342,4 @@ fn key(id: &str, number: u64, part: u8) -> Vec<u8> {
     let length = u16::try_from(id.len()).unwrap_or(u16::MAX).to_be_bytes();
     [&[Prefix::Version as u8], length.as_slice(), id.as_bytes(), &number.to_be_bytes(), &[part]]
         .concat()
-}
-
-fn sweep_key() -> Vec<u8> {
-    due::Kind::Sweep.key(0, &[])
 }

@@ -20,7 +20,7 @@ use rookery_proto::{
     refusal::refusal,
 };
 use rookery_state::{
-    results::{Error, OPERATIONS_COMMAND_VERSION, Stop},
+    results::{Error, Stop},
     storage::{Read, Space},
 };
 
@@ -105,10 +105,6 @@ impl Command for StartOperation {
         Some(named.unwrap_or(DatabaseOperation::WriteOther))
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn check(&self) -> Result<(), Refusal> {
         check::name("kind", "kind", &self.kind, limits::OPERATION_TEXT_BYTES_MAX)?;
         if let Some(Task::ChangeByQuery(task)) = &self.task {
@@ -145,10 +141,6 @@ impl Command for CancelOperation {
         Some(DatabaseOperation::KillOperation)
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         let record = load(context.state, self.id)?;
         if record.kind != self.kind {
@@ -165,10 +157,6 @@ impl Command for CancelOperation {
 impl Command for ReportOperation {
     fn operation(&self) -> Option<DatabaseOperation> {
         None
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {

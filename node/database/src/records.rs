@@ -10,7 +10,7 @@
 //! | `14` ID | `DeletionRecord` |
 //! | `15` | position of the newest change that was pruned |
 //! | `15` position (12 bytes), kind | `ChangeRecord` |
-//! | `16` kind, time (8 bytes), item | due list; empty, except for the progress of a sweep |
+//! | `16` kind, time (8 bytes), item | due list; empty |
 //! | `16` | `DueFloorsRecord` |
 //! | `17` prefix | last generated or reserved number |
 //! | `18` length (2 bytes), ID, number (8 bytes), `00` or `01` | `VersionRecord`, or the JSON of that version |

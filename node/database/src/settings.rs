@@ -16,7 +16,7 @@ use rookery_proto::{
     refusal::{refusal_at, with},
 };
 use rookery_state::{
-    results::{Error, FIRST_COMMAND_VERSION, OPERATIONS_COMMAND_VERSION, Stop},
+    results::{Error, Stop},
     storage::Overlay,
 };
 
@@ -24,7 +24,7 @@ use super::{
     check::{self, invalid, over_limit},
     commands::Command,
     context::Context,
-    history, operations,
+    operations,
     position::Position,
     records::{self, Prefix, Records},
 };
@@ -117,10 +117,6 @@ impl Command for SetRevisionRules {
         Some(DatabaseOperation::ConfigureRevisions)
     }
 
-    fn since(&self) -> u32 {
-        if self.starts_operation { OPERATIONS_COMMAND_VERSION } else { FIRST_COMMAND_VERSION }
-    }
-
     fn check(&self) -> Result<(), Refusal> {
         check::etag("expected_etag", &self.expected_etag)?;
         check_per_collection("rules", &self.rules, |rule: &RevisionRule| {
@@ -138,14 +134,7 @@ impl Command for SetRevisionRules {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
-        let mut operation_id = 0;
-        if self.starts_operation {
-            operation_id = operations::start_trim(context)?;
-        } else if context.settings.may_have_histories()
-            && context.settings.0.revision_rules != self.rules
-        {
-            history::start_sweep(context)?;
-        }
+        let operation_id = operations::start_trim(context)?;
         update(context, &self.expected_etag, |settings| {
             settings.revision_rules.clone_from(&self.rules);
             settings.may_have_histories |= !self.rules.is_empty();

@@ -21,7 +21,7 @@ use rookery_proto::{
     },
     refusal::{refusal, refusal_at},
 };
-use rookery_state::results::{Error, OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::{Error, Stop};
 use uuid::Uuid;
 
 use super::{
@@ -44,10 +44,6 @@ impl Command for SubscriptionCommand {
                 DatabaseOperation::ManageSubscription
             }
         })
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {

@@ -14,7 +14,6 @@ use rookery_proto::{
     },
     log::v1::{self as log, document_write::Operation, start_operation::Task},
 };
-use rookery_state::results::OPERATIONS_COMMAND_VERSION;
 use tonic::Status;
 
 use crate::{Services, database_commands::log_write};
@@ -71,16 +70,12 @@ impl Service {
         let SetRevisionSettingsRequest { rules, expected_etag, .. } = call.message.clone();
         let details =
             format!("rules: [{}]", rules.iter().map(describe).collect::<Vec<_>>().join("; "));
-        let starts_operation =
-            call.context.registry.command_version() >= OPERATIONS_COMMAND_VERSION;
         let command = log::database_command::Command::SetRevisionRules(log::SetRevisionRules {
             rules,
             expected_etag,
-            starts_operation,
         });
         let (outcome, _) = self.0.administer_database(call, command, details).await?;
-        let operation_id =
-            if starts_operation { outcome.operation_id.to_string() } else { String::new() };
+        let operation_id = outcome.operation_id.to_string();
         Ok(SetRevisionSettingsResponse { etag: outcome.settings_etag, operation_id })
     }
 }

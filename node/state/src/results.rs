@@ -55,10 +55,8 @@ use crate::{
 
 /// The command version that every build supports.
 pub const FIRST_COMMAND_VERSION: u32 = 1;
-/// The command version that added operations, subscriptions, attachments, conflicts and changes of database groups.
-pub const OPERATIONS_COMMAND_VERSION: u32 = 3;
 /// The highest command version that this build supports.
-pub const COMMAND_VERSION: u32 = 3;
+pub const COMMAND_VERSION: u32 = 1;
 
 /// Returns whether this build can apply entries with this command version.
 #[must_use]

@@ -63,10 +63,7 @@ pub trait Placement {
 
 impl Placement for DatabaseRecord {
     fn policy(&self) -> Replication {
-        self.replication.unwrap_or_else(|| Replication {
-            replicas: u32::try_from(self.founding_node_ids.len()).unwrap_or(u32::MAX),
-            replace_after_seconds: 0,
-        })
+        self.replication.unwrap_or_default()
     }
 
     fn change(&self) -> Option<&GroupChange> {

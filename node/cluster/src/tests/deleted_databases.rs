@@ -96,15 +96,15 @@ fn invalid_requests_are_refused() {
 #[test]
 fn commands_have_stable_bytes_and_versions() {
     let registry = Replica::populated().registry();
-    for (command, bytes, version, is_revocation) in [
-        (keep("a", 0), "3a030a0161", 1, true),
-        (keep("a", 1), "3a060a0161c00201", 3, true),
-        (restore(1, "a"), "e208050801120161", 3, false),
-        (destroy(1, true), "ea080408011001", 3, true),
+    for (command, bytes, is_revocation) in [
+        (keep("a", 0), "3a030a0161", true),
+        (keep("a", 1), "3a060a0161c00201", true),
+        (restore(1, "a"), "e208050801120161", false),
+        (destroy(1, true), "ea080408011001", true),
     ] {
         let command = ClusterCommand { command: Some(command) };
         assert_eq!(hex::encode(command.encode_to_vec()), bytes);
-        assert_eq!(since(&command), version);
+        assert_eq!(since(&command), 1);
         assert_eq!(takes_rights_away(&registry, &command), is_revocation);
     }
     let deletion =

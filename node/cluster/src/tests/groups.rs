@@ -42,8 +42,7 @@ fn maintain(expected_revision: u64, decision: Decision) -> C {
 fn with_database(nodes: &[&str]) -> Replica {
     let mut replica = Replica::empty();
     replica.ok(Node, form_command(form(&["n1", "n2", "n3", "n4"], &["root"])));
-    let command = envelope(replica.index, ROOT, NOW, create("d", nodes, 0));
-    replica.apply(&Command { version: COMMAND_VERSION, ..command });
+    replica.ok(ROOT, create("d", nodes, 0));
     replica
 }
 
@@ -177,7 +176,7 @@ fn group_commands_and_records_keep_their_bytes() {
         (maintain(2, Decision::ChangeDone(FENCE)), "b2080f080110021a01724a06080110021803"),
     ] {
         let command = ClusterCommand { command: Some(command) };
-        assert_eq!((hex::encode(command.encode_to_vec()).as_str(), since(&command)), (bytes, 3));
+        assert_eq!((hex::encode(command.encode_to_vec()).as_str(), since(&command)), (bytes, 1));
     }
     let record = DatabaseRecord {
         replication: Some(Replication { replicas: 1, replace_after_seconds: 2 }),

@@ -14,6 +14,8 @@ fn declare(node_id: u64, command_version: u32) -> cluster_command::Command {
 #[test]
 fn feature_is_ready_when_the_last_member_is_upgraded() {
     let mut replica = Replica::populated();
+    let current = ClusterCommand { command: Some(declare(1, 2)) };
+    assert_eq!(replica.registry().require_version(since(&current)), Ok(()));
     for (id, name, behind) in [(1, "n1", "n1, n2, n3"), (2, "n2", "n2, n3"), (3, "n3", "n3")] {
         assert_eq!(replica.registry().command_version(), 1);
         let refusal = replica.registry().require_version(2).unwrap_err();

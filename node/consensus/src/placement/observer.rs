@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use rookery_base::names::GroupId;
 use rookery_cluster::NodeHealth;
-use rookery_state::results::OPERATIONS_COMMAND_VERSION;
 use tokio::time::Instant;
 
 use crate::{Error, Rebalancer, groups::layout_of, limits};
@@ -27,7 +26,7 @@ impl Rebalancer {
     async fn observe(&self, silent_since: &mut BTreeMap<u64, Instant>) -> Result<bool, Error> {
         let (cluster, registry) = (self.groups.group(GroupId::CLUSTER)?, self.local.registry());
         let previous = std::mem::take(silent_since);
-        if !cluster.is_leader() || registry.command_version() < OPERATIONS_COMMAND_VERSION {
+        if !cluster.is_leader() {
             return Ok(false);
         }
         let metrics = cluster.metrics();

@@ -7,7 +7,7 @@ use rookery_proto::log::v1::{
     AttachmentRecord, DeleteAttachment, DocumentResult, DocumentWrite, LinkAttachment,
     PutWithAttachments, Refusal,
 };
-use rookery_state::results::{OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::Stop;
 
 use super::{check_content, end_upload, resolve};
 use crate::{
@@ -25,10 +25,6 @@ use crate::{
 impl Write for LinkAttachment {
     fn operation(&self) -> DatabaseOperation {
         DatabaseOperation::WriteAttachment
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn payload_bytes(&self) -> usize {
@@ -65,10 +61,6 @@ impl Write for DeleteAttachment {
         DatabaseOperation::WriteAttachment
     }
 
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
-    }
-
     fn check(&self, _: &DocumentWrite) -> Result<(), Refusal> {
         check_name(&self.name)
     }
@@ -90,10 +82,6 @@ impl Write for DeleteAttachment {
 impl Write for PutWithAttachments {
     fn operation(&self) -> DatabaseOperation {
         DatabaseOperation::BatchWrite
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn target(&self, id: &str) -> Target<'_> {

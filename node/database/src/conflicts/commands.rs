@@ -7,7 +7,7 @@ use rookery_proto::{
     log::v1::{DatabaseOutcome, Refusal, ResolveConflict, SetConflictRules},
     refusal::{refusal_at, with},
 };
-use rookery_state::results::{OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::Stop;
 
 use super::{
     Stamp, current_or_deleted, delete,
@@ -25,10 +25,6 @@ use crate::{
 impl Command for ResolveConflict {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::ConfigureConflicts)
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -110,10 +106,6 @@ fn chosen_content(
 impl Command for SetConflictRules {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::ConfigureConflicts)
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {

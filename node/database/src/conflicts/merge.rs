@@ -7,7 +7,7 @@ use rookery_proto::{
     document::v1::{ConflictStrategy, ForeignVersion, MergeCounts},
     log::v1::{DatabaseOutcome, LosingVersionRecord, MergeDocuments, Refusal},
 };
-use rookery_state::results::{OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::Stop;
 
 use super::{
     Stamp, current_version, delete, document_version,
@@ -26,10 +26,6 @@ use crate::{
 impl Command for MergeDocuments {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::ReceiveReplication)
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn input_cost(&self) -> usize {

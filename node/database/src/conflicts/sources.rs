@@ -11,7 +11,7 @@ use rookery_proto::{
     log::v1::{AcceptSource, DatabaseOutcome, Refusal, SourceRecord},
     refusal::{refusal, with},
 };
-use rookery_state::results::{Error, OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::{Error, Stop};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -64,10 +64,6 @@ pub(super) fn claim(context: &mut Context<'_, '_>, source: &str, sender: &str) -
 impl Command for AcceptSource {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::ConfigureConflicts)
-    }
-
-    fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION
     }
 
     fn check(&self) -> Result<(), Refusal> {

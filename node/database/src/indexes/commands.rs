@@ -23,16 +23,9 @@ use crate::{
     limits,
 };
 
-/// The command version that introduced indexes.
-const SINCE: u32 = 2;
-
 impl Command for PutIndex {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::PutIndex)
-    }
-
-    fn since(&self) -> u32 {
-        SINCE
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -72,10 +65,6 @@ impl Command for DeleteIndex {
         Some(DatabaseOperation::DeleteIndex)
     }
 
-    fn since(&self) -> u32 {
-        SINCE
-    }
-
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)
     }
@@ -91,10 +80,6 @@ impl Command for DeleteIndex {
 impl Command for ResetIndex {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::TuneIndex)
-    }
-
-    fn since(&self) -> u32 {
-        SINCE
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -121,10 +106,6 @@ impl Command for ResetIndex {
 impl Command for SetIndexState {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(DatabaseOperation::SetIndexState)
-    }
-
-    fn since(&self) -> u32 {
-        SINCE
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -209,7 +190,6 @@ fn start_build(
     let id = context.settings.0.last_index_id.checked_add(1);
     let id = id.ok_or_else(|| over_limit("", "the database has used up its index IDs"))?;
     context.settings.0.last_index_id = id;
-    super::accounting::start_counting(context, id);
     let index = IndexRecord {
         id,
         definition,

@@ -203,7 +203,7 @@ pub(super) fn write_difference(
             update_group(context.state, &key, old, new, &mut size)?;
         }
     }
-    size.apply(context, index.id)?;
+    size.apply(context)?;
     Ok(context.check_cost()?)
 }
 

@@ -38,10 +38,9 @@ pub(crate) fn run_step(context: &mut Context<'_, '_>) -> Result<(), Stop> {
     let building =
         catalog.indexes.values().find(|index| index.state() == IndexState::Building).cloned();
     if let Some(removal) = catalog::removals(context.state, 1)?.pop() {
-        let id = removal.id;
-        remove_entries(context.state, removal)?.apply(context, id)?;
+        remove_entries(context.state, removal)?.apply(context)?;
     } else if let Some(mut index) = building {
-        if accounting::is_out_of_space(context, index.id)? {
+        if accounting::is_out_of_space(context)? {
             index.set_state(IndexState::Stopped);
             catalog.indexes.insert(index.id, index);
         } else if !back_fill(context, &mut index)? {

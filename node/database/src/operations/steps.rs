@@ -15,7 +15,7 @@ use rookery_proto::{
     operation::v1::OperationState,
     refusal::refusal,
 };
-use rookery_state::results::{Error, OPERATIONS_COMMAND_VERSION, Stop};
+use rookery_state::results::{Error, Stop};
 
 use super::{
     add_failure, by_query, definition_key, is_final, load, revert, save, set_state, shorten,
@@ -35,7 +35,7 @@ impl Command for StepOperation {
     }
 
     fn since(&self) -> u32 {
-        OPERATIONS_COMMAND_VERSION.max(self.writes.since())
+        self.writes.since()
     }
 
     fn input_cost(&self) -> usize {

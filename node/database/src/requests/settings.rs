@@ -11,7 +11,7 @@ use rookery_proto::{
 use rookery_state::results::Stop;
 
 use super::{ReadRequest, Reader, View};
-use crate::{history, operations, settings::Settings};
+use crate::{operations, settings::Settings};
 
 impl ReadRequest for GetDatabaseSettingsRequest {
     type Query = ();
@@ -73,8 +73,7 @@ impl ReadRequest for GetRevisionSettingsRequest {
         Ok(GetRevisionSettingsResponse {
             etag: settings.etag(reader.database),
             rules: settings.0.revision_rules,
-            trimming: history::is_sweeping(&view.records())?
-                || operations::active_trim(&view.records())?.is_some(),
+            trimming: operations::active_trim(&view.records())?.is_some(),
         })
     }
 }

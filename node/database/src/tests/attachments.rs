@@ -208,7 +208,7 @@ fn random_histories_neither_lose_nor_leak_content() {
                 }
                 listed_files(&session);
             }
-            session.check(&format!("at {}\ndue", hour * 3_600_000));
+            session.check(&format!("at {}\ntrim\ndue", hour * 3_600_000));
             assert_eq!(BTreeSet::from_iter(stored_chunks(&session)), listed_files(&session));
         }
         session.check("delete a; delete b\ndelete-revisions a\ndelete-revisions b");

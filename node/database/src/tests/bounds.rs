@@ -37,9 +37,9 @@ fn input_limits_are_exact() {
 
 #[test]
 fn a_backlog_is_processed_in_bounded_steps_without_starving_other_work() {
-    let mut session = check(&batch(7 * limits::DUE_ITEMS_MAX, "put % {} expires=1"));
-    session.check(&format!("at 1\nrun-due\nshow count => {}", 6 * limits::DUE_ITEMS_MAX));
-    session.check(&format!("put-value lock 1 expires=1\n{}", "run-due\n".repeat(6)));
+    let mut session = check(&batch(10 * limits::DUE_ITEMS_MAX, "put % {} expires=1"));
+    session.check(&format!("at 1\nrun-due\nshow count => {}", 9 * limits::DUE_ITEMS_MAX));
+    session.check(&format!("put-value lock 1 expires=1\n{}", "run-due\n".repeat(9)));
     session.check("show values => -\nshow count => 1");
 }
 
@@ -81,8 +81,8 @@ fn a_feed_message_is_bounded_in_reported_and_examined_changes() {
 }
 
 #[test]
-fn a_sweep_continues_over_several_entries() {
-    let count = limits::DUE_ITEMS_MAX + 100;
+fn a_trim_continues_over_several_entries() {
+    let count = limits::OPERATION_STEP_ITEMS_MAX + 100;
     let puts = batch(count, "put % {}");
     let size = 2 * count as u64 * (2 + limits::DOCUMENT_OVERHEAD_BYTES);
     check(&format!(
@@ -92,8 +92,8 @@ fn a_sweep_continues_over_several_entries() {
         {puts}
         {puts}
         rule versions=1
-        run-due
         show trimming => true
+        trim
         due
         show size => {size}
         "

@@ -89,7 +89,8 @@ fn a_refresh_changes_the_etag_once_and_keeps_no_version() {
         feed after=$first in=c => a
         show documents a => {} in=c
         show history a => current {}
-        show next-due => -
+        # Only the record of the trim that `rule` started is still due.
+        show next-due => 604800001
         ",
     );
 }

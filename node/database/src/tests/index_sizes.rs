@@ -3,21 +3,18 @@
 use super::script::check;
 
 #[test]
-fn only_indexes_built_since_version_3_count() {
+fn index_entries_count_until_the_index_is_removed() {
     check(
         r#"
-        index old in=c fields=t[]
-        put a {"t":[1,2,3]} in=c
-        version 3
-        put a {"t":[4,5,6]}
+        put a {"t":[4,5,6]} in=c
         show size => 269
         limit 600
-        index-reset old
+        index i in=c fields=t[]
         due
-        show indexes old => old Ready entries=3
+        show indexes i => i Ready entries=3
         put a {"t":[1,2,3,4,5,6,7,8,9]} => DATABASE_FULL
         put a {"t":[6,7,8]}
-        index-delete old
+        index-delete i
         due
         show size => 269
         "#,
@@ -28,7 +25,6 @@ fn only_indexes_built_since_version_3_count() {
 fn build_stops_at_the_size_limit_and_expiry_continues() {
     check(
         r#"
-        version 3
         put a {"t":[1,2,3],"n":0.5} in=c expires=9; put b {"t":[1],"n":0.5} in=c
         limit 600
         index first in=c group=t[] sum=n

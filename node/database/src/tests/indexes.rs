@@ -118,9 +118,6 @@ fn invalid_definitions_and_too_many_indexes_are_refused() {
     session.check("index i in=d fields=~a => LIMIT_EXCEEDED");
     session.check(&batch(56, "index i# in=c fields=a").replace("; ", "\n"));
     session.check("index i in=d fields=a => LIMIT_EXCEEDED\nindex-reset i000 => LIMIT_EXCEEDED");
-    for line in ["index i", "index-delete i", "index-reset i", "index-state stop"] {
-        assert_eq!(crate::since(&session.command(line)), 2, "{line}");
-    }
 }
 
 #[test]

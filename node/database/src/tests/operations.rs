@@ -45,7 +45,7 @@ fn revert(to_unix_ms: i64, collection: &str) -> Option<Task> {
 
 fn trim(versions_max: u32) -> Command {
     let rules = vec![RevisionRule { versions_max, ..<_>::default() }];
-    Command::SetRevisionRules(SetRevisionRules { rules, starts_operation: true, ..<_>::default() })
+    Command::SetRevisionRules(SetRevisionRules { rules, ..<_>::default() })
 }
 
 fn cancel(id: u64) -> Command {
@@ -205,7 +205,7 @@ fn the_last_thousand_ended_operations_are_kept_for_a_week() {
     let mut session = check("at 1000");
     let active = start(&mut session, None);
     // Without histories, a trim ends at once.
-    let rules = SetRevisionRules { starts_operation: true, ..<_>::default() };
+    let rules = SetRevisionRules::default();
     for _ in 0..=limits::OPERATIONS_ENDED_MAX {
         apply(&mut session, Command::SetRevisionRules(rules.clone())).unwrap();
     }
@@ -410,7 +410,7 @@ fn operation_commands_and_records_match_the_golden_file() {
         trim(1),
     ] {
         let command = DatabaseCommand { writes: Vec::new(), command: Some(command) };
-        assert_eq!(crate::since(&command), 3);
+        assert_eq!(crate::since(&command), 1);
         let before = session.records();
         printed += &format!("\ncommand [{}]\n", hex::encode(command.encode_to_vec()));
         printed += &format!(

@@ -56,6 +56,9 @@ impl Run {
 
     fn step(&mut self, line: &str) {
         println!("{line}");
+        if line == "run-due" {
+            self.session.check("trim");
+        }
         let command = self.session.command(line);
         let mut alternative = self.model.clone();
         let refusal = self.session.apply(command.clone()).err().map(|it| it.reason);
@@ -129,10 +132,13 @@ impl Run {
             self.step(&format!("delete-revisions {id}"));
         }
         self.step(&IDS.map(|key| format!("delete-value {key}")).join("; "));
+        // Ends a running trim, so that its record expires too.
+        self.step("run-due");
         self.advance(14 * 24 * 3_600_000);
         self.step("run-due");
-        // The ID sequence and its size, the pruned position and time, and the settings.
-        let permanent: [&[u8]; 5] = [b"\x17o/", b"\x12\x01", b"\x15", b"\x15\x00", b"\x1a"];
+        // The ID sequence and its size, the pruned position and time, the settings, and the list of operations.
+        let permanent: [&[u8]; 6] =
+            [b"\x17o/", b"\x12\x01", b"\x15", b"\x15\x00", b"\x1a", b"\x1c"];
         for key in self.session.records().keys() {
             assert!(permanent.contains(&key.as_slice()), "orphan record {}", hex::encode(key));
         }

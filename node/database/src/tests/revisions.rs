@@ -96,10 +96,12 @@ fn new_rules_trim_existing_histories_unless_they_are_disabled() {
         rule versions=1 age=1 purge off
         at 20000
         delete a
+        trim
         due
         show history a => {"n":2}, {"n":1}
         rule versions=1 age=30
         show trimming => true
+        trim
         due
         show trimming => false
         show history a => {"n":2}

@@ -3,6 +3,7 @@
 //! A line is a command or a read, optionally followed by ` => ` and the expected output. A line without an expectation
 //! must not be refused. The writes of a batch are separated by `; `. The option `as=x` saves the resulting etag or
 //! cursor, and `$x` refers to it. `at 5000` sets the time in milliseconds; `due` runs `RunDue` until nothing is due.
+//! `trim` proposes the steps of the operation that a `rule` started, as the leader would.
 
 use std::{collections::BTreeMap, fmt::Debug, str::FromStr};
 
@@ -20,7 +21,11 @@ use rookery_proto::{
 use rookery_state::results::{Stop, testing::space};
 
 use super::{Database, GROUP, attachments};
-use crate::requests::{ReadRequest, Reader, View};
+use crate::{
+    operations,
+    records::Keyspace,
+    requests::{ReadRequest, Reader, View},
+};
 
 /// Runs a script on an empty database.
 pub(super) fn check(script: &str) -> Session {
@@ -40,7 +45,6 @@ pub(super) struct Session {
     pub cluster_id: &'static str,
     database: Database,
     now: i64,
-    version: u32,
     size_bytes_max: u64,
     saved: BTreeMap<String, String>,
 }
@@ -72,8 +76,8 @@ impl Session {
         match line.word(0).as_str() {
             "at" => self.now = line.word(1).parse().unwrap(),
             "limit" => self.size_bytes_max = line.word(1).parse().unwrap(),
-            "version" => self.version = line.word(1).parse().unwrap(),
             "due" => self.drain(),
+            "trim" => self.finish_trim(),
             "feed" => return self.feed(&line),
             "show" => return self.show(&line),
             _ => {
@@ -101,7 +105,6 @@ impl Session {
     pub(super) fn apply(&mut self, command: DatabaseCommand) -> Result<DatabaseOutcome, Refusal> {
         let before = self.records();
         let entry = Command {
-            version: self.version.max(1),
             command: Some(log::command::Command::Database(command)),
             size_bytes_max: self.size_bytes_max,
             ..super::command(self.database.index, self.now, Vec::new())
@@ -173,11 +176,7 @@ impl Session {
             "delete-revisions" => Kind::DeleteRevisions(log::DeleteRevisions { id: line.word(1) }),
             "rule" => {
                 let rules = parts.iter().map(Line::rule).collect();
-                Kind::SetRevisionRules(log::SetRevisionRules {
-                    rules,
-                    expected_etag,
-                    starts_operation: false,
-                })
+                Kind::SetRevisionRules(log::SetRevisionRules { rules, expected_etag })
             }
             "expiration" => {
                 let life = |it: &Line| CollectionLife {
@@ -231,6 +230,17 @@ impl Session {
             self.run("run-due").unwrap();
         }
         panic!("the due list does not drain");
+    }
+
+    fn finish_trim(&mut self) {
+        for _ in 0..100 {
+            let state = Keyspace { read: &self.database.memory, space: space(GROUP) };
+            let Some(trim) = operations::active_trim(&state).unwrap() else { return };
+            let step = log::StepOperation { id: trim.id, number: trim.steps, ..<_>::default() };
+            let command = Some(Kind::StepOperation(step));
+            self.apply(DatabaseCommand { writes: Vec::new(), command }).unwrap();
+        }
+        panic!("the trim does not end");
     }
 
     /// Reads one message of the feed. With `take=n`, the reader stops after that many changes.

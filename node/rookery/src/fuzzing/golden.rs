@@ -16,9 +16,6 @@ use sha2::{Digest as _, Sha256};
 
 /// Number of mutated inputs for each state machine.
 const MUTATED: u64 = 1_000;
-/// Number of seeds that each state machine had in command version 2. Later seeds follow them and are mutated separately,
-/// so that adding one cannot hide a change in the existing commands.
-const VERSION_2_SEEDS: usize = 7;
 /// Number of commands of each kind.
 const FIELDS_TRIED: u8 = 48;
 
@@ -60,9 +57,7 @@ fn print(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>])
         let state = hex::encode(&state.to_bytes()[..8]);
         let _ = writeln!(printed, "{group} {number:2} {all} {state} {}", outcomes.join(" "));
     }
-    let (earlier, later) = seeds.split_at(VERSION_2_SEEDS);
-    print_mutated(printed, group, replies, earlier);
-    print_mutated(printed, &format!("{group} version 3"), replies, later);
+    print_mutated(printed, group, replies, seeds);
 }
 
 fn print_mutated(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>]) {

@@ -31,8 +31,7 @@ impl Service {
             deleted.by_ref().take(size).map(|it| self.record(it, &context.registry)).collect();
         let next_page_token =
             deleted.next().map(|it| binding.encode(&it.id.to_be_bytes())).unwrap_or_default();
-        let can_keep = context.registry.can_keep_databases();
-        Ok(ListDeletedDatabasesResponse { records, next_page_token, can_keep })
+        Ok(ListDeletedDatabasesResponse { records, next_page_token })
     }
 
     pub(crate) async fn restore_deleted_database(
