@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use rookery_proto::refusal::{INCOMPLETE_FILE, WRITE_INDEX};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use uuid::Uuid;
@@ -88,6 +89,18 @@ impl Failure {
     pub fn query_offset(&self) -> Option<usize> {
         let is_in_query = self.violations.iter().any(|violation| violation.field == "query");
         self.metadata.get("offset").filter(|_| is_in_query)?.parse().ok()
+    }
+
+    /// For a refused batch, returns the position of the write at fault, starting at 0.
+    #[must_use]
+    pub fn write_index(&self) -> Option<usize> {
+        self.metadata.get(WRITE_INDEX)?.parse().ok()
+    }
+
+    /// Returns whether an import failed on a truncated or edited file, which a partial import would accept.
+    #[must_use]
+    pub fn is_incomplete_file(&self) -> bool {
+        self.metadata.contains_key(INCOMPLETE_FILE)
     }
 
     pub(crate) fn local(code: Code, message: impl Into<String>) -> Self {

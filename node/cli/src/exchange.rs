@@ -162,6 +162,7 @@ impl Import {
             .await;
         drop(bar);
         let totals = result.map_err(|error| {
+            let is_incomplete = error.failure().is_some_and(|it| it.is_incomplete_file());
             let error = CommandError::from(error);
             if documents == 0 && !matches!(error.exit, Exit::TimedOut | Exit::Unavailable) {
                 return error;
@@ -172,7 +173,7 @@ impl Import {
             // A conflict needs another --on-existing, and therefore a new request ID.
             if error.exit == Exit::Conflict {
                 error
-            } else if error.to_string().contains("--partial") {
+            } else if is_incomplete {
                 error.hint(&format!("To import the rest of this file, {resume} --partial"))
             } else {
                 error.hint(&format!("To continue, {resume}"))

@@ -5,7 +5,7 @@ use rookery_json::InvalidJson;
 use rookery_proto::{
     Reason,
     log::v1::Refusal,
-    refusal::{refusal, refusal_at},
+    refusal::{JSON_OFFSET, JSON_PROBLEM, refusal, refusal_at, with},
 };
 
 use crate::limits;
@@ -22,7 +22,7 @@ pub(super) fn document_not_found() -> Refusal {
     refusal(Reason::NotFound, "no document with this ID exists in the database")
 }
 
-/// Prefixes a refusal's field path with the list element that it refers to, such as `writes[2]`.
+/// Prefixes a refusal's field path with the list element that it refers to, such as `rules[2]`.
 pub(super) fn within(list: &str, index: usize, refusal: Refusal) -> Refusal {
     let separator = if refusal.field.is_empty() { "" } else { "." };
     Refusal { field: format!("{list}[{index}]{separator}{}", refusal.field), ..refusal }
@@ -87,5 +87,7 @@ pub(super) fn document(field: &str, bytes: &[u8]) -> Result<(), Refusal> {
 }
 
 pub(super) fn invalid_json(field: &str, error: &InvalidJson) -> Refusal {
-    if error.rule.is_limit() { over_limit(field, error) } else { invalid(field, error) }
+    let refusal =
+        if error.rule.is_limit() { over_limit(field, error) } else { invalid(field, error) };
+    with(with(refusal, JSON_OFFSET, error.offset), JSON_PROBLEM, error.rule)
 }

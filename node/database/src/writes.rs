@@ -18,7 +18,7 @@ use rookery_proto::{
         DatabaseOutcome, DocumentResult, DocumentWrite, Refusal,
         document_write::{Condition, Operation},
     },
-    refusal::{refusal_at, with},
+    refusal::{in_write, refusal_at, with},
 };
 use rookery_state::results::{Error, FIRST_COMMAND_VERSION, Stop};
 
@@ -147,7 +147,7 @@ impl Command for Vec<DocumentWrite> {
         let mut targets = BTreeSet::new();
         let mut bytes = 0usize;
         for (index, write) in self.iter().enumerate() {
-            let in_batch = |refusal| check::within("writes", index, refusal);
+            let in_batch = |refusal| in_write(index, refusal);
             let kind = check_write(write).map_err(in_batch)?;
             let target = kind.target(&write.id);
             if target != Target::NewDocument && !targets.insert((&write.id, target)) {
@@ -251,7 +251,7 @@ fn check_write(write: &DocumentWrite) -> Result<&dyn Write, Refusal> {
 
 fn in_batch(index: usize, stop: Stop) -> Stop {
     match stop {
-        Stop::Refused(refusal) => check::within("writes", index, refusal).into(),
+        Stop::Refused(refusal) => in_write(index, refusal).into(),
         Stop::Failed(error) => error.into(),
     }
 }

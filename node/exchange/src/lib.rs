@@ -91,12 +91,33 @@ pub enum Error {
         "the file is truncated at byte {0}; export it again, or use --partial to import what it contains"
     )]
     Truncated(u64),
+    /// The closing line counts another number of documents than the file has.
+    #[error(
+        "the file is malformed at byte {position}: the closing line counts {expected} documents, but the file has \
+         {found}; use --partial if you edited it"
+    )]
+    Miscounted {
+        /// The position of the closing line.
+        position: u64,
+        /// The number in the closing line.
+        expected: u64,
+        /// The number of documents in the file.
+        found: u64,
+    },
     /// One document is invalid.
     #[error("{0}; correct it, or use --skip-invalid to leave it out")]
     Invalid(String),
     /// The sink accepts no more steps.
     #[error("the import has stopped")]
     Stopped,
+}
+
+impl Error {
+    /// Returns whether [`Options::partial`] would avoid this error.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        matches!(self, Self::Truncated(_) | Self::Miscounted { .. })
+    }
 }
 
 /// Reads a file in any supported format and compression.

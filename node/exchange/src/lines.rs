@@ -116,9 +116,7 @@ pub(super) fn read_export(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> R
         if matches!(first_member(&line), Some(b"@end")) {
             let expected = parse::<ClosingLine>(&line).map_err(malformed)?.documents;
             if expected != documents && !batcher.options.partial {
-                return Err(malformed(format!(
-                    "the closing line counts {expected} documents, but the file has {documents}; use --partial if you edited it"
-                )));
+                return Err(Error::Miscounted { position, expected, found: documents });
             }
             return input.require_end();
         }

@@ -27,8 +27,6 @@ const OVERFLOW_DIGITS: &str = "\
 const SORTED_NAMES_MAX: usize = 32;
 
 /// The position and cause of an error in a document.
-///
-/// The Studio parses the byte offset from the message, to locate the error in its formatted copy of the document.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column} (byte {offset}): {rule}")]
 pub struct InvalidJson {

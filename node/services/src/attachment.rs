@@ -83,7 +83,7 @@ impl Service {
     ) -> Result<DeleteAttachmentResponse, Status> {
         let Call { message: request, permit, context, .. } = call;
         let delete = Operation::DeleteAttachment(DeleteAttachment { name: request.name });
-        let write = log_write("", request.id, request.precondition, delete)?;
+        let write = log_write(request.id, request.precondition, delete)?;
         let (result, position) =
             self.0.write_one(permit, &context, &request.request_id, write).await?;
         Ok(DeleteAttachmentResponse { deleted: !result.unchanged, etag: result.etag, position })
@@ -195,7 +195,7 @@ impl Put {
             content_id: self.content_id.clone(),
             sha256,
         });
-        log_write("", header.id.clone(), header.precondition.clone(), link)
+        log_write(header.id.clone(), header.precondition.clone(), link)
     }
 }
 

@@ -17,6 +17,7 @@ use rookery_proto::{
         BulkBatch, DatabaseCommand, DatabaseOutcome, DocumentWrite, Refusal, applied,
         database_command::Command, document_write::Operation,
     },
+    refusal::{in_write, without_write, write_index},
 };
 use rookery_state::results;
 use tokio::time::Instant;
@@ -47,13 +48,12 @@ impl Outcome {
     }
 }
 
-/// Makes the field of a refusal relative to the whole batch. `offset` is the index of the part's first write.
+/// Makes a refusal relative to the whole batch. `offset` is the index of the part's first write.
 fn shifted(refusal: Refusal, offset: u32) -> Refusal {
-    let field = refusal.field.strip_prefix("writes[").and_then(|field| {
-        let (index, rest) = field.split_once(']')?;
-        Some(format!("writes[{}]{rest}", index.parse::<u32>().ok()?.checked_add(offset)?))
-    });
-    Refusal { field: field.unwrap_or(refusal.field), ..refusal }
+    match write_index(&refusal) {
+        Some(index) => in_write(index.saturating_add(offset as usize), without_write(refusal)),
+        None => refusal,
+    }
 }
 
 /// Authorizes the further parts of batches that may be split.

@@ -12,6 +12,7 @@ use rookery_proto::{
         database_command::Command,
         document_write::{Condition, Operation},
     },
+    refusal::without_write,
 };
 use tonic::Status;
 
@@ -81,25 +82,22 @@ impl Services {
 }
 
 pub(super) fn single_write_status(refusal: Refusal) -> Status {
-    let field = refusal.field.trim_start_matches("writes[0]").trim_start_matches('.').to_owned();
-    convert::refusal(Refusal { field, ..refusal })
+    convert::refusal(without_write(refusal))
 }
 
-/// Builds a write for the log. `path` is the prefix for field names in errors.
+/// Builds a write for the log.
 pub(super) fn log_write(
-    path: &str,
     id: String,
     precondition: Option<Precondition>,
     operation: Operation,
 ) -> Result<DocumentWrite, Status> {
     let condition = precondition.map(condition).transpose();
-    let condition =
-        condition.map_err(|why| convert::invalid(&format!("{path}precondition"), why))?;
+    let condition = condition.map_err(|why| convert::invalid("precondition", why))?;
     Ok(DocumentWrite { id, condition, operation: Some(operation) })
 }
 
 /// Converts a precondition. An empty one is an error, because ignoring it could overwrite a document.
-fn condition(precondition: Precondition) -> Result<Condition, &'static str> {
+pub(super) fn condition(precondition: Precondition) -> Result<Condition, &'static str> {
     use precondition::Condition::{Etag, MustExist, MustNotExist};
     match precondition.condition {
         Some(Etag(etag)) if etag.is_empty() || etag.len() > limits::ETAG_BYTES_MAX => {

@@ -11,6 +11,7 @@ use rookery_edge::{
     decision::{Call, DatabaseCall},
 };
 use rookery_proto::{
+    Reason,
     document::v1::{
         BatchWriteRequest, BatchWriteResponse, DeleteByQueryRequest, DeleteByQueryResponse,
         DeleteDocumentRequest, DeleteDocumentResponse, PatchByQueryRequest, PatchByQueryResponse,
@@ -20,12 +21,16 @@ use rookery_proto::{
     },
     log::v1::{
         ChangeByQuery, DatabaseCommand, DeleteDocument, DocumentResult, DocumentWrite, PutDocument,
-        ReserveIdentifiers, database_command::Command, document_write::Operation,
+        Refusal, ReserveIdentifiers, database_command::Command, document_write::Operation,
     },
+    refusal::{in_write, refusal_at},
 };
 use tonic::Status;
 
-use crate::{Services, database_commands::log_write};
+use crate::{
+    Services,
+    database_commands::{condition, log_write},
+};
 
 service! {
     /// The document service.
@@ -64,7 +69,7 @@ impl Service {
         let Call { message: request, permit, context, .. } = call;
         let PutDocumentRequest { collection, json, expires_unix_ms, refresh_unix_ms, .. } = request;
         let put = PutDocument { collection, json, expires_unix_ms, refresh_unix_ms };
-        let write = log_write("", request.id, request.precondition, Operation::Put(put))?;
+        let write = log_write(request.id, request.precondition, Operation::Put(put))?;
         let (result, position) =
             self.0.write_one(permit, &context, &request.request_id, write).await?;
         Ok(PutDocumentResponse { id: result.id, etag: result.etag, position })
@@ -76,7 +81,7 @@ impl Service {
     ) -> Result<PatchDocumentResponse, Status> {
         let Call { message: request, permit, context, .. } = call;
         let patch = request.patch.ok_or_else(|| convert::invalid("patch", "is required"))?;
-        let write = log_write("", request.id, request.precondition, Operation::Patch(patch))?;
+        let write = log_write(request.id, request.precondition, Operation::Patch(patch))?;
         let (result, position) =
             self.0.write_one(permit, &context, &request.request_id, write).await?;
         Ok(PatchDocumentResponse { etag: result.etag, changed: !result.unchanged, position })
@@ -88,7 +93,7 @@ impl Service {
     ) -> Result<DeleteDocumentResponse, Status> {
         let Call { message: request, permit, context, .. } = call;
         let write =
-            log_write("", request.id, request.precondition, Operation::Delete(DeleteDocument {}))?;
+            log_write(request.id, request.precondition, Operation::Delete(DeleteDocument {}))?;
         let (result, position) =
             self.0.write_one(permit, &context, &request.request_id, write).await?;
         Ok(DeleteDocumentResponse { deleted: result.deleted, position })
@@ -122,8 +127,8 @@ impl Service {
         call: DatabaseCall<BatchWriteRequest>,
     ) -> Result<BatchWriteResponse, Status> {
         let Call { message: request, permit, context, .. } = call;
-        let writes =
-            request.writes.into_iter().enumerate().map(batch_element).collect::<Result<_, _>>()?;
+        let writes = request.writes.into_iter().enumerate().map(batch_element);
+        let writes = writes.collect::<Result<_, _>>().map_err(convert::refusal)?;
         let command = DatabaseCommand { writes, command: None };
         let (outcome, position) = self
             .0
@@ -155,10 +160,12 @@ impl Service {
     }
 }
 
-fn batch_element((index, write): (usize, Write)) -> Result<DocumentWrite, Status> {
-    let path = format!("writes[{index}].");
-    let missing = || convert::invalid(&format!("{path}operation"), "is required");
-    let operation = match write.operation.ok_or_else(missing)? {
+fn batch_element((index, write): (usize, Write)) -> Result<DocumentWrite, Refusal> {
+    let invalid = |field: &str, why: &str| {
+        let message = format!("writes[{index}].{field}: {why}.");
+        in_write(index, refusal_at(Reason::InvalidArgument, field, message))
+    };
+    let operation = match write.operation.ok_or_else(|| invalid("operation", "is required"))? {
         write::Operation::Put(PutWrite { collection, json, expires_unix_ms, refresh_unix_ms }) => {
             Operation::Put(PutDocument { collection, json, expires_unix_ms, refresh_unix_ms })
         }
@@ -169,7 +176,9 @@ fn batch_element((index, write): (usize, Write)) -> Result<DocumentWrite, Status
         write::Operation::DeleteValue(delete) => Operation::DeleteValue(delete),
         write::Operation::AddToCounter(add) => Operation::AddToCounter(add),
     };
-    log_write(&path, write.id, write.precondition, operation)
+    let condition = write.precondition.map(condition).transpose();
+    let condition = condition.map_err(|why| invalid("precondition", why))?;
+    Ok(DocumentWrite { id: write.id, condition, operation: Some(operation) })
 }
 
 fn write_result(result: DocumentResult) -> WriteResult {

@@ -29,7 +29,7 @@ impl Service {
     ) -> Result<RevertDocumentResponse, Status> {
         let Call { message: request, permit, context, .. } = call;
         let revert = log::RevertDocument { etag: request.etag };
-        let write = log_write("", request.id, request.precondition, Operation::Revert(revert))?;
+        let write = log_write(request.id, request.precondition, Operation::Revert(revert))?;
         let (result, position) =
             self.0.write_one(permit, &context, &request.request_id, write).await?;
         Ok(RevertDocumentResponse { etag: result.etag, changed: !result.unchanged, position })

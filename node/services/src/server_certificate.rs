@@ -6,7 +6,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rookery_authz::ServerOperation;
-use rookery_base::names::{NodeId, RequestId, Thumbprint, Timestamp};
+use rookery_base::{
+    config,
+    names::{NodeId, RequestId, Thumbprint, Timestamp},
+};
 use rookery_cluster::Registry;
 use rookery_crypto::SealingPublicKey;
 use rookery_edge::{convert, decision::Call, own_certificate};
@@ -279,8 +282,9 @@ fn covered(registry: &Registry, new: &New<'_>) -> Result<(), Status> {
     let mut missing = Vec::new();
     for (id, taken) in new {
         let Some(node) = registry.node(*id) else { continue };
-        let mut hosts: Vec<&str> =
-            [&node.client_address, &node.peer_address].map(|address| host(address)).to_vec();
+        let mut hosts = [node.client_address.as_str(), node.peer_address.as_str()]
+            .map(|address| config::host_and_port(address).map_or(address, |(host, _)| host))
+            .to_vec();
         hosts.dedup();
         let der = taken.identity.certificate_der();
         let open = hosts.into_iter().filter(|host| !certificates::covers_host(der, host));
@@ -297,12 +301,6 @@ fn covered(registry: &Registry, new: &New<'_>) -> Result<(), Status> {
     );
     let answer = convert::Answer::new(Code::FailedPrecondition, Reason::HostsNotCovered, message);
     Err(answer.with("hosts", missing.join(", ")).status())
-}
-
-/// Returns the host of `host:port`, without the brackets of an IPv6 address.
-fn host(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 fn is_in_force(registry: &Registry, node: NodeId, new: &ValidatedIdentity) -> bool {

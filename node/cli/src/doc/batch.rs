@@ -75,10 +75,8 @@ impl Batch {
 /// Returns the line and the field of the write that the server refused.
 fn location(error: &rookery_client::Error, lines: &[u64]) -> Option<String> {
     let failure = error.failure()?;
-    let violation = failure.violations.first().map(|violation| &violation.field);
-    let field = violation.or(failure.metadata.get("field"))?;
-    let index: usize = field.strip_prefix("writes[")?.split_once(']')?.0.parse().ok()?;
-    Some(format!("line {} ({field})", lines.get(index)?))
+    let line = lines.get(failure.write_index()?)?;
+    Some(format!("line {line} ({})", failure.violations.first()?.field))
 }
 
 /// Returns the line numbers and the writes of a batch file.

@@ -215,8 +215,7 @@ impl Report {
             let refused = batch.lines.get(stored..).unwrap_or_default();
             self.failed_documents += refused.len() as u64;
             let mut error = CommandError::refused_batch(response.reason, &response.message);
-            let index = response.field.split(['[', ']']).nth(1);
-            if let Some(line) = index.and_then(|it| batch.lines.get(it.parse::<usize>().ok()?)) {
+            if let Some(line) = response.write_index.and_then(|it| batch.lines.get(it as usize)) {
                 error = error.context(&format!("line {line}"));
             }
             let first_line = refused.first().unwrap_or(&last_line);

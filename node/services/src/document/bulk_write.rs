@@ -8,9 +8,9 @@ use rookery_edge::{
     request_streams::{HeldMemory, Requests},
 };
 use rookery_proto::{
-    Reason,
     document::v1::{BulkWriteRequest, BulkWriteResponse, OnExisting},
     log::v1::Refusal,
+    refusal::write_index,
 };
 use tonic::{Response, Status};
 
@@ -72,15 +72,7 @@ impl Load {
 
     fn push(&mut self, call: DatabaseCall<BulkWriteRequest>, memory: HeldMemory) {
         let Call { message: BulkWriteRequest { sequence, writes, .. }, permit, .. } = call;
-        let convert = |(index, write)| {
-            batch_element((index, write)).map_err(|status| Refusal {
-                reason: Reason::InvalidArgument.to_string(),
-                message: status.message().to_owned(),
-                field: format!("writes[{index}]"),
-                ..Refusal::default()
-            })
-        };
-        match writes.into_iter().enumerate().map(convert).collect() {
+        match writes.into_iter().enumerate().map(batch_element).collect() {
             Ok(writes) => self.pipeline.push(permit, sequence, writes, memory),
             Err(refusal) => self.pipeline.refuse(sequence, refusal),
         }
@@ -90,6 +82,8 @@ impl Load {
 fn response(
     (sequence, Outcome { written, skipped, refusal }): (u64, Outcome),
 ) -> BulkWriteResponse {
-    let Refusal { reason, message, field, .. } = refusal.unwrap_or_default();
-    BulkWriteResponse { sequence, written, skipped, reason, message, field }
+    let refusal = refusal.unwrap_or_default();
+    let write_index = write_index(&refusal).and_then(|index| u32::try_from(index).ok());
+    let Refusal { reason, message, field, .. } = refusal;
+    BulkWriteResponse { sequence, written, skipped, reason, message, field, write_index }
 }

@@ -22,6 +22,7 @@ use rookery_proto::{
     document::v1::OnExisting,
     exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMode},
     log::v1::{DocumentWrite, Refusal, StartOperation, document_write::Operation},
+    refusal::{INCOMPLETE_FILE, without_write, write_index},
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -138,15 +139,7 @@ impl Import {
             let parsed = parser
                 .await
                 .map_err(|error| convert::internal("Could not read the file", error))?;
-            parsed.map_err(|error| {
-                convert::Answer::new(
-                    Code::InvalidArgument,
-                    Reason::InvalidArgument,
-                    error.to_string(),
-                )
-                .field("data")
-                .status()
-            })
+            parsed.map_err(|error| invalid_file(&error))
         };
         // If the upload breaks, the parser sees the end of the file. The writer is dropped before it can act on that.
         let ((), report) = tokio::try_join!(receive(first, requests, chunk_sender), writer)?;
@@ -255,11 +248,16 @@ fn add_to_totals(
     }
 }
 
+fn invalid_file(error: &rookery_exchange::Error) -> Status {
+    let answer =
+        convert::Answer::new(Code::InvalidArgument, Reason::InvalidArgument, error.to_string());
+    let answer = if error.is_incomplete() { answer.with(INCOMPLETE_FILE, true) } else { answer };
+    answer.field("data").status()
+}
+
 /// Rewrites the refusal of a batch in terms of the file, because the client never sees the batches.
 fn explain(refusal: Refusal, writes: &[DocumentWrite]) -> Status {
-    let index =
-        refusal.field.split(['[', ']']).nth(1).and_then(|index| index.parse::<usize>().ok());
-    let (scope, item) = match index {
+    let (scope, item) = match write_index(&refusal) {
         Some(index) => ("", writes.get(index)),
         None => ("the batch that starts with ", writes.first()),
     };
@@ -279,7 +277,7 @@ fn explain(refusal: Refusal, writes: &[DocumentWrite]) -> Status {
     };
     let message =
         format!("cannot import {scope}{:?}: {why}", item.map_or("", |write| write.id.as_str()));
-    convert::refusal(Refusal { field: String::new(), message, ..refusal })
+    convert::refusal(Refusal { field: String::new(), message, ..without_write(refusal) })
 }
 
 /// Passes the bytes of the file to the parser.

@@ -6,9 +6,11 @@ use rookery_proto::{
     document::v1::{
         DeleteDocumentRequest, Document, Precondition, PutDocumentRequest, precondition::Condition,
     },
+    refusal::{JSON_OFFSET, JSON_PROBLEM},
 };
 use serde::Deserialize;
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
 use super::{
     DocumentQuery, compare, layout,
@@ -160,24 +162,23 @@ async fn refused(
         conflict,
         request_id,
     };
-    page.error = page.error.take().map(|error| located(error, &mut page));
+    page.error = page.error.take().map(|error| located(error, status, &mut page));
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
 /// Converts the position in a JSON error to the line and column in the editor, where the document may be
 /// pretty-printed.
-fn located(mut error: FormError, page: &mut Show) -> FormError {
-    let position = error.why.strip_prefix("line ").and_then(|it| it.split_once(" (byte "));
-    let Some((offset, rule)) = position.and_then(|(_, rest)| rest.split_once("): ")) else {
-        return error;
-    };
-    error.why = match offset.parse() {
-        Ok(offset) if page.is_edited() => {
+fn located(mut error: FormError, status: &Status, page: &mut Show) -> FormError {
+    let Some(info) = status.get_details_error_info() else { return error };
+    let Some(problem) = info.metadata.get(JSON_PROBLEM) else { return error };
+    let offset = info.metadata.get(JSON_OFFSET).and_then(|offset| offset.parse().ok());
+    error.why = match offset {
+        Some(offset) if page.is_edited() => {
             let (line, column) = layout::place(&page.document.json, offset, &page.text());
-            page.json_error = Some(JsonError { line, column, message: rule.to_owned() });
-            format!("Line {line}, column {column}: {rule}.")
+            page.json_error = Some(JsonError { line, column, message: problem.clone() });
+            format!("Line {line}, column {column}: {problem}.")
         }
-        _ => format!("The document cannot be saved: {rule}."),
+        Some(_) | None => format!("The document cannot be saved: {problem}."),
     };
     error.without_field()
 }
