@@ -22,8 +22,8 @@ pub const STUDIO_CALL_TIME_MAX: Duration = Duration::from_secs(25);
 pub const STUDIO_EDITED_BYTES_MAX: usize = 256 * 1024;
 /// Maximum size of a pretty-printed document, in bytes. Above this limit, the document is shown as stored.
 pub const STUDIO_FORMATTED_BYTES_MAX: usize = 4 * STUDIO_EDITED_BYTES_MAX;
-/// Maximum number of line pairs that a diff compares. A larger changed region is shown as replaced entirely.
-pub const STUDIO_DIFF_PAIRS_MAX: usize = 1_000_000;
+/// Maximum number of old and new lines that a diff compares. A larger changed region is shown as replaced entirely.
+pub const STUDIO_DIFF_COMPARED_LINES_MAX: usize = 2_000;
 /// Maximum number of lines that a diff shows.
 pub const STUDIO_DIFF_LINES_MAX: usize = 1_000;
 /// Maximum number of characters that a diff shows.

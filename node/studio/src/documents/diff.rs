@@ -1,4 +1,6 @@
-//! A line diff of two texts, based on their longest common subsequence.
+//! A line diff of two texts, with limits on the work and on the output.
+
+use similar::{Algorithm, DiffTag};
 
 use crate::{
     invisible_characters::{self, Piece},
@@ -71,35 +73,20 @@ fn edits<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
     signed(' ', &old[..start]).chain(changed).chain(signed(' ', &old[old.len() - end..])).collect()
 }
 
+/// Compares the changed region. The work is quadratic in the worst case, so a large region counts as replaced.
 fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
-    if old.len().saturating_mul(new.len()) > limits::STUDIO_DIFF_PAIRS_MAX {
+    if old.len() + new.len() > limits::STUDIO_DIFF_COMPARED_LINES_MAX {
         return signed('-', old).chain(signed('+', new)).collect();
     }
-    // `common[at(i, j)]` is the length of the longest common subsequence of `old[i..]` and `new[j..]`.
-    let at = |i: usize, j: usize| i * (new.len() + 1) + j;
-    let mut common = vec![0u32; at(old.len() + 1, 0)];
-    for i in (0..old.len()).rev() {
-        for j in (0..new.len()).rev() {
-            common[at(i, j)] = match old[i] == new[j] {
-                true => common[at(i + 1, j + 1)] + 1,
-                false => common[at(i + 1, j)].max(common[at(i, j + 1)]),
-            };
-        }
-    }
-    let (mut i, mut j, mut edits) = (0, 0, Vec::new());
-    while i < old.len() && j < new.len() {
-        if old[i] == new[j] {
-            edits.push((' ', old[i]));
-            (i, j) = (i + 1, j + 1);
-        } else if common[at(i + 1, j)] >= common[at(i, j + 1)] {
-            edits.push(('-', old[i]));
-            i += 1;
+    let mut edits = Vec::new();
+    for operation in similar::capture_diff_slices(Algorithm::Myers, old, new) {
+        let (tag, old_range, new_range) = operation.as_tag_tuple();
+        if tag == DiffTag::Equal {
+            edits.extend(signed(' ', &new[new_range]));
         } else {
-            edits.push(('+', new[j]));
-            j += 1;
+            edits.extend(signed('-', &old[old_range]).chain(signed('+', &new[new_range])));
         }
     }
-    edits.extend(signed('-', &old[i..]).chain(signed('+', &new[j..])));
     edits
 }
 
