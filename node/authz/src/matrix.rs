@@ -167,7 +167,7 @@ impl Operation {
 
 fn render() -> String {
     let mut text = String::from(
-        "# Clearance x operation, as decided by the code. Rewrite with UPDATE_GOLDEN=1.\n\
+        "# Clearance x operation, as decided by the code. Rewrite with UPDATE_EXPECT=1.\n\
          # CN Cluster Node of a member, CA Cluster Admin, OP Operator; Users with DA Admin, RW Read/Write, RO Read,\n\
          # NU no access to the database; UR no certificate, an unknown, disabled, expired or not yet valid one.\n\
          # Y allowed, Y* allowed with the response filtered to what the caller may see or manage, - denied,\n\
@@ -196,16 +196,7 @@ fn row_order(id: &str) -> (u32, u32, String) {
 
 #[test]
 fn permission_matrix_matches_the_golden_file() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/matrix.golden.txt");
-    let matrix = render();
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &matrix).unwrap();
-    }
-    let golden = std::fs::read_to_string(path).unwrap();
-    for (line, (is, was)) in matrix.lines().zip(golden.lines()).enumerate() {
-        assert_eq!(is, was, "line {}; rewrite the golden file with UPDATE_GOLDEN=1", line + 1);
-    }
-    assert_eq!(matrix, golden, "lines were added or removed");
+    expect_test::expect_file!["matrix.golden.txt"].assert_eq(&render());
 }
 
 #[test]
@@ -371,10 +362,10 @@ const BESIDES: &[Row] = &[
 ];
 
 #[test]
-fn decisions_agree_with_the_specifications_tables() {
+fn decisions_agree_with_the_hand_written_tables() {
     let by_name: BTreeMap<_, _> =
         Operation::all().into_iter().map(|operation| (operation.name(), operation)).collect();
-    for (part, rows) in [("B.1", B1), ("B.2", B2), ("besides", BESIDES)] {
+    for (part, rows) in [("B1", B1), ("B2", B2), ("besides", BESIDES)] {
         for (words, letters, names) in rows {
             let expected: Vec<_> = letters.split(' ').collect();
             assert_eq!(expected.len(), 8, "{part} {words}");
@@ -387,7 +378,7 @@ fn decisions_agree_with_the_specifications_tables() {
 }
 
 #[test]
-fn every_operation_appears_in_one_row_of_the_specification() {
+fn every_operation_appears_in_one_row_of_the_tables() {
     let rows = [B1, B2, BESIDES].concat();
     let names: Vec<_> = rows.iter().flat_map(|(_, _, names)| names.iter().copied()).collect();
     let once: BTreeSet<_> = names.iter().copied().collect();

@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn rpc_rules_match_the_golden_file() {
-        let mut printed = "# Each RPC, the operation that it needs, and the largest request in KiB. Rewrite with UPDATE_GOLDEN=1.\n"
+        let mut printed = "# Each RPC, the operation that it needs, and the largest request in KiB. Rewrite with UPDATE_EXPECT=1.\n"
             .to_owned();
         let mut sorted: Vec<_> = rpcs().collect();
         sorted.sort_by_key(|rpc| rpc.name);
@@ -156,14 +156,6 @@ mod tests {
             };
             let _ = writeln!(printed, "{}: {rule}, {}", rpc.name, rpc.request_bytes_max / 1024);
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/rpcs.golden.txt");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(path, &printed).unwrap();
-        }
-        let reviewed = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(
-            printed == reviewed,
-            "RPCs changed; review the difference after UPDATE_GOLDEN=1\n{printed}"
-        );
+        expect_test::expect_file!["rpcs.golden.txt"].assert_eq(&printed);
     }
 }

@@ -396,18 +396,10 @@ mod tests {
     #[test]
     fn background_jobs_match_the_golden_file() {
         let mut printed =
-            "# The background jobs of a node. Rewrite with UPDATE_GOLDEN=1.\n".to_owned();
+            "# The background jobs of a node. Rewrite with UPDATE_EXPECT=1.\n".to_owned();
         print(&mut printed, "every node", background::JOBS);
         print(&mut printed, "members", rookery_consensus::jobs::JOBS);
         print(&mut printed, "members, control thread", rookery_consensus::jobs::CONTROL_JOBS);
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/jobs.golden.txt");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(path, &printed).unwrap();
-        }
-        let reviewed = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(
-            printed == reviewed,
-            "jobs changed; review the difference after UPDATE_GOLDEN=1\n{printed}"
-        );
+        expect_test::expect_file!["server/jobs.golden.txt"].assert_eq(&printed);
     }
 }

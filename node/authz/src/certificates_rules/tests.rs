@@ -83,7 +83,7 @@ fn every_combination_of_actor_action_and_target_is_checked() {
 /// The caller's own certificate, a loaded server certificate, the last Cluster Admin, and the requirements for
 /// certificates.
 #[test]
-fn special_cases_match_the_specification() {
+fn special_targets_and_requirements_have_their_own_rules() {
     const NO: &str = "MANAGE_FORBIDDEN";
     const OWN: &str = "OWN_CERTIFICATE";
     const LAST: &str = "LAST_CLUSTER_ADMIN";
@@ -347,7 +347,7 @@ fn matrix_matches_the_golden_file() {
     use std::fmt::Write as _;
     let actors = [ClusterNode, ClusterAdmin, Operator, User];
     let mut printed = String::from(
-        "Permissions for managing certificates (specification, part B.3); `->` shows the clearance after an edit or \
+        "Permissions for managing certificates; `->` shows the clearance after an edit or \
          overwrite.\n",
     );
     for action in Action::ALL {
@@ -365,13 +365,5 @@ fn matrix_matches_the_golden_file() {
             printed.push('\n');
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/certificates_rules/matrix.golden.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &printed).unwrap();
-    }
-    let reviewed = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(
-        printed == reviewed,
-        "the matrix changed; review the difference after UPDATE_GOLDEN=1\n{printed}"
-    );
+    expect_test::expect_file!["matrix.golden.txt"].assert_eq(&printed);
 }

@@ -370,12 +370,7 @@ fn commands_and_records_match_the_golden_file() {
             writeln!(printed, "+ {} [{}]", hex::encode(key), hex::encode(value)).unwrap();
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/conflicts.golden.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &printed).unwrap();
-    }
-    let expected = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(printed == expected, "the format has changed:\n{printed}");
+    expect_test::expect_file!["conflicts.golden.txt"].assert_eq(&printed);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Golden bytes for every command, outcome, key and record of a database.
 //!
 //! A difference in the golden file changes the log or disk format, which requires a new command version.
-//! `UPDATE_GOLDEN=1` rewrites the file.
+//! `UPDATE_EXPECT=1` rewrites the file.
 
 use prost::Message as _;
 
@@ -71,10 +71,5 @@ fn commands_and_records_match_the_golden_file() {
             printed += &format!("+ {} [{}]\n", hex::encode(key), hex::encode(value));
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/formats.golden.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &printed).unwrap();
-    }
-    let expected = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(printed == expected, "the format has changed:\n{printed}");
+    expect_test::expect_file!["formats.golden.txt"].assert_eq(&printed);
 }

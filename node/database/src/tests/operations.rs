@@ -423,9 +423,5 @@ fn operation_commands_and_records_match_the_golden_file() {
             printed += &format!("+ {} [{}]\n", hex::encode(key), hex::encode(value));
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/operations.golden.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &printed).unwrap();
-    }
-    assert_eq!(printed, std::fs::read_to_string(path).unwrap_or_default());
+    expect_test::expect_file!["operations.golden.txt"].assert_eq(&printed);
 }

@@ -1,7 +1,7 @@
 //! Golden test for both state machines: records their replies to a fixed set of entries, and the resulting states.
 //!
 //! Nodes running different versions apply the same log, so any difference in the golden file means that their replicas
-//! would diverge. The file may change only with a new command version. `UPDATE_GOLDEN=1` rewrites it.
+//! would diverge. The file may change only with a new command version. `UPDATE_EXPECT=1` rewrites it.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -38,12 +38,7 @@ fn replies_and_states_match_the_previous_build() {
         rookery_database::fuzzing::replies,
         &rookery_database::fuzzing::command_seeds(),
     );
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/fuzzing/replies.golden.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(path, &printed).unwrap();
-    }
-    let expected = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(printed == expected, "replicas of two builds would differ:\n{printed}");
+    expect_test::expect_file!["replies.golden.txt"].assert_eq(&printed);
 }
 
 fn print(printed: &mut String, group: &str, replies: Replies, seeds: &[Vec<u8>]) {
