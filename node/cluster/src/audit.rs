@@ -373,9 +373,9 @@ impl Command for RecordDenials {
 
     /// Appends one record for each denial, in the order in which the node sent them.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let node_id = state.author_node();
+        let node_id = author_node(state);
         let new: Vec<AuditRecord> =
-            self.denials.iter().map(|denial| state.denied(node_id, denial)).collect();
+            self.denials.iter().map(|denial| denial_record(state, node_id, denial)).collect();
         append(state.registry, state.overlay, state.retention, new)?;
         Ok(done())
     }
@@ -418,7 +418,7 @@ impl Command for CheckpointAudit {
             let message = "the checkpoint does not match this audit chain";
             return Err(refusal(Reason::AuditChainDiffers, message).into());
         }
-        let certificate = state.signer(signed);
+        let certificate = signer(state, signed);
         let cluster_id = &state.registry.cluster_id;
         let Some(der) = certificate.filter(|it| checkpoint::is_signed(cluster_id, signed, it))
         else {
@@ -478,49 +478,47 @@ impl Command for RecordAction {
     }
 }
 
-impl ApplyContext<'_, '_> {
-    fn denied(&self, node_id: u64, denial: &Denial) -> AuditRecord {
-        let actor = Thumbprint::from_bytes(&denial.actor).ok();
-        let target = match denial.database.is_empty() {
-            true => String::new(),
-            false => escaped(&format!("database {}", denial.database)),
-        };
-        AuditRecord {
-            target,
-            outcome: AuditOutcome::Denied.into(),
-            at_unix_ms: self.entry.at.0,
-            index: self.entry.index,
-            node_id,
-            operation: escaped(&denial.operation),
-            actor: actor.map_or_else(Vec::new, |actor| actor.as_bytes().to_vec()),
-            actor_name: actor.map_or_else(String::new, |actor| name_of(&actor, self.registry)),
-            reason: escaped(&denial.reason),
-            rule: escaped(&denial.rule),
-            database: escaped(&denial.database),
-            remote: escaped(&denial.remote),
-            count: denial.count,
-            first_unix_ms: denial.first_unix_ms,
-            last_unix_ms: denial.last_unix_ms,
-            details: escaped(&denial.details),
-            ..AuditRecord::default()
-        }
+fn denial_record(state: &ApplyContext<'_, '_>, node_id: u64, denial: &Denial) -> AuditRecord {
+    let actor = Thumbprint::from_bytes(&denial.actor).ok();
+    let target = match denial.database.is_empty() {
+        true => String::new(),
+        false => escaped(&format!("database {}", denial.database)),
+    };
+    AuditRecord {
+        target,
+        outcome: AuditOutcome::Denied.into(),
+        at_unix_ms: state.entry.at.0,
+        index: state.entry.index,
+        node_id,
+        operation: escaped(&denial.operation),
+        actor: actor.map_or_else(Vec::new, |actor| actor.as_bytes().to_vec()),
+        actor_name: actor.map_or_else(String::new, |actor| name_of(&actor, state.registry)),
+        reason: escaped(&denial.reason),
+        rule: escaped(&denial.rule),
+        database: escaped(&denial.database),
+        remote: escaped(&denial.remote),
+        count: denial.count,
+        first_unix_ms: denial.first_unix_ms,
+        last_unix_ms: denial.last_unix_ms,
+        details: escaped(&denial.details),
+        ..AuditRecord::default()
     }
+}
 
-    fn author_node(&self) -> u64 {
-        match self.entry.author {
-            Author::Certificate(author) => self.registry.member(&author).map_or(0, |node| node.id),
-            Author::Node(_) => 0,
-        }
+fn author_node(state: &ApplyContext<'_, '_>) -> u64 {
+    match state.entry.author {
+        Author::Certificate(author) => state.registry.member(&author).map_or(0, |node| node.id),
+        Author::Node(_) => 0,
     }
+}
 
-    /// Returns the certificate of the member that signed the checkpoint, if that member is also the author of this
-    /// entry.
-    fn signer(&self, signed: &AuditCheckpoint) -> Option<Vec<u8>> {
-        let Author::Certificate(author) = self.entry.author else { return None };
-        // Several nodes may share a certificate.
-        let fits = self.registry.is_certificate_of(NodeId(signed.node_id), &author)
-            && signed.thumbprint == author.as_bytes();
-        let certificate = self.registry.certificate(&author).filter(|_| fits)?;
-        Some(certificate.der.to_vec())
-    }
+/// Returns the certificate of the member that signed the checkpoint, if that member is also the author of this
+/// entry.
+fn signer(state: &ApplyContext<'_, '_>, signed: &AuditCheckpoint) -> Option<Vec<u8>> {
+    let Author::Certificate(author) = state.entry.author else { return None };
+    // Several nodes may share a certificate.
+    let fits = state.registry.is_certificate_of(NodeId(signed.node_id), &author)
+        && signed.thumbprint == author.as_bytes();
+    let certificate = state.registry.certificate(&author).filter(|_| fits)?;
+    Some(certificate.der.to_vec())
 }

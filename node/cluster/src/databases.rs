@@ -46,7 +46,7 @@ impl Command for CreateDatabase {
                 format!("the cluster has reached the limit of {} databases", limits::DATABASES_MAX);
             return Err(refusal(Reason::LimitExceeded, message).into());
         }
-        let node_ids = state.place(self)?;
+        let node_ids = choose_nodes(state.registry, self)?;
         let replication = Some(replication(self)?);
         let mut settings = state.settings()?;
         let record = DatabaseRecord {
@@ -147,48 +147,6 @@ impl Command for DeleteDatabase {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Returns the IDs of the nodes for a new database, in ascending order: the nodes that the command names, or else
-    /// those with the fewest databases.
-    fn place(&self, create: &CreateDatabase) -> Result<Vec<u64>, Refusal> {
-        let mut ids = if create.nodes.is_empty() {
-            self.least_used(create.replicas)?
-        } else {
-            let mut named = Vec::with_capacity(create.nodes.len());
-            for (place, name) in create.nodes.iter().enumerate() {
-                let node = self.registry.node_by_name(name).ok_or_else(|| {
-                    let field = format!("nodes[{place}]");
-                    refusal_at(Reason::NotFound, field, format!("node {name} does not exist"))
-                })?;
-                named.push(node.id);
-            }
-            named
-        };
-        ids.sort_unstable();
-        Ok(ids)
-    }
-
-    fn least_used(&self, replicas: u32) -> Result<Vec<u64>, Refusal> {
-        let mut used: BTreeMap<u64, usize> =
-            self.registry.nodes().map(|node| (node.id, 0)).collect();
-        let replicas = match usize::try_from(replicas).unwrap_or(usize::MAX) {
-            0 => REPLICAS_DEFAULT.min(used.len()),
-            request if request > used.len() => {
-                let message =
-                    format!("cannot exceed the number of nodes in the cluster ({})", used.len());
-                return Err(check::invalid("replicas", message));
-            }
-            request => request,
-        };
-        for database in self.registry.databases() {
-            for id in &database.node_ids {
-                used.entry(*id).and_modify(|databases| *databases += 1);
-            }
-        }
-        let mut nodes: Vec<_> = used.into_iter().map(|(id, databases)| (databases, id)).collect();
-        nodes.sort_unstable();
-        Ok(nodes.into_iter().take(replicas).map(|(_, id)| id).collect())
-    }
-
     pub(super) fn drop_grants(&mut self, database: u64) -> Result<(), Error> {
         let id = DatabaseId(database);
         let granted: Vec<_> =
@@ -213,6 +171,47 @@ impl ApplyContext<'_, '_> {
         })?;
         Ok((name, found))
     }
+}
+
+/// Returns the IDs of the nodes for a new database, in ascending order: the nodes that the command names, or else
+/// those with the fewest databases.
+fn choose_nodes(registry: &Registry, create: &CreateDatabase) -> Result<Vec<u64>, Refusal> {
+    let mut ids = if create.nodes.is_empty() {
+        least_used(registry, create.replicas)?
+    } else {
+        let mut named = Vec::with_capacity(create.nodes.len());
+        for (place, name) in create.nodes.iter().enumerate() {
+            let node = registry.node_by_name(name).ok_or_else(|| {
+                let field = format!("nodes[{place}]");
+                refusal_at(Reason::NotFound, field, format!("node {name} does not exist"))
+            })?;
+            named.push(node.id);
+        }
+        named
+    };
+    ids.sort_unstable();
+    Ok(ids)
+}
+
+fn least_used(registry: &Registry, replicas: u32) -> Result<Vec<u64>, Refusal> {
+    let mut used: BTreeMap<u64, usize> = registry.nodes().map(|node| (node.id, 0)).collect();
+    let replicas = match usize::try_from(replicas).unwrap_or(usize::MAX) {
+        0 => REPLICAS_DEFAULT.min(used.len()),
+        request if request > used.len() => {
+            let message =
+                format!("cannot exceed the number of nodes in the cluster ({})", used.len());
+            return Err(check::invalid("replicas", message));
+        }
+        request => request,
+    };
+    for database in registry.databases() {
+        for id in &database.node_ids {
+            used.entry(*id).and_modify(|databases| *databases += 1);
+        }
+    }
+    let mut nodes: Vec<_> = used.into_iter().map(|(id, databases)| (databases, id)).collect();
+    nodes.sort_unstable();
+    Ok(nodes.into_iter().take(replicas).map(|(_, id)| id).collect())
 }
 
 /// Validates the `nodes` field of a command.

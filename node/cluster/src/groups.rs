@@ -43,8 +43,8 @@ impl Command for ChangeDatabaseGroup {
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let mut record = DatabaseRecord::clone(&state.existing(&self.name)?.1);
-        let node = state.named_node("node", &self.node)?;
-        let change = state.new_change(&record, self.kind(), node)?;
+        let node = named_node(state.registry, "node", &self.node)?;
+        let change = new_change(state, &record, self.kind(), node)?;
         record.changes.push(change);
         let voters = record.target().voters.len();
         if voters > record.layout().voters.len().max(limits::DATABASE_VOTERS_MAX) {
@@ -54,7 +54,7 @@ impl Command for ChangeDatabaseGroup {
             );
             return Err(refusal_at(Reason::LimitExceeded, "node", message).into());
         }
-        state.store_group(record)
+        store_group(state, record)
     }
 }
 
@@ -69,9 +69,9 @@ impl Command for CancelDatabaseChange {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let mut record = state.group_record(self.id)?;
+        let mut record = group_record(state.registry, self.id)?;
         cancel(&mut record, self.change_id, "");
-        state.store_group(record)
+        store_group(state, record)
     }
 }
 
@@ -111,7 +111,7 @@ impl Command for SetDatabaseReplicas {
             record.lost_ids.clear();
         }
         record.replication = Some(Replication { replicas: self.replicas, replace_after_seconds });
-        state.store_group(record)
+        store_group(state, record)
     }
 }
 
@@ -134,14 +134,14 @@ impl Command for OrderDatabaseNodes {
         record.preferred_ids.clear();
         for (position, name) in self.nodes.iter().enumerate() {
             let field = format!("nodes[{position}]");
-            let node = state.named_node(&field, name)?;
+            let node = named_node(state.registry, &field, name)?;
             if !record.node_ids.contains(&node) {
                 let message = format!("node {name} does not hold the database; add it first");
                 return Err(refusal_at(Reason::NotFound, field, message).into());
             }
             record.preferred_ids.push(node);
         }
-        state.store_group(record)
+        store_group(state, record)
     }
 }
 
@@ -162,7 +162,7 @@ impl Command for MaintainDatabase {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let mut record = state.group_record(self.id)?;
+        let mut record = group_record(state.registry, self.id)?;
         if record.revision != self.expected_revision {
             let message = "the database record has changed since the decision was made";
             return Err(refusal(Reason::Concurrency, message).into());
@@ -170,11 +170,11 @@ impl Command for MaintainDatabase {
         let now = state.entry.at.0;
         match self.decision.ok_or_else(|| check::invalid("decision", "is required"))? {
             Decision::AddNode(node) => {
-                let change = state.new_change(&record, Kind::Add, node)?;
+                let change = new_change(state, &record, Kind::Add, node)?;
                 record.changes.push(GroupChange { automatic: true, ..change });
             }
             Decision::RemoveNode(node) => {
-                let change = state.new_change(&record, Kind::Remove, node)?;
+                let change = new_change(state, &record, Kind::Remove, node)?;
                 record.changes.push(GroupChange { automatic: true, ..change });
             }
             Decision::CancelChange(id) => cancel(&mut record, id, ""),
@@ -202,7 +202,7 @@ impl Command for MaintainDatabase {
                 end(&mut record, State::Cancelled, now);
             }
         }
-        state.store_group(record)
+        store_group(state, record)
     }
 }
 
@@ -221,94 +221,94 @@ impl ApplyContext<'_, '_> {
         let names: Vec<String> =
             dependent.map(|it| self.registry.database_label(DatabaseId(it.id))).collect();
         if !names.is_empty() {
-            return Err(self.node_in_use(&names).into());
+            return Err(node_in_use(&names).into());
         }
         for mut record in held {
             if record.change().is_some_and(|change| change.node_id == node) {
                 end(&mut record, State::Failed, self.entry.at.0);
             }
             record.node_ids.retain(|other| *other != node);
-            self.store_group(record)?;
+            store_group(self, record)?;
         }
         Ok(())
     }
+}
 
-    fn node_in_use(&self, databases: &[String]) -> Refusal {
-        let names = databases[..databases.len().min(limits::REFUSAL_NAMES_MAX)].join(", ");
-        let message = format!(
-            "{} databases have too few replicas to remain available without this node: {names}. Wait until they have \
-             three replicas, or move them off this node with `rookery db group`. Restore or destroy deleted ones first",
-            databases.len()
-        );
-        with(refusal_at(Reason::NodeInUse, "node_id", message), "databases", names)
+fn node_in_use(databases: &[String]) -> Refusal {
+    let names = databases[..databases.len().min(limits::REFUSAL_NAMES_MAX)].join(", ");
+    let message = format!(
+        "{} databases have too few replicas to remain available without this node: {names}. Wait until they have \
+         three replicas, or move them off this node with `rookery db group`. Restore or destroy deleted ones first",
+        databases.len()
+    );
+    with(refusal_at(Reason::NodeInUse, "node_id", message), "databases", names)
+}
+
+/// Returns a new change, if it is possible now.
+fn new_change(
+    state: &ApplyContext<'_, '_>,
+    record: &DatabaseRecord,
+    kind: Kind,
+    node_id: u64,
+) -> Result<GroupChange, Refusal> {
+    let node = state.registry.node(NodeId(node_id)).ok_or_else(|| {
+        refusal_at(Reason::NotFound, "node", format!("node {node_id} does not exist"))
+    })?;
+    if record.change().is_some() {
+        return Err(change_under_way(record));
     }
-
-    /// Returns a new change, if it is possible now.
-    fn new_change(
-        &self,
-        record: &DatabaseRecord,
-        kind: Kind,
-        node_id: u64,
-    ) -> Result<GroupChange, Refusal> {
-        let node = self.registry.node(NodeId(node_id)).ok_or_else(|| {
-            refusal_at(Reason::NotFound, "node", format!("node {node_id} does not exist"))
-        })?;
-        if record.change().is_some() {
-            return Err(change_under_way(record));
+    let voters = record.layout().voters;
+    let (holds, votes) = (record.node_ids.contains(&node_id), voters.contains(&node_id));
+    let refuse = |reason: Reason, problem: &str| {
+        Err(refusal_at(reason, "node", format!("node {} {problem}", node.name)))
+    };
+    match kind {
+        Kind::Unspecified => Err(check::invalid("kind", "is required")),
+        Kind::Add if holds => refuse(Reason::AlreadyExists, "already holds the database"),
+        Kind::Remove | Kind::Promote | Kind::Demote if !holds => {
+            refuse(Reason::NotFound, "does not hold the database")
         }
-        let voters = record.layout().voters;
-        let (holds, votes) = (record.node_ids.contains(&node_id), voters.contains(&node_id));
-        let refuse = |reason: Reason, problem: &str| {
-            Err(refusal_at(reason, "node", format!("node {} {problem}", node.name)))
-        };
-        match kind {
-            Kind::Unspecified => Err(check::invalid("kind", "is required")),
-            Kind::Add if holds => refuse(Reason::AlreadyExists, "already holds the database"),
-            Kind::Remove | Kind::Promote | Kind::Demote if !holds => {
-                refuse(Reason::NotFound, "does not hold the database")
-            }
-            Kind::Promote if votes => refuse(Reason::AlreadyExists, "is already a voter"),
-            Kind::Demote if !votes => refuse(Reason::AlreadyExists, "is already a learner"),
-            Kind::Remove if record.node_ids.len() == 1 => {
-                refuse(Reason::LastReplica, "holds the only replica; add another node first")
-            }
-            Kind::Remove | Kind::Demote if votes && voters.len() == 1 => {
-                refuse(Reason::LastVoter, "is the only voter; add or promote another node first")
-            }
-            Kind::Add | Kind::Remove | Kind::Promote | Kind::Demote => Ok(GroupChange {
-                id: self.entry.index,
-                kind: kind.into(),
-                node_id,
-                state: State::Running.into(),
-                author: self.author(),
-                started_unix_ms: self.entry.at.0,
-                ..GroupChange::default()
-            }),
+        Kind::Promote if votes => refuse(Reason::AlreadyExists, "is already a voter"),
+        Kind::Demote if !votes => refuse(Reason::AlreadyExists, "is already a learner"),
+        Kind::Remove if record.node_ids.len() == 1 => {
+            refuse(Reason::LastReplica, "holds the only replica; add another node first")
         }
-    }
-
-    fn named_node(&self, field: &str, name: &str) -> Result<u64, Refusal> {
-        let id = self.registry.node_by_name(name).map(|node| node.id);
-        id.ok_or_else(|| refusal_at(Reason::NotFound, field, format!("node {name} does not exist")))
-    }
-
-    fn group_record(&self, id: u64) -> Result<DatabaseRecord, Refusal> {
-        let record = self.registry.database_by_id(DatabaseId(id));
-        let record = record.ok_or_else(|| refusal(Reason::NotFound, "the database was deleted"))?;
-        Ok(DatabaseRecord::clone(record))
-    }
-
-    /// Stores a record without its former nodes and its oldest changes.
-    fn store_group(&mut self, mut record: DatabaseRecord) -> Outcome {
-        for ids in [&mut record.learner_ids, &mut record.preferred_ids, &mut record.lost_ids] {
-            ids.retain(|id| record.node_ids.contains(id));
+        Kind::Remove | Kind::Demote if votes && voters.len() == 1 => {
+            refuse(Reason::LastVoter, "is the only voter; add or promote another node first")
         }
-        let excess = record.changes.len().saturating_sub(limits::GROUP_CHANGES_KEPT);
-        record.changes.drain(..excess);
-        record.revision = self.entry.index;
-        self.store_database(record.clone())?;
-        Ok(cluster_outcome::Outcome::Database(record))
+        Kind::Add | Kind::Remove | Kind::Promote | Kind::Demote => Ok(GroupChange {
+            id: state.entry.index,
+            kind: kind.into(),
+            node_id,
+            state: State::Running.into(),
+            author: state.author(),
+            started_unix_ms: state.entry.at.0,
+            ..GroupChange::default()
+        }),
     }
+}
+
+fn named_node(registry: &Registry, field: &str, name: &str) -> Result<u64, Refusal> {
+    let id = registry.node_by_name(name).map(|node| node.id);
+    id.ok_or_else(|| refusal_at(Reason::NotFound, field, format!("node {name} does not exist")))
+}
+
+fn group_record(registry: &Registry, id: u64) -> Result<DatabaseRecord, Refusal> {
+    let record = registry.database_by_id(DatabaseId(id));
+    let record = record.ok_or_else(|| refusal(Reason::NotFound, "the database was deleted"))?;
+    Ok(DatabaseRecord::clone(record))
+}
+
+/// Stores a record without its former nodes and its oldest changes.
+fn store_group(state: &mut ApplyContext<'_, '_>, mut record: DatabaseRecord) -> Outcome {
+    for ids in [&mut record.learner_ids, &mut record.preferred_ids, &mut record.lost_ids] {
+        ids.retain(|id| record.node_ids.contains(id));
+    }
+    let excess = record.changes.len().saturating_sub(limits::GROUP_CHANGES_KEPT);
+    record.changes.drain(..excess);
+    record.revision = state.entry.index;
+    state.store_database(record.clone())?;
+    Ok(cluster_outcome::Outcome::Database(record))
 }
 
 fn change_under_way(record: &DatabaseRecord) -> Refusal {

@@ -78,7 +78,7 @@ impl Command for FormCluster {
             let refused = refusal(Reason::AlreadyFormed, "this cluster has already been formed");
             return Err(with(refused, "cluster_id", &state.registry.cluster_id).into());
         }
-        state.written_by_the_node()?;
+        written_by_the_node(state)?;
         let settings = ClusterSettings {
             client_configuration: None,
             cluster_id: self.cluster_id.clone(),
@@ -92,7 +92,7 @@ impl Command for FormCluster {
         state.registry.next_database_id = settings.next_database_id;
         for (id, (node, der)) in (1..).zip(self.nodes.iter().zip(&self.node_certificates)) {
             let parsed = check::certificate("node_certificates", der)?;
-            state.admit(NodeRecord { id, ..node.clone() }, der, &parsed)?;
+            admit(state, NodeRecord { id, ..node.clone() }, der, &parsed)?;
         }
         for administrator in &self.administrators {
             let collection = check::check_put(administrator, "administrators.")?;
@@ -137,9 +137,9 @@ impl Command for JoinNode {
     /// Admits a node under a new ID, authorized by the join token. A refusal does not use up the token.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let parsed = check::certificate("certificate", &self.certificate)?;
-        state.token_admits(self, &parsed.thumbprint)?;
-        state.nothing_is_taken(self, &parsed.thumbprint)?;
-        state.never_revoked(&parsed)?;
+        token_admits(state, self, &parsed.thumbprint)?;
+        nothing_is_taken(state, self, &parsed.thumbprint)?;
+        never_revoked(state.registry, &parsed)?;
         let mut settings = state.settings()?;
         let node = NodeRecord {
             id: settings.next_node_id,
@@ -154,7 +154,7 @@ impl Command for JoinNode {
         settings.next_node_id += 1;
         records::put(state.overlay, &settings)?;
         records::delete::<JoinTokenRecord>(state.overlay, self.token_id.as_bytes())?;
-        let node = state.admit(node, &self.certificate, &parsed)?;
+        let node = admit(state, node, &self.certificate, &parsed)?;
         Ok(cluster_outcome::Outcome::Node(node))
     }
 }
@@ -263,7 +263,7 @@ impl Command for RemoveNode {
         }
         let had = std::iter::once(&node.thumbprint).chain(&node.other_thumbprints).cloned();
         let had: Vec<Vec<u8>> = had.collect();
-        state.shares_no_certificate(id, &had)?;
+        shares_no_certificate(state, id, &had)?;
         state.leave_databases(self.node_id)?;
         let node = NodeRecord {
             removed: true,
@@ -281,23 +281,6 @@ impl Command for RemoveNode {
 }
 
 impl ApplyContext<'_, '_> {
-    /// Refuses the command unless the node itself issued it. No certificate is registered before the cluster is formed.
-    fn written_by_the_node(&self) -> Result<(), Refusal> {
-        match self.entry.author {
-            Author::Node(_) => Ok(()),
-            Author::Certificate(thumbprint) => {
-                let caller = self.registry.caller(Some(thumbprint));
-                let denied = rookery_authz::decide_server(
-                    caller,
-                    ServerOperation::FormCluster,
-                    self.entry.at,
-                    self.registry.revision,
-                );
-                denied.map(drop).map_err(|denied| denial(&denied))
-            }
-        }
-    }
-
     /// Returns the registration record for a member's certificate.
     pub(super) fn node_certificate(
         &self,
@@ -314,115 +297,144 @@ impl ApplyContext<'_, '_> {
         let collection = check::Collection { primary: parsed.clone(), secondaries: Vec::new() };
         CertificateRecord { node_id: node.id, ..self.new_record(&put, &collection) }
     }
+}
 
-    /// Stores a new member and registers its certificate.
-    fn admit(
-        &mut self,
-        node: NodeRecord,
-        der: &[u8],
-        parsed: &ParsedCertificate,
-    ) -> Result<NodeRecord, Error> {
-        let certificate = self.node_certificate(&node, der, parsed);
-        let node = NodeRecord {
-            thumbprint: parsed.thumbprint.as_bytes().to_vec(),
-            removed: false,
-            revision: self.entry.index,
-            ..node
-        };
-        self.store_certificate(certificate)?;
-        self.store_node(node.clone())?;
-        Ok(node)
+/// Refuses the command unless the node itself issued it. No certificate is registered before the cluster is formed.
+fn written_by_the_node(state: &ApplyContext<'_, '_>) -> Result<(), Refusal> {
+    match state.entry.author {
+        Author::Node(_) => Ok(()),
+        Author::Certificate(thumbprint) => {
+            let caller = state.registry.caller(Some(thumbprint));
+            let denied = rookery_authz::decide_server(
+                caller,
+                ServerOperation::FormCluster,
+                state.entry.at,
+                state.registry.revision,
+            );
+            denied.map(drop).map_err(|denied| denial(&denied))
+        }
     }
+}
 
-    /// Validates a join token. The secret must match, the token must not have expired, and the author must be the
-    /// joining node. The token's creator must still be allowed to add nodes, so revoking an administrator also revokes
-    /// their tokens. All failures return the same refusal.
-    fn token_admits(&self, join: &JoinNode, joining: &Thumbprint) -> Result<(), Stop> {
-        let token: Option<JoinTokenRecord> = records::get(self.overlay, join.token_id.as_bytes())?;
-        let admits = token.is_some_and(|token| {
-            let secret = token.secret_digest.ct_eq(&join.secret_digest);
-            bool::from(secret)
-                && self.entry.at.0 <= token.expires_unix_ms
-                && self.may_add_nodes(&token.created_by)
-        });
-        let own = match self.entry.author {
-            Author::Node(_) => true,
-            Author::Certificate(author) => author == *joining,
-        };
-        if admits && own {
-            return Ok(());
-        }
-        let message = "this join token is not valid: it is unknown, used, revoked or expired, or its creator is \
-            no longer allowed to add nodes; request a new token";
-        Err(refusal(Reason::JoinTokenRefused, message).into())
-    }
+/// Stores a new member and registers its certificate.
+fn admit(
+    state: &mut ApplyContext<'_, '_>,
+    node: NodeRecord,
+    der: &[u8],
+    parsed: &ParsedCertificate,
+) -> Result<NodeRecord, Error> {
+    let certificate = state.node_certificate(&node, der, parsed);
+    let node = NodeRecord {
+        thumbprint: parsed.thumbprint.as_bytes().to_vec(),
+        removed: false,
+        revision: state.entry.index,
+        ..node
+    };
+    state.store_certificate(certificate)?;
+    state.store_node(node.clone())?;
+    Ok(node)
+}
 
-    fn may_add_nodes(&self, created_by: &[u8]) -> bool {
-        let Ok(maker) = Thumbprint::from_bytes(created_by) else { return false };
-        // Ignores the second-factor session, which was needed only to create the token and may have expired since.
-        let maker = self.registry.identity(&maker);
-        let operation = ServerOperation::CreateJoinToken;
-        maker.is_some_and(|maker| rookery_authz::reaches(maker, operation, self.entry.at))
+/// Validates a join token. The secret must match, the token must not have expired, and the author must be the
+/// joining node. The token's creator must still be allowed to add nodes, so revoking an administrator also revokes
+/// their tokens. All failures return the same refusal.
+fn token_admits(
+    state: &ApplyContext<'_, '_>,
+    join: &JoinNode,
+    joining: &Thumbprint,
+) -> Result<(), Stop> {
+    let token: Option<JoinTokenRecord> = records::get(state.overlay, join.token_id.as_bytes())?;
+    let admits = token.is_some_and(|token| {
+        let secret = token.secret_digest.ct_eq(&join.secret_digest);
+        bool::from(secret)
+            && state.entry.at.0 <= token.expires_unix_ms
+            && may_add_nodes(state, &token.created_by)
+    });
+    let own = match state.entry.author {
+        Author::Node(_) => true,
+        Author::Certificate(author) => author == *joining,
+    };
+    if admits && own {
+        return Ok(());
     }
+    let message = "this join token is not valid: it is unknown, used, revoked or expired, or its creator is \
+        no longer allowed to add nodes; request a new token";
+    Err(refusal(Reason::JoinTokenRefused, message).into())
+}
 
-    fn nothing_is_taken(&self, join: &JoinNode, joining: &Thumbprint) -> Result<(), Refusal> {
-        let registry = &self.registry;
-        if registry.nodes().count() >= limits::NODES_MAX {
-            let message =
-                format!("the cluster has reached the limit of {} nodes", limits::NODES_MAX);
-            return Err(refusal(Reason::LimitExceeded, message));
-        }
-        if registry.node_by_name(&join.name).is_some() {
-            let message = format!("node {} already exists", join.name);
-            return Err(refusal_at(Reason::NameInUse, "name", message));
-        }
-        let addresses: BTreeSet<&str> = registry
-            .nodes()
-            .flat_map(|node| [node.client_address.as_str(), node.peer_address.as_str()])
-            .collect();
-        for (field, address) in
-            [("client_address", &join.client_address), ("peer_address", &join.peer_address)]
-        {
-            if addresses.contains(address.as_str()) {
-                let message = format!("address {address} is already used by another node");
-                return Err(refusal_at(Reason::NameInUse, field, message));
-            }
-        }
-        if registry.all_nodes().any(|node| node.incarnation == join.incarnation) {
-            let message = "this data folder has already been used by a node; rejoin with an empty data folder";
-            return Err(refusal_at(Reason::NodeIdReused, "incarnation", message));
-        }
-        self.not_well_known(joining)?;
-        self.not_registered(joining, "certificate")
-    }
+fn may_add_nodes(state: &ApplyContext<'_, '_>, created_by: &[u8]) -> bool {
+    let Ok(maker) = Thumbprint::from_bytes(created_by) else { return false };
+    // Ignores the second-factor session, which was needed only to create the token and may have expired since.
+    let maker = state.registry.identity(&maker);
+    let operation = ServerOperation::CreateJoinToken;
+    maker.is_some_and(|maker| rookery_authz::reaches(maker, operation, state.entry.at))
+}
 
-    /// Refuses a certificate that was deleted, disabled or revoked when its node was removed, and any other certificate
-    /// with the same key. Otherwise anyone with a copy of the key could become a member.
-    fn never_revoked(&self, joining: &ParsedCertificate) -> Result<(), Refusal> {
-        let key = certificates::key_digest(&joining.der);
-        let key = key.map_err(|why| check::invalid("certificate", why))?;
-        if !self.registry.was_revoked(&key) {
-            return Ok(());
+fn nothing_is_taken(
+    state: &ApplyContext<'_, '_>,
+    join: &JoinNode,
+    joining: &Thumbprint,
+) -> Result<(), Refusal> {
+    let registry = &state.registry;
+    if registry.nodes().count() >= limits::NODES_MAX {
+        let message = format!("the cluster has reached the limit of {} nodes", limits::NODES_MAX);
+        return Err(refusal(Reason::LimitExceeded, message));
+    }
+    if registry.node_by_name(&join.name).is_some() {
+        let message = format!("node {} already exists", join.name);
+        return Err(refusal_at(Reason::NameInUse, "name", message));
+    }
+    let addresses: BTreeSet<&str> = registry
+        .nodes()
+        .flat_map(|node| [node.client_address.as_str(), node.peer_address.as_str()])
+        .collect();
+    for (field, address) in
+        [("client_address", &join.client_address), ("peer_address", &join.peer_address)]
+    {
+        if addresses.contains(address.as_str()) {
+            let message = format!("address {address} is already used by another node");
+            return Err(refusal_at(Reason::NameInUse, field, message));
         }
-        let message = "this certificate, or another one with the same key, was revoked. Create a new key and \
-            certificate for the node (`rookery init --name`), then join again";
-        Err(refusal_at(Reason::CertificateRevoked, "certificate", message))
     }
+    if registry.all_nodes().any(|node| node.incarnation == join.incarnation) {
+        let message =
+            "this data folder has already been used by a node; rejoin with an empty data folder";
+        return Err(refusal_at(Reason::NodeIdReused, "incarnation", message));
+    }
+    state.not_well_known(joining)?;
+    state.not_registered(joining, "certificate")
+}
 
-    /// Refuses to remove a node that shares a certificate with another member. The removed node keeps its private key,
-    /// so it could still act as that member.
-    fn shares_no_certificate(&self, leaving: NodeId, had: &[Vec<u8>]) -> Result<(), Refusal> {
-        let shared = |known: &Vec<Vec<u8>>| known.iter().any(|thumbprint| had.contains(thumbprint));
-        let others = self.known_without(leaving);
-        let Some((other, _)) = others.into_iter().find(|(_, known)| shared(known)) else {
-            return Ok(());
-        };
-        let message = format!(
-            "this node shares its certificate with other nodes, including {other}; give them separate \
-             certificates before removing it (`rookery cert server replace --node …`, with --immediately if this \
-             node is down)"
-        );
-        let refused = refusal_at(Reason::NodeCertificateShared, "node_id", message);
-        Err(with(refused, "node", other))
+/// Refuses a certificate that was deleted, disabled or revoked when its node was removed, and any other certificate
+/// with the same key. Otherwise anyone with a copy of the key could become a member.
+fn never_revoked(registry: &Registry, joining: &ParsedCertificate) -> Result<(), Refusal> {
+    let key = certificates::key_digest(&joining.der);
+    let key = key.map_err(|why| check::invalid("certificate", why))?;
+    if !registry.was_revoked(&key) {
+        return Ok(());
     }
+    let message = "this certificate, or another one with the same key, was revoked. Create a new key and \
+        certificate for the node (`rookery init --name`), then join again";
+    Err(refusal_at(Reason::CertificateRevoked, "certificate", message))
+}
+
+/// Refuses to remove a node that shares a certificate with another member. The removed node keeps its private key,
+/// so it could still act as that member.
+fn shares_no_certificate(
+    state: &ApplyContext<'_, '_>,
+    leaving: NodeId,
+    had: &[Vec<u8>],
+) -> Result<(), Refusal> {
+    let shared = |known: &Vec<Vec<u8>>| known.iter().any(|thumbprint| had.contains(thumbprint));
+    let others = state.known_without(leaving);
+    let Some((other, _)) = others.into_iter().find(|(_, known)| shared(known)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "this node shares its certificate with other nodes, including {other}; give them separate \
+         certificates before removing it (`rookery cert server replace --node …`, with --immediately if this \
+         node is down)"
+    );
+    let refused = refusal_at(Reason::NodeCertificateShared, "node_id", message);
+    Err(with(refused, "node", other))
 }

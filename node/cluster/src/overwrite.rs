@@ -48,7 +48,7 @@ impl ApplyContext<'_, '_> {
             }
         }
         let kept: BTreeSet<_> = collection.all().map(|(_, parsed)| parsed.thumbprint).collect();
-        self.keeps_the_callers(actor, &kept, &target)?;
+        keeps_the_callers(actor, &kept, &target)?;
         for gone in self.registry.entry(registered) {
             if !kept.contains(&gone.registration.thumbprint) {
                 self.not_declared(gone)?;
@@ -66,41 +66,39 @@ impl ApplyContext<'_, '_> {
             node_id: old.node_id,
             ..self.new_record(put, collection)
         };
-        self.keeps_an_administrator(&target, &record)?;
+        keeps_an_administrator(self, &target, &record)?;
         self.changed(&old, record)
     }
+}
 
-    /// Refuses an upload that would remove the caller's own certificate from the entry.
-    fn keeps_the_callers(
-        &self,
-        actor: &Registration,
-        kept: &BTreeSet<Thumbprint>,
-        target: &Target,
-    ) -> Result<(), Refusal> {
-        if !target.is_self || kept.contains(&actor.thumbprint) {
-            return Ok(());
-        }
-        let message =
-            "overwriting this entry would remove your own certificate; include it in the upload";
-        Err(refusal_at(DeniedReason::OwnCertificate.into(), "secondaries", message))
+/// Refuses an upload that would remove the caller's own certificate from the entry.
+fn keeps_the_callers(
+    actor: &Registration,
+    kept: &BTreeSet<Thumbprint>,
+    target: &Target,
+) -> Result<(), Refusal> {
+    if !target.is_self || kept.contains(&actor.thumbprint) {
+        return Ok(());
     }
+    let message =
+        "overwriting this entry would remove your own certificate; include it in the upload";
+    Err(refusal_at(DeniedReason::OwnCertificate.into(), "secondaries", message))
+}
 
-    /// Refuses an upload that would leave the last Cluster Admin with only invalid or soon-to-expire certificates.
-    fn keeps_an_administrator(
-        &self,
-        target: &Target,
-        record: &CertificateRecord,
-    ) -> Result<(), Refusal> {
-        let (at, until) = (self.entry.at.0, administrator_until(self.entry.at).0);
-        let lasts = |from: i64, to: i64| from <= at && until <= to && !record.disabled;
-        let keeps = lasts(record.not_before_unix_ms, record.not_after_unix_ms)
-            || (record.secondaries.iter())
-                .any(|it| lasts(it.not_before_unix_ms, it.not_after_unix_ms));
-        if !target.is_last_cluster_admin || keeps {
-            return Ok(());
-        }
-        let message = "this is the last Cluster Admin, and none of the uploaded certificates is valid for the \
-            next 24 hours; register another Cluster Admin first";
-        Err(refusal_at(DeniedReason::LastClusterAdmin.into(), "der", message))
+/// Refuses an upload that would leave the last Cluster Admin with only invalid or soon-to-expire certificates.
+fn keeps_an_administrator(
+    state: &ApplyContext<'_, '_>,
+    target: &Target,
+    record: &CertificateRecord,
+) -> Result<(), Refusal> {
+    let (at, until) = (state.entry.at.0, administrator_until(state.entry.at).0);
+    let lasts = |from: i64, to: i64| from <= at && until <= to && !record.disabled;
+    let keeps = lasts(record.not_before_unix_ms, record.not_after_unix_ms)
+        || (record.secondaries.iter()).any(|it| lasts(it.not_before_unix_ms, it.not_after_unix_ms));
+    if !target.is_last_cluster_admin || keeps {
+        return Ok(());
     }
+    let message = "this is the last Cluster Admin, and none of the uploaded certificates is valid for the \
+        next 24 hours; register another Cluster Admin first";
+    Err(refusal_at(DeniedReason::LastClusterAdmin.into(), "der", message))
 }

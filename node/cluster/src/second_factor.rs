@@ -105,7 +105,7 @@ impl Command for PutClusterSecret {
             let message = "too many cluster secrets are in use; wait for re-encryption to finish";
             return Err(refusal(Reason::LimitExceeded, message).into());
         }
-        let sealed = state.members_only(&self.sealed);
+        let sealed = members_only(state.registry, &self.sealed);
         state.store_cluster_secret(ClusterSecretRecord {
             key_id: state.entry.index,
             sealed,
@@ -134,8 +134,8 @@ impl Command for SealClusterSecret {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let mut record = state.cluster_secret(self.key_id)?;
-        for one in state.members_only(&self.sealed) {
+        let mut record = cluster_secret(state.registry, self.key_id)?;
+        for one in members_only(state.registry, &self.sealed) {
             if !record.sealed.iter().any(|other| other.node_id == one.node_id) {
                 record.sealed.push(one);
             }
@@ -156,7 +156,7 @@ impl Command for ForgetClusterSecret {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let record = state.cluster_secret(self.key_id)?;
+        let record = cluster_secret(state.registry, self.key_id)?;
         let current = state.registry.current_cluster_secret();
         let in_use = state.registry.second_factors().any(|factor| factor.key_id == self.key_id);
         if in_use || current.is_some_and(|current| current.key_id == record.key_id) {
@@ -183,7 +183,7 @@ impl Command for EnrolSecondFactor {
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
-        let thumbprint = state.managed(actor, &self.thumbprint)?;
+        let thumbprint = managed(state, actor, &self.thumbprint)?;
         if state.registry.second_factor(&thumbprint).is_some_and(|record| record.confirmed) {
             return Err(enrolled_already().into());
         }
@@ -236,7 +236,7 @@ impl Command for OpenSession {
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
-        let mut record = state.factor_in_force(&self.thumbprint)?;
+        let mut record = factor_in_force(state, &self.thumbprint)?;
         if record.enrolled_revision != self.enrolled_revision {
             return Err(overtaken("the second factor was replaced by a concurrent request").into());
         }
@@ -254,7 +254,7 @@ impl Command for OpenSession {
             };
             return Err(refusal(reason, message).into());
         }
-        state.use_up(&mut record, self.proof.as_ref())?;
+        use_up(state, &mut record, self.proof.as_ref())?;
         let now = state.entry.at.0;
         let expires = now.saturating_add(i64::try_from(self.duration_ms).unwrap_or(i64::MAX));
         record.confirmed = true;
@@ -293,7 +293,7 @@ impl Command for NoteWrongCode {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let mut record = state.factor_in_force(&self.thumbprint)?;
+        let mut record = factor_in_force(state, &self.thumbprint)?;
         let now = state.entry.at.0;
         let counts_from = now.saturating_sub(millis(limits::WRONG_CODE_WINDOW));
         record.wrong_unix_ms.retain(|failed_at| *failed_at > counts_from);
@@ -324,7 +324,7 @@ impl Command for EndSession {
     /// Ends the author's session if its token matches the one in the command. Other sessions are unaffected.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
-        let mut record = state.factor(actor.thumbprint.as_bytes())?;
+        let mut record = load_factor(state, actor.thumbprint.as_bytes())?;
         if is_session_of(&record, self) {
             record.session = None;
             state.store_second_factor(record)?;
@@ -344,8 +344,8 @@ impl Command for RemoveSecondFactor {
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let actor = &*state.actor()?;
-        let thumbprint = state.managed(actor, &self.thumbprint)?;
-        state.factor(&self.thumbprint)?;
+        let thumbprint = managed(state, actor, &self.thumbprint)?;
+        load_factor(state, &self.thumbprint)?;
         state.forget_second_factor(&thumbprint)?;
         Ok(done())
     }
@@ -370,11 +370,11 @@ impl Command for ResealSecondFactor {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let mut record = state.factor(&self.thumbprint)?;
+        let mut record = load_factor(state, &self.thumbprint)?;
         if record.key_id != self.from_key_id {
             return Err(overtaken("the second factor was modified by a concurrent request").into());
         }
-        state.cluster_secret(self.key_id)?;
+        cluster_secret(state.registry, self.key_id)?;
         record.key_id = self.key_id;
         record.sealed.clone_from(&self.sealed);
         state.store_second_factor(record)?;
@@ -383,20 +383,6 @@ impl Command for ResealSecondFactor {
 }
 
 impl ApplyContext<'_, '_> {
-    // ---- the cluster secret ----
-
-    fn cluster_secret(&self, key_id: u64) -> Result<ClusterSecretRecord, Refusal> {
-        let found = self.registry.cluster_secret(key_id);
-        found.map(|record| ClusterSecretRecord::clone(record)).ok_or_else(|| {
-            refusal_at(Reason::NotFound, "key_id", "no cluster secret with this ID exists")
-        })
-    }
-
-    fn members_only(&self, sealed: &[SealedFor]) -> Vec<SealedFor> {
-        let is_member = |one: &&SealedFor| self.registry.node(NodeId(one.node_id)).is_some();
-        sealed.iter().filter(is_member).cloned().collect()
-    }
-
     pub(super) fn has_another_sealing_key(&self, record: &NodeRecord) -> bool {
         let known = self.registry.node(NodeId(record.id));
         known.is_some_and(|known| {
@@ -423,85 +409,100 @@ impl ApplyContext<'_, '_> {
         }
         Ok(())
     }
+}
 
-    // ---- second factors ----
+fn cluster_secret(registry: &Registry, key_id: u64) -> Result<ClusterSecretRecord, Refusal> {
+    let found = registry.cluster_secret(key_id);
+    found.map(|record| ClusterSecretRecord::clone(record)).ok_or_else(|| {
+        refusal_at(Reason::NotFound, "key_id", "no cluster secret with this ID exists")
+    })
+}
 
-    fn factor(&self, bytes: &[u8]) -> Result<SecondFactorRecord, Stop> {
-        let primary = self.registry.primary(&thumbprint(bytes)?);
-        let found = records::get::<SecondFactorRecord>(self.overlay, primary.as_bytes())?;
-        found.ok_or_else(|| not_enrolled().into())
+fn members_only(registry: &Registry, sealed: &[SealedFor]) -> Vec<SealedFor> {
+    let is_member = |one: &&SealedFor| registry.node(NodeId(one.node_id)).is_some();
+    sealed.iter().filter(is_member).cloned().collect()
+}
+
+fn load_factor(state: &ApplyContext<'_, '_>, bytes: &[u8]) -> Result<SecondFactorRecord, Stop> {
+    let primary = state.registry.primary(&thumbprint(bytes)?);
+    let found = records::get::<SecondFactorRecord>(state.overlay, primary.as_bytes())?;
+    found.ok_or_else(|| not_enrolled().into())
+}
+
+/// Returns the primary of the target entry, after checking that the actor may change its second factor (see
+/// [`may_manage`]).
+fn managed(
+    state: &ApplyContext<'_, '_>,
+    actor: &Registration,
+    bytes: &[u8],
+) -> Result<Thumbprint, Refusal> {
+    let thumbprint = thumbprint(bytes)?;
+    let target = state.registry.certificate_details(&thumbprint).ok_or_else(|| {
+        refusal_at(
+            Reason::NotFound,
+            "thumbprint",
+            "no certificate with this thumbprint is registered",
+        )
+    })?;
+    let caller = state.registry.caller(Some(actor.thumbprint));
+    may_manage(state.registry, caller, target, state.entry.at).map_err(|it| denial(&it))?;
+    if target.registration.is_member() {
+        let why = "is a node certificate, which cannot have a second factor";
+        return Err(invalid("thumbprint", why));
     }
+    Ok(target.primary)
+}
 
-    /// Returns the primary of the target entry, after checking that the actor may change its second factor (see
-    /// [`may_manage`]).
-    fn managed(&self, actor: &Registration, bytes: &[u8]) -> Result<Thumbprint, Refusal> {
-        let thumbprint = thumbprint(bytes)?;
-        let target = self.registry.certificate_details(&thumbprint).ok_or_else(|| {
-            refusal_at(
-                Reason::NotFound,
-                "thumbprint",
-                "no certificate with this thumbprint is registered",
-            )
-        })?;
-        let caller = self.registry.caller(Some(actor.thumbprint));
-        may_manage(self.registry, caller, target, self.entry.at).map_err(|it| denial(&it))?;
-        if target.registration.is_member() {
-            let why = "is a node certificate, which cannot have a second factor";
-            return Err(invalid("thumbprint", why));
-        }
-        Ok(target.primary)
+/// Returns the second factor of an entry. Refuses if it is locked, or if no certificate of the entry is valid.
+fn factor_in_force(
+    state: &ApplyContext<'_, '_>,
+    thumbprint: &[u8],
+) -> Result<SecondFactorRecord, Stop> {
+    let holder = Thumbprint::from_bytes(thumbprint).ok();
+    let primary = holder.map(|thumbprint| state.registry.primary(&thumbprint));
+    if !primary.is_some_and(|it| state.registry.is_in_force(&it, state.entry.at)) {
+        return Err(refusal(
+            Reason::NotFound,
+            "the certificate is unregistered, disabled, expired or not yet valid",
+        )
+        .into());
     }
-
-    // ---- sessions ----
-
-    /// Returns the second factor of an entry. Refuses if it is locked, or if no certificate of the entry is valid.
-    fn factor_in_force(&self, thumbprint: &[u8]) -> Result<SecondFactorRecord, Stop> {
-        let holder = Thumbprint::from_bytes(thumbprint).ok();
-        let primary = holder.map(|thumbprint| self.registry.primary(&thumbprint));
-        if !primary.is_some_and(|it| self.registry.is_in_force(&it, self.entry.at)) {
-            return Err(refusal(
-                Reason::NotFound,
-                "the certificate is unregistered, disabled, expired or not yet valid",
-            )
-            .into());
-        }
-        let record = self.factor(thumbprint)?;
-        match lock_left_ms(&record, self.entry.at.0) {
-            0 => Ok(record),
-            left => Err(locked(left).into()),
-        }
+    let record = load_factor(state, thumbprint)?;
+    match lock_left_ms(&record, state.entry.at.0) {
+        0 => Ok(record),
+        left => Err(locked(left).into()),
     }
+}
 
-    /// Marks a code as used, so that it cannot open a second session.
-    fn use_up(
-        &self,
-        record: &mut SecondFactorRecord,
-        proof: Option<&open_session::Proof>,
-    ) -> Result<(), Refusal> {
-        match proof {
-            Some(open_session::Proof::Step(step)) => {
-                let now = u64::try_from(self.entry.at.0 / STEP_MS).unwrap_or(0);
-                if step.abs_diff(now) > STEP_WINDOW {
-                    return Err(overtaken("the code has expired or is not valid yet"));
-                }
-                if *step <= record.last_step {
-                    return Err(used());
-                }
-                record.last_step = *step;
+/// Marks a code as used, so that it cannot open a second session.
+fn use_up(
+    state: &ApplyContext<'_, '_>,
+    record: &mut SecondFactorRecord,
+    proof: Option<&open_session::Proof>,
+) -> Result<(), Refusal> {
+    match proof {
+        Some(open_session::Proof::Step(step)) => {
+            let now = u64::try_from(state.entry.at.0 / STEP_MS).unwrap_or(0);
+            if step.abs_diff(now) > STEP_WINDOW {
+                return Err(overtaken("the code has expired or is not valid yet"));
             }
-            Some(open_session::Proof::Recovery(place)) => {
-                if *place >= RECOVERY_CODES {
-                    return Err(invalid("proof", "the recovery code does not exist"));
-                }
-                match record.recovery_used.binary_search(place) {
-                    Ok(_) => return Err(used()),
-                    Err(at) => record.recovery_used.insert(at, *place),
-                }
+            if *step <= record.last_step {
+                return Err(used());
             }
-            None => return Err(invalid("proof", "is required")),
+            record.last_step = *step;
         }
-        Ok(())
+        Some(open_session::Proof::Recovery(place)) => {
+            if *place >= RECOVERY_CODES {
+                return Err(invalid("proof", "the recovery code does not exist"));
+            }
+            match record.recovery_used.binary_search(place) {
+                Ok(_) => return Err(used()),
+                Err(at) => record.recovery_used.insert(at, *place),
+            }
+        }
+        None => return Err(invalid("proof", "is required")),
     }
+    Ok(())
 }
 
 /// Returns whether the command ends the session of this second factor.

@@ -98,7 +98,7 @@ impl Command for RenewNodeCertificate {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let node = state.the_node_itself(self.node_id)?;
         let parsed = check::certificate("certificate", &self.certificate)?;
-        let node = state.trust(node, &self.certificate, &parsed)?;
+        let node = trust_certificate(state, node, &self.certificate, &parsed)?;
         Ok(cluster_outcome::Outcome::Node(node))
     }
 }
@@ -122,11 +122,11 @@ impl Command for RetireNodeCertificates {
             return Err(refusal_at(Reason::NotFound, "keep", message).into());
         }
         if self.deferred {
-            state.present(node.id, &self.keep)?;
+            set_presented(state, node.id, &self.keep)?;
             return Ok(done());
         }
-        let next = state.target_of(node.id);
-        let node = state.keep_only(node, &keep, next.as_ref())?;
+        let next = target_of(state.registry, node.id);
+        let node = keep_only(state, node, &keep, next.as_ref())?;
         Ok(cluster_outcome::Outcome::Node(node))
     }
 }
@@ -151,7 +151,8 @@ impl Command for RevokeNodeCertificate {
             return Err(refusal_at(Reason::NotFound, "thumbprint", message).into());
         }
         let user = holders.iter().find(|node| {
-            node.thumbprint == self.thumbprint || state.target_of(node.id) == Some(thumbprint)
+            node.thumbprint == self.thumbprint
+                || target_of(state.registry, node.id) == Some(thumbprint)
         });
         if let Some(NodeRecord { name, .. }) = user {
             let message = format!(
@@ -234,10 +235,10 @@ impl Command for StartCertificateReplacement {
                 return Err(refusal(Reason::ReplacementRunning, message).into());
             }
         }
-        let certificates = state.one_for_each_member(self)?;
+        let certificates = one_for_each_member(state, self)?;
         let not_before = certificates.values().map(|parsed| parsed.not_before.0).max();
         for (id, parsed) in &certificates {
-            state.may_be_trusted(NodeId(*id), parsed)?;
+            may_be_trusted(state, NodeId(*id), parsed)?;
         }
         let cas = server_cas::extended(&state.registry.server_cas, &self.server_cas)?;
         state.store_server_cas(cas)?;
@@ -251,7 +252,7 @@ impl Command for StartCertificateReplacement {
             node.known_before =
                 state.registry.is_certificate_of(NodeId(node.node_id), &parsed.thumbprint);
             let record = records::require(state.overlay, &node.node_id.to_be_bytes())?;
-            state.trust(record, leaf, parsed)?;
+            trust_certificate(state, record, leaf, parsed)?;
         }
         let mut replacement = CertificateReplacement {
             id: self.id.clone(),
@@ -264,7 +265,7 @@ impl Command for StartCertificateReplacement {
             ..CertificateReplacement::default()
         };
         replacement.set_phase(Phase::Installing);
-        state.go_on(replacement)
+        advance_replacement(state, replacement)
     }
 }
 
@@ -290,7 +291,9 @@ impl Command for ReportCertificateReplacement {
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         state.the_node_itself(self.node_id)?;
-        let Some(mut replacement) = state.running(&self.id) else { return Ok(done()) };
+        let Some(mut replacement) = running_replacement(state.registry, &self.id) else {
+            return Ok(done());
+        };
         let at = state.entry.at.0;
         let found = replacement.nodes.iter_mut().find(|node| node.node_id == self.node_id);
         let Some(node) = found else { return Ok(done()) };
@@ -305,11 +308,11 @@ impl Command for ReportCertificateReplacement {
                 if node.swapped_unix_ms == 0 {
                     node.swapped_unix_ms = at;
                 }
-                state.present(self.node_id, &node.thumbprint)?;
+                set_presented(state, self.node_id, &node.thumbprint)?;
             }
             None => return Err(check::invalid("report", "is required").into()),
         }
-        state.go_on(replacement)
+        advance_replacement(state, replacement)
     }
 }
 
@@ -323,8 +326,8 @@ impl Command for ActivateCertificateReplacement {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        match state.running(&self.id) {
-            Some(replacement) => state.go_on(replacement),
+        match running_replacement(state.registry, &self.id) {
+            Some(replacement) => advance_replacement(state, replacement),
             None => Ok(done()),
         }
     }
@@ -340,7 +343,7 @@ impl Command for AbortCertificateReplacement {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let Some(mut replacement) = state.running(&self.id) else {
+        let Some(mut replacement) = running_replacement(state.registry, &self.id) else {
             let message = "no server certificate replacement with this ID is in progress";
             return Err(refusal(Reason::NotFound, message).into());
         };
@@ -350,45 +353,22 @@ impl Command for AbortCertificateReplacement {
             return Err(refusal(Reason::ReplacementSwapping, message).into());
         }
         for node in std::mem::take(&mut replacement.nodes) {
-            state.distrust(&node)?;
+            distrust(state, &node)?;
             replacement.nodes.push(ReplacementNode { sealed_key: Vec::new(), ..node });
         }
         replacement.ended_unix_ms = state.entry.at.0;
         replacement.set_phase(Phase::Aborted);
-        state.store_replacement(replacement)
+        store_replacement(state, replacement)
     }
 }
 
 impl ApplyContext<'_, '_> {
-    /// Returns the new certificates by node ID. Refuses unless there is exactly one for each current member.
-    fn one_for_each_member(
-        &self,
-        start: &StartCertificateReplacement,
-    ) -> Result<BTreeMap<u64, ParsedCertificate>, Stop> {
-        let mut certificates = BTreeMap::new();
-        for (place, node) in start.nodes.iter().enumerate() {
-            let field = format!("nodes[{place}]");
-            let leaf = node.chain.first().map(Vec::as_slice).unwrap_or_default();
-            let parsed = check::certificate(format!("{field}.chain"), leaf)?;
-            if parsed.not_after < self.entry.at {
-                return Err(check::invalid(format!("{field}.chain"), "has expired").into());
-            }
-            certificates.insert(node.node_id, parsed);
-        }
-        let members: BTreeSet<u64> = self.registry.nodes().map(|node| node.id).collect();
-        if members.iter().ne(certificates.keys()) {
-            let message = "the cluster membership has changed; start the replacement again";
-            return Err(refusal(Reason::Concurrency, message).into());
-        }
-        Ok(certificates)
-    }
-
     /// Advances a running replacement after a member is removed, since that member can no longer hold it up.
     pub(super) fn replacement_without_removed(&mut self) -> Result<(), Stop> {
         match self.registry.replacement().filter(|it| is_running(it)) {
             Some(running) => {
                 let replacement = CertificateReplacement::clone(running);
-                self.go_on(replacement).map(drop)
+                advance_replacement(self, replacement).map(drop)
             }
             None => Ok(()),
         }
@@ -417,160 +397,6 @@ impl ApplyContext<'_, '_> {
         others.map(|node| (node.name.clone(), known(node))).collect()
     }
 
-    /// Moves the replacement to the next phase if the conditions are met at this log position, and stores it.
-    fn go_on(&mut self, mut replacement: CertificateReplacement) -> Outcome {
-        if let Some(reason) = swap_reason(self.registry, &replacement, self.entry.at) {
-            replacement.swap_reason = reason.to_owned();
-            replacement.swap_unix_ms = self.entry.at.0;
-            replacement.set_phase(Phase::Swapping);
-        }
-        let all = waited_for(self.registry, &replacement).all(|node| node.swapped_unix_ms != 0);
-        if replacement.phase() == Phase::Swapping && all {
-            self.finish_replacement(&mut replacement)?;
-        }
-        self.store_replacement(replacement)
-    }
-
-    /// Revokes the old certificates. Every member already presents its new one.
-    fn finish_replacement(&mut self, replacement: &mut CertificateReplacement) -> Result<(), Stop> {
-        for node in &mut replacement.nodes {
-            node.sealed_key = Vec::new();
-            node.error = String::new();
-            if self.registry.node(NodeId(node.node_id)).is_none() {
-                continue;
-            }
-            let record = records::require(self.overlay, &node.node_id.to_be_bytes())?;
-            let keep = check::thumbprint(&node.thumbprint)?;
-            self.keep_only(record, &keep, None)?;
-        }
-        replacement.ended_unix_ms = self.entry.at.0;
-        replacement.set_phase(Phase::Finished);
-        Ok(())
-    }
-
-    fn running(&self, id: &[u8]) -> Option<CertificateReplacement> {
-        let running = self.registry.replacement().filter(|it| is_running(it) && it.id == id)?;
-        Some(CertificateReplacement::clone(running))
-    }
-
-    /// Returns the new certificate assigned to a node by the ongoing replacement.
-    fn target_of(&self, node: u64) -> Option<Thumbprint> {
-        let running = self.registry.replacement().filter(|it| is_running(it))?;
-        let node = running.nodes.iter().find(|it| it.node_id == node)?;
-        Thumbprint::from_bytes(&node.thumbprint).ok()
-    }
-
-    /// Refuses a certificate that a node cannot use, such as one that is registered for a client.
-    fn may_be_trusted(&self, id: NodeId, parsed: &ParsedCertificate) -> Result<(), Refusal> {
-        let registered = self.registry.certificate(&parsed.thumbprint);
-        if registered.is_some_and(|it| it.clearance != Clearance::ClusterNode) {
-            let message = "this certificate is already registered as a client certificate; use a separate certificate for \
-                 the node";
-            return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
-        }
-        if registered.is_some_and(|it| it.disabled) {
-            let message = "this certificate is disabled";
-            return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
-        }
-        self.not_well_known(&parsed.thumbprint)?;
-        let details = self.registry.certificate_details(&parsed.thumbprint);
-        if details.is_some_and(|it| it.is_secondary() || !it.entry.secondaries.is_empty()) {
-            let message = "this certificate is already registered together with other certificates; delete that \
-                registration first";
-            return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
-        }
-        let known = self.registry.node(id).map_or(0, |node| node.other_thumbprints.len());
-        if known >= limits::NODE_CERTIFICATES_MAX
-            && !self.registry.is_certificate_of(id, &parsed.thumbprint)
-        {
-            let message = format!(
-                "node {id} has reached the limit of {known} certificates in addition to its \
-                current one"
-            );
-            return Err(refusal(Reason::LimitExceeded, message));
-        }
-        Ok(())
-    }
-
-    /// Registers an additional certificate for a node.
-    fn trust(
-        &mut self,
-        node: NodeRecord,
-        der: &[u8],
-        parsed: &ParsedCertificate,
-    ) -> Result<NodeRecord, Stop> {
-        let id = NodeId(node.id);
-        self.may_be_trusted(id, parsed)?;
-        if self.registry.is_certificate_of(id, &parsed.thumbprint) {
-            return Ok(node);
-        }
-        if self.registry.member(&parsed.thumbprint).is_none() {
-            let record = self.node_certificate(&node, der, parsed);
-            self.store_certificate(record)?;
-        }
-        let mut node = NodeRecord { revision: self.entry.index, ..node };
-        node.other_thumbprints.push(parsed.thumbprint.as_bytes().to_vec());
-        self.store_node(node.clone())?;
-        Ok(node)
-    }
-
-    /// Records which certificate a node currently presents.
-    fn present(&mut self, id: u64, thumbprint: &[u8]) -> Result<(), Stop> {
-        let mut node: NodeRecord = records::require(self.overlay, &id.to_be_bytes())?;
-        if node.thumbprint == thumbprint {
-            return Ok(());
-        }
-        node.other_thumbprints.retain(|other| other != thumbprint);
-        let before = std::mem::replace(&mut node.thumbprint, thumbprint.to_vec());
-        node.other_thumbprints.push(before);
-        node.revision = self.entry.index;
-        self.store_node(node)?;
-        Ok(())
-    }
-
-    /// Revokes all of a node's certificates except `keep` and `next`. Does not add `next` if the node lacks it.
-    fn keep_only(
-        &mut self,
-        node: NodeRecord,
-        keep: &Thumbprint,
-        next: Option<&Thumbprint>,
-    ) -> Result<NodeRecord, Stop> {
-        let had: Vec<Vec<u8>> =
-            std::iter::once(&node.thumbprint).chain(&node.other_thumbprints).cloned().collect();
-        let next = next.filter(|next| *next != keep && had.iter().any(|it| it == next.as_bytes()));
-        let kept = NodeRecord {
-            thumbprint: keep.as_bytes().to_vec(),
-            other_thumbprints: next.iter().map(|next| next.as_bytes().to_vec()).collect(),
-            revoked_thumbprints: Vec::new(),
-            ..node.clone()
-        };
-        if kept == node {
-            return Ok(node);
-        }
-        let kept = NodeRecord { revision: self.entry.index, ..kept };
-        self.store_node(kept.clone())?;
-        for thumbprint in &had {
-            self.forget_unless_a_members(thumbprint)?;
-        }
-        Ok(kept)
-    }
-
-    /// Removes a node's new certificate after an aborted replacement, unless the node presents it or had it before the
-    /// replacement started.
-    fn distrust(&mut self, node: &ReplacementNode) -> Result<(), Stop> {
-        if node.known_before || self.registry.node(NodeId(node.node_id)).is_none() {
-            return Ok(());
-        }
-        let mut record: NodeRecord = records::require(self.overlay, &node.node_id.to_be_bytes())?;
-        let before = record.other_thumbprints.len();
-        record.other_thumbprints.retain(|other| *other != node.thumbprint);
-        if record.other_thumbprints.len() != before {
-            record.revision = self.entry.index;
-            self.store_node(record)?;
-        }
-        self.forget_unless_a_members(&node.thumbprint)
-    }
-
     /// Revokes a node certificate unless another member still uses it, in which case it is reassigned to that member.
     pub(super) fn forget_unless_a_members(&mut self, thumbprint: &[u8]) -> Result<(), Stop> {
         let thumbprint = check::thumbprint(thumbprint)?;
@@ -584,13 +410,203 @@ impl ApplyContext<'_, '_> {
         }
         Ok(())
     }
+}
 
-    fn store_replacement(&mut self, replacement: CertificateReplacement) -> Outcome {
-        self.changed = true;
-        records::put(self.overlay, &replacement)?;
-        self.registry.set_replacement(replacement.clone());
-        Ok(cluster_outcome::Outcome::CertificateReplacement(without_keys(replacement)))
+/// Returns the new certificates by node ID. Refuses unless there is exactly one for each current member.
+fn one_for_each_member(
+    state: &ApplyContext<'_, '_>,
+    start: &StartCertificateReplacement,
+) -> Result<BTreeMap<u64, ParsedCertificate>, Stop> {
+    let mut certificates = BTreeMap::new();
+    for (place, node) in start.nodes.iter().enumerate() {
+        let field = format!("nodes[{place}]");
+        let leaf = node.chain.first().map(Vec::as_slice).unwrap_or_default();
+        let parsed = check::certificate(format!("{field}.chain"), leaf)?;
+        if parsed.not_after < state.entry.at {
+            return Err(check::invalid(format!("{field}.chain"), "has expired").into());
+        }
+        certificates.insert(node.node_id, parsed);
     }
+    let members: BTreeSet<u64> = state.registry.nodes().map(|node| node.id).collect();
+    if members.iter().ne(certificates.keys()) {
+        let message = "the cluster membership has changed; start the replacement again";
+        return Err(refusal(Reason::Concurrency, message).into());
+    }
+    Ok(certificates)
+}
+
+/// Moves the replacement to the next phase if the conditions are met at this log position, and stores it.
+fn advance_replacement(
+    state: &mut ApplyContext<'_, '_>,
+    mut replacement: CertificateReplacement,
+) -> Outcome {
+    if let Some(reason) = swap_reason(state.registry, &replacement, state.entry.at) {
+        replacement.swap_reason = reason.to_owned();
+        replacement.swap_unix_ms = state.entry.at.0;
+        replacement.set_phase(Phase::Swapping);
+    }
+    let all = waited_for(state.registry, &replacement).all(|node| node.swapped_unix_ms != 0);
+    if replacement.phase() == Phase::Swapping && all {
+        finish_replacement(state, &mut replacement)?;
+    }
+    store_replacement(state, replacement)
+}
+
+/// Revokes the old certificates. Every member already presents its new one.
+fn finish_replacement(
+    state: &mut ApplyContext<'_, '_>,
+    replacement: &mut CertificateReplacement,
+) -> Result<(), Stop> {
+    for node in &mut replacement.nodes {
+        node.sealed_key = Vec::new();
+        node.error = String::new();
+        if state.registry.node(NodeId(node.node_id)).is_none() {
+            continue;
+        }
+        let record = records::require(state.overlay, &node.node_id.to_be_bytes())?;
+        let keep = check::thumbprint(&node.thumbprint)?;
+        keep_only(state, record, &keep, None)?;
+    }
+    replacement.ended_unix_ms = state.entry.at.0;
+    replacement.set_phase(Phase::Finished);
+    Ok(())
+}
+
+fn running_replacement(registry: &Registry, id: &[u8]) -> Option<CertificateReplacement> {
+    let running = registry.replacement().filter(|it| is_running(it) && it.id == id)?;
+    Some(CertificateReplacement::clone(running))
+}
+
+/// Returns the new certificate assigned to a node by the ongoing replacement.
+fn target_of(registry: &Registry, node: u64) -> Option<Thumbprint> {
+    let running = registry.replacement().filter(|it| is_running(it))?;
+    let node = running.nodes.iter().find(|it| it.node_id == node)?;
+    Thumbprint::from_bytes(&node.thumbprint).ok()
+}
+
+/// Refuses a certificate that a node cannot use, such as one that is registered for a client.
+fn may_be_trusted(
+    state: &ApplyContext<'_, '_>,
+    id: NodeId,
+    parsed: &ParsedCertificate,
+) -> Result<(), Refusal> {
+    let registered = state.registry.certificate(&parsed.thumbprint);
+    if registered.is_some_and(|it| it.clearance != Clearance::ClusterNode) {
+        let message = "this certificate is already registered as a client certificate; use a separate certificate for \
+             the node";
+        return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
+    }
+    if registered.is_some_and(|it| it.disabled) {
+        let message = "this certificate is disabled";
+        return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
+    }
+    state.not_well_known(&parsed.thumbprint)?;
+    let details = state.registry.certificate_details(&parsed.thumbprint);
+    if details.is_some_and(|it| it.is_secondary() || !it.entry.secondaries.is_empty()) {
+        let message = "this certificate is already registered together with other certificates; delete that \
+            registration first";
+        return Err(refusal_at(Reason::AlreadyExists, "certificate", message));
+    }
+    let known = state.registry.node(id).map_or(0, |node| node.other_thumbprints.len());
+    if known >= limits::NODE_CERTIFICATES_MAX
+        && !state.registry.is_certificate_of(id, &parsed.thumbprint)
+    {
+        let message = format!(
+            "node {id} has reached the limit of {known} certificates in addition to its \
+            current one"
+        );
+        return Err(refusal(Reason::LimitExceeded, message));
+    }
+    Ok(())
+}
+
+/// Registers an additional certificate for a node.
+fn trust_certificate(
+    state: &mut ApplyContext<'_, '_>,
+    node: NodeRecord,
+    der: &[u8],
+    parsed: &ParsedCertificate,
+) -> Result<NodeRecord, Stop> {
+    let id = NodeId(node.id);
+    may_be_trusted(state, id, parsed)?;
+    if state.registry.is_certificate_of(id, &parsed.thumbprint) {
+        return Ok(node);
+    }
+    if state.registry.member(&parsed.thumbprint).is_none() {
+        let record = state.node_certificate(&node, der, parsed);
+        state.store_certificate(record)?;
+    }
+    let mut node = NodeRecord { revision: state.entry.index, ..node };
+    node.other_thumbprints.push(parsed.thumbprint.as_bytes().to_vec());
+    state.store_node(node.clone())?;
+    Ok(node)
+}
+
+/// Records which certificate a node currently presents.
+fn set_presented(state: &mut ApplyContext<'_, '_>, id: u64, thumbprint: &[u8]) -> Result<(), Stop> {
+    let mut node: NodeRecord = records::require(state.overlay, &id.to_be_bytes())?;
+    if node.thumbprint == thumbprint {
+        return Ok(());
+    }
+    node.other_thumbprints.retain(|other| other != thumbprint);
+    let before = std::mem::replace(&mut node.thumbprint, thumbprint.to_vec());
+    node.other_thumbprints.push(before);
+    node.revision = state.entry.index;
+    state.store_node(node)?;
+    Ok(())
+}
+
+/// Revokes all of a node's certificates except `keep` and `next`. Does not add `next` if the node lacks it.
+fn keep_only(
+    state: &mut ApplyContext<'_, '_>,
+    node: NodeRecord,
+    keep: &Thumbprint,
+    next: Option<&Thumbprint>,
+) -> Result<NodeRecord, Stop> {
+    let had: Vec<Vec<u8>> =
+        std::iter::once(&node.thumbprint).chain(&node.other_thumbprints).cloned().collect();
+    let next = next.filter(|next| *next != keep && had.iter().any(|it| it == next.as_bytes()));
+    let kept = NodeRecord {
+        thumbprint: keep.as_bytes().to_vec(),
+        other_thumbprints: next.iter().map(|next| next.as_bytes().to_vec()).collect(),
+        revoked_thumbprints: Vec::new(),
+        ..node.clone()
+    };
+    if kept == node {
+        return Ok(node);
+    }
+    let kept = NodeRecord { revision: state.entry.index, ..kept };
+    state.store_node(kept.clone())?;
+    for thumbprint in &had {
+        state.forget_unless_a_members(thumbprint)?;
+    }
+    Ok(kept)
+}
+
+/// Removes a node's new certificate after an aborted replacement, unless the node presents it or had it before the
+/// replacement started.
+fn distrust(state: &mut ApplyContext<'_, '_>, node: &ReplacementNode) -> Result<(), Stop> {
+    if node.known_before || state.registry.node(NodeId(node.node_id)).is_none() {
+        return Ok(());
+    }
+    let mut record: NodeRecord = records::require(state.overlay, &node.node_id.to_be_bytes())?;
+    let before = record.other_thumbprints.len();
+    record.other_thumbprints.retain(|other| *other != node.thumbprint);
+    if record.other_thumbprints.len() != before {
+        record.revision = state.entry.index;
+        state.store_node(record)?;
+    }
+    state.forget_unless_a_members(&node.thumbprint)
+}
+
+fn store_replacement(
+    state: &mut ApplyContext<'_, '_>,
+    replacement: CertificateReplacement,
+) -> Outcome {
+    state.changed = true;
+    records::put(state.overlay, &replacement)?;
+    state.registry.set_replacement(replacement.clone());
+    Ok(cluster_outcome::Outcome::CertificateReplacement(without_keys(replacement)))
 }
 
 fn installed(node: &mut ReplacementNode, at: i64) {

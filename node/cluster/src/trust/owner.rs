@@ -59,21 +59,23 @@ impl Command for OwnerCommand {
         let author = &*state.actor()?;
         match &self.command {
             Some(owner_command::Command::Put(put)) => put.apply(state),
-            Some(owner_command::Command::Delete(delete)) => state.owner_delete(author, delete),
+            Some(owner_command::Command::Delete(delete)) => owner_delete(state, author, delete),
             None => Err(check::invalid("command", "the command is missing").into()),
         }
     }
 }
 
-impl ApplyContext<'_, '_> {
-    /// Deletes an entry. `force` only overrides the check that protects the last Cluster Admin.
-    fn owner_delete(&mut self, author: &Registration, delete: &OwnerDelete) -> Outcome {
-        let (named, target) = self.target(author, &delete.thumbprint)?;
-        let guarded = target.is_last_cluster_admin && !delete.force;
-        decide(author, Action::Delete, &Target { is_last_cluster_admin: guarded, ..target })?;
-        is_primary(&named)?;
-        self.nothing_declared(&named)?;
-        self.forget_certificate(&named.primary)?;
-        Ok(done())
-    }
+/// Deletes an entry. `force` only overrides the check that protects the last Cluster Admin.
+fn owner_delete(
+    state: &mut ApplyContext<'_, '_>,
+    author: &Registration,
+    delete: &OwnerDelete,
+) -> Outcome {
+    let (named, target) = state.target(author, &delete.thumbprint)?;
+    let guarded = target.is_last_cluster_admin && !delete.force;
+    decide(author, Action::Delete, &Target { is_last_cluster_admin: guarded, ..target })?;
+    is_primary(&named)?;
+    state.nothing_declared(&named)?;
+    state.forget_certificate(&named.primary)?;
+    Ok(done())
 }

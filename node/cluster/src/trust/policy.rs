@@ -57,7 +57,7 @@ impl Command for SetSecurityPolicy {
         }
         let record = SecurityPolicyRecord { revision: state.entry.index, ..policy.clone() };
         let stored = trust_record::Record::Policy(record.clone());
-        state.store_trust(TrustRecord { record: Some(stored) })?;
+        store_trust(state, TrustRecord { record: Some(stored) })?;
         Ok(cluster_outcome::Outcome::SecurityPolicy(record))
     }
 }
@@ -101,18 +101,12 @@ impl Command for DeclareWellKnownAdmins {
         }
         let record = WellKnownAdmins { node_id: node.0, thumbprints: self.thumbprints.clone() };
         let stored = trust_record::Record::WellKnownAdmins(record);
-        state.store_trust(TrustRecord { record: Some(stored) })?;
+        store_trust(state, TrustRecord { record: Some(stored) })?;
         Ok(done())
     }
 }
 
 impl ApplyContext<'_, '_> {
-    fn store_trust(&mut self, record: TrustRecord) -> Result<(), Error> {
-        self.changed = true;
-        records::put(self.overlay, &record)?;
-        self.registry.trust.set(record)
-    }
-
     pub(crate) fn forget_declaration(&mut self, node: NodeId) -> Result<(), Error> {
         if self.registry.declared_by(node).is_empty() {
             return Ok(());
@@ -130,6 +124,12 @@ impl ApplyContext<'_, '_> {
         }
         Err(well_known(thumbprint))
     }
+}
+
+fn store_trust(state: &mut ApplyContext<'_, '_>, record: TrustRecord) -> Result<(), Error> {
+    state.changed = true;
+    records::put(state.overlay, &record)?;
+    state.registry.trust.set(record)
 }
 
 fn well_known(thumbprint: &Thumbprint) -> Refusal {

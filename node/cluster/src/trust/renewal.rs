@@ -222,9 +222,9 @@ impl ApplyContext<'_, '_> {
 
     /// Stores tombstones for the keys of the entry's disabled certificates.
     pub(crate) fn bury_disabled(&mut self, thumbprint: &Thumbprint) -> Result<(), Error> {
-        for stored in self.whole_entry(thumbprint) {
+        for stored in whole_entry(self.registry, thumbprint) {
             if stored.registration.disabled {
-                self.bury(&stored)?;
+                bury(self, &stored)?;
             }
         }
         Ok(())
@@ -232,9 +232,9 @@ impl ApplyContext<'_, '_> {
 
     /// Stores tombstones for the keys of deleted certificates, except those that have a successor.
     pub(crate) fn bury_deleted(&mut self, thumbprint: &Thumbprint) -> Result<(), Error> {
-        for deleted in self.whole_entry(thumbprint) {
-            if !self.is_followed(&deleted) {
-                self.bury(&deleted)?;
+        for deleted in whole_entry(self.registry, thumbprint) {
+            if !is_followed(self.registry, &deleted, self.entry.at) {
+                bury(self, &deleted)?;
             }
         }
         Ok(())
@@ -247,47 +247,46 @@ impl ApplyContext<'_, '_> {
         primary: &Thumbprint,
         next: &CertificateRecord,
     ) -> Result<(), Error> {
-        for stored in self.whole_entry(primary) {
+        for stored in whole_entry(self.registry, primary) {
             let thumbprint = stored.registration.thumbprint;
             let stays = thumbprint == *primary
                 || next.secondaries.iter().any(|it| it.thumbprint == thumbprint.as_bytes());
             if stays {
                 continue;
             }
-            if !self.renews && !self.is_followed(&stored) {
-                self.bury(&stored)?;
+            if !self.renews && !is_followed(self.registry, &stored, self.entry.at) {
+                bury(self, &stored)?;
             }
             self.forget_use(&thumbprint)?;
         }
         Ok(())
     }
+}
 
-    /// Returns all certificates in the same entry as `thumbprint`.
-    fn whole_entry(&self, thumbprint: &Thumbprint) -> Vec<Arc<Certificate>> {
-        let named = self.registry.certificate_details(thumbprint);
-        named.map_or_else(Vec::new, |named| self.registry.entry(named).cloned().collect())
-    }
+/// Returns all certificates in the same entry as `thumbprint`.
+fn whole_entry(registry: &Registry, thumbprint: &Thumbprint) -> Vec<Arc<Certificate>> {
+    let named = registry.certificate_details(thumbprint);
+    named.map_or_else(Vec::new, |named| registry.entry(named).cloned().collect())
+}
 
-    /// Returns whether a certificate has expired and another one with the same key and issuer is valid.
-    fn is_followed(&self, deleted: &Certificate) -> bool {
-        let Registration { der, thumbprint, .. } = &*deleted.registration;
-        state(&deleted.registration, self.entry.at) == State::Expired
-            && self.registry.siblings(&deleted.key, der).any(|sibling| {
-                sibling.registration.thumbprint != *thumbprint
-                    && hands_on(&sibling.registration, self.entry.at)
-            })
-    }
+/// Returns whether a certificate has expired and another one with the same key and issuer is valid.
+fn is_followed(registry: &Registry, deleted: &Certificate, at: Timestamp) -> bool {
+    let Registration { der, thumbprint, .. } = &*deleted.registration;
+    state(&deleted.registration, at) == State::Expired
+        && registry.siblings(&deleted.key, der).any(|sibling| {
+            sibling.registration.thumbprint != *thumbprint && hands_on(&sibling.registration, at)
+        })
+}
 
-    fn bury(&mut self, certificate: &Certificate) -> Result<(), Error> {
-        if self.registry.was_revoked(&certificate.key) {
-            return Ok(());
-        }
-        let record = TombstoneRecord {
-            key_digest: certificate.key.as_bytes().to_vec(),
-            at_unix_ms: self.entry.at.0,
-        };
-        self.changed = true;
-        records::put(self.overlay, &record)?;
-        self.registry.trust.set_tombstone(&record)
+fn bury(state: &mut ApplyContext<'_, '_>, certificate: &Certificate) -> Result<(), Error> {
+    if state.registry.was_revoked(&certificate.key) {
+        return Ok(());
     }
+    let record = TombstoneRecord {
+        key_digest: certificate.key.as_bytes().to_vec(),
+        at_unix_ms: state.entry.at.0,
+    };
+    state.changed = true;
+    records::put(state.overlay, &record)?;
+    state.registry.trust.set_tombstone(&record)
 }

@@ -62,7 +62,7 @@ impl Command for RecordUse {
             let at = Timestamp(used.at_unix_ms.min(state.entry.at.0));
             let known = state.registry.last_use(&thumbprint).unwrap_or_default();
             if at > known.at {
-                state.store_use(&thumbprint, LastUse { at, node, ..known })?;
+                store_use(state, &thumbprint, LastUse { at, node, ..known })?;
             }
         }
         Ok(done())
@@ -106,7 +106,8 @@ impl Command for NoteExpiry {
             }
             let known = state.registry.last_use(&thumbprint).unwrap_or_default();
             if known.notified_days.is_none_or(|notified| notice.days < notified) {
-                state.store_use(
+                store_use(
+                    state,
                     &thumbprint,
                     LastUse { notified_days: Some(notice.days), ..known },
                 )?;
@@ -117,12 +118,6 @@ impl Command for NoteExpiry {
 }
 
 impl ApplyContext<'_, '_> {
-    fn store_use(&mut self, thumbprint: &Thumbprint, last: LastUse) -> Result<(), Error> {
-        let record = last.record(thumbprint);
-        records::put(self.overlay, &record)?;
-        self.registry.trust.set_use(&record)
-    }
-
     /// Deletes the last-use record, so that a re-registered certificate starts without a history.
     pub(crate) fn forget_use(&mut self, thumbprint: &Thumbprint) -> Result<(), Error> {
         if self.registry.trust.uses.remove(thumbprint).is_some() {
@@ -130,4 +125,14 @@ impl ApplyContext<'_, '_> {
         }
         Ok(())
     }
+}
+
+fn store_use(
+    state: &mut ApplyContext<'_, '_>,
+    thumbprint: &Thumbprint,
+    last: LastUse,
+) -> Result<(), Error> {
+    let record = last.record(thumbprint);
+    records::put(state.overlay, &record)?;
+    state.registry.trust.set_use(&record)
 }
