@@ -1,6 +1,6 @@
 //! Code shared by the fuzz programs. The fuzz targets themselves are in `rookery::fuzzing`.
 
-#![allow(missing_docs)]
+#![cfg(feature = "programs")]
 
 use std::{env, fs, path::Path};
 

@@ -29,7 +29,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-/// Returns the folders of the node's crates. `fuzz` is a separate workspace.
+/// Returns the folders of the node's crates. `fuzz` is not part of the node.
 fn crates() -> Vec<PathBuf> {
     let folders = fs::read_dir(root().join("node")).unwrap().map(|entry| entry.unwrap().path());
     let crates: Vec<PathBuf> =
