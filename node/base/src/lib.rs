@@ -5,10 +5,12 @@
 pub mod clock;
 pub mod config;
 pub mod cpu;
+pub mod duration;
 pub mod fault;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod jobs;
+pub mod jsonl;
 pub mod limits;
 pub mod names;
 pub mod os;

@@ -481,19 +481,11 @@ fn grant(text: &str) -> std::result::Result<security::Grant, String> {
 /// Parses a duration such as `250ms`, `30s`, `5m`, `12h` or `7d`. A number without a unit means seconds.
 fn duration(text: &str) -> std::result::Result<Duration, String> {
     const BAD: &str = "expected a number and a unit, such as 500ms, 30s, 5m, 12h or 7d";
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| BAD)?;
-    let ms = match unit {
-        "ms" => Some(number),
-        "" | "s" => number.checked_mul(1000),
-        "m" => number.checked_mul(60_000),
-        "h" => number.checked_mul(3_600_000),
-        "d" => number.checked_mul(86_400_000),
-        _ => None,
-    };
-    ms.filter(|ms| *ms > 0 && *ms <= 100 * 365 * 86_400_000)
-        .map(Duration::from_millis)
+    const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
+    let has_unit = !text.bytes().all(|byte| byte.is_ascii_digit());
+    let unit = if has_unit { "" } else { "s" };
+    rookery_base::duration::parse(&format!("{text}{unit}"))
+        .filter(|duration| *duration <= LONGEST)
         .ok_or_else(|| BAD.to_owned())
 }
 

@@ -31,7 +31,7 @@ use super::{
     check::{invalid, over_limit},
     commands::Command,
     context::Context,
-    due::{self, Budget},
+    due::{self, ItemBudget},
     records::{self, Prefix, Records},
 };
 use crate::limits;
@@ -114,7 +114,7 @@ pub(super) fn resolve(
 pub(super) fn clean_up(
     context: &mut Context<'_, '_>,
     id: &[u8],
-    budget: &mut Budget,
+    budget: &mut ItemBudget,
 ) -> Result<(), Error> {
     let old = head(context.state, id)?.ok_or_else(|| records::missing("attachment"))?;
     let mut new = ContentRecord { sha256: Vec::new(), discarded: true, ..old };
@@ -248,7 +248,7 @@ pub(crate) fn attachments_bytes(all: &[Attachment]) -> usize {
     all.iter().map(Message::encoded_len).sum()
 }
 
-/// Returns the cost of updating the reference counts of these attachments, for a [`Budget`].
+/// Returns the cost of updating the reference counts of these attachments, for a [`ItemBudget`].
 pub(super) fn work_bytes(all: &[AttachmentRecord]) -> usize {
     all.len() * limits::ATTACHMENT_WORK_BYTES
 }

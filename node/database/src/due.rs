@@ -183,7 +183,7 @@ impl Kind {
         self,
         context: &mut Context<'_, '_>,
         item: &Item,
-        budget: &mut Budget,
+        budget: &mut ItemBudget,
     ) -> Result<(), Stop> {
         match self {
             Self::Expiry | Self::Refresh => {
@@ -216,12 +216,12 @@ struct Item {
 }
 
 /// The amount of work that may still be done.
-pub(super) struct Budget {
+pub(super) struct ItemBudget {
     items: usize,
     bytes: usize,
 }
 
-impl Budget {
+impl ItemBudget {
     pub(super) fn new(items: usize) -> Self {
         Self { items, bytes: limits::DUE_BYTES_MAX }
     }
@@ -277,7 +277,7 @@ pub(super) fn prune_excess(context: &mut Context<'_, '_>, new_deletions: i64) ->
     let count =
         usize::try_from(excess.min(new_deletions.max(0).cast_unsigned())).unwrap_or(usize::MAX);
     let count = count.clamp(limits::DUE_ITEMS_MAX, limits::BATCH_WRITES_MAX);
-    let mut budget = Budget::new(count);
+    let mut budget = ItemBudget::new(count);
     for item in Kind::Tombstone.take_items(context, i64::MAX, count)? {
         Kind::Tombstone.run(context, &item, &mut budget)?;
         context.check_cost()?;
@@ -296,7 +296,7 @@ impl Command for RunDue {
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         // A refusal would block all timed work. The cost of one item is bounded, and the loop ends with the step.
         context.lift_cost_limit();
-        let mut budget = Budget::new(limits::DUE_ITEMS_MAX);
+        let mut budget = ItemBudget::new(limits::DUE_ITEMS_MAX);
         'kinds: for kind in kinds_in_turn(context.index) {
             for item in kind.take_items(context, context.now, budget.items)? {
                 kind.run(context, &item, &mut budget)?;

@@ -24,7 +24,7 @@ use super::{
     Size, attachments, changes, check,
     commands::Command,
     context::Context,
-    due::{self, Budget},
+    due::{self, ItemBudget},
     position::Position,
     records::{self, Prefix, Records},
     settings,
@@ -106,7 +106,7 @@ pub(super) fn record_deletion(
 pub(super) fn clean_up(
     context: &mut Context<'_, '_>,
     id: &str,
-    budget: &mut Budget,
+    budget: &mut ItemBudget,
 ) -> Result<(), Error> {
     let mut history = History::load(context, id)?;
     let next_trim = history.trim(context, budget)?;
@@ -207,7 +207,7 @@ impl<'a> History<'a> {
     fn trim(
         &mut self,
         context: &mut Context<'_, '_>,
-        budget: &mut Budget,
+        budget: &mut ItemBudget,
     ) -> Result<Option<i64>, Error> {
         let head = &mut self.head;
         while head.first_kept < head.next {
@@ -238,7 +238,7 @@ impl<'a> History<'a> {
     }
 
     fn trim_and_save(mut self, context: &mut Context<'_, '_>) -> Result<(), Error> {
-        let next_trim = self.trim(context, &mut Budget::new(limits::TRIMMED_PER_WRITE_MAX))?;
+        let next_trim = self.trim(context, &mut ItemBudget::new(limits::TRIMMED_PER_WRITE_MAX))?;
         self.save(context, next_trim)
     }
 

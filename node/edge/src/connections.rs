@@ -185,7 +185,7 @@ pub struct Connection {
     /// When the last call ended, in milliseconds since `began`.
     last_end_ms: AtomicU64,
     /// Budget for responses that the client has not read yet.
-    pub unread: Arc<unread::Budget>,
+    pub unread: Arc<unread::ConnectionBudget>,
     /// Limits the number of health check streams.
     pub(super) health_streams: Arc<Semaphore>,
     ending: Arc<Ending>,
@@ -527,7 +527,7 @@ impl Slot {
             noted: AtomicI64::new(i64::MIN),
             open_calls: AtomicUsize::new(0),
             last_end_ms: AtomicU64::new(0),
-            unread: Arc::new(unread::Budget::new(
+            unread: Arc::new(unread::ConnectionBudget::new(
                 &self.connections.unread,
                 allowance.unread.clone(),
             )),

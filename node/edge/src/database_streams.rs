@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// The messages that a handler produces. Each one must have passed [`Room::fit`](super::unread::Room::fit) or
-/// [`Budget::hold`](super::unread::Budget::hold).
+/// [`ConnectionBudget::hold`](super::unread::ConnectionBudget::hold).
 pub type Messages<M> = BoxStream<'static, Result<Response<M>, Status>>;
 
 /// A request extension that signals the shutdown of the listener.

@@ -94,7 +94,7 @@ impl Default for CertificateBudget {
 }
 
 /// Per-connection budget for unread responses.
-pub struct Budget {
+pub struct ConnectionBudget {
     connection: Arc<Semaphore>,
     certificate: CertificateBudget,
     node: NodeBudget,
@@ -106,7 +106,7 @@ pub struct Reservation {
     _permits: [OwnedSemaphorePermit; 3],
 }
 
-impl Budget {
+impl ConnectionBudget {
     /// Creates the budget for a new connection.
     #[must_use]
     pub fn new(node: &NodeBudget, certificate: CertificateBudget) -> Self {
@@ -174,7 +174,7 @@ impl Room {
     /// `UNREAD_RESPONSES` if the client does not read enough of its other responses before the deadline.
     pub async fn fit<M: prost::Message>(
         &mut self,
-        budget: &Budget,
+        budget: &ConnectionBudget,
         message: M,
         deadline: Instant,
     ) -> Result<Option<Response<M>>, Status> {
@@ -238,7 +238,7 @@ pub struct MeteredBody {
     rest: Bytes,
     reservation: Option<Arc<Reservation>>,
     /// `None` for a [`ReservedBody`].
-    budget: Option<Arc<Budget>>,
+    budget: Option<Arc<ConnectionBudget>>,
     /// Deadline for reading the first message. `None` for all further messages.
     deadline: Option<Instant>,
     is_resumable: bool,
@@ -251,7 +251,7 @@ impl MeteredBody {
     #[must_use]
     pub fn response(
         mut response: axum::response::Response,
-        budget: Arc<Budget>,
+        budget: Arc<ConnectionBudget>,
         deadline: Instant,
         is_grpc: bool,
     ) -> axum::response::Response {
@@ -425,7 +425,8 @@ mod tests {
     fn certificate_with_many_connections_gets_only_its_share() {
         let node = NodeBudget::new(limits::UNREAD_TIME_MIN);
         let reserve = |certificate: &CertificateBudget| {
-            Budget::new(&node, certificate.clone()).try_reserve(limits::DOCUMENT_BYTES_MAX)
+            ConnectionBudget::new(&node, certificate.clone())
+                .try_reserve(limits::DOCUMENT_BYTES_MAX)
         };
         let greedy = CertificateBudget::default();
         let _held: Vec<_> = (0..1_000).filter_map(|_| reserve(&greedy)).collect();

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use rookery_base::jsonl::Line;
 use rookery_proto::{
     document::v1::PutValue,
     log::v1::{LinkAttachment, PutDocument, PutWithAttachments, document_write::Operation},
 };
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{
@@ -29,32 +30,6 @@ struct Header {
 #[derive(Deserialize)]
 struct ClosingLine {
     documents: u64,
-}
-
-/// A line of `jsonl`. The ignored fields are those that `rookery doc list` adds.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Line<'a> {
-    id: String,
-    collection: Option<String>,
-    #[serde(default, rename = "@expires")]
-    expires: Time,
-    #[serde(default, rename = "@refresh")]
-    refresh: Time,
-    #[serde(borrow)]
-    document: &'a RawValue,
-    #[serde(default, rename = "etag")]
-    _etag: IgnoredAny,
-    #[serde(default, rename = "revision")]
-    _revision: IgnoredAny,
-    #[serde(default, rename = "modified")]
-    _modified: IgnoredAny,
-    #[serde(default, rename = "created")]
-    _created: IgnoredAny,
-    #[serde(default, rename = "attachments")]
-    _attachments: IgnoredAny,
-    #[serde(default, rename = "conflicted")]
-    _conflicted: IgnoredAny,
 }
 
 /// A line of `rookery`. It is followed by `bytes` raw bytes.
@@ -132,7 +107,7 @@ pub(super) fn read_export(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> R
 }
 
 fn add_line(batcher: &mut Batcher<'_>, position: u64, line: &[u8]) -> Result<(), Error> {
-    let line: Line<'_> = match parse(line.trim_ascii_end()) {
+    let line: Line<Time, &RawValue> = match parse(line.trim_ascii_end()) {
         Ok(line) => line,
         Err(why) => return batcher.add(position, "", Err(why)),
     };

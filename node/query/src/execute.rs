@@ -6,7 +6,7 @@ use super::{
     Error, Request, Result, Snapshot,
     evaluate::Scope,
     groups::Aggregator,
-    meter::{Budget, Host, Meter},
+    meter::{Host, Meter, QueryBudget},
     output::Output,
     parser::quote,
     plan::{Access, IndexChoice, Plan},
@@ -22,11 +22,11 @@ pub(super) struct Execution {
     request: Request,
     snapshot: Snapshot,
     plan: Plan,
-    pub budget: Budget,
+    pub budget: QueryBudget,
 }
 
 impl Execution {
-    pub(crate) fn new(request: Request, snapshot: Snapshot, budget: Budget) -> Result<Self> {
+    pub(crate) fn new(request: Request, snapshot: Snapshot, budget: QueryBudget) -> Result<Self> {
         let plan =
             Plan::new(&request.query, IndexChoice::parse(&request.message.index), &snapshot)?;
         Ok(Self { request, snapshot, plan, budget })

@@ -12,7 +12,7 @@ use rookery_proto::{
 use super::{
     Error, Request, Result, deadline_exceeded,
     evaluate::Scope,
-    meter::{Budget, Host, Meter},
+    meter::{Host, Meter, QueryBudget},
     parser,
     plan::IndexChoice,
     request::{self, Bookmark},
@@ -63,7 +63,7 @@ impl Filter {
         if self.collection().is_some_and(|name| name != document.collection) {
             return Ok(false);
         }
-        let meter = Meter::new(&CallingThread, Budget::until(deadline));
+        let meter = Meter::new(&CallingThread, QueryBudget::until(deadline));
         let scope = Scope::document(&meter, document);
         scope.passes(self.0.filter.as_ref()).map_err(|_| deadline_exceeded())
     }

@@ -26,7 +26,7 @@ pub(super) trait Host {
 
 /// The resources that a query may use.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Budget {
+pub(super) struct QueryBudget {
     pub started: Instant,
     /// The soft deadline at which a streaming query ends its page early.
     pub page_deadline: Instant,
@@ -36,7 +36,7 @@ pub(super) struct Budget {
     pub ids_max: usize,
 }
 
-impl Budget {
+impl QueryBudget {
     pub(crate) fn until(deadline: Instant) -> Self {
         let started = Instant::now();
         let time = deadline.saturating_duration_since(started);
@@ -61,7 +61,7 @@ impl Budget {
 
 pub(super) struct Meter<'a> {
     pub host: &'a dyn Host,
-    pub budget: Budget,
+    pub budget: QueryBudget,
     pub entries_read: Cell<u64>,
     pub documents_read: Cell<u64>,
     pub peak_memory_bytes: Cell<usize>,
@@ -70,7 +70,7 @@ pub(super) struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    pub(crate) fn new(host: &'a dyn Host, budget: Budget) -> Self {
+    pub(crate) fn new(host: &'a dyn Host, budget: QueryBudget) -> Self {
         Self {
             host,
             budget,

@@ -44,7 +44,7 @@ use tokio::{
 use super::{
     Error, Request, Result, Snapshot,
     execute::Execution,
-    meter::{Budget, Host},
+    meter::{Host, QueryBudget},
 };
 use crate::limits;
 
@@ -105,7 +105,7 @@ impl Scheduler {
         owner: Option<Thumbprint>,
         deadline: Instant,
     ) -> Result<BoxStream<'static, Result<QueryDocumentsResponse, Stop>>, Stop> {
-        let budget = Budget { reads_max: request.reads_max, ..Budget::until(deadline) };
+        let budget = QueryBudget { reads_max: request.reads_max, ..QueryBudget::until(deadline) };
         let execution = Execution::new(request, snapshot, budget).map_err(Error::into_stop)?;
         match execution.run(&Inline { until: Instant::now() + limits::QUERY_INLINE_TIME_MAX }) {
             Ok(message) => return Ok(stream::iter([Ok(message)]).boxed()),
@@ -223,7 +223,7 @@ impl Host for Inline {
 struct Worker {
     scheduler: Arc<Scheduler>,
     runtime: Handle,
-    budget: Budget,
+    budget: QueryBudget,
     demands: RefCell<mpsc::Receiver<Demand>>,
     /// The permit to use a core, and the end of the time slice.
     turn: RefCell<Option<(Turn, Instant)>>,

@@ -21,7 +21,7 @@ use rookery_state::results::{
 use super::{
     Request, Result, Snapshot,
     execute::Execution,
-    meter::{Budget, Host},
+    meter::{Host, QueryBudget},
 };
 use crate::limits;
 
@@ -128,7 +128,7 @@ impl Database {
     pub(super) fn pages(
         &self,
         mut request: QueryDocumentsRequest,
-        budget: Budget,
+        budget: QueryBudget,
     ) -> Result<Vec<Vec<Document>>, Refusal> {
         let mut pages = Vec::new();
         loop {
@@ -146,7 +146,7 @@ impl Database {
     pub(super) fn call(
         &self,
         request: QueryDocumentsRequest,
-        budget: Budget,
+        budget: QueryBudget,
     ) -> Result<Vec<QueryDocumentsResponse>, Refusal> {
         let host = Collector::default();
         let execution = Execution::new(Request::new(request, reader())?, self.snapshot(), budget);
@@ -172,8 +172,8 @@ pub(super) fn reader() -> Reader {
     Reader { caller: None, database: DatabaseId(1) }
 }
 
-pub(super) fn budget() -> Budget {
-    Budget::until(Instant::now() + limits::DEADLINE_MAX)
+pub(super) fn budget() -> QueryBudget {
+    QueryBudget::until(Instant::now() + limits::DEADLINE_MAX)
 }
 
 #[derive(Default)]

@@ -1,10 +1,9 @@
 //! Times and durations in form fields. Formatting is lossless, so an unchanged field keeps its value.
 
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
+use rookery_base::duration::{self, UNITS};
 
 use super::words;
-
-const UNITS: [(&str, u64); 4] = [("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1)];
 
 /// Formats a time in UTC; empty for 0. A time after the year 9999 is shown as milliseconds.
 pub(crate) fn format_time(unix_ms: i64) -> String {
@@ -37,12 +36,9 @@ pub(crate) fn format_duration(seconds: u64) -> String {
     })
 }
 
-/// Parses a positive duration such as `90 days` or `90d`, and returns it in seconds.
+/// Parses a duration such as `90 days` or `90d`, which must be a whole number of seconds.
 pub(crate) fn parse_duration(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    let (_, length) = UNITS.iter().find(|(name, _)| format!("{name}s").starts_with(unit.trim()))?;
-    number.parse::<u64>().ok()?.checked_mul(*length).filter(|seconds| *seconds > 0)
+    duration::parse(text).filter(|it| it.subsec_nanos() == 0).map(|it| it.as_secs())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::{
     Size, attachments,
     check::over_limit,
     context::Context,
-    due::{self, Budget},
+    due::{self, ItemBudget},
     limits,
     records::{self, Prefix, Records},
 };
@@ -91,7 +91,7 @@ impl<'a> Losers<'a> {
 pub(crate) fn expire(
     context: &mut Context<'_, '_>,
     id: &str,
-    budget: &mut Budget,
+    budget: &mut ItemBudget,
 ) -> Result<(), Error> {
     let mut losers = Losers::new(id, head(context.state, id)?);
     while expiry(&losers.head, 0).is_some_and(|time| time <= context.now) && !budget.is_exhausted()

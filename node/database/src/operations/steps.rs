@@ -24,7 +24,7 @@ use crate::{
     check::{self, over_limit},
     commands::Command,
     context::Context,
-    due::Budget,
+    due::ItemBudget,
     history, limits,
     records::{Prefix, Records as _},
 };
@@ -156,7 +156,7 @@ impl Step<'_, '_, '_> {
     }
 
     fn trim_histories(&mut self) -> Result<(), Error> {
-        let mut budget = Budget::new(limits::OPERATION_STEP_ITEMS_MAX);
+        let mut budget = ItemBudget::new(limits::OPERATION_STEP_ITEMS_MAX);
         while !budget.is_exhausted() {
             let Some(id) = Prefix::History.next_name(self.context.state, &self.record.cursor)?
             else {

@@ -49,9 +49,9 @@ impl Failure {
 }
 
 /// The remaining work budget.
-struct Budget<'b>(&'b mut usize);
+struct PatchBudget<'b>(&'b mut usize);
 
-impl Budget<'_> {
+impl PatchBudget<'_> {
     fn charge(&mut self, cost: usize) -> Result<(), Failure> {
         crate::cost::spend(self.0, cost).ok_or(Failure::Budget)
     }
@@ -81,14 +81,14 @@ pub(super) struct Editor<'a, 'b> {
     /// Length of the root value, without the whitespace around it.
     bytes: usize,
     members: usize,
-    budget: Budget<'b>,
+    budget: PatchBudget<'b>,
 }
 
 impl<'a, 'b> Editor<'a, 'b> {
     /// Starts editing. The caller has paid for parsing and writing the document.
     pub(super) fn new(root: Item<'a>, budget: &'b mut usize) -> Self {
         let Size { bytes, members, .. } = root.value.size();
-        Self { root, bytes, members, budget: Budget(budget) }
+        Self { root, bytes, members, budget: PatchBudget(budget) }
     }
 
     /// Applies one operation of a JSON Patch.

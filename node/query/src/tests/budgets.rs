@@ -3,13 +3,15 @@
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::meter::Budget;
+use crate::meter::QueryBudget;
 
 #[test]
 fn only_pages_that_stream_end_early() {
     let database = Database::sample();
-    let (few_reads, late) =
-        (Budget { reads_max: 2, ..budget() }, Budget { page_deadline: Instant::now(), ..budget() });
+    let (few_reads, late) = (
+        QueryBudget { reads_max: 2, ..budget() },
+        QueryBudget { page_deadline: Instant::now(), ..budget() },
+    );
     for (query, page_size, budget, expected) in [
         ("from @all_docs where a = 1", 2, budget(), "1 2|6 d"),
         ("from C where a != 1 offset 2", 10, few_reads, "||||5|"),
@@ -29,9 +31,9 @@ fn only_pages_that_stream_end_early() {
 #[test]
 fn sorting_and_grouping_are_limited() {
     let database = Database::sample();
-    let little_memory = Budget { memory_bytes_max: 400, ..budget() };
+    let little_memory = QueryBudget { memory_bytes_max: 400, ..budget() };
     for query in ["from C order by x", "from C group by s select s"] {
-        for budget in [little_memory, Budget { reads_max: 5, ..budget() }] {
+        for budget in [little_memory, QueryBudget { reads_max: 5, ..budget() }] {
             let refusal = database.call(message(query), budget).unwrap_err();
             assert_eq!(refusal.reason, "LIMIT_EXCEEDED");
             assert!(refusal.message.contains(r#""collection":"C""#), "{}", refusal.message);
@@ -43,7 +45,7 @@ fn sorting_and_grouping_are_limited() {
 #[test]
 fn too_many_ids_fall_back_to_a_scan() {
     let messages = Database::sample()
-        .call(message("from C where a > 0"), Budget { ids_max: 3, ..budget() })
+        .call(message("from C where a > 0"), QueryBudget { ids_max: 3, ..budget() })
         .unwrap();
     assert_eq!(ids(&messages[0].rows), "1 2 3 6");
     assert_eq!(messages[0].summary.as_ref().unwrap().plan, "scan C");
@@ -55,7 +57,7 @@ fn deadline_applies_inside_a_document() {
     for condition in
         ["a[] < a[]".to_owned(), format!("any(a[], {}false)", "true and ".repeat(7_000))]
     {
-        let budget = Budget::until(Instant::now() + Duration::from_millis(100));
+        let budget = QueryBudget::until(Instant::now() + Duration::from_millis(100));
         let refusal =
             database.call(message(&format!("from C where {condition}")), budget).unwrap_err();
         assert_eq!(refusal.reason, "DEADLINE_EXCEEDED");
@@ -69,7 +71,7 @@ fn deadline_applies_to_the_hint_for_an_empty_collection() {
         let name = format!("c{number}");
         database.put(&name, &name, "{}");
     }
-    let expired = Budget::until(Instant::now());
+    let expired = QueryBudget::until(Instant::now());
     let refusal = database.call(message("from X select count()"), expired).unwrap_err();
     assert_eq!(refusal.reason, "DEADLINE_EXCEEDED");
 }

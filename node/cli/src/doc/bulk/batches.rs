@@ -5,9 +5,8 @@
 
 use std::io::{BufRead, Read as _};
 
-use rookery_base::limits;
+use rookery_base::{jsonl::Line, limits};
 use rookery_client::proto::document::v1 as proto;
-use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 
 use super::resume::LoadSession;
@@ -20,34 +19,6 @@ use crate::{
 const LINE_BYTES_MAX: usize = limits::DOCUMENT_BYTES_MAX + 128 * 1024;
 /// Maximum size of a batch with several documents, in bytes. Larger log entries would delay other writes.
 const BULK_BYTES_MAX: usize = 1024 * 1024;
-
-/// A line of a bulk file, as printed by `doc list -o jsonl`. The document is sent byte for byte.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Line<'a> {
-    id: String,
-    collection: Option<String>,
-    #[serde(rename = "@expires")]
-    expires: Option<Value>,
-    #[serde(rename = "@refresh")]
-    refresh: Option<Value>,
-    #[serde(borrow)]
-    document: &'a RawValue,
-    /// The etag and the following fields are ignored: they describe the exported version, and the import assigns new
-    /// values.
-    #[serde(default, rename = "etag")]
-    _etag: IgnoredAny,
-    #[serde(default, rename = "revision")]
-    _revision: IgnoredAny,
-    #[serde(default, rename = "modified")]
-    _modified: IgnoredAny,
-    #[serde(default, rename = "created")]
-    _created: IgnoredAny,
-    #[serde(default, rename = "attachments")]
-    _attachments: IgnoredAny,
-    #[serde(default, rename = "conflicted")]
-    _conflicted: IgnoredAny,
-}
 
 /// Writes that are sent together.
 #[derive(Debug, Default)]
@@ -144,8 +115,9 @@ impl<R: BufRead> Batches<R> {
                     "this file is an export; load it with `rookery db import`".to_owned()
                 ));
             }
-            let line: Line<'_> = serde_json::from_slice(bytes.trim_ascii_end())
-                .map_err(|e| json_error(self.line, &e))?;
+            let line: Line<Option<Value>, &RawValue> =
+                serde_json::from_slice(bytes.trim_ascii_end())
+                    .map_err(|e| json_error(self.line, &e))?;
             let json = line.document.get().as_bytes().to_vec();
             let size =
                 json.len() + line.id.len() + line.collection.as_ref().map_or(0, String::len) + 32;
