@@ -11,7 +11,6 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use base64::Engine as _;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use thirtyfour::{
@@ -20,14 +19,14 @@ use thirtyfour::{
 };
 
 use super::{CHROMEDRIVER, CHROMIUM, Profile};
-use crate::wait::eventually;
+use crate::{scaled, wait::eventually};
 
 /// Startup timeout for the driver and the browser. Allows for a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(40);
 /// Timeout for one step: a page load, a click, a script.
 const STEP_LIMIT: Duration = Duration::from_secs(30);
 /// Maximum height of a screenshot.
-const SHOT_HEIGHT_MAX: u64 = 4000;
+const SHOT_HEIGHT_MAX: u32 = 4000;
 
 /// Browser flags: no window, no sandbox (tests run as root in containers), no background connections.
 const FLAGS: [&str; 11] = [
@@ -221,20 +220,38 @@ impl Browser {
         Ok(ran.json().clone())
     }
 
-    /// Saves a screenshot of the whole page.
+    /// Saves a screenshot of the window, or of the whole page if `ROOKERY_FULL_SIZE=1`. Screenshots are only for human
+    /// review, so a failed capture is printed and skipped.
     ///
     /// # Errors
     /// The file cannot be written.
+    #[allow(clippy::print_stdout)] // Shown in the test output.
     pub async fn shoot(&self, path: &Path) -> Result<()> {
-        let size = "const e = document.documentElement; e.scrollTo(0, 0); return [e.clientWidth, e.scrollHeight];";
-        let size = self.script(size).await?;
-        let height = size[1].as_u64().unwrap_or_default().clamp(100, SHOT_HEIGHT_MAX);
-        let clip = json!({ "x": 0, "y": 0, "width": size[0], "height": height, "scale": 1 });
-        let request = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
-        let answer = self.tools("Page.captureScreenshot", request).await?;
-        let picture = answer["data"].as_str().context("a picture")?;
-        let picture = base64::engine::general_purpose::STANDARD.decode(picture)?;
-        fs::write(path, picture).with_context(|| format!("writing {}", path.display()))
+        match self.capture().await {
+            Ok(png) => fs::write(path, png).with_context(|| format!("writing {}", path.display())),
+            Err(error) => {
+                println!("skipped the screenshot {}: {error:#}", path.display());
+                Ok(())
+            }
+        }
+    }
+
+    async fn capture(&self) -> Result<Vec<u8>> {
+        let script = "const e = document.documentElement; e.scrollTo(0, 0); return [innerWidth, innerHeight, e.scrollHeight];";
+        let (width, height, page_height): (u32, u32, u32) =
+            serde_json::from_value(self.script(script).await?)?;
+        let window = Size { name: "current", width, height };
+        let shot_height = scaled(height, page_height.min(SHOT_HEIGHT_MAX));
+        if shot_height > height {
+            self.resize(Size { height: shot_height, ..window }).await?;
+        }
+        // Chromium never answers a capture if the page navigates meanwhile. For this WebDriver command, chromedriver
+        // activates the tab, sets a timeout and retries. A raw `Page.captureScreenshot` would block the whole session.
+        let png = bounded("a screenshot", self.driver.screenshot_as_png()).await;
+        if shot_height > height {
+            self.resize(window).await?;
+        }
+        png
     }
 
     /// Sends a Chrome DevTools Protocol command.

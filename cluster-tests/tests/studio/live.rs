@@ -124,9 +124,8 @@ async fn watches_a_replacement(
     admin.click("#force").await?;
     album.shoot(admin, "2-replacement-filled-in").await?;
     admin.press("Replace").await?;
-    admin.shows("main", "n3").await?;
-    album.shoot(admin, "3-replacement-begun").await?;
-    admin.shows("main", "Last replacement").await?;
+    // The page shows the last update and then reloads itself. Only the reloaded page lacks `data-progress`.
+    admin.shows("#progress:not([data-progress])", "Last replacement").await?;
     let progress = admin.text("#progress").await?;
     let table = admin.text("main table").await?;
     for (node, short) in [
@@ -141,7 +140,7 @@ async fn watches_a_replacement(
     for (at, node) in world.cluster.nodes.iter_mut().enumerate() {
         node.identity = if at == 1 { of_second.clone() } else { new.clone() };
     }
-    album.shoot(admin, "4-replacement-ended").await
+    album.shoot(admin, "3-replacement-ended").await
 }
 
 /// Transfers leadership to the second node, then demotes the third node to a learner and promotes it again.
@@ -177,7 +176,7 @@ async fn changes_roles(world: &World, admin: &Browser, album: &mut Album) -> Res
         admin.click(&link).await.with_context(|| format!("{action} {name}"))?;
         let words = admin.text("main form button").await?;
         anyhow::ensure!(words.contains(name), "the button says {words:?}");
-        album.shoot(admin, &format!("5-{action}-{name}")).await?;
+        album.shoot(admin, &format!("4-{action}-{name}")).await?;
         admin.click("main form button").await?;
         shows(name, part).await.with_context(|| format!("{action} {name}"))?;
     }
