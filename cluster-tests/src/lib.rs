@@ -33,6 +33,7 @@
 //! | [`history`] | recorded operations on documents, and linearizability checkers |
 //! | [`workloads`] | clients that produce such histories, and administrators for authorization histories |
 //! | [`pages`] | requests for the pages of a node, without a browser |
+//! | [`scenario`] | runs the scenarios of a test that share one cluster |
 //! | [`wait`] | conditions with deadlines |
 
 pub mod authenticator;
@@ -69,6 +70,7 @@ pub mod ports;
 pub mod probes;
 #[cfg(feature = "queries")]
 pub mod queries;
+pub mod scenario;
 pub mod wait;
 pub mod workload;
 #[cfg(feature = "faults")]

@@ -5,6 +5,8 @@ use cluster_tests::{
     caller::{Caller, granted, reason, request_id},
     cluster::Cluster,
     identity::{Identity, node_params, package_entry},
+    scenario::Runner,
+    scenarios,
 };
 use rookery_proto::security::v1::{
     Access, Clearance, EditCertificateRequest, GenerateCertificateRequest, GetCertificateRequest,
@@ -16,15 +18,20 @@ use tonic::{Code, Status};
 async fn certificate_management_enforces_its_rules() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database("sales", 3).await?;
-    generated_package_works_on_every_node_immediately(&mut cluster).await.context("packages")?;
-    last_admin_cannot_be_locked_out(&mut cluster).await.context("last administrator")?;
-    an_operator_cannot_raise_or_touch_administrators(&mut cluster).await.context("operators")?;
-    a_certificate_is_registered_once_and_not_overwritten_by_an_upload(&mut cluster)
-        .await
-        .context("uploads")?;
-    edits_are_guarded_by_etags(&mut cluster).await.context("edits")?;
-    lists_are_paged_and_filtered(&mut cluster).await.context("lists")?;
-    who_am_i_answers_everybody(&mut cluster).await.context("whoami")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            generated_package_works_on_every_node_immediately(&mut cluster),
+            last_admin_cannot_be_locked_out(&mut cluster),
+            an_operator_cannot_raise_or_touch_administrators(&mut cluster),
+            a_certificate_is_registered_once_and_not_overwritten_by_an_upload(&mut cluster),
+            edits_are_guarded_by_etags(&mut cluster),
+            lists_are_paged_and_filtered(&mut cluster),
+            who_am_i_answers_everybody(&mut cluster),
+        ]
+    );
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -25,7 +25,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use cluster_tests::{binary, cluster::Cluster, golden};
+use cluster_tests::{binary, cluster::Cluster, golden, scenario::Runner, scenarios};
 use tokio::process::Command;
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
@@ -35,22 +35,34 @@ async fn command_line_matches_the_session_scripts() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     // Nodes log a warning when a local administration command is used.
     cluster.expect_in_logs("over the admin socket");
-    let mut problems = Vec::new();
+    let runner = Runner::in_order();
     for name in ["first-steps", "certificates", "documents", "cluster", "writes", "history"] {
-        let folder = desk(&cluster, name)?;
-        let file = format!("sessions/{name}.session");
-        let script = std::fs::read_to_string(golden::path(&file))?;
-        let played = play(&cluster, &folder, &script).await.with_context(|| file.clone())?;
-        if let Err(problem) = golden::check(&file, &played) {
-            problems.push(problem.to_string());
-        }
+        runner.run(name, check_session(&cluster, name)).await;
     }
-    problems.extend(commands::check(&mut cluster).await?);
-    cluster.same_state().await?;
-    problems.extend(documents::check(&mut cluster).await?);
-    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n\n"));
+    scenarios!(runner, [every_command_runs(&mut cluster), documented_commands_run(&mut cluster)]);
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
+}
+
+async fn check_session(cluster: &Cluster, name: &str) -> Result<()> {
+    let folder = desk(cluster, name)?;
+    let file = format!("sessions/{name}.session");
+    let script = std::fs::read_to_string(golden::path(&file))?;
+    golden::check(&file, &play(cluster, &folder, &script).await?)?;
+    Ok(())
+}
+
+async fn every_command_runs(cluster: &mut Cluster) -> Result<()> {
+    let problems = commands::check(cluster).await?;
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n\n"));
+    cluster.same_state().await.map(drop)
+}
+
+async fn documented_commands_run(cluster: &mut Cluster) -> Result<()> {
+    let problems = documents::check(cluster).await?;
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n\n"));
+    Ok(())
 }
 
 /// Creates a working folder that contains the administrator's package.

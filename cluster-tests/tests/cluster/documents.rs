@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result};
 use cluster_tests::{
     caller::{Caller, put_request, reason, request_id},
     cluster::{Cluster, HEAL_LIMIT},
+    scenario::Runner,
+    scenarios,
     wait::eventually,
 };
 use rookery_proto::{
@@ -33,19 +35,26 @@ async fn documents_behave_the_same_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database(DB, 3).await?;
     let nodes = cluster.everywhere(Some(&cluster.administrator))?;
-    documents_round_trip_byte_for_byte(&nodes).await.context("bytes")?;
-    acknowledged_writes_are_visible_on_every_node(&nodes).await.context("read your writes")?;
-    a_repeated_request_id_is_applied_once(&nodes).await.context("request ids")?;
-    preconditions_hold_or_nothing_happens(&nodes).await.context("preconditions")?;
-    a_batch_is_applied_whole_or_not_at_all(&nodes).await.context("batches")?;
-    concurrent_compare_and_set_loses_no_update(&nodes).await.context("compare and set")?;
-    stale_reads_catch_up(&nodes).await.context("stale reads")?;
-    deletes_and_missing_documents(&nodes).await.context("deletes")?;
-    pages_cover_each_document_once_in_byte_order(&nodes).await.context("pages")?;
-    page_tokens_are_bound_to_caller_and_query(&mut cluster, &nodes).await.context("page tokens")?;
-    database_names_are_case_insensitive(&nodes).await.context("database names")?;
-    a_disabled_database_answers_no_document_call(&nodes).await.context("disabling")?;
-    a_database_on_one_node_is_served_by_all(&nodes).await.context("placement")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            documents_round_trip_byte_for_byte(&nodes),
+            acknowledged_writes_are_visible_on_every_node(&nodes),
+            a_repeated_request_id_is_applied_once(&nodes),
+            preconditions_hold_or_nothing_happens(&nodes),
+            a_batch_is_applied_whole_or_not_at_all(&nodes),
+            concurrent_compare_and_set_loses_no_update(&nodes),
+            stale_reads_catch_up(&nodes),
+            deletes_and_missing_documents(&nodes),
+            pages_cover_each_document_once_in_byte_order(&nodes),
+            page_tokens_are_bound_to_caller_and_query(&mut cluster, &nodes),
+            database_names_are_case_insensitive(&nodes),
+            a_disabled_database_answers_no_document_call(&nodes),
+            a_database_on_one_node_is_served_by_all(&nodes),
+        ]
+    );
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -6,7 +6,7 @@ mod interruptions;
 use std::fs;
 
 use anyhow::{Result, ensure};
-use cluster_tests::cluster::Cluster;
+use cluster_tests::{cluster::Cluster, scenario::Runner, scenarios};
 use rookery_proto::exchange::v1::{
     ExportDatabaseRequest, exchange_service_client::ExchangeServiceClient,
 };
@@ -19,27 +19,24 @@ const HEADER: &str = "{\"@export\":\"jsonl\",\"version\":1}\n";
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_are_exported_and_imported() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let outcomes: [Result<()>; 10] = tokio::join!(
-        Box::pin(formats::rookery_format_keeps_everything(&cluster)),
-        Box::pin(formats::export_shows_one_log_index(&cluster)),
-        Box::pin(formats::existing_documents_follow_the_option(&cluster)),
-        Box::pin(formats::generated_dump_is_imported(&cluster)),
-        Box::pin(formats::real_dump_is_imported(&cluster)),
-        Box::pin(formats::missing_content_is_uploaded_again(&cluster)),
-        Box::pin(interruptions::split_batch_is_applied_once(&cluster)),
-        Box::pin(formats::bad_files_are_refused(&cluster)),
-        Box::pin(interruptions::truncated_import_can_be_resumed(&cluster)),
-        Box::pin(interruptions::operation_shows_why_an_import_ended(&cluster)),
-    )
-    .into();
-    let last = Box::pin(interruptions::import_survives_crashes(&mut cluster)).await;
-    let failures: Vec<_> = outcomes
-        .into_iter()
-        .chain([last])
-        .filter_map(Result::err)
-        .map(|it| format!("{it:#}"))
-        .collect();
-    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    let runner = Runner::independent();
+    scenarios!(
+        runner,
+        concurrently [
+            formats::rookery_format_keeps_everything(&cluster),
+            formats::export_shows_one_log_index(&cluster),
+            formats::existing_documents_follow_the_option(&cluster),
+            formats::generated_dump_is_imported(&cluster),
+            formats::real_dump_is_imported(&cluster),
+            formats::missing_content_is_uploaded_again(&cluster),
+            interruptions::split_batch_is_applied_once(&cluster),
+            formats::bad_files_are_refused(&cluster),
+            interruptions::truncated_import_can_be_resumed(&cluster),
+            interruptions::operation_shows_why_an_import_ended(&cluster),
+        ]
+    );
+    scenarios!(runner, [interruptions::import_survives_crashes(&mut cluster)]);
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -13,6 +13,8 @@ use cluster_tests::{
     connection::{self, Tls},
     contract,
     identity::Identity,
+    scenario::Runner,
+    scenarios,
 };
 use rookery_proto::security::v1::{Access, Clearance};
 use rustls::HandshakeKind;
@@ -34,15 +36,22 @@ async fn broken_handshakes_are_closed_without_affecting_other_clients() -> Resul
     admin.create_database("sales", 1).await?;
     admin.put("sales", "planted", "{}").await?;
     let memory = cluster.status(0).await?.resident_bytes;
-    plaintext_is_not_answered(&cluster).await.context("plaintext")?;
-    old_versions_are_refused(&cluster).await.context("old versions")?;
-    unfinished_handshakes_are_closed(&cluster).await.context("unfinished")?;
-    many_half_open_handshakes_do_not_keep_others_out(&cluster).await.context("half-open")?;
-    sessions_are_never_resumed(&cluster).await.context("resumption")?;
-    a_certificate_without_its_key_is_refused(&cluster).await.context("stolen")?;
-    the_leaf_alone_is_the_identity(&mut cluster).await.context("smuggled")?;
-    oversized_certificates_are_refused(&cluster).await.context("oversized")?;
-    names_and_protocols_change_nothing(&cluster).await.context("SNI and ALPN")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            plaintext_is_not_answered(&cluster),
+            old_versions_are_refused(&cluster),
+            unfinished_handshakes_are_closed(&cluster),
+            many_half_open_handshakes_do_not_keep_others_out(&cluster),
+            sessions_are_never_resumed(&cluster),
+            a_certificate_without_its_key_is_refused(&cluster),
+            the_leaf_alone_is_the_identity(&mut cluster),
+            oversized_certificates_are_refused(&cluster),
+            names_and_protocols_change_nothing(&cluster),
+        ]
+    );
+    runner.finish()?;
     admin.get("sales", "planted").await?;
     let growth = cluster.status(0).await?.resident_bytes.saturating_sub(memory);
     anyhow::ensure!(growth < GROWTH_BYTES_MAX, "memory grew by {growth} bytes");

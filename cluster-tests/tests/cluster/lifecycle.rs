@@ -9,6 +9,8 @@ use cluster_tests::{
     cluster::{Cluster, HEAL_LIMIT},
     identity::{Identity, node_params},
     probes::{self, Call, Target as Place},
+    scenario::Runner,
+    scenarios,
     wait::eventually,
 };
 use rookery_proto::security::v1::{
@@ -27,16 +29,23 @@ async fn registration_lifecycle_enforces_its_rules() -> Result<()> {
         cluster.admin(0)?.create_database(database, 3).await?;
     }
     cluster.admin(0)?.put("sales", "planted", "{}").await?;
-    upload_of_several_certificates_creates_one_entry(&mut cluster).await.context("entries")?;
-    an_upload_is_all_or_nothing(&mut cluster).await.context("uploads")?;
-    an_overwrite_is_an_edit_of_the_target(&mut cluster).await.context("overwrites")?;
-    a_disabled_certificate_is_refused_at_once(&mut cluster).await.context("disabled")?;
-    a_clone_has_the_rights_of_its_source(&mut cluster).await.context("clones")?;
-    purge_respects_the_callers_clearance(&mut cluster).await.context("purges")?;
-    remarks_and_names_are_bounded_and_readable(&mut cluster).await.context("remarks")?;
-    ones_own_certificate_is_not_weakened_by_mistake(&mut cluster).await.context("oneself")?;
-    lists_are_searched_filtered_and_sorted(&mut cluster).await.context("lists")?;
-    a_deleted_database_leaves_no_grant_behind(&mut cluster).await.context("grants")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            upload_of_several_certificates_creates_one_entry(&mut cluster),
+            an_upload_is_all_or_nothing(&mut cluster),
+            an_overwrite_is_an_edit_of_the_target(&mut cluster),
+            a_disabled_certificate_is_refused_at_once(&mut cluster),
+            a_clone_has_the_rights_of_its_source(&mut cluster),
+            purge_respects_the_callers_clearance(&mut cluster),
+            remarks_and_names_are_bounded_and_readable(&mut cluster),
+            ones_own_certificate_is_not_weakened_by_mistake(&mut cluster),
+            lists_are_searched_filtered_and_sorted(&mut cluster),
+            a_deleted_database_leaves_no_grant_behind(&mut cluster),
+        ]
+    );
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
     cluster::{Cluster, HEAL_LIMIT},
     indexes, request, scaled,
+    scenario::Runner,
+    scenarios,
     writes::{self, now_unix_ms},
 };
 use futures::{StreamExt as _, stream};
@@ -20,7 +22,7 @@ use rookery_proto::{
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::document_features::fixture::{Database, refused};
+use crate::document_features::fixture::{Database, refused, with_database};
 
 const APPEND: &str = r#"[{"op":"add","path":"/log/-","value":1}]"#;
 const WAIT_LIMIT: Duration = Duration::from_secs(90);
@@ -45,18 +47,13 @@ async fn operations_run_once_and_only_while_they_are_allowed() -> Result<()> {
         .context("revert")?;
     patch_fails_when_its_certificate_is_disabled(&db, documents).await.context("revocation")?;
     patch_waits_while_the_database_is_disabled(&db).await.context("disabled database")?;
-    macro_rules! scenarios {
-        ($($name:ident),*) => {$(
-            let db = Database::create(&cluster, stringify!($name)).await?;
-            Box::pin($name(&db)).await.context(stringify!($name))?;
-        )*};
-    }
+    let runner = Runner::independent();
     scenarios!(
-        concurrent_writes_are_tested_again,
-        command_line,
-        revert_and_trim,
-        limits_and_bad_input
+        runner,
+        with_database(&cluster),
+        [concurrent_writes_are_tested_again, command_line, revert_and_trim, limits_and_bad_input]
     );
+    runner.finish()?;
     ensure!(ended(&imports, &orphan).await?.state() == Interrupted);
     cluster.same_state().await?;
     cluster.finish().await

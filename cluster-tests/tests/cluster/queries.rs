@@ -9,6 +9,8 @@ use cluster_tests::{
     indexes, machine,
     queries::{self, Options},
     request,
+    scenario::Runner,
+    scenarios,
     wait::eventually,
     writes,
 };
@@ -46,10 +48,17 @@ async fn queries_and_indexes_handle_races_revocation_and_failover() -> Result<()
         })
         .await?;
     }
-    one_writer_gets_a_unique_value(&callers).await.context("unique index")?;
-    slow_query_ends_at_its_deadline(&callers).await.context("deadline")?;
-    query_ends_when_access_is_withdrawn(&mut cluster).await.context("revocation")?;
-    new_leader_completes_the_back_fill(&mut cluster).await.context("failover")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            one_writer_gets_a_unique_value(&callers),
+            slow_query_ends_at_its_deadline(&callers),
+            query_ends_when_access_is_withdrawn(&mut cluster),
+            new_leader_completes_the_back_fill(&mut cluster),
+        ]
+    );
+    runner.finish()?;
     cluster.finish().await
 }
 

@@ -7,6 +7,8 @@ use anyhow::{Context as _, Result};
 use cluster_tests::{
     caller::{Caller, request_id},
     cluster::Cluster,
+    scenario::Runner,
+    scenarios,
     wait::eventually,
 };
 use rookery_proto::{
@@ -26,12 +28,19 @@ async fn database_statistics_are_the_same_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     cluster.admin(0)?.create_database(DB, 3).await?;
     let nodes = cluster.everywhere(Some(&cluster.administrator))?;
-    empty_database_has_zero_counts(&nodes).await.context("empty")?;
-    counts_follow_every_kind_of_write(&nodes).await.context("writes")?;
-    collections_come_in_pages(&mut cluster, &nodes).await.context("pages")?;
-    statistics_of_a_remote_database_are_forwarded(&nodes).await.context("placement")?;
-    full_database_refuses_writes(&nodes).await.context("full")?;
-    a_disabled_database_is_not_counted(&nodes).await.context("disabled")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            empty_database_has_zero_counts(&nodes),
+            counts_follow_every_kind_of_write(&nodes),
+            collections_come_in_pages(&mut cluster, &nodes),
+            statistics_of_a_remote_database_are_forwarded(&nodes),
+            full_database_refuses_writes(&nodes),
+            a_disabled_database_is_not_counted(&nodes),
+        ]
+    );
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -6,43 +6,49 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
     cluster::{Cluster, HEAL_LIMIT},
     request, scaled,
+    scenario::Runner,
+    scenarios,
     wait::eventually,
     writes,
 };
-use futures::FutureExt as _;
 use rookery_client::{Error, Worker};
 use rookery_proto::{document::v1::*, security::v1::Access};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::document_features::{
     conflicts::expect_audited,
-    fixture::{Database, refused},
+    fixture::{Database, refused, with_database},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subscriptions_deliver_every_document_to_one_worker() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    macro_rules! scenario {
-        ($name:ident) => {
-            async {
-                let db = Database::create(&cluster, stringify!($name)).await?;
-                let outcome = timeout(Duration::from_secs(120), $name(&db)).await;
-                outcome.context(stringify!($name))?.context(stringify!($name))
-            }
-            .boxed_local()
-        };
-    }
-    tokio::try_join!(
-        scenario!(documents_arrive_in_the_order_of_their_last_change),
-        scenario!(slow_worker_keeps_its_hold_while_another_waits),
-        scenario!(lost_access_ends_the_stream_and_keeps_the_progress),
-        scenario!(invalid_input_is_refused),
-        scenario!(calls_without_effect_do_not_reach_the_log),
-        scenario!(command_line_manages_and_takes_over),
-    )?;
-    Box::pin(worker_survives_the_loss_of_its_node_and_the_leader(&mut cluster)).await?;
+    let runner = Runner::independent();
+    scenarios!(
+        runner,
+        concurrently with_timeout(&cluster),
+        [
+            documents_arrive_in_the_order_of_their_last_change,
+            slow_worker_keeps_its_hold_while_another_waits,
+            lost_access_ends_the_stream_and_keeps_the_progress,
+            invalid_input_is_refused,
+            calls_without_effect_do_not_reach_the_log,
+            command_line_manages_and_takes_over,
+        ]
+    );
+    scenarios!(runner, [worker_survives_the_loss_of_its_node_and_the_leader(&mut cluster)]);
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
+}
+
+/// Runs a scenario in a new database. It needs a timeout, because a worker waits forever for its next batch.
+async fn with_timeout(
+    cluster: &Cluster,
+    name: &str,
+    scenario: impl AsyncFnOnce(&Database) -> Result<()>,
+) -> Result<()> {
+    timeout(Duration::from_secs(120), with_database(cluster, name, scenario)).await?
 }
 
 async fn documents_arrive_in_the_order_of_their_last_change(db: &Database) -> Result<()> {

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use cluster_tests::{
     browser::{self, Html, Site, html},
     identity::Identity,
+    scenario::Runner,
+    scenarios,
 };
 use http::Method;
 use rookery_proto::security::v1::{Access, Clearance};
@@ -41,12 +43,19 @@ const FOREIGN: &str = "[onerror], [onload], [onmouseover], script:not([src^='/st
 #[tokio::test]
 async fn forged_requests_are_refused_and_change_nothing() -> Result<()> {
     let world = World::start().await?;
-    changes_from_other_sites(&world).await.context("other sites")?;
-    forged_fields(&world).await.context("forged fields")?;
-    stale_versions(&world).await.context("stale versions")?;
-    huge_values(&world).await.context("huge values")?;
-    wrong_ways_in(&world).await.context("invalid requests")?;
-    every_answer_says_what_browsers_may_do_with_it(&world).await.context("headers")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            changes_from_other_sites(&world),
+            forged_fields(&world),
+            stale_versions(&world),
+            huge_values(&world),
+            wrong_ways_in(&world),
+            every_answer_says_what_browsers_may_do_with_it(&world),
+        ]
+    );
+    runner.finish()?;
     world.cluster.finish().await
 }
 

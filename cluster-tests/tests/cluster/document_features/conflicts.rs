@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
     cluster::{Cluster, HEAL_LIMIT},
     request,
+    scenario::Runner,
+    scenarios,
     wait::eventually,
     writes,
 };
@@ -27,13 +29,20 @@ async fn conflicts_and_client_configuration_work_on_every_node() -> Result<()> {
     let mut cluster = Cluster::start_with(3, &[]).await?;
     let east = Database::create(&cluster, "east").await?;
     let west = Database::create(&cluster, "west").await?;
-    Box::pin(databases_converge_in_both_orders(&east, &west)).await?;
-    Box::pin(source_is_bound_to_its_first_sender(&east, &west)).await?;
-    Box::pin(invalid_requests_are_refused(&east)).await?;
-    Box::pin(losing_version_keeps_its_attachments(&east)).await?;
-    Box::pin(manual_conflicts_are_resolved_and_audited(&east)).await?;
-    Box::pin(client_configuration::units_of_work_are_limited(&east, &west)).await?;
-    Box::pin(client_configuration::reads_are_balanced(&west)).await?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            databases_converge_in_both_orders(&east, &west),
+            source_is_bound_to_its_first_sender(&east, &west),
+            invalid_requests_are_refused(&east),
+            losing_version_keeps_its_attachments(&east),
+            manual_conflicts_are_resolved_and_audited(&east),
+            client_configuration::units_of_work_are_limited(&east, &west),
+            client_configuration::reads_are_balanced(&west),
+        ]
+    );
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -8,6 +8,8 @@ use cluster_tests::{
     chaos::clocks::Clocks,
     cluster::{Cluster, HEAL_LIMIT},
     machine, request, scaled,
+    scenario::Runner,
+    scenarios,
     wait::eventually,
     writes,
 };
@@ -19,24 +21,24 @@ use rookery_proto::{
     security::v1::{Access, WhoAmIRequest},
 };
 
-use super::{
-    fixture::{Database, refused},
-    run,
-};
+use super::fixture::{Database, refused, with_database};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_can_be_restored_inspected_and_compacted() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let outcomes: [_; 4] = tokio::join!(
-        Box::pin(run(&cluster, "restored", undelete_restores_documents_and_access)),
-        Box::pin(run(&cluster, "sample", sample_data_waits_while_disabled)),
-        Box::pin(run(&cluster, "inspected", statistics_and_transactions_are_served_by_every_node)),
-        Box::pin(run(&cluster, "invalid", invalid_requests_are_refused)),
-    )
-    .into();
-    let failures: Vec<String> = outcomes.into_iter().filter_map(Result::err).collect();
-    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
-    compaction_frees_space_and_skips_a_stopped_node(&mut cluster).await?;
+    let runner = Runner::independent();
+    scenarios!(
+        runner,
+        concurrently with_database(&cluster),
+        [
+            undelete_restores_documents_and_access,
+            sample_data_waits_while_disabled,
+            statistics_and_transactions_are_served_by_every_node,
+            invalid_requests_are_refused,
+        ]
+    );
+    scenarios!(runner, [compaction_frees_space_and_skips_a_stopped_node(&mut cluster)]);
+    runner.finish()?;
     cluster.finish().await
 }
 
@@ -119,7 +121,9 @@ async fn sample_data_waits_while_disabled(db: &Database) -> Result<()> {
     ensure!(matches!(paused.state(), OperationState::Waiting | OperationState::Done), "{paused:?}");
     for command in ["compact DB", "transactions DB", "sample-data DB", "stats DB --storage"] {
         let output = db.cli(1, &format!("db {command}")).await?;
-        ensure!(output.code == 6 && output.stderr.contains("disabled"), "{command}: {output:?}");
+        // The name of the database also contains the word.
+        let says_disabled = output.stderr.replace(&db.name, "").contains("disabled");
+        ensure!(output.code == 6 && says_disabled, "{command}: {output:?}");
     }
     db.expect_exit(0, "db enable DB").await?;
     let done = db.client.wait_for_operation(&db.name, &id).await?;

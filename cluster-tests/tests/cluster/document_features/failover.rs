@@ -8,11 +8,13 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use cluster_tests::{
     chaos::effects::{LOG_LEVEL, snapshots_installed},
     cluster::{Cluster, START_LIMIT},
     request,
+    scenario::Runner,
+    scenarios,
     wait::eventually,
     workloads::{Nodes, features},
     writes::{self, now_unix_ms},
@@ -25,10 +27,17 @@ use super::{expiration::sleep_until, fixture::Database, updates::generate_ids};
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_counters_and_expiry_survive_the_loss_of_the_leader() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    retried_puts_get_consecutive_ids(&mut cluster).await.context("generated IDs")?;
-    new_leader_deletes_expired_documents(&mut cluster).await.context("expiry")?;
-    lease_expires_while_all_nodes_are_down(&mut cluster).await.context("lease")?;
-    retried_additions_count_once(&mut cluster).await.context("counters")?;
+    let runner = Runner::independent();
+    scenarios!(
+        runner,
+        [
+            retried_puts_get_consecutive_ids(&mut cluster),
+            new_leader_deletes_expired_documents(&mut cluster),
+            lease_expires_while_all_nodes_are_down(&mut cluster),
+            retried_additions_count_once(&mut cluster),
+        ]
+    );
+    runner.finish()?;
     cluster.finish().await
 }
 

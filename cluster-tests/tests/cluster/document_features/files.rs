@@ -5,8 +5,8 @@ mod bulk;
 
 use std::process::Stdio;
 
-use anyhow::{Context as _, Result};
-use cluster_tests::{binary, cluster::Cluster};
+use anyhow::Result;
+use cluster_tests::{binary, cluster::Cluster, scenario::Runner, scenarios};
 use rookery_proto::database::v1::*;
 use tokio::process::Command;
 
@@ -17,18 +17,25 @@ async fn attachments_and_bulk_inserts_survive_failures() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let (files, loads) =
         tokio::try_join!(Database::create(&cluster, "files"), Database::create(&cluster, "loads"))?;
-    attachments::revert_restores_the_old_file(&files).await.context("revert")?;
-    attachments::bad_uploads_change_nothing(&files).await.context("bad uploads")?;
-    attachments::ranges_and_retries(&files).await.context("ranges")?;
-    attachments::abandoned_attempt_keeps_the_chunks_of_its_retry(&files).await.context("retry")?;
-    bulk::batches_are_answered_in_order_and_applied_once(&loads).await.context("batches")?;
-    bulk::load_resumes_after_the_limit_is_raised(&loads).await.context("full database")?;
-    bulk::only_unsent_lines_may_be_edited(&loads).await.context("edited file")?;
-    bulk::expensive_batches_are_split_and_applied_once(&loads).await.context("split batches")?;
-    bulk::lost_access_ends_the_stream(&loads).await.context("lost access")?;
-    attachments::killed_upload_is_invisible(&mut cluster, &files).await.context("killed upload")?;
-    bulk::killed_load_resumes_exactly(&mut cluster, &loads).await.context("killed load")?;
-    bulk::load_waits_for_a_quorum(&mut cluster, &loads).await.context("no quorum")?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            attachments::revert_restores_the_old_file(&files),
+            attachments::bad_uploads_change_nothing(&files),
+            attachments::ranges_and_retries(&files),
+            attachments::abandoned_attempt_keeps_the_chunks_of_its_retry(&files),
+            bulk::batches_are_answered_in_order_and_applied_once(&loads),
+            bulk::load_resumes_after_the_limit_is_raised(&loads),
+            bulk::only_unsent_lines_may_be_edited(&loads),
+            bulk::expensive_batches_are_split_and_applied_once(&loads),
+            bulk::lost_access_ends_the_stream(&loads),
+            attachments::killed_upload_is_invisible(&mut cluster, &files),
+            bulk::killed_load_resumes_exactly(&mut cluster, &loads),
+            bulk::load_waits_for_a_quorum(&mut cluster, &loads),
+        ]
+    );
+    runner.finish()?;
     cluster.same_state().await?;
     cluster.finish().await
 }

@@ -207,6 +207,16 @@ impl Database {
     }
 }
 
+/// Runs a scenario in a new database.
+pub(crate) async fn with_database(
+    cluster: &Cluster,
+    name: &str,
+    scenario: impl AsyncFnOnce(&Database) -> Result<()>,
+) -> Result<()> {
+    let database = Database::create(cluster, name).await?;
+    scenario(&database).await
+}
+
 /// Checks that a call was refused. Each word of `expected` must be the code, the reason or an invalid field of the error.
 #[track_caller]
 pub(crate) fn refused<T: Debug>(outcome: Result<T, Error>, expected: &str) -> Result<Error> {
