@@ -18,7 +18,7 @@ use super::{
     report::{Gate, Report, Totals},
     schedule::{Schedule, Step},
     watch::{Watch, all_ready},
-    work::{BRIEF_PACE, PACE, Work},
+    work::{Pace, Work},
 };
 use crate::cluster::HEAL_LIMIT;
 
@@ -83,11 +83,11 @@ pub async fn run(plan: &Plan) -> Result<Report> {
     let mut arena = Arena::start().await.context("starting the cluster")?;
     arena.cluster.expect_in_logs(EXPECTED_IN_LOGS);
     let (kinds, not_run) = possible(plan, &arena);
-    let watch = Watch::start(&arena).await?;
     let pace = match plan.length {
-        Length::Once => BRIEF_PACE,
-        Length::For(_) => PACE,
+        Length::Once => Pace::BRIEF,
+        Length::For(_) => Pace::FULL,
     };
+    let watch = Watch::start(&arena, pace.watch_slowdown).await?;
     let clocks_jump = kinds.iter().any(|kind| kind.sets_clocks());
     let work = Work::start(&arena, plan.seed, pace, clocks_jump).await?;
     let mut run = Run {
@@ -102,11 +102,13 @@ pub async fn run(plan: &Plan) -> Result<Report> {
         work,
     };
     run.report.rows = kinds.iter().map(|kind| (*kind, Default::default())).collect();
-    let steps = match plan.length {
-        Length::Once => kinds.len(),
-        Length::For(_) => usize::MAX,
+    // A short run selects from the schedule of all kinds. A seed then produces the same fault in every selection.
+    let (schedule, steps) = match plan.length {
+        Length::Once => (Schedule::new(plan.seed, &Kind::ALL, true), Kind::ALL.len()),
+        Length::For(_) => (Schedule::new(plan.seed, &kinds, false), usize::MAX),
     };
-    for step in Schedule::new(plan.seed, &kinds, plan.length == Length::Once).take(steps) {
+    let is_selected = |step: &Step| step.faults.iter().all(|fault| kinds.contains(&fault.kind));
+    for step in schedule.take(steps).filter(is_selected) {
         let over = matches!(plan.length, Length::For(limit) if run.began.elapsed() >= limit);
         // If a node does not recover, all further steps would fail for the same reason.
         if over || run.lost {
@@ -328,7 +330,8 @@ fn warnings(arena: &Arena) -> Vec<String> {
 
 /// Copies the logs of the nodes to a folder that outlives the cluster.
 fn keep_logs(arena: &Arena, seed: u64) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("rookery-chaos-{seed}"));
+    // Concurrent runs may have the same seed, and a run that passes deletes its folder.
+    let folder = std::env::temp_dir().join(format!("rookery-chaos-{seed}-{}", std::process::id()));
     let _ = std::fs::create_dir_all(&folder); // Best effort: if this fails, the logs are not kept.
     for node in &arena.cluster.nodes {
         let _ = std::fs::copy(node.log(), folder.join(format!("{}.log", node.name)));

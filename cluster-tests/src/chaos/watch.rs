@@ -156,11 +156,12 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Starts the clients for all original members. They authenticate as the administrator.
+    /// Starts the clients for all original members. They authenticate as the administrator. Their pauses are
+    /// multiplied by `slowdown`.
     ///
     /// # Errors
     /// The document that probes read cannot be written.
-    pub async fn start(arena: &Arena) -> Result<Self> {
+    pub async fn start(arena: &Arena, slowdown: u32) -> Result<Self> {
         let callers = arena.admins()?;
         callers[0].put(DATABASE, PLANTED, "{}").await.context("the planted document")?;
         let (seen, stop) = (Arc::new(Observations::default()), Arc::new(AtomicBool::new(false)));
@@ -169,16 +170,25 @@ impl Watch {
             // Give each client its own connection, so that they cannot block each other.
             tasks.push(tokio::spawn(canary(
                 node,
+                CANARY_PAUSE * slowdown,
                 arena.cluster.admin(node)?,
                 seen.clone(),
                 stop.clone(),
             )));
             for call in PROBES {
                 let caller = arena.cluster.admin(node)?;
-                tasks.push(tokio::spawn(probe(node, call, caller, seen.clone(), stop.clone())));
+                tasks.push(tokio::spawn(probe(
+                    node,
+                    PROBE_PAUSE * slowdown,
+                    call,
+                    caller,
+                    seen.clone(),
+                    stop.clone(),
+                )));
             }
             tasks.push(tokio::spawn(states(
                 node,
+                STATE_PAUSE * slowdown,
                 arena.cluster.admin(node)?,
                 seen.clone(),
                 stop.clone(),
@@ -226,7 +236,13 @@ impl Observations {
     }
 }
 
-async fn canary(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<AtomicBool>) {
+async fn canary(
+    node: usize,
+    pause: Duration,
+    caller: Caller,
+    seen: Arc<Observations>,
+    stop: Arc<AtomicBool>,
+) {
     for count in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             return;
@@ -241,12 +257,13 @@ async fn canary(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<
         let answer = tokio::time::timeout(CANARY_LIMIT + CANARY_MARGIN, answer).await;
         let (end, outcome, call) = (Instant::now(), Outcome::of(&answer), Call::Write);
         seen.writes.lock().push(Sample { node, start, end, outcome, call });
-        tokio::time::sleep(CANARY_PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
 async fn probe(
     node: usize,
+    pause: Duration,
     call: Call,
     caller: Caller,
     seen: Arc<Observations>,
@@ -258,11 +275,17 @@ async fn probe(
         let answer = tokio::time::timeout(REFUSAL_LIMIT, call.make(&caller, target)).await;
         let (end, outcome) = (Instant::now(), Outcome::of(&answer));
         seen.probes.lock().push(Sample { node, start, end, outcome, call });
-        tokio::time::sleep(PROBE_PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
-async fn states(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<AtomicBool>) {
+async fn states(
+    node: usize,
+    pause: Duration,
+    caller: Caller,
+    seen: Arc<Observations>,
+    stop: Arc<AtomicBool>,
+) {
     while !stop.load(Ordering::Relaxed) {
         let status = tokio::time::timeout(CANARY_LIMIT, local_status(&caller)).await;
         if let Ok(Ok(status)) = status {
@@ -271,7 +294,7 @@ async fn states(node: usize, caller: Caller, seen: Arc<Observations>, stop: Arc<
                 states.note(node, (group.group_id, group.applied_index), group.state_hash);
             }
         }
-        tokio::time::sleep(STATE_PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

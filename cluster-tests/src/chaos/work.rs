@@ -19,19 +19,33 @@ use crate::{
 
 /// Number of document clients.
 const CLIENTS: usize = 32;
-/// Document operations per second across all clients. The rate is low enough for two cores to sustain during faults, so
-/// queueing does not inflate the recovery times.
-pub const PACE: f64 = 260.0;
-/// Document operations per second for unoptimised binaries on a busy machine.
-pub const BRIEF_PACE: f64 = 170.0;
-/// Rate of the document feature workload, in steps per second. It is kept low to avoid slowing down other clients.
-const FEATURES_PACE: f64 = 6.0;
-/// Permission changes per second. About half of them revoke a permission. Many complete only after a fault has ended.
-const CHANGES_PER_SECOND: f64 = 10.0;
 /// Number of certificates whose permissions change, each with its own administrator.
 const CERTIFICATES: usize = 16;
 /// Minimum number of requests per node that must start at about the time a revocation is acknowledged.
 const NEAR_MIN: u64 = 50;
+
+/// The rates of the clients.
+#[derive(Debug, Clone, Copy)]
+pub struct Pace {
+    /// Document operations per second across all clients.
+    pub operations: f64,
+    /// Steps of the document feature workload per second. The rate is low to avoid slowing down other clients.
+    pub features: f64,
+    /// Permission changes per second. About half of them revoke a permission. Many complete only after a fault has
+    /// ended.
+    pub changes: f64,
+    /// Multiplier for the pauses of canaries and probes.
+    pub watch_slowdown: u32,
+}
+
+impl Pace {
+    /// The rates of a long run. Two cores sustain them during faults, so queueing does not inflate the recovery times.
+    pub const FULL: Self =
+        Self { operations: 260.0, features: 6.0, changes: 10.0, watch_slowdown: 1 };
+    /// The rates of a short run. Two cores sustain three such runs at the same time.
+    pub const BRIEF: Self =
+        Self { operations: 80.0, features: 4.0, changes: 4.0, watch_slowdown: 3 };
+}
 
 /// Progress so far.
 #[derive(Debug, Clone, Copy, Default)]
@@ -67,18 +81,18 @@ pub struct Verdict {
 }
 
 impl Work {
-    /// Starts the workloads, with `pace` document operations per second. If the run changes clocks (`clocks_jump`), the
-    /// workloads use no certificates that expire, because expiry depends on the wall clock.
+    /// Starts the workloads. If the run changes clocks (`clocks_jump`), they use no certificates that expire,
+    /// because expiry depends on the wall clock.
     ///
     /// # Errors
     /// The cluster refuses the workloads' setup requests.
-    pub async fn start(arena: &Arena, seed: u64, pace: f64, clocks_jump: bool) -> Result<Self> {
+    pub async fn start(arena: &Arena, seed: u64, pace: Pace, clocks_jump: bool) -> Result<Self> {
         let recorder = Arc::new(Recorder::default());
         let nodes = Arc::new(Nodes::new(arena.admins()?));
         let doors = arena.cluster.nodes[..MEMBERS].iter().map(Door::of).collect();
         let plan = authorization::Plan {
             certificates: CERTIFICATES,
-            changes_per_second: Some(CHANGES_PER_SECOND),
+            changes_per_second: Some(pace.changes),
             expiry: !clocks_jump,
             ..authorization::Plan::default()
         };
@@ -88,11 +102,11 @@ impl Work {
         let plan = Plan {
             database: DATABASE.to_owned(),
             clients: CLIENTS,
-            operations_per_second: Some(pace),
+            operations_per_second: Some(pace.operations),
             ..Plan::default()
         };
         let load = Load::start(&nodes, &recorder, plan, seed);
-        let features = features::Load::start(&nodes, DATABASE, Some(FEATURES_PACE), seed);
+        let features = features::Load::start(&nodes, DATABASE, Some(pace.features), seed);
         Ok(Self { recorder, nodes, load, features, administrators, resolved: 0 })
     }
 

@@ -9,7 +9,10 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use super::tools::{ip, output, tool};
+use super::{
+    PLACES_MAX,
+    tools::{ip, output, tool},
+};
 
 /// Maximum number of test networks on this machine at the same time.
 const BLOCKS: u8 = 200;
@@ -60,18 +63,20 @@ impl Block {
     /// Kills every process in the block's namespaces, and deletes the namespaces and the bridge. Ignores those that do
     /// not exist.
     pub(super) fn remove(&self) {
+        // Deleting a namespace deletes its veth pair only later. The next network in this block would find the name
+        // in use, so delete the interfaces first. After an error, that network tries again.
+        let interfaces = (0..PLACES_MAX).map(|place| self.interface(place));
+        for interface in interfaces.chain([self.bridge()]) {
+            if Path::new("/sys/class/net").join(&interface).exists() {
+                let _ = ip(&["link", "delete", &interface]);
+            }
+        }
         let prefix = format!("rookery-{}-", self.number);
         for namespace in namespaces() {
-            if !namespace.starts_with(&prefix) {
-                continue;
+            if namespace.starts_with(&prefix) {
+                end_processes(&namespace);
+                let _ = ip(&["netns", "delete", &namespace]);
             }
-            end_processes(&namespace);
-            // Deleting a namespace also deletes its veth pair. On failure, the next network to use this block tries
-            // again.
-            let _ = ip(&["netns", "delete", &namespace]);
-        }
-        if Path::new("/sys/class/net").join(self.bridge()).exists() {
-            let _ = ip(&["link", "delete", &self.bridge()]);
         }
     }
 }

@@ -114,7 +114,14 @@ fn network_of_a_killed_run_is_removed_by_the_next_run() {
     let Network { block, .. } = &network;
     block.unlock_for_tests();
     std::mem::forget(network);
-    block::remove_leftovers();
+    // A concurrent test may get the lock first, and then needs a moment to remove the network.
+    for _ in 0..200 {
+        block::remove_leftovers();
+        if !namespace.exists() {
+            break;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
     assert!(!namespace.exists(), "the namespace is still there");
     assert!(!std::path::Path::new("/sys/class/net").join(bridge).exists());
     let ended = child.wait().unwrap();

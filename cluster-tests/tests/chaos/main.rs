@@ -5,8 +5,8 @@
 //! checks as the long variant, but allows three times the time for write outages and recovery (L1 and L2 in
 //! docs/testing.md), because the machine may be busy.
 //!
-//! This is a separate test binary, because no other test may run at the same time (`.config/nextest.toml`).
-//! `CHAOS_SEED` overrides the seed.
+//! It has three shards, which run at the same time (`.config/nextest.toml`). Each has its own cluster and network, and
+//! injects a third of the kinds. `CHAOS_SEED` overrides the seed.
 
 use std::time::{Duration, Instant};
 
@@ -28,15 +28,38 @@ use cluster_tests::{
 
 /// An arbitrary seed.
 const SEED: u64 = 5;
+const SHARDS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guarantees_hold_under_every_kind_of_fault_shard_1() -> Result<()> {
+    check_shard(0).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guarantees_hold_under_every_kind_of_fault_shard_2() -> Result<()> {
+    check_shard(1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guarantees_hold_under_every_kind_of_fault_shard_3() -> Result<()> {
+    check_shard(2).await
+}
+
+/// Returns the shard that injects a kind. Similar kinds are declared next to each other, so every shard gets a mix.
+fn shard_of(kind: Kind) -> usize {
+    // A run needs one successful join, and the join may fail while a node is killed.
+    let kind = if kind == Kind::MembershipInTrouble { Kind::Membership } else { kind };
+    kind as usize % SHARDS
+}
+
 #[allow(clippy::print_stderr)] // Prints the seed (for reproducing the run) and the report.
-async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
+async fn check_shard(shard: usize) -> Result<()> {
+    let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| shard_of(*kind) == shard).collect();
     if let Err(why) = net::available() {
-        for kind in Kind::ALL {
+        for kind in &kinds {
             not_run(&kind.name(), &format!("{why:#}"));
         }
-        eprintln!("{} of {} kinds not run", Kind::ALL.len(), Kind::ALL.len());
+        eprintln!("{} of {} kinds not run", kinds.len(), Kind::ALL.len());
         return Ok(());
     }
     let seed = match std::env::var("CHAOS_SEED") {
@@ -44,13 +67,8 @@ async fn guarantees_hold_under_every_kind_of_fault() -> Result<()> {
         Err(_) => SEED,
     };
     eprintln!("CHAOS_SEED={seed}");
-    let plan = Plan {
-        seed,
-        length: Length::Once,
-        kinds: Kind::ALL.to_vec(),
-        patience: 3,
-        tell: |line| eprintln!("{line}"),
-    };
+    let plan =
+        Plan { seed, length: Length::Once, kinds, patience: 3, tell: |line| eprintln!("{line}") };
     let report = run(&plan).await?;
     for (kind, why) in &report.not_run {
         not_run(&kind.name(), why);
