@@ -179,6 +179,12 @@ impl Channels {
         })
     }
 
+    /// Returns whether the channel to at least one member is connected.
+    #[must_use]
+    pub fn is_any_up(&self) -> bool {
+        self.peers.read().values().any(|channel| channel.is_up())
+    }
+
     /// Returns the members that have a channel.
     #[must_use]
     pub fn members(&self) -> Vec<NodeId> {

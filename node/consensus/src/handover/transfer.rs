@@ -16,6 +16,7 @@ impl Handover {
     /// Transfers leadership of a group from this node to another voter. Prefers responsive voters, then voters with a
     /// stable link, then voters with free disk space, then voters that are not behind, then the longest log.
     pub(crate) async fn hand_over(&self, group: &Group) {
+        let Ok(true) = self.peers.channels().map(|channels| channels.is_any_up()) else { return };
         self.hand_over_excluding(group, &BTreeSet::new()).await;
     }
 
