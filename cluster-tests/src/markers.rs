@@ -11,6 +11,9 @@ use base64::{
     },
 };
 
+/// Two pages of zeros.
+static ZEROS: [u8; 8192] = [0; 8192];
+
 /// A marker that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hit {
@@ -69,6 +72,10 @@ fn walk(
             }
             found.files += 1;
         }
+        // The disk reserve of a node is a large file of zeros. Keep a page of them, because UTF-16 may end with a zero.
+        while content.ends_with(&ZEROS) {
+            content.truncate(content.len() - ZEROS.len() / 2);
+        }
         for (marker, encodings) in patterns {
             if encodings.iter().any(|pattern| memchr::memmem::find(&content, pattern).is_some()) {
                 found.hits.push(Hit { marker: marker.clone(), file: path.display().to_string() });
@@ -115,10 +122,11 @@ mod tests {
         let around = |before: usize| format!("{}{marker}>>>???", "x".repeat(before));
         let standard = |before| STANDARD_NO_PAD.encode(around(before)).into_bytes();
         let url_safe = |before| URL_SAFE_NO_PAD.encode(around(before)).into_bytes();
-        let cases: [(&str, Vec<u8>); 12] = [
+        let cases: [(&str, Vec<u8>); 13] = [
             ("plain", b"xx heron-7f3a yy".to_vec()),
             ("wide", marker.encode_utf16().flat_map(u16::to_le_bytes).collect()),
             ("wide, big endian", marker.encode_utf16().flat_map(u16::to_be_bytes).collect()),
+            ("before zeros", [marker.as_bytes(), ZEROS.as_slice(), ZEROS.as_slice()].concat()),
             ("base64", standard(0)),
             ("base64 of one later", standard(1)),
             ("base64 of two later", standard(2)),

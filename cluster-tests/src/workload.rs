@@ -29,6 +29,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct Load {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
+    pause_ms: Arc<AtomicU64>,
     writers: Vec<JoinHandle<Result<Vec<Ack>>>>,
 }
 
@@ -55,6 +56,7 @@ impl Load {
     pub fn start(callers: &[Caller], database: &str, writers: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
+        let pause_ms = Arc::new(AtomicU64::new(0));
         let writers = (0..writers)
             .map(|writer| {
                 let work = Writer {
@@ -63,11 +65,17 @@ impl Load {
                     database: database.to_owned(),
                     stop: Arc::clone(&stop),
                     acknowledged: Arc::clone(&acknowledged),
+                    pause_ms: Arc::clone(&pause_ms),
                 };
                 tokio::spawn(work.run())
             })
             .collect();
-        Self { stop, acknowledged, writers }
+        Self { stop, acknowledged, pause_ms, writers }
+    }
+
+    /// Makes each writer pause after every acknowledged write. With 0, the default, they write as fast as possible.
+    pub fn set_pause_ms(&self, pause_ms: u64) {
+        self.pause_ms.store(pause_ms, Ordering::Relaxed);
     }
 
     /// Returns the number of acknowledged writes so far.
@@ -114,6 +122,7 @@ struct Writer {
     database: String,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
+    pause_ms: Arc<AtomicU64>,
 }
 
 impl Writer {
@@ -144,6 +153,10 @@ impl Writer {
             }
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
             acks.push(Ack { id, json, at: Instant::now() });
+            let pause_ms = self.pause_ms.load(Ordering::Relaxed);
+            if pause_ms > 0 {
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            }
         }
         Ok(acks)
     }

@@ -52,7 +52,7 @@ async fn nothing_that_was_stored_is_readable_on_disk() -> Result<()> {
         anyhow::ensure!(node.stop().await? == 0);
     }
     none_found(&cluster, "after a stop")?;
-    the_search_finds(&cluster.nodes[0].data(), &markers)?;
+    the_search_finds(&markers)?;
     for node in &mut cluster.nodes {
         node.start()?;
     }
@@ -61,8 +61,9 @@ async fn nothing_that_was_stored_is_readable_on_disk() -> Result<()> {
 }
 
 /// Checks the search itself: it must find each marker in a test file, in each encoding.
-fn the_search_finds(folder: &Path, markers: &[String]) -> Result<()> {
-    let control = folder.join("control");
+fn the_search_finds(markers: &[String]) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let control = folder.path().join("control");
     for marker in markers {
         let base64 = |text: String| base64::engine::general_purpose::STANDARD.encode(text);
         let utf16 = |order: fn(u16) -> [u8; 2]| marker.encode_utf16().flat_map(order).collect();
@@ -78,11 +79,11 @@ fn the_search_finds(folder: &Path, markers: &[String]) -> Result<()> {
         ];
         for (encoding, content) in contents {
             std::fs::write(&control, content)?;
-            let found = markers::search(folder, std::slice::from_ref(marker))?;
+            let found = markers::search(folder.path(), std::slice::from_ref(marker))?;
             anyhow::ensure!(found.hits.len() == 1, "{encoding} of {marker}: {:?}", found.hits);
         }
     }
-    Ok(std::fs::remove_file(control)?)
+    Ok(())
 }
 
 /// Checks that the node has no open files outside its own folder, where the search would miss them.

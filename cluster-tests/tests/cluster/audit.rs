@@ -269,17 +269,18 @@ async fn a_flood_of_denials_is_counted_and_bounded() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let user = cluster.register("user", Clearance::User, &[]).await?;
     let (denied, allowed) = (cluster.nodes[1].caller(None)?, cluster.nodes[1].caller(Some(&user))?);
-    let whole = async |caller: &Caller| {
+    let whole = async |caller: &Caller, count: usize| {
         let began = Instant::now();
-        let calls = stream::iter(0..FLOOD)
+        let calls = stream::iter(0..count)
             .map(|_| async { caller.cluster().get_topology(cluster::GetTopologyRequest {}).await });
         // A connection without a registered certificate may have at most 32 streams.
         let results: Vec<_> = calls.buffer_unordered(16).collect().await;
-        (results, FLOOD as f64 / began.elapsed().as_secs_f64())
+        (results, count as f64 / began.elapsed().as_secs_f64())
     };
     cluster.nodes[1].forget_log()?;
-    let (results, denied_rate) = whole(&denied).await;
-    let (_, allowed_rate) = whole(&allowed).await;
+    let (results, denied_rate) = whole(&denied, FLOOD).await;
+    // The rate of allowed calls is only printed for comparison.
+    let (_, allowed_rate) = whole(&allowed, FLOOD / 20).await;
     // If a node is starved of CPU, it can briefly lose contact with the leader. It then returns other errors instead of
     // denials.
     let (refused, others): (Vec<_>, Vec<_>) = results.into_iter().partition(

@@ -17,7 +17,7 @@ use cluster_tests::{
     caller::Caller,
     cluster::{Cluster, HEAL_LIMIT},
     identity::Identity,
-    logs,
+    logs, scaled,
     wait::eventually,
     workload::Load,
 };
@@ -142,6 +142,12 @@ async fn survive(points: &[(&str, Way)]) -> Result<()> {
     ordeal.judge().await
 }
 
+/// Limits the load to about 150 writes per second. Most of a test is spent waiting for elections and restarts, and a
+/// full load would only take the CPU away from them.
+fn throttle(load: &Load) {
+    load.set_pause_ms(scaled(30, 0));
+}
+
 impl Ordeal {
     async fn start() -> Result<Self> {
         // Low limits, so that a node needs a snapshot after a short absence.
@@ -155,6 +161,7 @@ impl Ordeal {
         cluster.admin(0)?.create_database(DATABASE, 3).await?;
         let everywhere = cluster.everywhere(Some(&cluster.administrator))?;
         let load = Load::start(&everywhere, DATABASE, WRITERS);
+        throttle(&load);
         load.progress(PROGRESS, HEAL_LIMIT).await?;
         Ok(Self { cluster, everywhere, revoked: Vec::new(), load, rounds: 0 })
     }
@@ -193,6 +200,10 @@ impl Ordeal {
         self.rounds += 1;
         self.cluster.nodes[victim].kill()?;
         self.revoke_somebody().await?;
+        // These points are reached only after hundreds of entries.
+        if matches!(way, Way::Absence | Way::AbsenceOfAnother) || point.starts_with("purge") {
+            self.load.set_pause_ms(0);
+        }
         if way == Way::Absence {
             self.load.progress(ABSENCE, DEATH_LIMIT).await?;
         }
@@ -210,6 +221,7 @@ impl Ordeal {
         if self.cluster.nodes[victim].running() {
             self.cluster.nodes[victim].kill()?;
         }
+        throttle(&self.load);
         self.come_back(victim).await?;
         Ok(deaths)
     }

@@ -608,6 +608,7 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
     for name in CALLERS {
         channels.insert(name, cluster.everywhere(people.get(name))?);
     }
+    let admins = &channels["cluster-admin"];
     let mut problems = Vec::new();
     let mut table = format!("{LEGEND}{:<46}", "");
     for name in CALLERS {
@@ -620,10 +621,23 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
         let area = service.rsplit('.').next().unwrap_or_default().trim_end_matches("Service");
         let label = format!("{area}.{method} {}", row.variant);
         write!(table, "{label:<45} ")?;
+        // A denied call changes nothing, so denied callers share one message and target certificate for each node.
+        let mut shared = Vec::new();
+        for admin in admins {
+            shared.push(message(&row, admin, &etags).await?);
+        }
         for name in CALLERS {
+            // An Operator's call and a join can be refused in the log, which remembers their request ID.
+            let shares = !row.rule.allows(name)
+                && !Rule::Operator.allows(name)
+                && row.rule != Rule::JoinToken;
             let mut cells = BTreeSet::new();
             for (at, caller) in channels[name].iter().enumerate() {
-                let messages = vec![message(&row, &cluster.admin(at)?, &etags).await?];
+                let messages = if shares {
+                    vec![shared[at].clone()]
+                } else {
+                    vec![message(&row, &admins[at], &etags).await?]
+                };
                 let outcome = contract::call(&caller.channel, &row.path, messages).await.map(drop);
                 if let Some(problem) = judge(&row, name, &outcome) {
                     problems

@@ -186,10 +186,9 @@ fn key_is_nowhere(cluster: &Cluster, identity: &Identity) -> Result<()> {
     let base64 = base64::engine::general_purpose::STANDARD.encode(raw);
     let words = [hex::encode(scalar), base64[48..88].to_owned()];
     for node in &cluster.nodes {
-        for folder in [node.data(), node.folder.clone()] {
-            let found = markers::search(&folder, &words)?;
-            anyhow::ensure!(found.hits.is_empty(), "{}: {:?}", node.name, found.hits);
-        }
+        // The node's folder contains its data folder.
+        let found = markers::search(&node.folder, &words)?;
+        anyhow::ensure!(found.hits.is_empty(), "{}: {:?}", node.name, found.hits);
         contains_bytes(&node.folder, scalar)?;
     }
     Ok(())
@@ -212,7 +211,8 @@ fn contains_bytes(folder: &std::path::Path, bytes: &[u8]) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_under_load_fails_no_request_and_every_node_presents_the_new_certificate()
 -> Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+    // The search for keys reads every file, including the disk reserve.
+    let mut cluster = Cluster::start_with(3, &[("storage.reserve_mib", "16")]).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 3).await?;
     admin.put("sales", "first", "{}").await?;

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::{
     chaos::effects::{LOG_LEVEL, snapshots_installed},
     cluster::{Cluster, START_LIMIT},
-    request,
+    request, scaled,
     scenario::Runner,
     scenarios,
     wait::eventually,
@@ -53,15 +53,17 @@ async fn retried_additions_count_once(cluster: &mut Cluster) -> Result<()> {
     let acknowledged = AtomicUsize::new(0);
     let add = writes::add_to_counter("a", "views", 1);
     let request = request!(db.name, BatchWriteRequest { writes: [add] });
+    let additions_each: i64 = scaled(20, 100);
     let clients = (0..100).map(async |client| {
-        for _ in 0..100 {
+        for _ in 0..additions_each {
             db.via(client).batch_write(request.clone()).await?;
             acknowledged.fetch_add(1, Ordering::Relaxed);
         }
         anyhow::Ok(())
     });
-    kill_leader_during(cluster, &db, try_join_all(clients), &acknowledged, 2000).await?;
-    ensure!(db.counter("a", "views").await? == Some(10_000));
+    kill_leader_during(cluster, &db, try_join_all(clients), &acknowledged, scaled(400, 2000))
+        .await?;
+    ensure!(db.counter("a", "views").await? == Some(100 * additions_each));
     ensure!(db.get("a").await?.etag == etag);
     Ok(())
 }

@@ -2,12 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, ensure};
-use cluster_tests::{request, writes};
+use cluster_tests::{request, scaled, writes};
 use futures::future::try_join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rookery_client::Error;
@@ -18,26 +18,35 @@ use super::fixture::{Database, refused};
 
 const ACCOUNTS: usize = 10;
 const OPENING_BALANCE: i64 = 1000;
+/// Minimum number of different states in which the total is checked.
+const STATES_MIN: usize = 20;
+/// Maximum time to see that many states.
+const TRANSFERS_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) async fn transfers_preserve_the_total(db: &Database) -> Result<()> {
     let ids: Vec<_> = (0..ACCOUNTS).map(|n| format!("accounts/{n}")).collect();
     db.batch(ids.iter().map(|id| writes::put(id, &account(OPENING_BALANCE))).collect()).await?;
-    let deadline = Instant::now() + Duration::from_secs(30);
-    let clients = (0..50).map(|client| transfer_until(db, client, &ids, deadline));
+    let (began, duration_min) = (Instant::now(), scaled(Duration::from_secs(5), TRANSFERS_LIMIT));
+    let stop = AtomicBool::new(false);
+    let clients = (0..50).map(|client| transfer_until(db, client, &ids, &stop));
     let auditor = async {
         let mut snapshots = BTreeSet::new();
-        for node in (0..).take_while(|_| Instant::now() < deadline) {
+        for node in (0..).take_while(|_| began.elapsed() < TRANSFERS_LIMIT) {
             let request = request!(db.name, GetDocumentsRequest { ids: ids.clone() });
             let accounts = db.via(node).get_documents(request).await?.documents;
             let balances: Vec<_> = accounts.iter().map(balance).collect();
             let total: i64 = balances.iter().sum();
             ensure!(total == ACCOUNTS as i64 * OPENING_BALANCE, "the total changed: {balances:?}");
             snapshots.insert(balances);
+            if snapshots.len() >= STATES_MIN && began.elapsed() >= duration_min {
+                break;
+            }
         }
+        stop.store(true, Ordering::Relaxed);
         Ok(snapshots.len())
     };
     let (_, snapshots) = tokio::try_join!(try_join_all(clients), auditor)?;
-    ensure!(snapshots >= 20, "only {snapshots} different states were checked");
+    ensure!(snapshots >= STATES_MIN, "only {snapshots} different states were checked");
     Ok(())
 }
 
@@ -45,11 +54,11 @@ async fn transfer_until(
     db: &Database,
     number: usize,
     ids: &[String],
-    deadline: Instant,
+    stop: &AtomicBool,
 ) -> Result<()> {
     let client = db.via(number);
     let mut rng = StdRng::seed_from_u64(number as u64);
-    while Instant::now() < deadline {
+    while !stop.load(Ordering::Relaxed) {
         let from = rng.random_range(0..ACCOUNTS);
         let to = (from + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
         let amount: i64 = rng.random_range(1..100);
