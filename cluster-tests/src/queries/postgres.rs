@@ -1,4 +1,4 @@
-//! A private PostgreSQL server in a temporary folder, and a client for its simple query protocol.
+//! A private PostgreSQL server in a temporary folder, and connections to it.
 
 use std::{
     fs::{self, File},
@@ -7,14 +7,10 @@ use std::{
     process::{Child, Command},
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
-use bytes::Buf as _;
+use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::UnixStream,
-};
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::{cluster::START_LIMIT, logs, wait::eventually};
 
@@ -87,11 +83,12 @@ impl Postgres {
     /// # Errors
     /// Fails if the server refuses the connection.
     pub async fn connect(&self) -> Result<Connection> {
-        let stream = UnixStream::connect(self.folder.path().join(".s.PGSQL.5432")).await?;
-        let mut connection = Connection(BufReader::new(stream));
-        // The startup message has no type, and begins with the protocol version 3.0.
-        connection.exchange(b"", b"\0\x03\0\0user\0postgres\0").await?;
-        Ok(connection)
+        let mut config = Config::new();
+        config.host_path(self.folder.path()).port(5432).user("postgres");
+        let (client, connection) = config.connect(NoTls).await?;
+        // The task ends when the client is dropped. If the connection breaks, the client's queries fail.
+        tokio::spawn(connection);
+        Ok(Connection(client))
     }
 }
 
@@ -111,7 +108,7 @@ fn program(name: &str) -> PathBuf {
 }
 
 /// A connection to [`Postgres`].
-pub struct Connection(BufReader<UnixStream>);
+pub struct Connection(Client);
 
 impl Connection {
     /// Runs one or more statements and returns their rows.
@@ -119,38 +116,16 @@ impl Connection {
     /// # Errors
     /// Returns an error if a statement fails or the connection breaks.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
-        self.exchange(b"Q", sql.as_bytes()).await
-    }
-
-    /// Sends a NUL-terminated message, and reads until the server is ready again.
-    async fn exchange(&mut self, kind: &[u8], body: &[u8]) -> Result<Vec<Row>> {
-        let length = u32::try_from(body.len() + 5)?.to_be_bytes();
-        self.0.write_all(&[kind, &length, body, &[0]].concat()).await?;
-        let (mut rows, mut error) = (Vec::new(), None);
-        loop {
-            let kind = self.0.read_u8().await?;
-            let mut body = vec![0; (self.0.read_u32().await? as usize).saturating_sub(4)];
-            self.0.read_exact(&mut body).await?;
-            match (kind, &error) {
-                (b'D', _) => rows.push(parse_row(&body)?),
-                (b'E', _) => error = Some(String::from_utf8_lossy(&body).replace('\0', " ")),
-                (b'Z', None) => return Ok(rows),
-                (b'Z', Some(error)) => bail!("PostgreSQL: {error}"),
-                _ => {}
+        let mut rows: Vec<Row> = Vec::new();
+        for message in self.0.simple_query(sql).await.context("PostgreSQL")? {
+            if let SimpleQueryMessage::Row(row) = message {
+                rows.push(
+                    (0..row.len()).map(|column| row.get(column).map(str::to_owned)).collect(),
+                );
             }
         }
+        Ok(rows)
     }
-}
-
-fn parse_row(mut body: &[u8]) -> Result<Row> {
-    let mut row = Vec::new();
-    for _ in 0..body.try_get_u16()? {
-        // NULL has the length -1.
-        let length = usize::try_from(body.try_get_i32()?).ok();
-        let text = body.split_off(..length.unwrap_or(0)).context("truncated row")?;
-        row.push(length.and(Some(String::from_utf8(text.to_vec())?)));
-    }
-    Ok(row)
 }
 
 /// Returns a string literal for SQL.

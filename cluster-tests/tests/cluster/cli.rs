@@ -10,7 +10,7 @@
 //! [exit 5]                               exit code, unless 0
 //! ```
 //!
-//! Values that differ between runs are masked: thumbprints, UUIDs, times, addresses, log indexes. `UPDATE_GOLDEN=1`
+//! Values that differ between runs are masked: thumbprints, UUIDs, times, addresses, log indexes. `UPDATE_EXPECT=1`
 //! updates the golden files.
 
 mod commands;
@@ -49,7 +49,7 @@ async fn check_session(cluster: &Cluster, name: &str) -> Result<()> {
     let folder = desk(cluster, name)?;
     let file = format!("sessions/{name}.session");
     let script = std::fs::read_to_string(golden::path(&file))?;
-    golden::check(&file, &play(cluster, &folder, &script).await?)?;
+    golden::check(&file, &play(cluster, &folder, &script).await?);
     Ok(())
 }
 

@@ -92,10 +92,10 @@ async fn python_programs_work_with_a_generated_package_and_reflection() -> Resul
     std::fs::write(&path, package)?;
     let script = golden::path("python/put_and_get.py").display().to_string();
     let output = run(&python, &[&script, &path.display().to_string(), "sales"]).await?;
-    golden::check("golden/python.txt", &output)?;
+    golden::check("golden/python.txt", &output);
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/example.py");
     let output = run(&python, &[example, &path.display().to_string(), "sales"]).await?;
-    golden::check("golden/python_example.txt", &output)?;
+    golden::check("golden/python_example.txt", &output);
     for node in cluster.everywhere(Some(&cluster.administrator))? {
         let stored = node.get("sales", "python/1").await?;
         anyhow::ensure!(stored == "{\"from\": \"python\", \"text\": \"héron\"}".as_bytes());

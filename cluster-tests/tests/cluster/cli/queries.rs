@@ -20,9 +20,9 @@ async fn query_guide_and_session_show_the_real_output() -> Result<()> {
     let import = shell(&folder, "rookery context import admin.zip").await?;
     ensure!(import.code == 0, "{import:?}");
     let guide = fs::read_to_string(golden::path(GUIDE))?;
-    golden::check(GUIDE, &play_guide(&cluster, &folder, &guide).await?)?;
+    golden::check(GUIDE, &play_guide(&cluster, &folder, &guide).await?);
     let session = fs::read_to_string(golden::path(SESSION))?;
-    golden::check(SESSION, &play(&cluster, &folder, &session).await?)?;
+    golden::check(SESSION, &play(&cluster, &folder, &session).await?);
     let client = Client::new(&Context::from_package(&fs::read(&cluster.package)?)?)?;
     rust_example(&client, &guide).await?;
     pages_have_typed_rows_and_includes(&client).await?;
