@@ -3,8 +3,8 @@
 //! A proposal is retried with the same request ID until its deadline. The state machine stores the result of each
 //! request ID, so a command whose first response was lost is applied only once.
 
+mod attempts;
 mod backlog;
-pub(super) mod budget;
 mod disk_claims;
 mod due;
 mod ineffective;
@@ -12,6 +12,7 @@ mod node_changes;
 mod own_commands;
 pub(super) mod pause;
 mod repeated;
+pub(super) mod token_bucket;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -27,7 +28,7 @@ use rookery_proto::{
 use rookery_raft::types::CommandBytes;
 use tokio::time::Instant;
 
-use self::{disk_claims::Claim, ineffective::Gate};
+use self::{attempts::Attempts, disk_claims::Claim, ineffective::Gate};
 use super::{
     Denial, DiskSpace, Error, Freshness, Group, Groups, LocalNode, StatusReports,
     peer_calls::{client_operation, decide_proposal},
@@ -159,35 +160,25 @@ impl Proposals {
     ) -> Result<Applied, Error> {
         // An older leader could not even decode the command, so the version is checked before it is forwarded.
         self.check_version(&proposal)?;
-        let mut sent = false;
-        let mut tries = 0;
+        let mut attempts = Attempts::default();
         loop {
-            let decided = match tries {
-                0 => Ok(()),
-                _ => Box::pin(self.decide_again(author, &proposal, deadline)).await,
+            let decided = match attempts.is_retry {
+                false => Ok(()),
+                true => Box::pin(self.decide_again(author, &proposal, deadline)).await,
             };
-            let tried = match decided {
-                Ok(()) => self.try_propose(author, &proposal, deadline, &mut sent).await,
+            let result = match decided {
+                Ok(()) => {
+                    self.try_propose(author, &proposal, deadline, &mut attempts.was_sent).await
+                }
                 // The registry may be fresh at the next attempt.
                 Err(Error::Stale | Error::StaleOnFullDisk) => Err(Error::NoLeader),
-                // If a previous attempt was sent, it may have been applied. Returning a denial would then be
-                // misleading.
-                Err(denied) => return Err(if sent { Error::Timeout } else { denied }),
+                Err(denied) => return Err(attempts.give_up(denied)),
             };
-            let error = match tried {
+            match result {
                 Ok(applied) => return answer(applied),
-                Err(error) => error,
-            };
-            // Once an attempt has been sent, the command may be in the log, even if a later attempt fails.
-            let settled = !matches!(error, Error::Stale | Error::Stopped(_));
-            let error = if settled || tries == 0 || !sent { error } else { Error::Timeout };
-            tries += 1;
-            let again = error.is_transient() || (sent && matches!(error, Error::Timeout));
-            if !again {
-                return Err(error);
-            }
-            if Instant::now() + RETRY_PAUSE >= deadline {
-                return Err(if sent { Error::Timeout } else { error });
+                Err(error) => {
+                    attempts.retry_after(error, Instant::now() + RETRY_PAUSE < deadline)?
+                }
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::{
     AuditLog, Error, LocalNode, State, limits,
-    proposals::budget::{Budget, Rate},
+    proposals::token_bucket::{Rate, TokenBucket},
 };
 
 /// Timeout for applying a batch. If it expires, the batch is retried with the same request ID.
@@ -64,11 +64,11 @@ pub(crate) struct Denials {
 struct Table {
     registered: BTreeMap<Thumbprint, Actor>,
     /// The audit record budget shared by all registered callers.
-    shared: Budget,
+    shared: TokenBucket,
     /// Denials of registered callers that did not fit into `registered`.
     overflow: Option<Occurrences>,
     others: DenialCounts,
-    others_budget: Budget,
+    others_budget: TokenBucket,
 }
 
 impl Default for Table {
@@ -76,10 +76,10 @@ impl Default for Table {
         let refill = limits::DENIALS_REFILL;
         Self {
             registered: BTreeMap::new(),
-            shared: Budget::new(Rate { burst: limits::DENIALS_SHARED_BURST, refill }),
+            shared: TokenBucket::new(Rate { burst: limits::DENIALS_SHARED_BURST, refill }),
             overflow: None,
             others: DenialCounts::new(limits::DENIALS_KEPT_MAX),
-            others_budget: Budget::new(Rate { burst: limits::DENIALS_BURST, refill }),
+            others_budget: TokenBucket::new(Rate { burst: limits::DENIALS_BURST, refill }),
         }
     }
 }
@@ -87,7 +87,7 @@ impl Default for Table {
 /// A registered caller that was denied recently.
 struct Actor {
     noted: DenialCounts,
-    budget: Budget,
+    budget: TokenBucket,
     /// When the last record for this actor was written, on the boot clock.
     itemised: Option<Duration>,
 }
@@ -98,7 +98,7 @@ impl Default for Actor {
             Rate { burst: limits::DENIALS_ACTOR_BURST, refill: limits::DENIALS_ACTOR_REFILL };
         Self {
             noted: DenialCounts::new(limits::DENIALS_KEPT_PER_ACTOR_MAX),
-            budget: Budget::new(rate),
+            budget: TokenBucket::new(rate),
             itemised: None,
         }
     }

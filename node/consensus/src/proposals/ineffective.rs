@@ -27,7 +27,7 @@ use rookery_proto::{
 use rookery_state::results;
 use tokio::time::Instant;
 
-use super::budget::{Budget, Rate};
+use super::token_bucket::{Rate, TokenBucket};
 use crate::{Error, Group, LocalNode, Proposals, limits};
 
 const RATE: Rate =
@@ -36,7 +36,7 @@ const RATE: Rate =
 /// Per-certificate rate limits for commands that are refused or affect only the caller (rule 2).
 #[derive(Default)]
 pub(crate) struct IneffectiveCommands {
-    budgets: Mutex<BTreeMap<Thumbprint, Budget>>,
+    budgets: Mutex<BTreeMap<Thumbprint, TokenBucket>>,
 }
 
 impl IneffectiveCommands {
@@ -54,7 +54,7 @@ impl IneffectiveCommands {
                 }
             }
         }
-        budgets.entry(author).or_insert_with(|| Budget::new(RATE)).take_many(tokens, now)
+        budgets.entry(author).or_insert_with(|| TokenBucket::new(RATE)).take_many(tokens, now)
     }
 
     fn give_back(&self, author: &Thumbprint) {

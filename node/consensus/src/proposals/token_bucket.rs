@@ -13,14 +13,14 @@ pub(crate) struct Rate {
 
 /// A token bucket on the boot clock. It starts full.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Budget {
+pub(crate) struct TokenBucket {
     rate: Rate,
     left: u32,
     /// The time up to which refills are counted; `None` before the first use.
     refilled: Option<Duration>,
 }
 
-impl Budget {
+impl TokenBucket {
     pub(crate) fn new(rate: Rate) -> Self {
         Self { rate, left: rate.burst, refilled: None }
     }
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn budget_allows_a_burst_and_then_refills_slowly() {
         let second = Duration::from_secs;
-        let mut budget = Budget::new(Rate { burst: 3, refill: second(5) });
+        let mut budget = TokenBucket::new(Rate { burst: 3, refill: second(5) });
         let mut taken =
             |at: u64, times: usize| (0..times).filter(|_| budget.take(second(at))).count();
         assert_eq!(taken(100, 10), 3);
