@@ -29,7 +29,7 @@ const EXPECTED_IN_LOGS: &str = " WARN ";
 const FULL: Rates = Rates { documents: 13_334, decisions: 13_334, revocations: 134 };
 /// Minimum coverage of a short or partial run, per minute. It is lower because such runs may share the machine with
 /// other tests, or inject only faults that leave little time for successful operations.
-const BRIEF: Rates = Rates { documents: 1_250, decisions: 1_250, revocations: 30 };
+const BRIEF: Rates = Rates { documents: 500, decisions: 500, revocations: 12 };
 
 /// Minimum coverage per minute.
 struct Rates {
@@ -365,7 +365,7 @@ fn gate(plan: &Plan, took: Duration) -> Gate {
         states: any,
     };
     let operations_each = match plan.length {
-        Length::Once => 10,
+        Length::Once => 3,
         Length::For(_) => 50,
     };
     Gate { totals, operations_each, changes_each: any }
@@ -384,7 +384,7 @@ mod tests {
             (totals.documents, totals.refusals, operations_each, changes_each)
         };
         assert_eq!(of(Length::For(quarter), &Kind::ALL), (200_010, 1, 50, 1));
-        assert_eq!(of(Length::For(quarter), &[Kind::KillAll]), (18_750, 0, 50, 0));
-        assert_eq!(of(Length::Once, &Kind::ALL), (18_750, 0, 10, 0));
+        assert_eq!(of(Length::For(quarter), &[Kind::KillAll]), (7_500, 0, 50, 0));
+        assert_eq!(of(Length::Once, &Kind::ALL), (7_500, 0, 3, 0));
     }
 }

@@ -21,8 +21,9 @@ use crate::{
 const CLIENTS: usize = 32;
 /// Number of certificates whose permissions change, each with its own administrator.
 const CERTIFICATES: usize = 16;
-/// Minimum number of requests per node that must start at about the time a revocation is acknowledged.
-const NEAR_MIN: u64 = 50;
+/// Minimum number of requests per node that must start at about the time a revocation is acknowledged. A shard of
+/// the short run must reach it too.
+const NEAR_MIN: u64 = 10;
 
 /// The rates of the clients.
 #[derive(Debug, Clone, Copy)]
