@@ -11,7 +11,7 @@
 //!    serve the reads, and the replica catches up when the disk has space again. The follower still responds to vote
 //!    requests and heartbeats.
 //! 4. A leader with a full disk transfers its leadership to a voter with space.
-//! 5. A replica that has no room for the changes of committed entries waits for it (`groups::state_machine`). Its node
+//! 5. A replica that has no room for the changes of committed entries waits for it (`rookery_raft::state_machine`). Its node
 //!    counts as full meanwhile.
 
 use std::{
@@ -27,7 +27,7 @@ use rookery_base::names::{GroupId, NodeId};
 use rookery_database::Freeing;
 use rookery_proto::{
     Reason,
-    log::v1::{Proposal, proposal},
+    log::v1::{ClusterCommand, Proposal, proposal},
 };
 use rookery_storage::Level;
 
@@ -119,9 +119,7 @@ impl DiskSpace {
     ) -> Result<(), Error> {
         let level = self.local.room.level();
         let needed = match &proposal.command {
-            Some(proposal::Command::Cluster(command)) => {
-                self.local.may_use_reserve(author, command)
-            }
+            Some(proposal::Command::Cluster(command)) => self.may_use_reserve(author, command),
             Some(proposal::Command::Database(command)) if !self.full_nodes().is_empty() => {
                 match group
                     .state
@@ -169,6 +167,17 @@ impl DiskSpace {
             "the disks of nodes {} are full, and the remaining nodes do not form a quorum",
             names_of(&full)
         )))
+    }
+
+    /// Returns whether a command may use the reserved space on a full disk. Only revocations may, and once that
+    /// space runs low, only those of administrators.
+    fn may_use_reserve(&self, author: Author, command: &ClusterCommand) -> bool {
+        let registry = self.local.registry();
+        let author = author.thumbprint();
+        let is_last_part = self.local.room.is_half_of_reserve_used();
+        rookery_cluster::revokes(&registry, author.as_ref(), command)
+            && (!is_last_part
+                || rookery_cluster::is_administrative(&registry, author.as_ref(), command))
     }
 
     /// Returns whether this node has enough disk space to accept entries from a group's leader. `commands` is true if

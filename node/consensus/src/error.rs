@@ -86,7 +86,7 @@ impl Error {
 
     /// Converts the error to a response for a peer that forwarded a call.
     #[must_use]
-    pub fn to_peer(&self) -> peer::PeerError {
+    pub(crate) fn to_peer(&self) -> peer::PeerError {
         use peer::peer_error::Kind;
         let kind = match self {
             Self::NoLeader | Self::NotLeader | Self::Refused(_) | Self::Denied(_) => {

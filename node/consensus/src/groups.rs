@@ -7,6 +7,8 @@ pub(super) mod machines;
 mod read_index;
 mod routing;
 mod scrub;
+#[cfg(feature = "testing")]
+mod testing;
 pub(super) mod voters;
 
 use std::{
@@ -44,19 +46,19 @@ use self::{idle::Rest, read_index::ReadRounds};
 use crate::{Error, LocalNode, Peers, error::stopped};
 
 /// A Raft group on this node.
-pub struct Group {
+pub(crate) struct Group {
     /// The group ID.
-    pub id: GroupId,
+    pub(crate) id: GroupId,
     /// The openraft handle.
-    pub raft: Raft,
+    pub(crate) raft: Raft,
     /// The applied state and its position.
-    pub state: Arc<GroupState>,
+    pub(crate) state: Arc<GroupState>,
     /// Applies the commands of this group.
     pub(super) machine: Arc<dyn Machine>,
     /// Linearizable reads of this group.
-    pub reads: ReadRounds,
+    pub(crate) reads: ReadRounds,
     /// Flushes delayed commit notices while this node is the leader.
-    pub notices: CommitNotices,
+    pub(crate) notices: CommitNotices,
     /// Whether the timers are stopped because the database is idle.
     pub(super) rest: Rest,
     /// The part of the free disk space that this group can still claim.
@@ -74,13 +76,13 @@ pub struct Group {
 impl Group {
     /// Returns the group's leader, as far as this node knows.
     #[must_use]
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.raft.metrics().borrow_watched().current_leader.map(NodeId)
     }
 
     /// Returns whether this node leads the group, as far as it knows.
     #[must_use]
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.is_leader()
     }
 
@@ -103,7 +105,7 @@ impl Group {
     ///
     /// # Errors
     /// [`Error::Timeout`] if the deadline expires; [`Error::Stopped`] if the group has stopped.
-    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
         if self.state.applied().0 >= index {
             return Ok(());
         }
@@ -173,7 +175,7 @@ impl Groups {
     /// # Errors
     /// [`Error::NotMember`] if `id` is the cluster group and this node is passive; otherwise [`Error::NotLeader`] if
     /// the group does not run on this node.
-    pub fn group(&self, id: GroupId) -> Result<Arc<Group>, Error> {
+    pub(crate) fn group(&self, id: GroupId) -> Result<Arc<Group>, Error> {
         self.find(id).ok_or_else(|| match (id, &*self.local.state.borrow()) {
             (GroupId::CLUSTER, super::State::Passive(why)) => Error::NotMember(why.clone()),
             _ => Error::NotLeader,

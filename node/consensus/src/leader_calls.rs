@@ -16,10 +16,8 @@ use rookery_proto::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{
-    Error, Fresh, Groups, LocalNode, Peers, Proposals, peers::forwarding, proposals::RETRY_PAUSE,
-};
-use crate::limits;
+use super::{Error, Fresh, Groups, LocalNode, Peers, Proposals, peers::forwarding};
+use crate::limits::{self, RETRY_PAUSE};
 
 /// Sends calls to the leader of a group, and serves them there.
 pub struct LeaderCalls {

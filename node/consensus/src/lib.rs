@@ -5,7 +5,8 @@
 //! so one fsync serves many of them. The cluster group has its own, and runs on the control thread.
 //!
 //! [`Consensus`] consists of components. Each has references only to components that are listed before it, so they
-//! cannot call each other in a cycle.
+//! cannot call each other in a cycle. A few plain tables, such as the lease and the denials, are stored in a lower
+//! component but defined beside the code that maintains them.
 //!
 //! | component | files | content |
 //! | --- | --- | --- |
@@ -63,7 +64,7 @@ pub use self::{
     audit::{AuditLog, denials::Denial},
     error::Error,
     freshness::{Fresh, Freshness},
-    groups::{Group, Groups},
+    groups::Groups,
     leader_calls::LeaderCalls,
     local_node::{LocalNode, Parts, State},
     operations::Operations,
@@ -74,7 +75,10 @@ pub use self::{
     reads::Reads,
     status::StatusReports,
 };
-use self::{disk_space::DiskSpace, handover::Handover, placement::Rebalancer, replicas::Replicas};
+use self::{
+    disk_space::DiskSpace, groups::Group, handover::Handover, placement::Rebalancer,
+    replicas::Replicas,
+};
 
 /// The components of this crate, from the bottom up. Its own methods start and stop them, and form or join a cluster.
 pub struct Consensus {

@@ -169,3 +169,5 @@ pub const FORWARDED_QUERY_POLL: Duration = Duration::from_millis(500);
 /// How often a node that is writing to its Raft logs reports its data folder's age to its peers, for rollback
 /// detection. A rollback by less than this interval is not detected.
 pub const FOLDER_TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a proposal is retried if its leader is unknown or not ready.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(25);

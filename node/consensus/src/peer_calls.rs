@@ -6,7 +6,7 @@ use rookery_authz::{Author, DatabaseOperation, DeniedReason, RpcRule, ServerOper
 use rookery_base::names::{DatabaseId, GroupId, NodeId, Thumbprint, Timestamp};
 use rookery_proto::{
     Reason,
-    log::v1::{DatabaseCommand, Proposal, Refusal, database_command::Command, proposal},
+    log::v1::{Proposal, Refusal, database_command::Command, proposal},
     peer::v1::{self as peer, forward_request, forward_response},
 };
 use rookery_raft::{
@@ -19,7 +19,7 @@ use rookery_storage::Level;
 use tokio::time::Instant;
 
 use super::{Consensus, Denial, Error, Fresh, queries::QueryKey};
-use crate::limits;
+use crate::{limits, proposals::authorization::decide_proposal};
 
 /// The handler that the peer listener calls.
 #[derive(Clone)]
@@ -319,95 +319,5 @@ fn enabled(fresh: &Fresh, group: GroupId) -> Result<(), Error> {
         }
         // The database is new, and this node has not applied its creation yet. The other node retries.
         None => Err(Error::NotLeader),
-    }
-}
-
-/// Authorizes a forwarded proposal as if its author had called this node.
-///
-/// **Invariant:** a node cannot propose member-only commands on behalf of another node. The author of such a command
-/// must be a certificate of `from`, the node that sent the proposal.
-pub(super) fn decide_proposal(
-    fresh: &Fresh,
-    from: NodeId,
-    author: &Thumbprint,
-    proposal: &Proposal,
-) -> Result<Result<(), ()>, Error> {
-    let caller = fresh.registry.caller(Some(*author));
-    let revision = fresh.registry.revision;
-    match &proposal.command {
-        // If the command type is missing, the command comes from a newer version that this build cannot decode.
-        Some(proposal::Command::Cluster(command))
-            if proposal.group == GroupId::CLUSTER.0 && command.command.is_some() =>
-        {
-            if let Some((operation, id)) = rookery_cluster::database_operation(command) {
-                let _permit =
-                    rookery_authz::decide_database(caller, operation, id, fresh.at, revision)?;
-                return Ok(Ok(()));
-            }
-            let operation = rookery_cluster::operation(command);
-            decide_server_command(fresh, from, author, operation).map(Ok)
-        }
-        Some(proposal::Command::Database(command)) if proposal.group != GroupId::CLUSTER.0 => {
-            if matches!(command.command, Some(Command::ReportOperation(_))) {
-                return decide_server_command(fresh, from, author, ServerOperation::PeerCall)
-                    .map(Ok);
-            }
-            let operation = client_operation(command)?;
-            let id = DatabaseId(proposal.group);
-            let _permit =
-                rookery_authz::decide_database(caller, operation, id, fresh.at, revision)?;
-            if let Some(kind) = rookery_database::operations::kind(command) {
-                fresh.decide_task(*author, kind, id)?;
-            }
-            Ok(Ok(()))
-        }
-        Some(_) | None => Ok(Err(())),
-    }
-}
-
-fn decide_server_command(
-    fresh: &Fresh,
-    from: NodeId,
-    author: &Thumbprint,
-    operation: ServerOperation,
-) -> Result<(), Error> {
-    let caller = fresh.registry.caller(Some(*author));
-    let _permit =
-        rookery_authz::decide_server(caller, operation, fresh.at, fresh.registry.revision)?;
-    if operation == ServerOperation::PeerCall && !fresh.registry.is_certificate_of(from, author) {
-        return Err(Error::refused(
-            Reason::NotAMember,
-            "a node cannot write on behalf of another node",
-        ));
-    }
-    Ok(())
-}
-
-/// Returns the operation that a client needs for a command. Refuses commands that only the leader may propose.
-pub(super) fn client_operation(command: &DatabaseCommand) -> Result<DatabaseOperation, Error> {
-    rookery_database::operation(command).ok_or_else(|| {
-        Error::refused(
-            Reason::InvalidArgument,
-            "only the leader of the database can propose this command",
-        )
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use rookery_proto::log::v1::{RunDue, database_command};
-
-    use super::*;
-
-    #[test]
-    fn leader_commands_cannot_be_forwarded() {
-        let command = Some(database_command::Command::RunDue(RunDue {}));
-        let command = proposal::Command::Database(DatabaseCommand { writes: Vec::new(), command });
-        let proposal = Proposal { group: 1, command: Some(command), ..Proposal::default() };
-        let fresh = Fresh { registry: Arc::default(), at: Timestamp(0) };
-        let decision = decide_proposal(&fresh, NodeId(2), &Thumbprint::of(b"n2"), &proposal);
-        assert!(
-            matches!(decision, Err(Error::Refused(it)) if it.message.contains("only the leader"))
-        );
     }
 }

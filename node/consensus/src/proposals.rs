@@ -4,6 +4,7 @@
 //! request ID, so a command whose first response was lost is applied only once.
 
 mod attempts;
+pub(super) mod authorization;
 mod backlog;
 mod disk_claims;
 mod due;
@@ -14,7 +15,7 @@ pub(super) mod pause;
 mod repeated;
 pub(super) mod token_bucket;
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -28,16 +29,16 @@ use rookery_proto::{
 use rookery_raft::types::CommandBytes;
 use tokio::time::Instant;
 
-use self::{attempts::Attempts, disk_claims::Claim, ineffective::Gate};
-use super::{
-    Denial, DiskSpace, Error, Freshness, Group, Groups, LocalNode, StatusReports,
-    peer_calls::{client_operation, decide_proposal},
-    peers::forwarding,
+use self::{
+    attempts::Attempts,
+    authorization::{client_operation, decide_proposal},
+    disk_claims::Claim,
+    ineffective::Gate,
 };
-use crate::limits;
-
-/// Delay before a proposal is retried if its leader is unknown or not ready.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(25);
+use super::{
+    Denial, DiskSpace, Error, Freshness, Group, Groups, LocalNode, StatusReports, peers::forwarding,
+};
+use crate::limits::{self, RETRY_PAUSE};
 
 /// The write path: checks commands, and writes them to the log of their group.
 pub struct Proposals {

@@ -105,9 +105,9 @@ impl StatusReports {
         })
     }
 
-    /// Returns the status of a group as this node sees it. Also used for metrics.
+    /// Returns the status of a group as this node sees it.
     #[must_use]
-    pub fn group_status(&self, group: &Group) -> GroupStatus {
+    pub(crate) fn group_status(&self, group: &Group) -> GroupStatus {
         let metrics = group.raft.metrics();
         let metrics = metrics.borrow_watched();
         let registry = self.local.registry();

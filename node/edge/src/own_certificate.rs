@@ -39,6 +39,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rookery_authz::Permit;
 use rookery_base::{clock::Clock, names::Thumbprint};
 use rookery_consensus::Consensus;
 use rookery_crypto::SealingKey;
@@ -179,7 +180,11 @@ impl OwnCertificate {
     ///
     /// # Errors
     /// The source cannot be read, or its certificate cannot be used for this node. The old certificate stays in use.
-    pub async fn poll_source(&self) -> Result<(Thumbprint, PollResult), Error> {
+    pub async fn reload(&self, _permit: &Permit) -> Result<(Thumbprint, PollResult), Error> {
+        self.poll_source().await
+    }
+
+    async fn poll_source(&self) -> Result<(Thumbprint, PollResult), Error> {
         // One read at a time, so that an older result does not replace a newer one.
         let _alone = self.looking.lock().await;
         let source = self.source.clone();

@@ -199,9 +199,8 @@ impl RunningNode {
         fatal: mpsc::Sender<String>,
     ) -> anyhow::Result<Self> {
         let on_fatal: OnFatal = Arc::new(move |why| drop(fatal.try_send(why))); // Only the first reason is reported.
-        let Layers { services, store, formation, .. } =
+        let Layers { services, store, formation, admin, .. } =
             Layers::start(&config, Host::system(open_files), on_fatal.clone()).await?;
-        let admin = bind_admin_socket(&config)?; // The folder exists and is locked by now.
         let mut running = Self {
             consensus: services.consensus.clone(),
             store,
@@ -303,13 +302,6 @@ impl RunningNode {
         tracing::info!("stopped");
         Ok(())
     }
-}
-
-fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)> {
-    let path = config.admin_socket();
-    let listener = admin_socket::bind(&path)
-        .with_context(|| format!("cannot listen on the admin socket {}", path.display()))?;
-    Ok((listener, path))
 }
 
 /// Returns the admission check for the peer listener. It accepts members and, until the cluster is formed, the nodes in

@@ -41,7 +41,7 @@ impl Service {
     /// Returns the state of this node.
     pub async fn get_node_state(
         &self,
-        _asked: GetNodeStateRequest,
+        _request: GetNodeStateRequest,
     ) -> Result<GetNodeStateResponse, Status> {
         let consensus = &self.0.consensus;
         let status = consensus.status.status_local();

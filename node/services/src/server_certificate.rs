@@ -134,9 +134,9 @@ impl Service {
         call: Call<ReloadServerCertificateRequest>,
     ) -> Result<ReloadServerCertificateResponse, Status> {
         let operation = ServerOperation::ReloadServerCertificate;
-        let Call { context, .. } = call;
+        let Call { permit, context, .. } = call;
         self.0.audited(&context, operation, &self.0.node.name, "").await?;
-        let looked = self.0.own_certificate.poll_source().await;
+        let looked = self.0.own_certificate.reload(&permit).await;
         let (thumbprint, looked) = looked.map_err(|error| {
             let message = format!("Cannot load this node's certificate: {error}.");
             convert::Answer::new(Code::FailedPrecondition, Reason::CertificateSource, message)

@@ -62,14 +62,16 @@ impl From<Shared> for Error {
 
 /// Batches a group's concurrent reads into rounds that each share one read index request.
 #[derive(Debug, Clone)]
-pub struct ReadRounds {
+pub(crate) struct ReadRounds {
     waiting: mpsc::Sender<Waiter>,
-    rounds: Arc<AtomicU64>,
+    /// How many rounds have started.
+    #[cfg_attr(not(feature = "testing"), expect(dead_code))]
+    pub(super) rounds: Arc<AtomicU64>,
 }
 
 impl ReadRounds {
     /// Starts the task that requests the index with `ask`, one round at a time.
-    pub fn start<F, Fut>(ask: F) -> Self
+    pub(super) fn start<F, Fut>(ask: F) -> Self
     where
         F: Fn() -> Fut + Send + 'static,
         Fut: Future<Output = Result<u64, Error>> + Send,
@@ -91,17 +93,11 @@ impl ReadRounds {
         Self { waiting, rounds }
     }
 
-    /// Returns how many rounds have started.
-    #[must_use]
-    pub fn rounds(&self) -> u64 {
-        self.rounds.load(Ordering::Relaxed)
-    }
-
     /// Returns the index that must be applied before serving a read that starts now.
     ///
     /// # Errors
     /// Fails if the read index request fails, or with [`Error::Timeout`] if the deadline expires.
-    pub async fn index(&self, deadline: Instant) -> Result<u64, Error> {
+    async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         let request = async {
             self.waiting
@@ -155,7 +151,7 @@ impl Groups {
     /// # Errors
     /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
     /// deadline expires.
-    pub async fn linearize_cluster(&self, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn linearize_cluster(&self, deadline: Instant) -> Result<(), Error> {
         let group = self.group(GroupId::CLUSTER)?;
         self.linearize(&group, deadline).await
     }

@@ -9,7 +9,9 @@ use rookery_raft::{applied::AppliedState, channel::CallError};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    Error, Group, Groups, limits, peers::forwarding::ForwardError, proposals::RETRY_PAUSE,
+    Error, Group, Groups,
+    limits::{self, RETRY_PAUSE},
+    peers::forwarding::ForwardError,
 };
 
 impl Groups {

@@ -1,14 +1,12 @@
 //! Limits the number of commands that have no effect.
 //!
 //! Every log entry costs a stored result and disk space on every node, and in the cluster group an audit record, even if
-//! its command is refused. Before the leader writes a command to the log, it applies three rules:
+//! its command is refused. Before the leader writes a command to the log, it applies two rules:
 //!
 //! 1. A second-factor command that would change nothing is answered from the registry, without a log entry. So is a
 //!    database command that needs only Read access, from the state of its database.
 //! 2. Each certificate has a budget for cluster commands that are refused, affect only the caller, or record an action
 //!    of a database Admin. Once it is used up, further commands are refused, and recorded like denied calls.
-//! 3. On a full disk, only commands that revoke existing permissions may use the reserved disk space. Once that space
-//!    runs low, only administrators' commands may use it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,7 +26,7 @@ use rookery_state::results;
 use tokio::time::Instant;
 
 use super::token_bucket::{Rate, TokenBucket};
-use crate::{Error, Group, LocalNode, Proposals, limits};
+use crate::{Error, Group, Proposals, limits};
 
 const RATE: Rate =
     Rate { burst: limits::INEFFECTIVE_COMMANDS_BURST, refill: limits::INEFFECTIVE_COMMANDS_REFILL };
@@ -200,18 +198,6 @@ impl Proposals {
             registry_revision: registry.revision,
             outcome: Some(applied::Outcome::Cluster(ClusterOutcome { outcome: Some(outcome) })),
         }))
-    }
-}
-
-impl LocalNode {
-    /// Returns whether a command may use the reserved space on a full disk (rule 3 in the module documentation).
-    pub(crate) fn may_use_reserve(&self, author: Author, command: &ClusterCommand) -> bool {
-        let registry = self.registry();
-        let author = author.thumbprint();
-        let is_last_part = self.room.is_half_of_reserve_used();
-        rookery_cluster::revokes(&registry, author.as_ref(), command)
-            && (!is_last_part
-                || rookery_cluster::is_administrative(&registry, author.as_ref(), command))
     }
 }
 

@@ -29,7 +29,7 @@ impl Proposals {
     ///
     /// # Errors
     /// Same as for [`Self::propose_as_member`].
-    pub async fn propose_as_member_under(
+    pub(crate) async fn propose_as_member_under(
         &self,
         request_id: RequestId,
         command: ClusterCommand,

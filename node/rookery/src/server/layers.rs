@@ -1,6 +1,6 @@
 //! Opens the data folder of a node and starts its layers, from the storage up to the services.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use anyhow::Context as _;
 use rookery_base::{
@@ -11,7 +11,7 @@ use rookery_base::{
 use rookery_consensus::{Consensus, Parts};
 use rookery_crypto::{Keyring, OpenedKeyring, SealingKey};
 use rookery_edge::{
-    Edge, Node,
+    Edge, Node, admin_socket,
     allowance::Budget,
     connections::{Bounds, Connections},
     live::Live,
@@ -27,7 +27,7 @@ use rookery_services::{
     node_keys::{self, NodeKeys},
 };
 use rookery_storage::{Probe, Rocks, Room, Sentinel};
-use tokio::task::spawn_blocking;
+use tokio::{net::UnixListener, task::spawn_blocking};
 
 /// Stops the node for the given reason.
 pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
@@ -67,6 +67,8 @@ pub struct Layers {
     pub room: Arc<Room>,
     /// The formation file, if one is configured.
     pub formation: Option<Formation>,
+    /// The admin socket, which is bound but not served yet, and its path.
+    pub admin: (UnixListener, PathBuf),
 }
 
 impl Layers {
@@ -101,6 +103,7 @@ impl Layers {
             identity: tls.clone(),
             sealing: sealing.clone(),
         };
+        let admin = bind_admin_socket(config)?; // The folder exists and is locked by now.
         let sentinel = Arc::new(sentinel);
         let report = || {
             let on_fatal = on_fatal.clone();
@@ -156,7 +159,7 @@ impl Layers {
             live,
             budget: Budget::new(&config.clients),
         });
-        Ok(Self { services: Services::new(edge, keys, own), store, room, formation })
+        Ok(Self { services: Services::new(edge, keys, own), store, room, formation, admin })
     }
 }
 
@@ -222,4 +225,11 @@ fn warn_of_unused_cas(configured: &[Vec<u8>], registry: &rookery_cluster::Regist
              created: add the CA with `rookery cert server ca add`, or remove the setting"
         );
     }
+}
+
+fn bind_admin_socket(config: &Config) -> anyhow::Result<(UnixListener, PathBuf)> {
+    let path = config.admin_socket();
+    let listener = admin_socket::bind(&path)
+        .with_context(|| format!("cannot listen on the admin socket {}", path.display()))?;
+    Ok((listener, path))
 }

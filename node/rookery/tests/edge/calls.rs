@@ -339,8 +339,8 @@ async fn revocation_ends_streams_with_a_reason_and_closes_the_connection() {
         ..Default::default()
     };
     let root = fixture.as_root().await;
-    root.security().delete_certificate(delete).await.unwrap();
     let revoked = Instant::now();
+    root.security().delete_certificate(delete).await.unwrap();
     let ended = timeout(Duration::from_secs(1), watch.message()).await.expect("the stream ends");
     let ended = ended.unwrap_err();
     assert_eq!((ended.code(), reason(&ended)), (Code::Unauthenticated, "RIGHTS_CHANGED".into()));

@@ -62,7 +62,7 @@ async fn end_reason(mut feed: Feed) -> String {
 }
 
 #[tokio::test]
-async fn feed_follows_writes_with_and_without_a_replica() {
+async fn feed_follows_writes_with_and_without_a_usable_replica() {
     // A node with a full disk does not rely on its replica, and accepts only deletes.
     for (level, has_replica) in [(Level::Enough, true), (Level::Low, false)] {
         let (fixture, root) = start().await;
@@ -72,7 +72,7 @@ async fn feed_follows_writes_with_and_without_a_replica() {
         fixture.set_disk(level);
         let mut feed = watch(&root, WatchChangesRequest { prefix: "a".into(), ..request() }).await;
         assert!(next_ids(&mut feed).await.is_empty());
-        let linearizable_reads = fixture.group("sales").reads.rounds();
+        let linearizable_reads = fixture.linearizable_reads("sales");
         for id in ["b1", "a2"] {
             let delete = DeleteDocumentRequest {
                 database: "sales".into(),
@@ -82,7 +82,7 @@ async fn feed_follows_writes_with_and_without_a_replica() {
             root.documents().delete_document(delete).await.unwrap();
         }
         assert_eq!(next_ids(&mut feed).await, ["a2"]);
-        assert_eq!(fixture.group("sales").reads.rounds() == linearizable_reads, has_replica);
+        assert_eq!(fixture.linearizable_reads("sales") == linearizable_reads, has_replica);
 
         let all = WatchChangesRequest { from_start: true, until_current: true, ..request() };
         let mut feed = watch(&root, all).await;
@@ -163,12 +163,12 @@ async fn feed_ends_on_a_stale_registry_and_at_shutdown() {
 async fn idle_feed_sends_a_cursor_from_a_linearizable_read() {
     let (fixture, root) = start().await;
     let mut feed = idle_feed(&root).await;
-    let linearizable_reads = fixture.group("sales").reads.rounds();
+    let linearizable_reads = fixture.linearizable_reads("sales");
     let message =
         timeout(rookery_services::limits::FEED_CURSOR_INTERVAL + SOON, feed.message()).await;
     let message = message.unwrap().unwrap().unwrap();
     assert!(message.current && !message.cursor.is_empty());
-    assert_eq!(fixture.group("sales").reads.rounds(), linearizable_reads + 1);
+    assert_eq!(fixture.linearizable_reads("sales"), linearizable_reads + 1);
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn slow_reader_holds_one_message_and_loses_nothing() {
     let mut feed = watch(&root, all).await;
     put(&fixture.as_root().await, "e", "{}").await;
     assert!((json.len()..=limits::PAGE_BYTES_MAX).contains(&unread.used_bytes()));
-    // If the feed had read ahead, it would report the old version of this document too.
+    // The first message contains two documents. If the feed had read ahead, it would report the old version of this document too.
     put(&fixture.as_root().await, "c", "{}").await;
     let mut ids = Vec::new();
     while ids.len() < 5 {

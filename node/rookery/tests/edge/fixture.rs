@@ -30,7 +30,7 @@ use rookery_base::{
     names::{GroupId, Timestamp},
 };
 use rookery_cluster::Registry;
-use rookery_consensus::{Error, Group};
+use rookery_consensus::Error;
 use rookery_edge::{
     Edge,
     connections::{Bounds, Connections},
@@ -166,7 +166,9 @@ impl Fixture {
         if is_member {
             let root = root.certificate_der().to_vec();
             edge.consensus.bootstrap(root, "root".into(), deadline()).await.unwrap();
+            let give_up = deadline();
             while !health::serves(&edge.consensus).await {
+                assert!(Instant::now() < give_up, "the node does not serve");
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
@@ -194,9 +196,13 @@ impl Fixture {
         self.edge.consensus.local.registry()
     }
 
-    pub(super) fn group(&self, database: &str) -> Arc<Group> {
-        let id = self.registry().databases().find(|it| it.name == database).unwrap().id;
-        self.edge.consensus.groups.group(GroupId(id)).unwrap()
+    /// Returns how often a database has asked for a read index.
+    pub(super) fn linearizable_reads(&self, database: &str) -> u64 {
+        self.edge.consensus.groups.read_rounds_of(self.group_of(database)).unwrap()
+    }
+
+    fn group_of(&self, database: &str) -> GroupId {
+        GroupId(self.registry().databases().find(|it| it.name == database).unwrap().id)
     }
 
     fn audit(&self) -> rookery_cluster::audit_view::AuditView {
@@ -257,7 +263,7 @@ impl Fixture {
 
     /// Adds a voter that does not exist to a database, which then cannot commit anything.
     pub(super) async fn lose_quorum(&self, database: &str) {
-        let raft = self.group(database).raft.clone();
+        let raft = self.edge.consensus.groups.raft_of(self.group_of(database)).unwrap();
         raft.add_learner(2, Default::default(), false).await.unwrap();
         let changing = raft.clone();
         tokio::spawn(async move { changing.change_membership(BTreeSet::from([1, 2]), true).await });

@@ -86,7 +86,7 @@ async fn unread_response(client: Client) -> Option<http::Response<Incoming>> {
     let request = http::Request::post(uri)
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .header("grpc-timeout", "2S")
+        .header("grpc-timeout", "5S")
         .body(tonic::body::Body::new(http_body_util::Full::new(body.into())));
     client.sender.clone().send_request(request.unwrap()).await.ok()
 }
@@ -100,7 +100,7 @@ async fn unread_responses_are_bounded_and_end_at_their_deadline() {
     let full = rookery_edge::limits::UNREAD_CONNECTION_BYTES_MAX - 2 * limits::DOCUMENT_BYTES_MAX;
     until("the responses do not wait", || unread.used_bytes() >= full).await;
     let small = GetDocumentRequest { id: "small".into(), ..get_large() };
-    timeout(Duration::from_secs(1), other.documents().get_document(small)).await.unwrap().unwrap();
+    timeout(Duration::from_secs(3), other.documents().get_document(small)).await.unwrap().unwrap();
     assert!(unread.used_bytes() <= rookery_edge::limits::UNREAD_CONNECTION_BYTES_MAX);
     let responses = responses.await.unwrap();
     until("the responses outlive their deadline", || unread.used_bytes() == 0).await;

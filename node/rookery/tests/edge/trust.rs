@@ -82,7 +82,6 @@ async fn an_unknown_certificate_is_registered_by_its_first_call_or_not_at_all() 
     assert_eq!(fixture.registry().revision, before, "strangers write nothing");
 }
 
-/// Sets the policy. The author is the node, which also has the permissions of a Cluster Admin.
 #[tokio::test(flavor = "multi_thread")]
 async fn use_is_recorded_once_a_minute_and_only_for_accepted_certificates() {
     let fixture = Fixture::start().await;
