@@ -218,8 +218,8 @@ impl Inner {
         self.check_working()?;
         let mut batch = WriteBatch::default();
         for record in records {
-            let stands = self.database.get_pinned_cf(handle, &record.key);
-            if stands.map_err(|error| engine(&error))?.as_deref() == Some(record.old.as_slice()) {
+            let stored = self.database.get_pinned_cf(handle, &record.key);
+            if stored.map_err(|error| engine(&error))?.as_deref() == Some(record.old.as_slice()) {
                 batch.put_cf(handle, &record.key, &record.new);
             }
         }
