@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use rookery_client::{Failure, Reason};
 use serde_json::json;
 
-use super::output::Format;
+use super::output::{Format, printable};
 
 /// The result of a command.
 pub(super) type Result<T> = std::result::Result<T, CommandError>;
@@ -225,13 +225,45 @@ impl From<rookery_client::Error> for CommandError {
             }
             None => error.to_string(),
         };
-        Self {
+        let converted = Self {
             reason: error.reason().to_owned(),
             request_id,
             failure: error.failure().cloned().map(Box::new),
             ..Self::new(exit, error.kind(), message)
-        }
+        };
+        remedy(&error).iter().fold(converted, |error, remedy| error.hint(remedy))
     }
+}
+
+/// Returns the command that resolves a refusal. The state machines name no commands, because their refusals are stored
+/// and shown to all kinds of clients.
+#[allow(clippy::wildcard_enum_match_arm)] // Most reasons need no command.
+fn remedy(error: &rookery_client::Error) -> Option<String> {
+    let metadata = |key: &str| error.failure()?.metadata.get(key).map(|value| printable(value));
+    let remedy = match Reason::parse(error.reason())? {
+        Reason::ReplacementRunning | Reason::ReplacementSwapping => {
+            "rookery cert server replace --supersede"
+        }
+        Reason::ServerCertificateInUse => "rookery cert server replace --immediately",
+        Reason::NodeCertificateShared => {
+            "rookery cert server replace --node NAME=FILE, with --immediately if a node is down"
+        }
+        Reason::SecondFactorNotEnrolled => {
+            "rookery second-factor enrol, then rookery second-factor confirm"
+        }
+        Reason::NodeInUse if metadata("databases").is_some() => "rookery db group",
+        Reason::DatabaseFull if metadata("deletions_max").is_some() => {
+            "rookery db settings with --tombstones-kept or --prune-early"
+        }
+        Reason::ChangeUnderWay => &format!("rookery operation list {}", metadata("database")?),
+        Reason::SourceInUse => &format!(
+            "rookery conflict accept-source DATABASE {} {}",
+            metadata("source")?,
+            metadata("sender")?
+        ),
+        _ => return None,
+    };
+    Some(format!("Use: {remedy}"))
 }
 
 impl From<rookery_client::context::Error> for CommandError {
@@ -243,5 +275,38 @@ impl From<rookery_client::context::Error> for CommandError {
 impl From<rookery_base::config::Error> for CommandError {
     fn from(error: rookery_base::config::Error) -> Self {
         Self::new(Exit::Usage, "config", error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_get_the_command_that_resolves_them() {
+        for (reason, metadata, expected) in [
+            (Reason::ReplacementRunning, &[][..], Some("replace --supersede")),
+            (Reason::DatabaseFull, &[("deletions_max", "9")], Some("--prune-early")),
+            (Reason::DatabaseFull, &[], None),
+            (Reason::ChangeUnderWay, &[("database", "sales")], Some("operation list sales")),
+            (Reason::ChangeUnderWay, &[], None),
+            (Reason::SourceInUse, &[("source", "a"), ("sender", "b")], Some("DATABASE a b")),
+        ] {
+            let failure = Failure {
+                code: tonic::Code::FailedPrecondition,
+                reason: reason.to_string(),
+                message: "refused".into(),
+                metadata: metadata
+                    .iter()
+                    .map(|(key, value)| ((*key).into(), (*value).into()))
+                    .collect(),
+                violations: Vec::new(),
+                retry_after: None,
+            };
+            let error = CommandError::from(rookery_client::Error::Precondition(Box::new(failure)));
+            let remedy = error.message.split_once("\n  Use: rookery ").map(|(_, remedy)| remedy);
+            assert_eq!(remedy.is_some(), expected.is_some(), "{reason}: {error}");
+            assert!(remedy.unwrap_or_default().ends_with(expected.unwrap_or_default()), "{error}");
+        }
     }
 }

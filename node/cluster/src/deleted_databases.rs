@@ -68,7 +68,7 @@ impl Command for RestoreDeletedDatabase {
         let name = if self.new_name.is_empty() { &old.name } else { &self.new_name };
         if let Some(other) = state.registry.database(&check::database_name(name)?) {
             let message = format!(
-                "database {} already exists; restore this one under another name (`--as`)",
+                "database {} already exists; restore this one under another name",
                 other.name
             );
             return Err(refusal_at(Reason::AlreadyExists, "name", message).into());
@@ -124,8 +124,6 @@ impl Registry {
 }
 
 fn not_kept(id: u64) -> Refusal {
-    let message = format!(
-        "there is no deleted database with ID {id}, or its keep time is over; see `rookery db list --deleted`"
-    );
+    let message = format!("there is no deleted database with ID {id}, or its keep time is over");
     refusal_at(Reason::NotFound, "id", message)
 }

@@ -238,7 +238,7 @@ fn node_in_use(databases: &[String]) -> Refusal {
     let names = databases[..databases.len().min(limits::REFUSAL_NAMES_MAX)].join(", ");
     let message = format!(
         "{} databases have too few replicas to remain available without this node: {names}. Wait until they have \
-         three replicas, or move them off this node with `rookery db group`. Restore or destroy deleted ones first",
+         three replicas, or move them off this node. Restore or destroy deleted ones first",
         databases.len()
     );
     with(refusal_at(Reason::NodeInUse, "node_id", message), "databases", names)
@@ -312,12 +312,8 @@ fn store_group(state: &mut ApplyContext<'_, '_>, mut record: DatabaseRecord) -> 
 }
 
 fn change_under_way(record: &DatabaseRecord) -> Refusal {
-    let message = format!(
-        "the nodes of this database are already being changed; wait for that operation or cancel it (see `rookery \
-         operation list {}`)",
-        record.name
-    );
-    refusal(Reason::ChangeUnderWay, message)
+    let message = "the nodes of this database are already being changed; wait for that operation or cancel it";
+    with(refusal(Reason::ChangeUnderWay, message), "database", &record.name)
 }
 
 /// Applies the current change to the lists of nodes. A manual change also adjusts the number of replicas, or the

@@ -414,7 +414,7 @@ fn never_revoked(registry: &Registry, joining: &ParsedCertificate) -> Result<(),
         return Ok(());
     }
     let message = "this certificate, or another one with the same key, was revoked. Create a new key and \
-        certificate for the node (`rookery init --name`), then join again";
+        certificate for the node, then join again";
     Err(refusal_at(Reason::CertificateRevoked, "certificate", message))
 }
 
@@ -432,8 +432,7 @@ fn shares_no_certificate(
     };
     let message = format!(
         "this node shares its certificate with other nodes, including {other}; give them separate \
-         certificates before removing it (`rookery cert server replace --node …`, with --immediately if this \
-         node is down)"
+         certificates before removing it"
     );
     let refused = refusal_at(Reason::NodeCertificateShared, "node_id", message);
     Err(with(refused, "node", other))

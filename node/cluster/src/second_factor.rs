@@ -248,8 +248,7 @@ impl Command for OpenSession {
                 ),
                 false => (
                     Reason::SecondFactorNotEnrolled,
-                    "this second factor is not active yet; confirm it with a code from your authenticator app \
-                     (`rookery second-factor confirm`)",
+                    "this second factor is not active yet; confirm it with a code from your authenticator app",
                 ),
             };
             return Err(refusal(reason, message).into());
@@ -511,8 +510,7 @@ pub(super) fn is_session_of(record: &SecondFactorRecord, end: &EndSession) -> bo
 }
 
 pub(super) fn not_enrolled() -> Refusal {
-    let message =
-        "this certificate has no second factor; set one up with `rookery second-factor enrol`";
+    let message = "this certificate has no second factor; set one up first";
     refusal(Reason::SecondFactorNotEnrolled, message)
 }
 

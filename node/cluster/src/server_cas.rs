@@ -60,7 +60,7 @@ pub(super) fn extended(cas: &[Vec<u8>], added: &[Vec<u8>]) -> Result<Vec<Vec<u8>
     }
     if cas.len() > limits::SERVER_CAS_MAX {
         let message = format!(
-            "the cluster can have at most {} CAs; remove one with `rookery cert server ca remove`",
+            "the cluster can have at most {} CAs; remove one first",
             limits::SERVER_CAS_MAX
         );
         return Err(refusal_at(Reason::LimitExceeded, "server_cas", message).into());

@@ -156,8 +156,7 @@ impl Command for RevokeNodeCertificate {
         });
         if let Some(NodeRecord { name, .. }) = user {
             let message = format!(
-                "node {name} uses this certificate or is about to; give it another one first (`rookery cert server \
-                 replace --immediately`), or remove the node if it is down"
+                "node {name} uses this certificate or is about to; give it another one first, or remove the node if it is down"
             );
             return Err(with(refusal(Reason::ServerCertificateInUse, message), "node", name).into());
         }
@@ -231,7 +230,7 @@ impl Command for StartCertificateReplacement {
             }
             if is_running(last) && !self.supersede {
                 let message = "a server certificate replacement is already in progress; wait for it to finish, \
-                    abort it, or use --supersede";
+                    abort it, or supersede it";
                 return Err(refusal(Reason::ReplacementRunning, message).into());
             }
         }
@@ -349,7 +348,7 @@ impl Command for AbortCertificateReplacement {
         };
         if replacement.phase() == Phase::Swapping {
             let message = "the replacement cannot be aborted because nodes are already switching to their new \
-                certificates; to roll back, start another replacement with --supersede";
+                certificates; to roll back, supersede it with another replacement";
             return Err(refusal(Reason::ReplacementSwapping, message).into());
         }
         for node in std::mem::take(&mut replacement.nodes) {

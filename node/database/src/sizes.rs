@@ -268,10 +268,11 @@ fn check_deletions(deletions: u64, bytes_max: u64) -> Result<(), Stop> {
     }
     let message = format!(
         "the database is full: its size limit allows the change feed to remember {max} deletions and collection \
-         changes, and a database that merges with others must not forget them early; change that with `rookery \
-         db settings --tombstones-kept` or `--prune-early`, or ask an Operator to raise the limit"
+         changes, and a database that merges with others must not forget them early; keep tombstones \
+         for a shorter time, allow early pruning, or ask an Operator to raise the limit"
     );
-    Err(refusal(Reason::DatabaseFull, message).into())
+    Err(rookery_proto::refusal::with(refusal(Reason::DatabaseFull, message), "deletions_max", max)
+        .into())
 }
 
 /// Estimates the size of the whole state, including what has a limit of its own.

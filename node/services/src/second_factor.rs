@@ -319,8 +319,8 @@ fn in_force<'f>(
         return Err(convert::Answer::new(code, reason, message).status());
     }
     let Some(record) = record.filter(|record| record.confirmed != wish.confirms) else {
-        let message = "This certificate has no confirmed second factor. Set one up (`rookery second-factor enrol`) \
-             and confirm it with a code (`rookery second-factor confirm`).";
+        let message = "This certificate has no confirmed second factor. Set one up \
+             and confirm it with a code.";
         let reason = Reason::SecondFactorNotEnrolled;
         return Err(convert::Answer::new(Code::FailedPrecondition, reason, message).status());
     };

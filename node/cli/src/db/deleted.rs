@@ -1,10 +1,10 @@
 //! `rookery db delete`, and the commands for deleted databases that are still kept.
 
 use clap::Subcommand;
-use rookery_client::{Client, proto::database::v1 as proto};
+use rookery_client::{Client, Reason, proto::database::v1 as proto};
 
 use crate::{
-    Action, Column, Result, Row, Session,
+    Action, Column, CommandError, Result, Row, Session,
     output::{column, time},
 };
 
@@ -64,7 +64,8 @@ impl Verb {
                     name: name.unwrap_or_default(),
                     request_id,
                 };
-                let record = client.restore_deleted_database(request).await?.record;
+                let record =
+                    client.restore_deleted_database(request).await.map_err(with_hint)?.record;
                 session.out.one("name", &super::record_row(record.unwrap_or_default()))
             }
             Self::Destroy { id } => {
@@ -74,11 +75,21 @@ impl Verb {
                         id,
                         request_id,
                     })
-                    .await?;
+                    .await
+                    .map_err(with_hint)?;
                 session.out.one("id", &Row::new().with("id", id).with("destroyed", true))
             }
         }
     }
+}
+
+fn with_hint(error: rookery_client::Error) -> CommandError {
+    let hint = match Reason::parse(error.reason()) {
+        Some(Reason::AlreadyExists) => "Use --as NAME",
+        Some(Reason::NotFound) => "Use: rookery db list --deleted",
+        _ => return error.into(),
+    };
+    CommandError::from(error).hint(hint)
 }
 
 pub(super) async fn list(session: &mut Session) -> Result<()> {

@@ -127,8 +127,7 @@ pub(crate) fn find(
 }
 
 pub(crate) fn unknown_number(field: &str) -> Refusal {
-    let why =
-        "the conflict has no version with this number; `rookery conflict show` lists the versions";
+    let why = "the conflict has no version with this number; read the conflict again to list its versions";
     refusal_at(Reason::NotFound, field, why)
 }
 

@@ -55,10 +55,11 @@ pub(super) fn claim(context: &mut Context<'_, '_>, source: &str, sender: &str) -
         return Ok(());
     }
     let message = format!(
-        "source {source} is bound to another certificate; ask an Admin of the database to run `rookery conflict \
-         accept-source DATABASE {source} {sender}`"
+        "source {source} is bound to another certificate; ask an Admin of the database to accept \
+         certificate {sender} for it"
     );
-    Err(with(refusal(Reason::SourceInUse, message), "source", source).into())
+    Err(with(with(refusal(Reason::SourceInUse, message), "source", source), "sender", sender)
+        .into())
 }
 
 impl Command for AcceptSource {

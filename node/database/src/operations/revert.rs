@@ -106,7 +106,7 @@ fn revert(
     }
     if current.is_some() && !has_rule(collection) {
         let why = "the document was moved to a collection without revisions, so a revert would lose its current \
-                   version; it was left unchanged. Revert it singly with `rookery doc revert`";
+                   version; it was left unchanged. Revert this document on its own";
         return Ok(Err(refusal(Reason::Concurrency, why)));
     }
     let operation = match past(step.context, current.as_ref(), version, following, task.to_unix_ms)
