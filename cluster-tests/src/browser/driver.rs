@@ -158,7 +158,9 @@ impl Browser {
     /// The text does not appear in time. The error contains the current text.
     pub async fn shows(&self, css: &str, part: &str) -> Result<String> {
         eventually(&format!("{css} shows {part:?}"), STEP_LIMIT, async || {
-            let text = self.text(css).await?;
+            let Ok(text) = self.text(css).await else {
+                anyhow::bail!("it is missing from this page: {:?}", self.text("body").await?);
+            };
             anyhow::ensure!(text.contains(part), "it shows {text:?}");
             Ok(text)
         })
@@ -178,6 +180,13 @@ impl Browser {
     /// # Errors
     /// The element does not exist, or it cannot be clicked.
     pub async fn press(&self, words: &str) -> Result<()> {
+        // A click goes to coordinates, so it is lost if the layout still changes.
+        eventually("the page has loaded", STEP_LIMIT, async || {
+            let state = self.script("return document.readyState").await?;
+            anyhow::ensure!(state == "complete", "it is {state}");
+            Ok(())
+        })
+        .await?;
         let path = format!("//main//*[self::a or self::button][normalize-space()='{words}']");
         let found = bounded(words, self.driver.find(By::XPath(path))).await?;
         bounded(&format!("pressing {words}"), found.click()).await
