@@ -91,14 +91,6 @@ pub struct Room {
 }
 
 impl Room {
-    /// Checks the file system of an existing data folder, and allocates the reserve if there is enough space.
-    ///
-    /// # Errors
-    /// [`Error::Engine`] if the file system fails.
-    pub fn open(folder: &Path, reserve_bytes: u64) -> Result<Self> {
-        Self::with_probe(folder, reserve_bytes, Box::new(free_bytes))
-    }
-
     /// Returns a `Room` that always allows all writes, for folders whose free space is not checked.
     #[must_use]
     pub fn unwatched() -> Self {
@@ -115,11 +107,11 @@ impl Room {
         }
     }
 
-    /// Same as [`Room::open`], but gets the free space from `probe`.
+    /// Checks the file system of an existing data folder, and allocates the reserve if there is enough space.
     ///
     /// # Errors
-    /// Same as for [`Room::open`].
-    pub fn with_probe(folder: &Path, reserve_bytes: u64, probe: Probe) -> Result<Self> {
+    /// [`Error::Engine`] if the file system fails.
+    pub fn open(folder: &Path, reserve_bytes: u64, probe: Probe) -> Result<Self> {
         let path = folder.join(RESERVE_FILE);
         let held = is_allocated(&path, reserve_bytes).map_err(|error| failed(&path, &error))?;
         if !held {
@@ -391,7 +383,7 @@ mod tests {
             let reserve = fs::metadata(folder.join(RESERVE_FILE)).map_or(0, |found| found.len());
             Ok(size.saturating_sub(reserve).saturating_sub(used.load(Ordering::Relaxed)))
         };
-        Room::with_probe(folder, RESERVE, Box::new(probe)).unwrap()
+        Room::open(folder, RESERVE, Box::new(probe)).unwrap()
     }
 
     #[test]
@@ -454,7 +446,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(RESERVE_FILE);
         File::create(&path).unwrap().set_len(RESERVE).unwrap();
-        let room = Room::open(folder.path(), RESERVE).unwrap();
+        let room = Room::open(folder.path(), RESERVE, Box::new(free_bytes)).unwrap();
         assert!(room.reserve_held());
         assert!(fs::metadata(&path).unwrap().blocks() * 512 >= RESERVE);
     }
@@ -462,7 +454,7 @@ mod tests {
     #[test]
     fn reserve_is_released_for_a_write_that_would_not_fit() {
         let folder = tempfile::tempdir().unwrap();
-        let room = Room::with_probe(folder.path(), 1 << 20, Box::new(|_| Ok(2 << 20))).unwrap();
+        let room = Room::open(folder.path(), 1 << 20, Box::new(|_| Ok(2 << 20))).unwrap();
         room.make_room(1 << 19).unwrap();
         assert_eq!((room.reserve_held(), room.level()), (true, Level::Enough));
         room.make_room(2 << 20).unwrap();

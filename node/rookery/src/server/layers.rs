@@ -185,7 +185,7 @@ impl Storage {
         let (current, next) = node_keys::sources(&config.encryption)?;
         let OpenedKeyring { keyring, by_next } =
             rookery_crypto::open_keyring(folder, &current, next.as_ref())?;
-        let room = Arc::new(Room::with_probe(folder, config.storage.reserve_bytes(), free_bytes)?);
+        let room = Arc::new(Room::open(folder, config.storage.reserve_bytes(), free_bytes)?);
         let (sentinel, expected) = Sentinel::open(folder, &keyring)?;
         let named = |file: &str| format!("{} cannot be used", folder.join(file).display());
         let sealing = SealingKey::open_or_make(folder, &keyring);
