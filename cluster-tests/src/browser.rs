@@ -28,6 +28,9 @@ pub use site::{Answer, Site};
 
 use std::path::PathBuf;
 
+use anyhow::{Context as _, Result};
+use rustix::thread::UnshareFlags;
+
 use crate::machine;
 
 /// Path of the browser.
@@ -35,12 +38,14 @@ const CHROMIUM: &str = "/usr/bin/chromium";
 /// Path of chromedriver.
 const CHROMEDRIVER: &str = "/usr/bin/chromedriver";
 
-/// Returns whether this machine can run the browser. If it cannot, prints `NOT RUN` with the reason.
+/// Prepares the calling test for a browser, and returns whether this machine can run one. If it cannot, prints
+/// `NOT RUN` with the reason. Call it before the test starts a node, because it changes the network namespace.
 #[must_use]
-pub fn is_here(what: &str) -> bool {
-    let programs = ["chromium", "chromedriver", "certutil", "pk12util", "openssl"];
+pub fn prepare(what: &str) -> bool {
+    let programs = ["chromium", "chromedriver", "certutil", "pk12util", "openssl", "ip"];
     let why = machine::missing_program(&programs).or_else(|| {
-        choose_certificates().err().map(|error| format!("the policy of Chromium: {error:#}"))
+        let prepared = choose_certificates().and_then(|()| isolate_network());
+        prepared.err().map(|error| format!("{error:#}"))
     });
     match why {
         Some(why) => {
@@ -49,6 +54,17 @@ pub fn is_here(what: &str) -> bool {
         }
         None => true,
     }
+}
+
+/// Moves this thread into a new network namespace with only a loopback interface. Threads and processes that it starts
+/// afterwards inherit the namespace.
+///
+/// Chromium aborts all requests with `ERR_NETWORK_CHANGED` when any interface gains or loses an address. In the
+/// namespace of the machine, this happens whenever a chaos test starts or ends.
+fn isolate_network() -> Result<()> {
+    #[allow(deprecated)] // The function is unsound only with `UnshareFlags::FILES`.
+    rustix::thread::unshare(UnshareFlags::NEWNET).context("creating a network namespace")?;
+    machine::run("ip", &["link", "set", "lo", "up"]).map(drop)
 }
 
 /// Returns the folder for screenshots: `studio-screenshots` in the target folder or the temporary folder.

@@ -61,6 +61,7 @@ async fn forged_requests_are_refused_and_change_nothing() -> Result<()> {
 
 #[tokio::test]
 async fn markup_and_control_characters_are_shown_and_never_run() -> Result<()> {
+    let has_browser = browser::prepare("markup in a browser");
     let world = World::start().await?;
     let paths = planted(&world).await.context("planting")?;
     let mut site = world.site("cluster-admin")?;
@@ -68,7 +69,7 @@ async fn markup_and_control_characters_are_shown_and_never_run() -> Result<()> {
         let answer = site.get(path).await?;
         foreign(path, &answer.text())?;
     }
-    if browser::is_here("markup in a browser") {
+    if has_browser {
         nothing_runs(&world, &paths).await.context("in a browser")?;
     }
     world.cluster.finish().await

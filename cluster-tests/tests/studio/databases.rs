@@ -34,7 +34,7 @@ struct Session {
 
 #[tokio::test]
 async fn a_database_is_filled_copied_moved_and_restored() -> Result<()> {
-    if !browser::is_here("the database pages") {
+    if !browser::prepare("the database pages") {
         return Ok(());
     }
     let cluster = Cluster::start(2).await?;
@@ -70,13 +70,6 @@ impl Session {
         for (button, element, text) in steps {
             // A live update can replace the button just before the click.
             eventually(button, HEAL_LIMIT, async || self.user.press(button).await).await?;
-            let Err(error) = self.user.shows(element, text).await else { continue };
-            // If the button is still there and the page reports no error, the click has missed it.
-            if self.user.text("[role=alert]").await.is_ok()
-                || self.user.press(button).await.is_err()
-            {
-                return Err(error);
-            }
             self.user.shows(element, text).await?;
         }
         Ok(())

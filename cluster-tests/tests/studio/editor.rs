@@ -21,7 +21,7 @@ const TEXT: &str = "return document.querySelector('#json').value";
 
 #[tokio::test]
 async fn a_document_is_edited_watched_and_restored() -> Result<()> {
-    if !browser::is_here("the document editor") {
+    if !browser::prepare("the document editor") {
         return Ok(());
     }
     let world = World::start().await?.with_history().await?;

@@ -25,7 +25,7 @@ const ROUNDS: usize = 40;
 
 #[tokio::test]
 async fn a_first_visit_is_small() -> Result<()> {
-    if !browser::is_here("the bytes of a first visit") {
+    if !browser::prepare("the bytes of a first visit") {
         return Ok(());
     }
     let world = World::start().await?;

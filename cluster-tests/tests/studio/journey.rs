@@ -13,7 +13,7 @@ use crate::{screens::Album, world::World};
 
 #[tokio::test]
 async fn a_certificate_is_generated_downloaded_used_and_revoked_in_two_windows() -> Result<()> {
-    if !browser::is_here("the journey of a certificate in a browser") {
+    if !browser::prepare("the journey of a certificate in a browser") {
         return Ok(());
     }
     let world = World::start().await?;

@@ -18,7 +18,7 @@ use crate::{screens::Album, world::World};
 
 #[tokio::test]
 async fn live_pages_update_without_a_reload() -> Result<()> {
-    if !browser::is_here("live pages in a browser") {
+    if !browser::prepare("live pages in a browser") {
         return Ok(());
     }
     let mut world = World::start().await?;
@@ -185,7 +185,7 @@ async fn changes_roles(world: &World, admin: &Browser, album: &mut Album) -> Res
 
 #[tokio::test]
 async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
-    if !browser::is_here("a second factor in a browser") {
+    if !browser::prepare("a second factor in a browser") {
         return Ok(());
     }
     let mut world = World::start().await?;

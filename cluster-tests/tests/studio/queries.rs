@@ -16,7 +16,7 @@ const RUN_KEYS: &str = "\u{e009}\u{e007}";
 
 #[tokio::test]
 async fn a_query_is_written_exported_and_indexed() -> Result<()> {
-    if !browser::is_here("the query page") {
+    if !browser::prepare("the query page") {
         return Ok(());
     }
     let cluster = Cluster::start(1).await?;

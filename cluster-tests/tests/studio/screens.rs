@@ -135,7 +135,7 @@ impl Album {
 
 #[tokio::test]
 async fn every_page_is_legible_labelled_and_stable() -> Result<()> {
-    if !browser::is_here("the pages in a browser") {
+    if !browser::prepare("the pages in a browser") {
         return Ok(());
     }
     let world = World::start().await?.with_history().await?;
