@@ -80,7 +80,7 @@ async fn sees_exactly_what_it_may(world: &World, user: &Browser, album: &mut Alb
     anyhow::ensure!(bar.contains("node n2"), "the bar says {bar:?}");
     album.shoot(user, "3-overview-of-the-user").await?;
 
-    user.click(".rail a[href='/studio/databases']").await?;
+    user.click(".rail a[href^='/studio/databases']").await?;
     let table = user.shows("main table", "sales").await?;
     anyhow::ensure!(table.contains("Read") && !table.contains("other"), "the table says {table:?}");
     let why =
@@ -109,7 +109,7 @@ async fn loses_its_rights_at_the_next_click(
     user: &Browser,
     album: &mut Album,
 ) -> Result<()> {
-    let databases = ".rail a[href='/studio/databases']";
+    let databases = ".rail a[href^='/studio/databases']";
     let thumbprint = world.certificate(NAME).await?.thumbprint;
     admin.goto(&world.url(0, &format!("/studio/certificate?t={thumbprint}"))).await?;
     user.goto(&world.url(1, "/studio")).await?;

@@ -197,7 +197,7 @@ async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
     logs_in(&world, &second, &secret, &mut album).await.context("log in")?;
     // A certificate has only one session, so the login in the second window has ended the session of the first. The
     // first window shows this on the next click.
-    first.click(".rail a[href='/studio/databases']").await?;
+    first.click(".rail a[href^='/studio/databases']").await?;
     first.shows("h1", "Log in").await?;
     second.script("document.querySelector('.bar form').requestSubmit()").await?;
     second.shows("main, .alone", "You are logged out").await?;

@@ -7,6 +7,7 @@
 //! | `world` | three nodes, databases, and a user of every kind |
 //! | `walk` | every page and form with every user, compared with the permission table; `golden/studio.txt` |
 //! | `journey` | generate, download, import, look around, revoke |
+//! | `navigation` | the menu and the database switcher, on a phone, with the keyboard and without JavaScript |
 //! | `editor` | the document editor, its notice about changes by others, and restoring, with and without JavaScript |
 //! | `queries` | the query editor, paging, export and indexes, with and without JavaScript |
 //! | `databases` | attachments, import and export, operations, subscriptions, node changes, delete and restore |
@@ -24,6 +25,7 @@ mod figures;
 mod forms;
 mod journey;
 mod live;
+mod navigation;
 mod pages;
 mod queries;
 mod screens;

@@ -209,6 +209,7 @@ pub(crate) const PAGES: &[Page] = &[
             ("Documents in other other", Nothing),
         ],
     ),
+    page("databases-search", "/studio/databases/search", Nothing, &[("Search", Nothing)]),
     page(
         "databases-create",
         "/studio/databases/create",
@@ -220,8 +221,6 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/database?db=sales",
         Database("sales", "view-database"),
         &[
-            ("Documents", Nothing),
-            ("Settings", Database("sales", "configure-revisions")),
             ("Disable", Server("disable-database")),
             ("Delete", Server("delete-database")),
             ("Save db-admin", Server("edit-certificate")),
@@ -296,7 +295,6 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/database/nodes?db=sales",
         Server("view-database-record"),
         &[
-            DOCUMENTS,
             ("Demote n1", Server("reorder-database-nodes")),
             ("Remove n1", Server("remove-database-node")),
             ("Demote n2", Server("reorder-database-nodes")),
@@ -317,7 +315,7 @@ pub(crate) const PAGES: &[Page] = &[
         "database-operations",
         "/studio/database/operations?db=sales",
         Database("sales", "view-operations"),
-        &[DOCUMENTS],
+        &[],
     ),
     page(
         "database-operation",
@@ -330,7 +328,6 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/database/subscriptions?db=sales",
         Database("sales", "consume-subscription"),
         &[
-            DOCUMENTS,
             ("New subscription", Database("sales", "manage-subscription")),
             ("Edit billing", Database("sales", "manage-subscription")),
             ("Disable billing", Database("sales", "manage-subscription")),
@@ -353,13 +350,13 @@ pub(crate) const PAGES: &[Page] = &[
         "database-storage",
         "/studio/database/storage?db=sales",
         Database("sales", "view-statistics"),
-        &[DOCUMENTS, ("Compact", Server("compact-database"))],
+        &[("Compact", Server("compact-database"))],
     ),
     page(
         "database-import",
         "/studio/database/import?db=sales",
         Database("sales", "view-database"),
-        &[DOCUMENTS, ("Import", Server("import-database")), ("Export", Server("export-database"))],
+        &[("Import", Server("import-database")), ("Export", Server("export-database"))],
     ),
     page(
         "documents",
@@ -487,7 +484,6 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/query?db=sales",
         Nothing,
         &[
-            ("Indexes", Database("sales", "view-indexes")),
             ("Run", Database("sales", "query-documents")),
             ("Explain", Database("sales", "query-documents")),
         ],
@@ -497,7 +493,6 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/query?db=sales&query=from+orders+order+by+customer",
         Database("sales", "query-documents"),
         &[
-            ("Indexes", Database("sales", "view-indexes")),
             ("Run", Database("sales", "query-documents")),
             ("Explain", Database("sales", "query-documents")),
             ("Table", Database("sales", "query-documents")),
@@ -512,9 +507,7 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/indexes?db=sales",
         Database("sales", "view-indexes"),
         &[
-            ("Apply", Nothing),
             ("New index", Database("sales", "put-index")),
-            ("Query", Nothing),
             ("Edit ByTotal", Database("sales", "put-index")),
             ("Reset ByTotal", Database("sales", "tune-index")),
             ("Disable ByTotal", Database("sales", "set-index-state")),

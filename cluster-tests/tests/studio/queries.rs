@@ -91,7 +91,7 @@ async fn suggested_index_is_created_and_edited(user: &Browser, album: &mut Album
     // Reloads the page, because a live update counts as a layout shift.
     user.driver.refresh().await?;
     album.shown(user, "index-failed").await?;
-    user.press("shop").await?;
+    user.press("Indexes").await?;
     album.shown(user, "indexes").await
 }
 
@@ -132,8 +132,9 @@ async fn rows_are_paged_and_exported(user: &Browser, album: &mut Album) -> Resul
 }
 
 async fn index_actions_take_effect(user: &Browser) -> Result<()> {
+    user.click(".rail a[href='/studio/indexes?db=shop']").await?;
+    user.shows("#indexes", "Show duplicates").await?;
     for (button, place, expected) in [
-        ("Indexes", "#indexes", "Show duplicates"),
         ("Disable", ".note", "no longer prevents duplicate values"),
         ("Disable this index", "#indexes", "disabled"),
         ("Enable", "#notice", "enabled"),

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
-    browser::{Answer, Control, Html, Site},
+    browser::{Answer, Control, Html, Site, html},
     golden,
 };
 use rookery_proto::security::v1::{ExplainRequest, Explanation};
@@ -28,6 +28,9 @@ For each form, posted directly: the HTTP status, and the reason if it is denied.
 ! the certificate itself is refused, on a page that says why
 
 ";
+
+/// Matches forms whose response would lose the selected database.
+const FORM_WITHOUT_SELECTION: &str = "form[method=post]:not([action*='?db=']) input[name=db]";
 
 /// The permissions of all users, by database and operation. Server operations have an empty database name.
 struct Rights(BTreeMap<&'static str, BTreeMap<(String, String), Explanation>>);
@@ -137,6 +140,9 @@ impl Walk {
             let answer = sites.get_mut(name).context("a site")?.get(path).await?;
             let html = Html::read(&answer.text());
             statuses[at] = self.status(page.name, name, page.needs, &answer, &html);
+            if name == "cluster-admin" && html::count(&answer.text(), FORM_WITHOUT_SELECTION) > 0 {
+                self.problems.push(format!("{}: the URL of a form lacks `db`", page.name));
+            }
             if answer.status == 200 {
                 shown.insert(name, html);
             }

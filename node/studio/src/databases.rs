@@ -3,6 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | [`list`] | all databases that the user may read |
+//! | [`search`] | finding a database by a part of its name |
 //! | [`create`] | a new database, on selected nodes or with a replica count |
 //! | [`show`] | one database: sizes, collections, replicas, Users with access |
 //! | [`access`] | granting and revoking access to one database |
@@ -26,6 +27,7 @@ mod exchange;
 mod group;
 pub(crate) mod list;
 mod operations;
+mod search;
 mod settings;
 pub(crate) mod show;
 mod storage;
@@ -54,6 +56,7 @@ pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/databases", get(list::page))
         .route("/studio/databases/create", get(create::form).post(create::submit))
+        .route("/studio/databases/search", get(search::page))
         .route("/studio/database", get(show::page))
         .route("/studio/database/disable", get(change::disable_form))
         .route("/studio/database/state", post(change::set_state))
@@ -100,7 +103,7 @@ pub(crate) fn is_enabled(state: i32) -> bool {
 }
 
 /// Returns the path of a database's details page.
-fn path(database: &str) -> String {
+pub(crate) fn path(database: &str) -> String {
     format!("/studio/database{}", words::query(&[("db", database)]))
 }
 
@@ -116,11 +119,7 @@ fn subpage_with(database: &str, page: &str, parameters: &[(&str, &str)]) -> Stri
 
 /// Returns the breadcrumbs that lead to one of a database's pages.
 fn breadcrumbs(database: &str, page: &str, label: &str) -> Vec<(String, String)> {
-    vec![
-        ("/studio/databases".to_owned(), "Databases".to_owned()),
-        (path(database), database.to_owned()),
-        (subpage(database, page), label.to_owned()),
-    ]
+    vec![(path(database), database.to_owned()), (subpage(database, page), label.to_owned())]
 }
 
 fn documents_path(database: &str) -> String {

@@ -38,6 +38,7 @@ use serde::Deserialize;
 
 use super::{
     contract::Contract,
+    databases,
     invisible_characters::{self, Piece},
     upload,
     visit::Frame,
@@ -111,8 +112,8 @@ impl DocumentQuery {
 
     fn breadcrumbs(&self, suffix: &str) -> Vec<(String, String)> {
         vec![
-            ("/studio/documents".to_owned(), "Documents".to_owned()),
-            (self.list(), self.db.clone()),
+            (databases::path(&self.db), self.db.clone()),
+            (self.list(), "Documents".to_owned()),
             (self.path(suffix), self.id.clone()),
         ]
     }

@@ -33,7 +33,7 @@ use axum::{
     response::Response,
 };
 
-use super::{answer, compress, contract::Contract, notice, visit::Visit};
+use super::{answer, compress, contract::Contract, notice, selection, visit::Visit};
 
 const POLICY: &str = "default-src 'self'; object-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
@@ -75,6 +75,7 @@ pub(crate) async fn guard(
         None => response,
     };
     notice::remove(&request_parts.headers, &mut response);
+    selection::remember(&request_parts, &mut response);
     with_headers(compress::where_harmless(&request_parts, response).await)
 }
 

@@ -15,17 +15,18 @@
 //! | [`log_in`], [`second_factor`] | sessions for certificates with a second factor; creating and removing one |
 //! | [`answer`], [`outcome`] | pages and errors as HTTP responses; what a page says if a request failed |
 //! | [`confirm`], [`notice`] | the confirmation page before a change, and the notice after it |
-//! | [`cookie`] | host-only cookies: the session and the notice |
+//! | [`cookie`] | host-only cookies: the session, the notice and the selected database |
 //! | [`assets`] | stylesheet, scripts and icon, embedded in the binary |
 //! | [`words`] | formatting of dates, names and numbers |
 //! | [`time_fields`] | times and durations in form fields |
 //! | [`charts`], [`health`] | charts of the last hour, and problems, for the overview |
 //! | [`invisible_characters`] | document text, with invisible characters made visible |
-//! | [`rights`] | the user's permissions in one database |
-//! | [`schema`] | databases, collections and fields, as suggestions |
+//! | [`rights`] | the user's permissions on the server or on one database |
+//! | [`schema`] | collections and fields, as suggestions |
 //! | [`form_body`] | forms with a size limit |
 //! | [`upload`], [`download`], [`slots`] | streamed files, and limits on concurrent transfers |
-//! | [`areas`] | the top-level sections: menu entries, paths and routes |
+//! | [`areas`] | the routes and their metrics labels |
+//! | [`menu`], [`selection`] | the entries of the menu; the selected database |
 //! | the others | one section each: a handler reads its query or form, makes calls, and fills a template |
 //!
 //! **Invariant:** untrusted text reaches a page only through askama's escaping. No template marks text as safe.
@@ -58,6 +59,7 @@ pub mod limits;
 mod log_in;
 mod members;
 mod membership;
+mod menu;
 mod notice;
 mod outcome;
 mod overview;
@@ -66,6 +68,7 @@ mod refusal_page;
 mod rights;
 mod schema;
 mod second_factor;
+mod selection;
 mod slots;
 mod time_fields;
 mod upload;

@@ -28,6 +28,10 @@ pub const STUDIO_DIFF_COMPARED_LINES_MAX: usize = 2_000;
 pub const STUDIO_DIFF_LINES_MAX: usize = 1_000;
 /// Maximum number of characters that a diff shows.
 pub const STUDIO_DIFF_CHARS_MAX: usize = 100_000;
+/// Maximum number of databases that the switcher lists. Every page loads them.
+pub const STUDIO_SWITCHER_DATABASES_MAX: u32 = 20;
+/// Maximum number of databases that the search of the switcher shows.
+pub const STUDIO_FOUND_DATABASES_MAX: usize = 200;
 
 /// Number of rows on a page of query results.
 pub const STUDIO_QUERY_PAGE_ROWS: u32 = 25;
@@ -49,7 +53,7 @@ pub const STUDIO_EXPORT_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const STUDIO_EXPORT_ROWS_MAX: usize = 100_000;
 /// Maximum number of columns in a CSV export.
 pub const STUDIO_EXPORT_COLUMNS_MAX: usize = 500;
-/// Maximum number of databases, and of collections, that the query and index pages offer.
+/// Maximum number of collections that the query and index pages offer.
 pub const STUDIO_SUGGESTED_NAMES_MAX: u32 = 200;
 /// Maximum number of fields that are suggested for a collection.
 pub const STUDIO_SUGGESTED_FIELDS_MAX: usize = 500;

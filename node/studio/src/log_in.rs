@@ -10,7 +10,7 @@
 use askama::Template;
 use axum::{
     extract::Query,
-    http::{HeaderValue, Method, StatusCode, header, request::Parts},
+    http::{HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::Response,
 };
 use rookery_proto::security::v1::{
@@ -22,10 +22,11 @@ use tonic::Status;
 
 use super::{
     answer,
-    areas::{self, HOME},
+    areas::HOME,
     contract::session_cookie,
     form_body::FormBody,
-    second_factor,
+    menu::Entry,
+    second_factor, selection,
     visit::{self, Arrival},
     words,
 };
@@ -75,8 +76,11 @@ pub(crate) fn ask(parts: &Parts) -> Response {
     let reads = matches!(parts.method, Method::GET | Method::HEAD);
     let here = parts.uri.path_and_query().map_or(HOME, |it| it.as_str());
     if !reads {
-        let to = area(parts.uri.path());
-        return answer::see(&format!("{PATH}{}", words::query(&[("to", to), ("why", "change")])));
+        let to = area(&parts.uri);
+        return answer::see(&format!(
+            "{PATH}{}",
+            words::query(&[("to", to.as_str()), ("why", "change")])
+        ));
     }
     if matches!(site, Some(b"cross-site" | b"same-site")) {
         let (style, _, icon) = answer::files();
@@ -97,12 +101,13 @@ struct ReloadPage {
     to: String,
 }
 
-/// Returns the landing page of the Studio section that contains `path`.
-pub(crate) fn area(path: &str) -> &'static str {
-    if path.starts_with(second_factor::PATH) {
-        return second_factor::PATH;
+/// Returns the URL of the menu entry that `uri` belongs to, with the same database.
+pub(crate) fn area(uri: &Uri) -> String {
+    if uri.path().starts_with(second_factor::PATH) {
+        return second_factor::PATH.to_owned();
     }
-    areas::of(path).map_or(HOME, |area| area.page)
+    let page = Entry::of(uri.path()).map_or(HOME, |entry| entry.page);
+    format!("{page}{}", words::query(&[("db", &selection::requested(uri))]))
 }
 
 /// Returns the post-login redirect target: the requested URL if it is within the Studio, otherwise the home page.
@@ -342,6 +347,8 @@ mod tests {
         check("GET", page, "cross-site", StatusCode::OK, "");
         let lost = "/studio/log-in?to=%2Fstudio%2Fcertificates&why=change";
         check("POST", "/studio/certificate/delete", "same-origin", see, lost);
+        let lost = "/studio/log-in?to=%2Fstudio%2Findexes%3Fdb%3Dsales&why=change";
+        check("POST", "/studio/index/edit?db=sales", "same-origin", see, lost);
     }
 
     #[test]

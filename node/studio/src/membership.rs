@@ -258,7 +258,7 @@ fn shown(
     let sent = |error: &FormError| error.request_id(frame, &change.request_id);
     let request_id = error.as_ref().map_or_else(|| frame.request_id(), sent);
     Some(Confirm {
-        above: vec![(PATH.to_owned(), "Cluster".to_owned())],
+        above: vec![(PATH.to_owned(), "Nodes".to_owned())],
         title: action.title(&name),
         consequences: match idle.as_str() {
             "" => action.consequences(node, members),

@@ -69,7 +69,7 @@ pub struct FormError {
     /// The stable reason code; may be empty.
     pub reason: String,
     /// The path of a page where the user can check the current state.
-    pub area_path: &'static str,
+    pub area_path: String,
     /// Whether the form can be resubmitted without applying the change twice.
     pub once: bool,
     /// The outcome of the requested change; `None` for read-only requests.
@@ -95,7 +95,14 @@ impl FormError {
             _ => answer::field(status),
         };
         let outcome = frame.changes().then(|| Outcome::of(status));
-        Self { field, why, reason, area_path: frame.area(), once: !request_id.is_empty(), outcome }
+        Self {
+            field,
+            why,
+            reason,
+            area_path: frame.area().to_owned(),
+            once: !request_id.is_empty(),
+            outcome,
+        }
     }
 
     /// Marks the error as having occurred before the change was sent.
@@ -124,7 +131,7 @@ impl FormError {
             field: String::new(),
             why: why.to_owned(),
             reason: String::new(),
-            area_path: frame.area(),
+            area_path: frame.area().to_owned(),
             once: false,
             outcome: frame.changes().then_some(outcome),
         }

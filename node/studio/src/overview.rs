@@ -262,7 +262,7 @@ async fn metrics(calls: &Calls, frame: &Frame) -> Result<Option<Vec<NodeMetrics>
 }
 
 /// Loads a bounded list of databases. Also returns whether the list was truncated.
-async fn databases(calls: &Calls) -> Result<(Vec<Database>, bool), Status> {
+pub(crate) async fn databases(calls: &Calls) -> Result<(Vec<Database>, bool), Status> {
     let (mut all, mut page_token) = (Vec::new(), String::new());
     loop {
         let request = ListDatabasesRequest { page_size: PAGE_SIZE, page_token };

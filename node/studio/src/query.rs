@@ -24,10 +24,7 @@ use rookery_proto::database::v1::CollectionStatistics;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use self::{
-    form::{Command, Form},
-    results::Results,
-};
+use self::{form::Form, results::Results};
 use super::{
     answer::{self, Answer, ErrorPage},
     contract::Contract,
@@ -60,7 +57,6 @@ struct Page {
     frame: Frame,
     rights: Rights,
     form: Form,
-    databases: Vec<String>,
     collections: Vec<CollectionStatistics>,
     results: Option<Results>,
     failure: Option<Failure>,
@@ -88,17 +84,15 @@ async fn open(visit: Visit, headers: HeaderMap, Query(form): Query<Form>) -> Ans
 async fn submit(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let form = form.normalized();
     let is_incomplete = form.db.is_empty() || form.query.trim().is_empty();
-    let outcome = match is_incomplete || form.command == Command::Edit {
+    let outcome = match is_incomplete {
         true => Ok(None),
         false => Results::load(&visit.calls, &form).await.map(Some),
     };
     render(visit, form, outcome).await
 }
 
-async fn render(visit: Visit, mut form: Form, outcome: Result<Option<Results>, Status>) -> Answer {
+async fn render(visit: Visit, form: Form, outcome: Result<Option<Results>, Status>) -> Answer {
     let Visit { calls, frame } = visit;
-    let databases = schema::databases(&calls, &mut form.db).await;
-    let databases = databases.map_err(ErrorPage::before_change(&frame))?;
     let rights = match form.db.is_empty() {
         true => Rights::none(),
         false => Rights::on(&calls, &frame, &form.db).await?,
@@ -114,7 +108,7 @@ async fn render(visit: Visit, mut form: Form, outcome: Result<Option<Results>, S
             (answer::as_http(status.code()).0, None, Some(Failure::new(&status, &form.query)))
         }
     };
-    let page = Page { frame, rights, form, databases, collections, results, failure };
+    let page = Page { frame, rights, form, collections, results, failure };
     Ok(answer::page_with(code, &page))
 }
 

@@ -1,12 +1,20 @@
-//! The user's permissions on one database. Pages use them to decide which buttons to enable.
+//! The user's permissions on the server or on one database. Pages use them to decide which buttons to enable.
 
 use std::collections::BTreeMap;
 
-use rookery_proto::security::v1::ExplainRequest;
+use rookery_proto::security::v1::{ExplainRequest, Explanation};
+use tonic::Status;
 
 use super::{answer::ErrorPage, contract::Calls, visit::Frame};
 
-/// The operations on one database, and whether the user may perform them.
+/// Returns the user's permissions on the server, and on `database` unless it is empty.
+pub(crate) async fn explain(calls: &Calls, database: &str) -> Result<Vec<Explanation>, Status> {
+    let request = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
+    Ok(calls.trust().explain(request).await?.into_inner().explanations)
+}
+
+/// The operations on the server or on one database, and whether the user may perform them.
+#[derive(Clone, Default)]
 pub(crate) struct Rights(BTreeMap<String, Option<String>>);
 
 impl Rights {
@@ -17,15 +25,20 @@ impl Rights {
         frame: &Frame,
         database: &str,
     ) -> Result<Self, Box<ErrorPage>> {
-        let request = ExplainRequest { database: database.to_owned(), ..ExplainRequest::default() };
-        let response =
-            calls.trust().explain(request).await.map_err(ErrorPage::before_change(frame))?;
-        let of_database =
-            response.into_inner().explanations.into_iter().filter(|it| it.scope == "database");
-        Ok(Self::of(of_database.map(|it| {
-            let why = format!("Needs {}; you have {} (rule {}).", it.required, it.have, it.rule);
-            (it.operation, (!it.allowed).then_some(why))
-        })))
+        if let Some(rights) = frame.rights_on(database) {
+            return Ok(rights.clone());
+        }
+        let explanations =
+            explain(calls, database).await.map_err(ErrorPage::before_change(frame))?;
+        Ok(Self::in_scope(&explanations, "database"))
+    }
+
+    /// Returns the permissions in a scope, which is `server` or `database`.
+    pub(crate) fn in_scope(explanations: &[Explanation], scope: &str) -> Self {
+        Self::of(explanations.iter().filter(|it| it.scope == scope).map(|it| {
+            let why = || format!("Needs {}; you have {} (rule {}).", it.required, it.have, it.rule);
+            (it.operation.clone(), (!it.allowed).then(why))
+        }))
     }
 
     /// Returns an empty permission set, for pages without a database.
@@ -35,11 +48,11 @@ impl Rights {
     }
 
     /// Builds the permission set from operations, each with a reason if it is denied.
-    fn of(rights: impl Iterator<Item = (String, Option<String>)>) -> Self {
+    pub(crate) fn of(rights: impl Iterator<Item = (String, Option<String>)>) -> Self {
         Self(rights.collect())
     }
 
-    /// Returns whether this is an operation on a database, rather than on the server.
+    /// Returns whether the operation is in this set, allowed or not.
     #[must_use]
     pub(crate) fn contains(&self, operation: &str) -> bool {
         self.0.contains_key(operation)

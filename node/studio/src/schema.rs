@@ -1,20 +1,20 @@
-//! The names that the query and index pages suggest: databases, collections, and the fields of sampled documents.
+//! The names that the query and index pages suggest: collections, and the fields of sampled documents.
 
 use std::collections::BTreeSet;
 
 use axum::{extract::Query, http::header, response::IntoResponse as _};
 use rookery_proto::{
-    database::v1::{CollectionStatistics, GetDatabaseStatisticsRequest, ListDatabasesRequest},
+    database::v1::{CollectionStatistics, GetDatabaseStatisticsRequest},
     document::v1::ListDocumentsRequest,
 };
 use serde::Deserialize;
 use serde_json::Value;
-use tonic::{Request, Status};
+use tonic::Request;
 
 use super::{
     answer::{Answer, ErrorPage},
     contract::Calls,
-    databases::{PATIENCE, is_enabled},
+    databases::PATIENCE,
     visit::Visit,
 };
 use crate::limits;
@@ -22,24 +22,6 @@ use crate::limits;
 /// The words that need backticks when they are used as names.
 pub(crate) const RESERVED: &str = "from where group order select include limit offset as and or not in all between asc ascending \
                             desc descending true false null";
-
-/// Returns the databases for a dropdown. If `selected` is empty, sets it to the first enabled one.
-pub(crate) async fn databases(calls: &Calls, selected: &mut String) -> Result<Vec<String>, Status> {
-    let request = ListDatabasesRequest {
-        page_size: limits::STUDIO_SUGGESTED_NAMES_MAX,
-        page_token: String::new(),
-    };
-    let databases = calls.databases().list_databases(request).await?.into_inner().databases;
-    let first = databases.iter().find(|it| is_enabled(it.state)).or(databases.first());
-    if let Some(first) = first.filter(|_| selected.is_empty()) {
-        selected.clone_from(&first.name);
-    }
-    let mut names: Vec<String> = databases.into_iter().map(|it| it.name).collect();
-    if !selected.is_empty() && !names.iter().any(|name| name.eq_ignore_ascii_case(selected)) {
-        names.push(selected.clone());
-    }
-    Ok(names)
-}
 
 /// Returns the first collections of a database. Errors yield an empty list, because pages work without suggestions.
 pub(crate) async fn collections(calls: &Calls, database: &str) -> Vec<CollectionStatistics> {

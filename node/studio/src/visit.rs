@@ -9,7 +9,7 @@
 //! Users without access get a page with the reason, or are redirected to the login page. Every call that a handler
 //! makes checks the permissions again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use askama::Template;
 use axum::{
@@ -20,19 +20,22 @@ use axum::{
 use rookery_proto::{
     Reason,
     security::v1::{
-        ExplainRequest, GetSecondFactorStatusRequest, GetSecondFactorStatusResponse, WhoAmIRequest,
-        WhoAmIResponse,
+        GetSecondFactorStatusRequest, GetSecondFactorStatusResponse, WhoAmIRequest, WhoAmIResponse,
     },
 };
 use tonic::Status;
 
 use super::{
     answer,
-    areas::{self, Area, HOME},
     contract::{Calls, Contract},
-    log_in, notice,
+    log_in,
+    menu::Menu,
+    notice,
     refusal_page::{Refusal, is_known},
-    second_factor, words,
+    rights::Rights,
+    second_factor,
+    selection::Selection,
+    words,
 };
 
 /// Every page shows a warning when the user's certificate expires in fewer than this many days. `DAYS_LEFT_BAD` is the
@@ -66,22 +69,20 @@ pub struct Frame(Arc<Inner>);
 
 struct Inner {
     who: WhoAmIResponse,
-    rights: BTreeMap<String, Right>,
+    /// The permissions on the server.
+    rights: Rights,
+    selection: Selection,
     second_factor: GetSecondFactorStatusResponse,
     /// The render time, in milliseconds since the Unix epoch (UTC).
     now: i64,
     files: (String, String, String),
     path: String,
+    /// The URL of the menu entry that this page belongs to.
+    area: String,
     /// Whether this is a state-changing request.
     changes: bool,
     /// The success notice for the change that led to this page.
     notice: Option<String>,
-}
-
-/// Whether an operation is allowed, and if not, why.
-struct Right {
-    allowed: bool,
-    why_not: Option<String>,
 }
 
 impl Frame {
@@ -105,14 +106,15 @@ impl Frame {
     /// Returns a test frame for the user `who`, with permission for the operations in `may`.
     #[cfg(test)]
     fn of_one(changes: bool, who: WhoAmIResponse, may: &[&str]) -> Self {
-        let right = |name: &&str| ((*name).to_owned(), Right { allowed: true, why_not: None });
         Self(Arc::new(Inner {
             who,
-            rights: may.iter().map(right).collect(),
+            rights: Rights::of(may.iter().map(|name| ((*name).to_owned(), None))),
+            selection: Selection::default(),
             second_factor: GetSecondFactorStatusResponse::default(),
             now: now(),
             files: answer::files(),
             path: String::new(),
+            area: String::new(),
             changes,
             notice: None,
         }))
@@ -146,18 +148,25 @@ impl Frame {
     /// Returns whether the user may perform an operation. Unknown operations are not allowed.
     #[must_use]
     pub fn may(&self, operation: &str) -> bool {
-        self.0.rights.get(operation).is_some_and(|right| right.allowed)
+        self.0.rights.may(operation)
     }
 
     /// Returns why an operation is not allowed; `None` if it is.
     #[must_use]
     pub fn why_not(&self, operation: &str) -> Option<&str> {
-        self.0
-            .rights
-            .get(operation)
-            .map_or(Some("This node does not support the operation."), |right| {
-                right.why_not.as_deref()
-            })
+        self.0.rights.why_not(operation)
+    }
+
+    /// Returns the permissions on a database if it is the selected one, for which they are already loaded.
+    pub(crate) fn rights_on(&self, database: &str) -> Option<&Rights> {
+        let selection = &self.0.selection;
+        selection.database.eq_ignore_ascii_case(database).then_some(&selection.rights)
+    }
+
+    /// Returns `?db=NAME` for the selected database; empty without one. Forms append it to their URL, so that the
+    /// response has the same selection.
+    pub(crate) fn db_query(&self) -> String {
+        words::query(&[("db", &self.0.selection.database)])
     }
 
     /// Returns the state of the user's second factor, and whether one is required.
@@ -196,10 +205,10 @@ impl Frame {
         self.0.notice.as_deref()
     }
 
-    /// Returns the current section's landing page, where the user can check the result of a change.
+    /// Returns the page of the current menu entry, where the user can check the result of a change.
     #[must_use]
-    pub fn area(&self) -> &'static str {
-        log_in::area(&self.0.path)
+    pub fn area(&self) -> &str {
+        &self.0.area
     }
 
     /// Returns a new request ID (a UUID) for a form. Submitting the form repeatedly applies its change only once.
@@ -253,19 +262,9 @@ impl Frame {
         &self.0.files.2
     }
 
-    /// Returns the main menu entries.
-    #[must_use]
-    pub fn areas(&self) -> &'static [Area] {
-        &areas::AREAS
-    }
-
-    /// Returns whether this page belongs to the given menu section. Some pages, such as the second-factor page, are not
-    /// in any section.
-    #[must_use]
-    pub fn is_in(&self, area: &Area) -> bool {
-        let found = areas::of(&self.0.path);
-        found.is_some_and(|found| found.page == area.page)
-            && (area.begins != HOME || self.0.path == HOME)
+    /// Builds the main menu.
+    pub(crate) fn menu(&self) -> Menu {
+        Menu::new(&self.0.path, &self.0.selection, &self.0.rights)
     }
 }
 
@@ -293,8 +292,12 @@ impl FromRequestParts<Contract> for Visit {
 
     async fn from_request_parts(parts: &mut Parts, contract: &Contract) -> Result<Self, Response> {
         let Arrival { calls, who } = Arrival::from_request_parts(parts, contract).await?;
-        let rights = rights(&calls).await.map_err(|status| turned_away(parts, &status))?;
-        let frame = frame(&calls, who, rights, parts).await?;
+        let loaded = Selection::load(&calls, parts).await;
+        let (selection, rights) = loaded.map_err(|status| turned_away(parts, &status))?;
+        if let Some(redirect) = selection.redirect(parts) {
+            return Err(redirect);
+        }
+        let frame = frame(&calls, who, rights, selection, parts).await?;
         Ok(Self { calls, frame })
     }
 }
@@ -304,14 +307,15 @@ impl FromRequestParts<Contract> for EnrolmentVisit {
 
     async fn from_request_parts(parts: &mut Parts, contract: &Contract) -> Result<Self, Response> {
         let Arrival { calls, who } = Arrival::from_request_parts(parts, contract).await?;
-        let rights = match rights(&calls).await {
-            Ok(rights) => rights,
+        let loaded = Selection::load(&calls, parts).await;
+        let (selection, rights) = match loaded {
+            Ok(loaded) => loaded,
             Err(status) if answer::reason(&status) == Reason::SecondFactorNotEnrolled => {
-                BTreeMap::new()
+                (Selection::default(), Rights::none())
             }
             Err(status) => return Err(turned_away(parts, &status)),
         };
-        let frame = frame(&calls, who, rights, parts).await?;
+        let frame = frame(&calls, who, rights, selection, parts).await?;
         Ok(Self(Visit { calls, frame }))
     }
 }
@@ -325,16 +329,6 @@ fn turned_away(parts: &Parts, status: &Status) -> Response {
     }
 }
 
-async fn rights(calls: &Calls) -> Result<BTreeMap<String, Right>, Status> {
-    let explained = calls.trust().explain(ExplainRequest::default()).await?.into_inner();
-    let rights = explained.explanations.into_iter().map(|explanation| {
-        let why_not = (!explanation.allowed)
-            .then(|| why_not(&explanation.rule, &explanation.required, &explanation.have));
-        (explanation.operation, Right { allowed: explanation.allowed, why_not })
-    });
-    Ok(rights.collect())
-}
-
 async fn second_factor_status(calls: &Calls) -> Result<GetSecondFactorStatusResponse, Status> {
     let request = GetSecondFactorStatusRequest {};
     Ok(calls.second_factor().get_second_factor_status(request).await?.into_inner())
@@ -343,7 +337,8 @@ async fn second_factor_status(calls: &Calls) -> Result<GetSecondFactorStatusResp
 async fn frame(
     calls: &Calls,
     who: WhoAmIResponse,
-    rights: BTreeMap<String, Right>,
+    rights: Rights,
+    selection: Selection,
     parts: &Parts,
 ) -> Result<Frame, Response> {
     let second_factor = second_factor_status(calls).await;
@@ -351,17 +346,15 @@ async fn frame(
     Ok(Frame(Arc::new(Inner {
         who,
         rights,
+        selection,
         second_factor,
         now: now(),
         files: answer::files(),
         path: parts.uri.path().to_owned(),
+        area: log_in::area(&parts.uri),
         changes: asks_for_a_change(&parts.method),
         notice: notice::read(&parts.headers),
     })))
-}
-
-fn why_not(rule: &str, required: &str, have: &str) -> String {
-    format!("Needs {required}; you have {have} (rule {rule}).")
 }
 
 /// Returns the wall-clock time, only for display text such as "in 3 days". Decisions use the registry's timestamps.

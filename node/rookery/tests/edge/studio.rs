@@ -2,6 +2,7 @@
 //! with a second factor.
 
 mod certificates;
+mod navigation;
 
 use rookery_edge::second_factor;
 use rookery_proto::security::v1::{self as security, Clearance};
@@ -15,6 +16,8 @@ struct Browser {
     cookie: Option<String>,
     /// Cookie holding the notice to show on the next page.
     notice: Option<String>,
+    /// Cookie holding the selected database.
+    database: Option<String>,
 }
 
 /// The response to a request.
@@ -52,7 +55,7 @@ impl Reply {
 
 impl Browser {
     async fn of(fixture: &Fixture, who: Option<&TlsIdentity>) -> Self {
-        Self { client: fixture.connect(who).await, cookie: None, notice: None }
+        Self { client: fixture.connect(who).await, cookie: None, notice: None, database: None }
     }
 
     async fn get(&mut self, path: &str) -> Reply {
@@ -76,7 +79,7 @@ impl Browser {
         for (name, value) in with {
             request = request.header(*name, *value);
         }
-        for cookie in self.cookie.iter().chain(&self.notice) {
+        for cookie in self.cookie.iter().chain(&self.notice).chain(&self.database) {
             request = request.header("cookie", cookie);
         }
         let body = tonic::body::Body::new(Full::new(Bytes::copy_from_slice(body.as_bytes())));
@@ -86,9 +89,10 @@ impl Browser {
             let set = set.to_str().unwrap();
             let kept = set.split(';').next().unwrap().to_owned();
             let kept = (!set.contains("Max-Age=0")).then_some(kept);
-            match set.starts_with("__Host-rookery-notice=") {
-                true => self.notice = kept,
-                false => self.cookie = kept,
+            match set.split('=').next() {
+                Some("__Host-rookery-notice") => self.notice = kept,
+                Some("__Host-rookery-database") => self.database = kept,
+                _ => self.cookie = kept,
             }
         }
         let body = body.collect().await.unwrap().to_bytes();

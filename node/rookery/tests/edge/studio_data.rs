@@ -230,7 +230,7 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
     database.check(
         200,
         &["</b>document</div>", "Needs Operator clearance", "B2.54a"],
-        &["<form class=\"inline\" method=\"post\" action=\"/studio/database/access\""],
+        &["<form class=\"inline\" method=\"post\" action=\"/studio/database/access"],
     );
     let list = reader.get("/studio/documents?db=sales").await;
     list.check(
@@ -242,7 +242,7 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
     page.check(
         200,
         &["readonly", "(rule B2.4a)", "(rule B2.4c)"],
-        &["action=\"/studio/document/delete\""],
+        &["action=\"/studio/document/delete"],
     );
 
     // Actions that the page does not offer are also refused if a forged form requests them.
@@ -270,8 +270,8 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
     ] {
         reader.get(path).await.check(403, &["Not allowed"], &[]);
     }
-    // The page is still shown, so that the user can select another database.
-    reader.get("/studio/documents?db=wages").await.check(403, &["sales</option>"], &["Export"]);
+    // The switcher still offers the other databases.
+    reader.get("/studio/documents?db=wages").await.check(403, &[">sales</a>"], &["Export"]);
     root.get("/studio/document?db=sales&id=a").await.check(200, &["&#34;n&#34;: 1"], &[]);
 }
 
@@ -488,7 +488,7 @@ async fn a_database_is_created_disabled_and_deleted_by_its_typed_name() {
         &[],
     );
     root.get("/studio/documents?db=sales").await.check(409, &["is disabled"], &[]);
-    root.get("/studio/documents").await.check(200, &["selected>new"], &["is disabled"]);
+    assert_eq!(root.get("/studio/documents").await.location, "/studio/documents?db=new");
     root.get("/studio").await.check(200, &["<b>2</b>", "databases, 1 disabled"], &[]);
     root.post("/studio/database/state", &[("db", "sales"), ("to", "enabled")]).await.check(
         303,

@@ -285,7 +285,6 @@ function enhanceQueryPage() {
     queryForm.querySelector(".main-action")?.click();
     sessionStorage.setItem(CARET_KEY, area.selectionStart);
   });
-  queryForm.elements.db.addEventListener("change", () => document.querySelector("#switch-database").click());
   for (const form of document.querySelectorAll("#query-form, #results")) form.addEventListener("submit", chooseMethod);
   for (const menu of document.querySelectorAll(".menu")) closeOnDismissal(menu);
   // Blocks with child elements contain marks for invisible characters, which must be kept.

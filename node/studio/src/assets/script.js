@@ -28,7 +28,7 @@ for (const form of document.querySelectorAll("form[data-apply]")) {
 // "/" focuses the search field.
 document.addEventListener("keydown", (event) => {
   const typing = event.target.closest("input, textarea, select");
-  const search = document.querySelector("input[type=search]");
+  const search = document.querySelector("main input[type=search]");
   if (event.key === "/" && !typing && search) {
     event.preventDefault();
     search.focus();

@@ -50,10 +50,7 @@ pub(crate) async fn disable_form(visit: Visit, Query(document): Query<DatabaseQu
         consequences.push(format!("This affects {users}."));
     }
     Ok(answer::page(&Confirm {
-        above: vec![
-            ("/studio/databases".to_owned(), "Databases".to_owned()),
-            (path(&name), name.clone()),
-        ],
+        above: vec![(path(&name), name.clone())],
         title: format!("Disable {name}"),
         consequences,
         error: None,

@@ -95,10 +95,7 @@ impl Form {
     fn confirmation(self, frame: Frame, path: &'static str, consequences: Vec<String>) -> Confirm {
         Confirm {
             frame,
-            above: vec![
-                ("/studio/databases".to_owned(), "Databases".to_owned()),
-                (super::path(&self.db), self.db.clone()),
-            ],
+            above: vec![(super::path(&self.db), self.db.clone())],
             title: format!("Change the settings of {}", self.db),
             consequences,
             error: None,

@@ -61,14 +61,6 @@ impl Show {
         format!("/studio/database/disable{}", words::query(&[("db", &self.it.name)]))
     }
 
-    fn settings(&self) -> String {
-        format!("/studio/database/revisions{}", words::query(&[("db", &self.it.name)]))
-    }
-
-    fn documents(&self) -> String {
-        super::documents_path(&self.it.name)
-    }
-
     fn grant(&self) -> String {
         format!("/studio/database/grant{}", words::query(&[("db", &self.it.name)]))
     }

@@ -7,9 +7,7 @@ use axum::{
     response::IntoResponse as _,
 };
 use rookery_proto::{
-    database::v1::{
-        Database, GetDatabaseStatisticsRequest, GetDatabaseStatisticsResponse, ListDatabasesRequest,
-    },
+    database::v1::{GetDatabaseStatisticsRequest, GetDatabaseStatisticsResponse},
     document::v1::{Document, ListDocumentsResponse},
 };
 use sha2::{Digest as _, Sha256};
@@ -19,15 +17,13 @@ use super::{columns, pages::PageRequest};
 use crate::{
     answer::{self, Answer, ErrorPage},
     contract::Calls,
-    databases::{PATIENCE, is_enabled},
+    databases::PATIENCE,
     invisible_characters::{self, Piece},
     rights::Rights,
     visit::{Frame, Visit},
     words,
 };
 
-/// Maximum number of databases in the dropdown.
-const DATABASES_MAX: u32 = 200;
 /// Maximum number of collections that the page lists.
 const COLLECTIONS_MAX: u32 = 12;
 /// Maximum number of characters in a table cell. The document page shows the full value.
@@ -41,7 +37,6 @@ struct List {
     frame: Frame,
     rights: Rights,
     request: PageRequest,
-    databases: Vec<String>,
     counted: Option<Totals>,
     columns: Vec<Column>,
     rows: Vec<Row>,
@@ -97,19 +92,8 @@ struct Collection {
 /// `GET /studio/documents`.
 pub(crate) async fn page(visit: Visit, Query(requested): Query<PageRequest>) -> Answer {
     let Visit { calls, frame } = visit;
-    let mut requested = requested.of_one_database();
-    let request = ListDatabasesRequest { page_size: DATABASES_MAX, page_token: String::new() };
-    let found = calls.databases().list_databases(request).await.map_err(ErrorPage::on(&frame))?;
-    let databases = found.into_inner().databases;
     if requested.db.is_empty() {
-        requested.db = first(&databases).unwrap_or_default();
-    }
-    let mut databases: Vec<String> = databases.into_iter().map(|it| it.name).collect();
-    if requested.db.is_empty() {
-        return Ok(answer::page(&List::empty(frame, requested, databases)));
-    }
-    if !databases.iter().any(|it| it.eq_ignore_ascii_case(&requested.db)) {
-        databases.push(requested.db.clone());
+        return Ok(answer::page(&List::empty(frame, requested)));
     }
     let rights = Rights::on(&calls, &frame, &requested.db).await?;
     let listing = async { calls.documents().list_documents(requested.request()).await };
@@ -135,7 +119,6 @@ pub(crate) async fn page(visit: Visit, Query(requested): Query<PageRequest>) -> 
         frame,
         rights,
         request: requested,
-        databases,
         counted,
         export,
         error,
@@ -144,12 +127,11 @@ pub(crate) async fn page(visit: Visit, Query(requested): Query<PageRequest>) -> 
 }
 
 impl List {
-    fn empty(frame: Frame, request: PageRequest, databases: Vec<String>) -> Self {
+    fn empty(frame: Frame, request: PageRequest) -> Self {
         Self {
             frame,
             rights: Rights::none(),
             request,
-            databases,
             counted: None,
             columns: Vec::new(),
             rows: Vec::new(),
@@ -158,12 +140,6 @@ impl List {
             error: None,
         }
     }
-}
-
-/// Returns the database to show if none was requested: the first enabled one, otherwise the first one.
-fn first(databases: &[Database]) -> Option<String> {
-    let enabled = databases.iter().find(|it| is_enabled(it.state));
-    enabled.or(databases.first()).map(|it| it.name.clone())
 }
 
 /// Returns the statistics, or `None` if the user may not see them or the call fails or takes too long. The page works

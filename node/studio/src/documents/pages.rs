@@ -35,20 +35,9 @@ pub(crate) struct PageRequest {
     pub back: String,
     /// For an export: the digest of the displayed rows.
     pub rows: String,
-    /// The database to which the submitted filters belong; empty if no form was submitted.
-    pub of: String,
 }
 
 impl PageRequest {
-    /// Clears the filters and columns if the user has switched to a different database.
-    #[must_use]
-    pub(crate) fn of_one_database(self) -> Self {
-        match self.of.is_empty() || self.of.eq_ignore_ascii_case(&self.db) {
-            true => self,
-            false => Self { db: self.db, ..Self::default() },
-        }
-    }
-
     /// Builds a link to another page of results, keeping the current filters and columns.
     fn at(&self, path: &str, page: &str, back: &str, rows: &str) -> String {
         let pairs = [
@@ -179,18 +168,6 @@ mod tests {
                 |it: &str| if it.starts_with('&') { format!("{HERE}{it}") } else { it.to_owned() };
             assert_eq!(request.next(next), full(expected_next), "{page} {back}");
             assert_eq!(request.previous(), full(expected_previous), "{page} {back}");
-        }
-    }
-
-    #[test]
-    fn switching_databases_resets_the_filters() {
-        for (of, kept) in [("", true), ("sales", true), ("SALES", true), ("stock", false)] {
-            let (collection, columns) = ("C".to_owned(), "name".to_owned());
-            let request =
-                PageRequest { collection, columns, of: of.to_owned(), ..page_request("t1", ".") };
-            let request = request.of_one_database();
-            assert_eq!((request.db.as_str(), request.is_filtered()), ("sales", kept), "{of}");
-            assert_eq!(request.page.is_empty(), !kept, "{of}");
         }
     }
 

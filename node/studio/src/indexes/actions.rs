@@ -103,8 +103,8 @@ pub(super) async fn confirm(visit: Visit, Query(form): Query<Form>) -> Answer {
     }
     Ok(answer::page(&Confirm {
         above: vec![
-            (path("", ""), "Indexes".to_owned()),
-            (path(&db, ""), db.clone()),
+            (crate::databases::path(&db), db.clone()),
+            (path(&db, ""), "Indexes".to_owned()),
             (path(&db, &name), name.clone()),
         ],
         title: format!("{} {name}", action.label()),

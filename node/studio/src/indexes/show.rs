@@ -10,7 +10,6 @@ use crate::{
     contract::Calls,
     documents, limits, query,
     rights::Rights,
-    schema,
     visit::{Frame, Visit},
     words,
 };
@@ -21,7 +20,6 @@ struct List {
     frame: Frame,
     rights: Rights,
     db: String,
-    databases: Vec<String>,
     rows: Vec<Row>,
     error: Option<String>,
 }
@@ -47,10 +45,8 @@ struct Details {
 /// `GET /studio/indexes`.
 pub(super) async fn list(visit: Visit, Query(selection): Query<Selection>) -> Answer {
     let Visit { calls, frame } = visit;
-    let Selection { mut db, poll, .. } = selection;
-    let databases = schema::databases(&calls, &mut db).await.map_err(ErrorPage::on(&frame))?;
-    let mut page =
-        List { frame, rights: Rights::none(), db, databases, rows: Vec::new(), error: None };
+    let Selection { db, poll, .. } = selection;
+    let mut page = List { frame, rights: Rights::none(), db, rows: Vec::new(), error: None };
     if page.db.is_empty() {
         return Ok(answer::page(&page));
     }
@@ -206,7 +202,6 @@ mod tests {
             frame: Frame::for_tests(),
             rights: Rights::none(),
             db: "sales".to_owned(),
-            databases: Vec::new(),
             rows: rows(&[IndexState::Ready, IndexState::Building, IndexState::Removing].map(index)),
             error: None,
         };

@@ -11,8 +11,6 @@ use crate::limits;
 pub(super) enum Command {
     #[default]
     Run,
-    /// Shows the editor without running the query.
-    Edit,
     Explain,
     Table,
     Json,
@@ -56,7 +54,7 @@ impl Form {
         self.query = self.query.replace("\r\n", "\n");
         self.parameters = self.parameters.trim().replace("\r\n", "\n");
         match self.command {
-            Command::Run | Command::Edit | Command::Explain | Command::First => self.pages.clear(),
+            Command::Run | Command::Explain | Command::First => self.pages.clear(),
             Command::Table => self.json = false,
             Command::Json => self.json = true,
             Command::Previous => self.pages.truncate(self.pages.rfind(',').unwrap_or(0)),
