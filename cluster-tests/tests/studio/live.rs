@@ -24,6 +24,7 @@ async fn live_pages_update_without_a_reload() -> Result<()> {
     let mut world = World::start().await?;
     let mut album = Album::new("live")?;
     let admin = world.browser("cluster-admin").await?;
+    overview_refreshes(&world, &admin).await.context("overview")?;
     follows_the_audit_log(&mut world, &admin, &mut album).await.context("audit")?;
     watches_a_replacement(&mut world, &admin, &mut album).await.context("server certificate")?;
     changes_roles(&world, &admin, &mut album).await.context("roles")?;
@@ -32,6 +33,13 @@ async fn live_pages_update_without_a_reload() -> Result<()> {
     admin.close().await?;
     println!("screenshots: {}", album.folder().display());
     world.cluster.finish().await
+}
+
+/// The database is created after the page has loaded, so only a refresh can show it.
+async fn overview_refreshes(world: &World, admin: &Browser) -> Result<()> {
+    admin.goto(&world.url(0, "/studio")).await?;
+    world.cluster.admin(0)?.create_database("latecomer", 3).await?;
+    admin.shows("main", "latecomer").await.map(drop)
 }
 
 /// Replaces `EventSource` with a class whose streams fail immediately, as if the server had refused them.
