@@ -34,6 +34,7 @@ const AREAS: &[&str] = &[
     "operation",
     "peer",
     "security",
+    "task",
 ];
 /// The options that this build script reads. They are not part of the descriptors for clients.
 const OPTIONS: &str = "rookery/options/v1/options.proto";

@@ -33,6 +33,7 @@ area!(monitoring);
 area!(operation);
 area!(peer);
 area!(security);
+area!(task);
 
 mod client_configuration;
 pub mod codec;

@@ -91,6 +91,7 @@ reasons! {
         NoNextMasterKey = "NO_NEXT_MASTER_KEY",
         OperationCancelled = "OPERATION_CANCELLED",
         OperationInterrupted = "OPERATION_INTERRUPTED",
+        OutboundNotAllowed = "OUTBOUND_NOT_ALLOWED",
         PatchFailed = "PATCH_FAILED",
         PatchTestFailed = "PATCH_TEST_FAILED",
         RenewalRefused = "RENEWAL_REFUSED",
@@ -154,6 +155,8 @@ reasons! {
         CertificateUnknown = "CERTIFICATE_UNKNOWN",
     }
     Unavailable {
+        DestinationRefused = "DESTINATION_REFUSED",
+        DestinationUnreachable = "DESTINATION_UNREACHABLE",
         ExportInterrupted = "EXPORT_INTERRUPTED",
         JoinInterrupted = "JOIN_INTERRUPTED",
         QueryInterrupted = "QUERY_INTERRUPTED",

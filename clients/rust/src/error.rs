@@ -301,6 +301,10 @@ impl Attempt {
             Code::FailedPrecondition if failure.reason == Reason::NotFormed => {
                 Self::Passive(failure)
             }
+            // The node is fine. Retries would only repeat a failed login at the destination.
+            Code::Unavailable if failure.reason.starts_with("DESTINATION_") => {
+                Self::Answered(failure)
+            }
             Code::Unavailable => Self::Busy(failure),
             Code::ResourceExhausted if failure.retry_after.is_some() => Self::Busy(failure),
             Code::DeadlineExceeded | Code::Cancelled => Self::Lost(failure),
@@ -516,6 +520,14 @@ mod tests {
         check(Code::DeadlineExceeded, "", "timeout");
         check(Code::Unimplemented, "", "server");
         check(Code::Internal, "INTERNAL", "server");
+    }
+
+    #[test]
+    fn failures_of_a_destination_are_not_retried() {
+        for reason in [Reason::DestinationRefused, Reason::DestinationUnreachable] {
+            let attempt = Attempt::of(&status(Code::Unavailable, reason.as_str(), &[]));
+            assert!(matches!(attempt, Attempt::Answered(_)), "{reason}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
 mod conflicts;
+mod connections;
 mod documents;
 mod exchange;
 mod files;
@@ -128,6 +129,7 @@ fn rows() -> Vec<Row> {
         add(documents::DOCUMENTS, "BatchWrite", kind, Sales(Access::ReadWrite));
     }
     conflicts::add_rows(&mut add);
+    connections::add_rows(&mut add);
     for method in exchange::METHODS {
         add(exchange::SERVICE, method, "sales", Operator);
         add(exchange::SERVICE, method, "missing", Operator);
@@ -275,6 +277,9 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         return Ok(message);
     }
     if let Some(message) = groups::message(method) {
+        return Ok(message);
+    }
+    if let Some(message) = connections::message(method) {
         return Ok(message);
     }
     if let Some(message) = conflicts::message(method, row.variant) {

@@ -5,6 +5,7 @@
 pub mod clock;
 pub mod config;
 pub mod cpu;
+pub mod destination;
 pub mod duration;
 pub mod fault;
 #[cfg(any(test, feature = "testing"))]

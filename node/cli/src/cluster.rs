@@ -1,5 +1,6 @@
 //! `rookery cluster`: nodes, groups, joining and leaving.
 
+mod outbound;
 pub(super) mod status;
 
 use std::time::Duration;
@@ -34,6 +35,11 @@ pub(super) enum Verb {
     /// Manage join tokens
     #[command(subcommand)]
     JoinToken(JoinToken),
+    /// Manage the destinations outside the cluster to which nodes may connect
+    #[command(subcommand)]
+    Outbound(outbound::Verb),
+    /// Show the product and the certificate of another server
+    RemoteBuild(outbound::RemoteBuild),
     /// Remove a node and revoke its certificate
     Remove {
         /// Node name or ID
@@ -105,6 +111,8 @@ impl Verb {
             }
             Self::Bootstrap(bootstrap) => bootstrap.run(session).await,
             Self::JoinToken(verb) => verb.run(session).await,
+            Self::Outbound(verb) => verb.run(session).await,
+            Self::RemoteBuild(remote) => remote.run(session).await,
             Self::Remove { node } => {
                 let client = session.client()?;
                 let (node_id, name) = node_of(&client, &node).await?;

@@ -2,7 +2,7 @@
 //!
 //! 1. Create keys and configuration as `init` does, using free loopback ports.
 //! 2. Start the nodes as child processes, each in its own process group.
-//! 3. Wait until every node is ready.
+//! 3. Wait until every node is ready. In a new playground, allow outbound connections to this machine.
 //! 4. Import the administrator's context and print example commands.
 //! 5. Report nodes that exit, and restart them on SIGUSR1.
 //! 6. On Ctrl-C or SIGTERM, stop all nodes. Then delete the context and the temporary folder, unless `--keep` is set.
@@ -17,7 +17,10 @@ use std::{
 
 use clap::Args;
 use rookery_base::config::{self, Overrides};
-use rookery_client::admin;
+use rookery_client::{
+    Client, Context, admin,
+    proto::security::v1::{ChangeOutboundRulesRequest, OutboundRule},
+};
 use tokio::{
     process::{Child, Command},
     signal::unix::{Signal, SignalKind, signal},
@@ -114,6 +117,8 @@ impl Dev {
         running: &mut Vec<NodeProcess>,
         imported: &mut bool,
     ) -> Result<()> {
+        let package = folder.join("admin/admin.zip");
+        let is_new = !package.exists();
         let names = prepared(folder, self.nodes)?;
         for name in &names {
             running.push(spawn(name, &folder.join(name))?);
@@ -121,13 +126,27 @@ impl Dev {
         for node in running.iter_mut() {
             ready(node).await?;
         }
-        let package = folder.join("admin/admin.zip");
         let bytes = fs::read(&package).map_err(|e| CommandError::file(&package, &e))?;
+        if is_new {
+            allow_loopback(&bytes).await?;
+        }
         store.import(&bytes, Some(CONTEXT), true)?;
         *imported = true;
         store.set_current(CONTEXT)?;
         print(session, running, folder)
     }
+}
+
+/// Allows the nodes to connect to servers on this machine, such as a local S3 server.
+async fn allow_loopback(package: &[u8]) -> Result<()> {
+    let allow = ["localhost:*", "127.0.0.0/8:*", "[::1]:*"].map(|destination| OutboundRule {
+        destination: destination.to_owned(),
+        internal: true,
+        plaintext: true,
+    });
+    let request = ChangeOutboundRulesRequest { allow: allow.to_vec(), ..Default::default() };
+    Client::new(&Context::from_package(package)?)?.change_outbound_rules(request).await?;
+    Ok(())
 }
 
 /// Creates the playground's files if they are missing. Returns the names of its nodes.

@@ -256,6 +256,12 @@ fn remedy(error: &rookery_client::Error) -> Option<String> {
             "rookery db settings with --tombstones-kept or --prune-early"
         }
         Reason::ChangeUnderWay => &format!("rookery operation list {}", metadata("database")?),
+        Reason::OutboundNotAllowed => &format!(
+            "rookery cluster outbound allow {}{}{}",
+            metadata("destination")?,
+            if metadata("internal")? == "true" { " --internal" } else { "" },
+            if metadata("plaintext")? == "true" { " --plaintext" } else { "" }
+        ),
         Reason::SourceInUse => &format!(
             "rookery conflict accept-source DATABASE {} {}",
             metadata("source")?,

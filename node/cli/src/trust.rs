@@ -38,7 +38,7 @@ pub(super) enum Verb {
 pub(super) enum Policy {
     /// Show the policy
     Show,
-    /// Replace the policy; omitted options are reset to their defaults
+    /// Replace the policy, except for the outbound rules; omitted options are reset to their defaults
     Set {
         /// How renewed certificates are registered
         #[arg(long, value_enum, default_value = "explicit")]
@@ -182,6 +182,7 @@ impl Policy {
                         .map(i32::from)
                         .collect(),
                     etag: String::new(),
+                    outbound_rules: Vec::new(),
                 };
                 let request = proto::SetSecurityPolicyRequest {
                     policy: Some(policy),

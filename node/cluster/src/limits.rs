@@ -54,6 +54,11 @@ pub const JOIN_TOKEN_ID_BYTES_MAX: usize = 64;
 /// Maximum size of an encrypted cluster secret, in bytes.
 pub const SEALED_SECRET_BYTES_MAX: usize = 256;
 
+// Limits on outbound connections.
+
+/// Maximum number of outbound rules.
+pub const OUTBOUND_RULES_MAX: usize = 100;
+
 // Limits on managing whole databases.
 
 /// How long a deleted database can be kept, in seconds.

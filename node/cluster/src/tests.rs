@@ -3,6 +3,7 @@
 
 mod client_configuration;
 mod deleted_databases;
+mod outbound;
 mod own_node;
 mod second_factor;
 mod server_certificates;

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `trust` | the state, as part of the registry |
 //! | `policy` | commands: set the policy, declare well-known admins |
+//! | `outbound` | the command that changes the outbound rules |
 //! | `renewal` | the command that registers a renewed certificate, and the tombstones that forbid it |
 //! | `uses` | node commands: last use of certificates, expiry notices |
 //! | `owner` | the command for local administration by the owner of a node's files |
@@ -11,6 +12,7 @@
 //! **Invariant:** a last-use update does not change the registry's revision, because it affects neither etags nor
 //! authorization.
 
+mod outbound;
 mod owner;
 mod policy;
 pub(super) mod renewal;
@@ -25,6 +27,7 @@ use rookery_pki::certificates::KeyDigest;
 use rookery_proto::log::v1::{
     SecurityPolicyRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
 };
+use rookery_proto::security::v1::OutboundRule;
 use rookery_state::{
     results::Error,
     storage::{Read, Space},
@@ -73,6 +76,8 @@ pub struct SecurityPolicy {
     pub renewal_for_cluster_admin: bool,
     /// Clearances that require a second factor, weakest first.
     pub second_factor_required_for: Vec<Clearance>,
+    /// The destinations outside the cluster to which nodes may connect.
+    pub outbound_rules: Vec<OutboundRule>,
     /// Log index of the last change; 0 if the policy was never set.
     pub revision: u64,
 }
@@ -91,6 +96,7 @@ impl TryFrom<SecurityPolicyRecord> for SecurityPolicy {
             second_factor_required_for: clearances
                 .collect::<Result<_, _>>()
                 .map_err(|e| corrupt(e.to_string()))?,
+            outbound_rules: record.outbound_rules,
             revision: record.revision,
         })
     }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use rookery_base::{
     clock::Clock,
-    config::{Config, Formation},
+    config::{Config, Formation, Listen},
     jobs::Jobs,
     names::{DatabaseId, NodeId, Thumbprint, Timestamp},
 };
@@ -127,6 +127,12 @@ impl LocalNode {
     #[must_use]
     pub fn audit_changes(&self) -> watch::Receiver<u64> {
         self.audit_changes.subscribe()
+    }
+
+    /// Returns the addresses on which this node listens.
+    #[must_use]
+    pub fn listen_addresses(&self) -> &Listen {
+        &self.config.listen
     }
 
     /// Returns whether this node's disk has too little space for ordinary writes.

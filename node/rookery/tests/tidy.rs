@@ -169,6 +169,40 @@ fn crates_without_unsafe_code_forbid_it() {
 }
 
 #[test]
+fn only_the_outbound_crate_connects_outside_the_cluster() {
+    const CONNECTING: &[&str] = &[
+        "TcpStream::connect",
+        "TcpSocket",
+        "UdpSocket",
+        "lookup_host",
+        "ToSocketAddrs",
+        "transport::Endpoint",
+        "Endpoint::from",
+        "hyper::client",
+        "client::conn",
+        "client::legacy",
+        "object_store",
+        "reqwest",
+    ];
+    /// Files that listen, or that reach only members of the cluster.
+    const INSIDE: &[&str] = &[
+        "edge/src/listener.rs",
+        "raft/src/connection.rs",
+        "services/src/background/connections.rs",
+    ];
+    let mut connecting = Vec::new();
+    for (path, text) in sources() {
+        // The command line is a client, and runs with the permissions of its user.
+        let is_exempt = path.starts_with("outbound") || path.starts_with("cli") || is_test(&path);
+        let code = code(&text);
+        if !is_exempt && CONNECTING.iter().any(|word| code.contains(word)) {
+            connecting.push(path.to_str().unwrap().to_owned());
+        }
+    }
+    assert_eq!(connecting, INSIDE, "connect to other servers through the outbound crate");
+}
+
+#[test]
 fn every_file_has_a_module_comment() {
     for (path, text) in sources() {
         assert!(text.starts_with("//!"), "{}: begins without a `//!` line", path.display());

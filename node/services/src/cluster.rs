@@ -13,12 +13,12 @@ use rookery_edge::{
 use rookery_proto::{
     cluster::v1::{
         CreateJoinTokenRequest, CreateJoinTokenResponse, DatabasePlacement, DemoteNodeRequest,
-        DemoteNodeResponse, GetStatusRequest, GetStatusResponse, GetTopologyRequest,
-        GetTopologyResponse, JoinRequest, JoinResponse, JoinToken as JoinTokenMessage,
-        ListJoinTokensRequest, ListJoinTokensResponse, Node, PromoteNodeRequest,
-        PromoteNodeResponse, RemoveNodeRequest, RemoveNodeResponse, RevokeJoinTokenRequest,
-        RevokeJoinTokenResponse, TransferLeaderRequest, TransferLeaderResponse,
-        TriggerSnapshotRequest, TriggerSnapshotResponse,
+        DemoteNodeResponse, GetRemoteBuildRequest, GetRemoteBuildResponse, GetStatusRequest,
+        GetStatusResponse, GetTopologyRequest, GetTopologyResponse, JoinRequest, JoinResponse,
+        JoinToken as JoinTokenMessage, ListJoinTokensRequest, ListJoinTokensResponse, Node,
+        PromoteNodeRequest, PromoteNodeResponse, RemoveNodeRequest, RemoveNodeResponse,
+        RevokeJoinTokenRequest, RevokeJoinTokenResponse, TransferLeaderRequest,
+        TransferLeaderResponse, TriggerSnapshotRequest, TriggerSnapshotResponse,
     },
     log::v1::{self as log, cluster_command::Command},
     peer::v1::leader_call::Action,
@@ -162,6 +162,13 @@ impl Service {
         let remove = log::RemoveNode { node_id: request.node_id };
         propose(&self.0, permit, &context, id, Command::RemoveNode(remove)).await?;
         Ok(RemoveNodeResponse {})
+    }
+
+    pub(crate) async fn get_remote_build(
+        &self,
+        call: Call<GetRemoteBuildRequest>,
+    ) -> Result<GetRemoteBuildResponse, Status> {
+        crate::outbound::remote_build(&self.0, call).await
     }
 
     pub(crate) async fn promote_node(

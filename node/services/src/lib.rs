@@ -55,6 +55,7 @@ pub mod limits;
 mod monitoring;
 pub mod node_keys;
 mod operation;
+pub mod outbound;
 mod parse;
 mod revision;
 mod second_factor;

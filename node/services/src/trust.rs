@@ -12,10 +12,11 @@ use std::sync::Arc;
 use rookery_authz::ServerOperation;
 use rookery_edge::decision::Call;
 use rookery_proto::security::v1::{
-    ExplainRequest, ExplainResponse, GetSecurityPolicyRequest, GetSecurityPolicyResponse,
-    ListNotificationsRequest, ListNotificationsResponse, ListUnusedRequest, ListUnusedResponse,
-    ListWellKnownAdminsRequest, ListWellKnownAdminsResponse, SetSecurityPolicyRequest,
-    SetSecurityPolicyResponse, WhoMayRequest, WhoMayResponse,
+    ChangeOutboundRulesRequest, ChangeOutboundRulesResponse, ExplainRequest, ExplainResponse,
+    GetSecurityPolicyRequest, GetSecurityPolicyResponse, ListNotificationsRequest,
+    ListNotificationsResponse, ListUnusedRequest, ListUnusedResponse, ListWellKnownAdminsRequest,
+    ListWellKnownAdminsResponse, SetSecurityPolicyRequest, SetSecurityPolicyResponse,
+    WhoMayRequest, WhoMayResponse,
 };
 use tonic::Status;
 
@@ -76,6 +77,15 @@ impl Service {
         let Call { message: request, permit, context, .. } = call;
         let policy = policy::set(&self.0, permit, &context, request).await?;
         Ok(SetSecurityPolicyResponse { policy: Some(policy) })
+    }
+
+    pub(crate) async fn change_outbound_rules(
+        &self,
+        call: Call<ChangeOutboundRulesRequest>,
+    ) -> Result<ChangeOutboundRulesResponse, Status> {
+        let Call { message: request, permit, context, .. } = call;
+        let policy = policy::change_outbound_rules(&self.0, permit, &context, request).await?;
+        Ok(ChangeOutboundRulesResponse { policy: Some(policy) })
     }
 
     pub(crate) async fn list_notifications(

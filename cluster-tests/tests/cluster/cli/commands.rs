@@ -34,6 +34,10 @@ const ROWS: &str = r#"
 0 rookery cluster join-token create
 0 rookery cluster join-token list
 0 rookery cluster join-token revoke $(rookery cluster join-token list -o name | head -n 1)
+0 rookery cluster outbound allow a.example:443
+0 rookery cluster outbound list
+0 rookery cluster outbound remove a.example:443
+6 rookery cluster remote-build a.example:443
 0 rookery cluster demote n3
 0 rookery cluster promote n3
 0 rookery cluster transfer-leader n2

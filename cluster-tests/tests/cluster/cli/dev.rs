@@ -30,6 +30,7 @@ async fn lose_and_restart_a_node(folder: &Path, playground: u64) -> Result<()> {
         .await?;
     succeeds(folder, "test -f data/admin/admin.pfx && test -f data/admin/password.txt").await?;
     succeeds(folder, "rookery db create sales").await?;
+    succeeds(folder, "rookery cluster outbound list | grep localhost").await?;
     let nodes = std::fs::read_to_string(folder.join("out"))?;
     let first: serde_json::Value = serde_json::from_str(nodes.lines().next().context("no node")?)?;
     signal(first["pid"].as_u64().context("no PID")?, Signal::KILL)?;

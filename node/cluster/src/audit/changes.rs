@@ -105,7 +105,7 @@ fn target(command: &DynamicMessage) -> String {
     }
     match kind.as_str() {
         "ChangeServerCas" => return "server CAs".to_owned(),
-        "SetSecurityPolicy" => return "security policy".to_owned(),
+        "SetSecurityPolicy" | "ChangeOutboundRules" => return "security policy".to_owned(),
         other if other.ends_with("CertificateReplacement") => {
             return "server certificates".to_owned();
         }

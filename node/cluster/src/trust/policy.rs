@@ -46,7 +46,7 @@ impl Command for SetSecurityPolicy {
         Ok(())
     }
 
-    /// Replaces the whole policy.
+    /// Replaces the policy, but keeps its outbound rules.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let policy = self.policy.as_ref().ok_or_else(|| check::invalid("policy", "is missing"))?;
         let current = state.registry.trust.policy.revision;
@@ -55,7 +55,9 @@ impl Command for SetSecurityPolicy {
             let refused = refusal_at(Reason::Concurrency, "expected_revision", message);
             return Err(with(refused, "current_revision", current).into());
         }
-        let record = SecurityPolicyRecord { revision: state.entry.index, ..policy.clone() };
+        let outbound_rules = state.registry.policy().outbound_rules.clone();
+        let record =
+            SecurityPolicyRecord { revision: state.entry.index, outbound_rules, ..policy.clone() };
         let stored = trust_record::Record::Policy(record.clone());
         store_trust(state, TrustRecord { record: Some(stored) })?;
         Ok(cluster_outcome::Outcome::SecurityPolicy(record))
@@ -126,7 +128,10 @@ impl ApplyContext<'_, '_> {
     }
 }
 
-fn store_trust(state: &mut ApplyContext<'_, '_>, record: TrustRecord) -> Result<(), Error> {
+pub(super) fn store_trust(
+    state: &mut ApplyContext<'_, '_>,
+    record: TrustRecord,
+) -> Result<(), Error> {
     state.changed = true;
     records::put(state.overlay, &record)?;
     state.registry.trust.set(record)

@@ -4,7 +4,10 @@ use rookery_authz::{Clearance, Permit};
 use rookery_edge::{Edge, convert, decision::CallContext};
 use rookery_proto::{
     log::v1::{self as log, cluster_command::Command},
-    security::v1::{Renewal as RenewalNumber, SecurityPolicy, SetSecurityPolicyRequest},
+    security::v1::{
+        ChangeOutboundRulesRequest, Renewal as RenewalNumber, SecurityPolicy,
+        SetSecurityPolicyRequest,
+    },
 };
 use tonic::Status;
 
@@ -24,6 +27,7 @@ pub(super) fn shown(policy: &rookery_cluster::SecurityPolicy) -> SecurityPolicy 
             .iter()
             .map(|clearance| i32::from(*clearance))
             .collect(),
+        outbound_rules: policy.outbound_rules.clone(),
         etag: policy.revision.to_string(),
     }
 }
@@ -62,13 +66,29 @@ pub(super) async fn set(
         renewal: renewal(policy.renewal)?.number(),
         renewal_for_cluster_admin: policy.renewal_for_cluster_admin,
         second_factor_required_for: clearances(&policy.second_factor_required_for)?,
+        outbound_rules: Vec::new(),
         revision: 0,
     };
     let set = log::SetSecurityPolicy {
         policy: Some(record),
         expected_revision: parse::revision(&request.expected_etag)?,
     };
-    let outcome = propose(edge, permit, context, id, Command::SetSecurityPolicy(set)).await?;
+    new_policy(propose(edge, permit, context, id, Command::SetSecurityPolicy(set)).await?)
+}
+
+/// Adds and removes outbound rules.
+pub(super) async fn change_outbound_rules(
+    edge: &Edge,
+    permit: Permit,
+    context: &CallContext,
+    request: ChangeOutboundRulesRequest,
+) -> Result<SecurityPolicy, Status> {
+    let id = request_id(&request.request_id)?;
+    let change = log::ChangeOutboundRules { allow: request.allow, remove: request.remove };
+    new_policy(propose(edge, permit, context, id, Command::ChangeOutboundRules(change)).await?)
+}
+
+fn new_policy(outcome: log::cluster_outcome::Outcome) -> Result<SecurityPolicy, Status> {
     let log::cluster_outcome::Outcome::SecurityPolicy(record) = outcome else {
         return Err(unexpected_outcome());
     };
