@@ -18,6 +18,7 @@
 //! | [`writes`] | builders for the writes of a batch |
 //! | [`indexes`] | calls that manage indexes and run queries |
 //! | [`queries`] | generated queries, compared with a reference evaluator and with PostgreSQL |
+//! | [`s3`] | S3 servers with a bucket and a login |
 //! | [`contract`] | every RPC in the protobuf files, and calls with raw bytes |
 //! | [`workload`] | writers that record acknowledged writes and verify that none is lost |
 //! | [`disks`] | power cuts, disks that fail, fill up or stall, and damaged data folders |
@@ -70,6 +71,8 @@ pub mod ports;
 pub mod probes;
 #[cfg(feature = "queries")]
 pub mod queries;
+#[cfg(feature = "s3")]
+pub mod s3;
 pub mod scenario;
 pub mod wait;
 pub mod workload;

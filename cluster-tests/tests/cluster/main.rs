@@ -40,6 +40,7 @@ mod revocation_faults;
 mod revocation_history;
 mod revocation_table;
 mod rust_client;
+mod s3;
 mod second_factor;
 mod secret_files;
 mod server_certificates;

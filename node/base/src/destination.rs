@@ -2,6 +2,8 @@
 //!
 //! The state machine validates commands with these parsers, so what they accept is part of the log format.
 
+pub mod s3;
+
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},

@@ -20,6 +20,7 @@ mod connector;
 pub mod limits;
 mod policy;
 mod remote_build;
+pub mod s3;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -14,3 +14,32 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 pub const BUILD_BYTES_MAX: usize = 256 * 1024;
 /// Maximum length of the version of another server, in bytes.
 pub const VERSION_BYTES_MAX: usize = 64;
+
+// Limits on S3.
+
+/// Size of the first parts of an upload, in bytes.
+pub const SMALL_PART_BYTES: usize = 8 * 1024 * 1024;
+/// Number of parts of [`SMALL_PART_BYTES`].
+pub const SMALL_PARTS_MAX: usize = 1_000;
+/// Size of all later parts, in bytes. An upload holds one part in memory.
+pub const LARGE_PART_BYTES: usize = 64 * 1024 * 1024;
+/// Maximum number of parts, as defined by S3. An object can therefore have 570 GiB.
+pub const PARTS_MAX: usize = 10_000;
+/// Maximum length of the ETag of a part, in bytes.
+pub const ETAG_BYTES_MAX: usize = 256;
+/// Maximum length of an upload ID or a page token, in bytes.
+pub const TOKEN_BYTES_MAX: usize = 4_096;
+/// Maximum number of entries on one page of a list, as defined by S3.
+pub const PAGE_ENTRIES_MAX: usize = 1_000;
+/// Maximum number of pages of a list.
+pub const PAGES_MAX: usize = 100;
+/// Maximum size of a response that is not an object, in bytes.
+pub const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Timeout for a request, in addition to the time for its content at [`BYTES_PER_SECOND_MIN`].
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the request that joins the parts of an upload, which can take minutes.
+pub const COMPLETION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Minimum transfer rate. A slower destination counts as unreachable.
+pub const BYTES_PER_SECOND_MIN: u32 = 128 * 1024;
+/// Maximum number of retries of an idempotent request, or of a download that was cut.
+pub const RETRIES_MAX: usize = 3;

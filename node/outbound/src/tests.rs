@@ -16,14 +16,17 @@ use http::{Request, Response};
 use rookery_base::destination::Endpoint;
 use rookery_proto::{
     security::v1::OutboundRule,
-    task::v1::{TlsSettings, tls_settings::Trust},
+    task::v1::{S3Target, TlsSettings, tls_settings::Trust},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
 };
 
-use crate::{Bounds, Client, Connector, Denial, Error, Policy, remote_build};
+use crate::{
+    Bounds, Client, Connector, Denial, Error, Policy, limits, remote_build,
+    s3::{Bucket, Download},
+};
 
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(60), bytes_max: 1 << 16 };
 const LOOPBACK: &str = "127.0.0.0/8:* internal plaintext";
@@ -282,4 +285,66 @@ async fn remote_build_reports_ravendb_and_nothing_of_other_services() {
         let build = remote_build(connector(&[LOOPBACK], &[]), &destination, true).await;
         assert_eq!(build.map(|it| (it.version, it.build)), expected);
     }
+}
+
+fn bucket(server: &Server) -> Bucket {
+    let target = S3Target {
+        address: format!("127.0.0.1:{}", server.port),
+        bucket: "backups".to_owned(),
+        access_key_id: "key".to_owned(),
+        tls: Some(plaintext()),
+        ..S3Target::default()
+    };
+    Bucket::open(connector(&[LOOPBACK], &[]), &target, "secret").unwrap()
+}
+
+#[tokio::test]
+async fn hostile_s3_server_cannot_cause_a_panic_or_endless_work() {
+    let page = |token: &str| {
+        let token = format!("<NextContinuationToken>{token}</NextContinuationToken>");
+        response("200 OK", &format!("<ListBucketResult>{token}</ListBucketResult>"))
+    };
+    let huge = "x".repeat(70_000);
+    for head in [
+        page(&huge),
+        response("200 OK", "<html><body>an internal page</body></html>"),
+        response("403 Forbidden", "an internal page"),
+    ] {
+        let server = Server::start(&head, "").await;
+        assert_eq!(bucket(&server).list("").await, Err(Error::Unreachable));
+    }
+
+    let server = Server::start(&page("again"), "").await;
+    assert!(matches!(bucket(&server).list("").await, Err(Error::Invalid(_))));
+    assert_eq!(server.connections.load(SeqCst), limits::PAGES_MAX);
+
+    let root = "InitiateMultipartUploadResult";
+    let started = response("200 OK", &format!("<{root}><UploadId>{huge}</UploadId></{root}>"));
+    let server = Server::start(&started, "").await;
+    let mut upload = bucket(&server).upload("a").unwrap();
+    let part = vec![0; limits::SMALL_PART_BYTES];
+    assert_eq!(upload.write(&part).await, Err(Error::Unreachable));
+    assert!(matches!(upload.finish().await, Err(Error::Invalid(_))));
+
+    let endless = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\ntransfer-encoding: chunked\r\n\r\n";
+    let server = Server::start(endless, "9\r\n123456789\r\n").await;
+    let read = match bucket(&server).get("a").await {
+        Ok(mut download) => read_to_end(&mut download).await,
+        Err(error) => Err(error),
+    };
+    assert_eq!(read, Err(Error::Unreachable));
+}
+
+async fn read_to_end(download: &mut Download) -> Result<(), Error> {
+    while download.read().await?.is_some() {}
+    Ok(())
+}
+
+#[tokio::test]
+async fn names_cannot_lead_out_of_the_prefix() {
+    let server = Server::start(&response("200 OK", ""), "").await;
+    for name in ["", "/a", "../a", "a/../../b", "a//b", "a?acl", "a%2fb", "a b"] {
+        assert!(matches!(bucket(&server).delete(name).await, Err(Error::Invalid(_))), "{name}");
+    }
+    assert_eq!(server.connections.load(SeqCst), 0);
 }
