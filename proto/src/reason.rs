@@ -120,6 +120,7 @@ reasons! {
         AttachmentMismatch = "ATTACHMENT_MISMATCH",
         InvalidArgument = "INVALID_ARGUMENT",
         RequestIdReused = "REQUEST_ID_REUSED",
+        SecretRequired = "SECRET_REQUIRED",
     }
     NotFound {
         NotFound = "NOT_FOUND",
@@ -132,6 +133,7 @@ reasons! {
         ManageForbidden = "MANAGE_FORBIDDEN",
         NotAMember = "NOT_A_MEMBER",
         OwnCertificate = "OWN_CERTIFICATE",
+        PurposeNotAllowed = "PURPOSE_NOT_ALLOWED",
         SecondFactorWrongCode = "SECOND_FACTOR_WRONG_CODE",
         SetupOver = "SETUP_OVER",
         SourceInUse = "SOURCE_IN_USE",

@@ -116,6 +116,11 @@ impl Witness {
             record.database = escaped(&database.name);
             record.target = format!("database {}", record.database);
         }
+        if let Some((_, id)) = crate::database_operation(cluster)
+            && let Some(database) = registry.database_by_id(id)
+        {
+            record.database = escaped(&database.name);
+        }
         let is_unprivileged = Thumbprint::from_bytes(&command.author)
             .is_ok_and(|author| is_unprivileged(registry, &author, cluster));
         let trace = typed(cluster).map_or(Trace::Administrative, Command::trace);

@@ -4,7 +4,7 @@
 //! decide which commands it still writes when the disk is full. `apply` does not rely on them.
 
 use rookery_authz::{Clearance, DatabaseOperation, ServerOperation};
-use rookery_base::names::{DatabaseName, NodeId, Thumbprint};
+use rookery_base::names::{DatabaseId, DatabaseName, NodeId, Thumbprint};
 use rookery_proto::log::v1::{
     ClusterCommand, Refusal, SecondFactorRecord, cluster_command, cluster_outcome,
 };
@@ -59,6 +59,9 @@ pub fn is_unprivileged(registry: &Registry, author: &Thumbprint, command: &Clust
             action.database_id != 0 && !is_administrative(registry, Some(author), command)
         }
         Some(C::SetClientConfiguration(_)) => !is_administrative(registry, Some(author), command),
+        Some(C::PutConnectionString(_) | C::DeleteConnectionString(_)) => {
+            !is_administrative(registry, Some(author), command)
+        }
         Some(C::EnrolSecondFactor(enrol)) => own(&enrol.thumbprint),
         Some(C::RemoveSecondFactor(remove)) => own(&remove.thumbprint),
         _ => false,
@@ -91,6 +94,10 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
         }
         Some(C::DeleteDatabase(delete)) => database(&delete.name).is_some(),
         Some(C::DestroyDeletedDatabase(destroy)) => registry.kept_database(destroy.id).is_ok(),
+        Some(C::PutConnectionString(_)) => false,
+        Some(C::DeleteConnectionString(delete)) => {
+            registry.connection_string(DatabaseId(delete.database_id), &delete.name).is_some()
+        }
         // These records precede database commands that free space.
         Some(C::RecordAction(action)) => [
             DatabaseOperation::DeleteIndex.name(),

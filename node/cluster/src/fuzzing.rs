@@ -314,6 +314,10 @@ fn judge(command: &Command, applied: &Applied, before: StateView<'_>, after: Sta
         None => panic!("an unregistered caller ran {:?}", kind(cluster)),
         Some(Clearance::User) => {
             let own = matches!(cluster.command, Some(C::EndSession(_) | C::EnrolSecondFactor(_)))
+                || matches!(
+                    cluster.command,
+                    Some(C::PutConnectionString(_) | C::DeleteConnectionString(_))
+                )
                 || matches!(&cluster.command, Some(C::SetClientConfiguration(set)) if set.database_id != 0);
             assert!(own, "a User did {:?}", kind(cluster));
         }

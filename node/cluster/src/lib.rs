@@ -35,6 +35,7 @@ mod certificates;
 mod check;
 mod client_configuration;
 mod command;
+mod connection_strings;
 mod databases;
 mod deleted_databases;
 mod effect;
@@ -68,9 +69,9 @@ use rookery_proto::{
     Reason,
     log::v1::{
         Applied, AuditHead, CertificateRecord, CertificateReplacement, ClusterCommand,
-        ClusterOutcome, ClusterSecretRecord, ClusterSettings, Command as Envelope, DatabaseRecord,
-        Done, JoinTokenRecord, NodeRecord, Refusal, SecondFactorRecord, applied, cluster_outcome,
-        command as envelope,
+        ClusterOutcome, ClusterSecretRecord, ClusterSettings, Command as Envelope,
+        ConnectionStringRecord, DatabaseRecord, Done, JoinTokenRecord, NodeRecord, Refusal,
+        SecondFactorRecord, applied, cluster_outcome, command as envelope,
     },
     refusal::{refusal, with},
 };
@@ -87,6 +88,7 @@ pub use self::{
     },
     certificate::{Certificate, CertificateEntry},
     certificates::{confirmed, is_primary},
+    connection_strings::{check_connection_string, check_s3_target},
     effect::{idle_answer, is_administrative, is_unprivileged, revokes},
     groups::{
         placement::{Layout, Placement, change_operation},
@@ -274,6 +276,10 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
     records::all::<NodeRecord>(read, space, |record| registry.set_node(record))?;
     records::all::<CertificateReplacement>(read, space, |record| {
         registry.set_replacement(record);
+        Ok(())
+    })?;
+    records::all::<ConnectionStringRecord>(read, space, |record| {
+        registry.set_connection_string(record);
         Ok(())
     })?;
     trust::load(&mut registry, read, space)?;
@@ -469,6 +475,7 @@ impl ApplyContext<'_, '_> {
 
     fn forget_database(&mut self, name: &DatabaseName, id: u64) -> Result<(), Error> {
         self.changed = true;
+        self.forget_connection_strings(DatabaseId(id))?;
         records::delete::<DatabaseRecord>(self.overlay, &id.to_be_bytes())?;
         self.registry.remove_database(name, DatabaseId(id));
         Ok(())

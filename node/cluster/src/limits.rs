@@ -58,6 +58,14 @@ pub const SEALED_SECRET_BYTES_MAX: usize = 256;
 
 /// Maximum number of outbound rules.
 pub const OUTBOUND_RULES_MAX: usize = 100;
+/// Maximum number of connection strings of a database.
+pub const CONNECTION_STRINGS_MAX: usize = 100;
+/// Maximum length of the name of a connection string, in bytes.
+pub const CONNECTION_STRING_NAME_BYTES_MAX: usize = 64;
+/// Maximum size of the CAs of a target, in bytes.
+pub const TARGET_CA_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of the sealed secret of a connection string, in bytes.
+pub const SEALED_LOGIN_BYTES_MAX: usize = 2 * 1024;
 
 // Limits on managing whole databases.
 

@@ -18,6 +18,7 @@
 //! | `1f` key ID (8 bytes big endian) | `ClusterSecretRecord` |
 //! | `20` thumbprint (32 bytes) | `SecondFactorRecord` |
 //! | `2a` thumbprint (32 bytes) | `AuditSigner`; never deleted |
+//! | `34` database ID (8 bytes big endian), name | `ConnectionStringRecord` |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
 //! membership), `70` and `71` for [`rookery_state::results`].
@@ -27,8 +28,9 @@ use std::ops::{Bound, ControlFlow};
 use prost::Message;
 use rookery_proto::log::v1::{
     AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
-    CertificateReplacement, ClusterSecretRecord, ClusterSettings, DatabaseRecord, JoinTokenRecord,
-    NodeRecord, SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
+    CertificateReplacement, ClusterSecretRecord, ClusterSettings, ConnectionStringRecord,
+    DatabaseRecord, JoinTokenRecord, NodeRecord, SecondFactorRecord, TombstoneRecord, TrustRecord,
+    UseRecord, trust_record,
 };
 use rookery_state::{
     results::Error,
@@ -75,6 +77,7 @@ records! {
         None => Vec::new(), // No valid record has this key, so reading it fails.
     };
     CertificateReplacement 0x19 "server certificates" _this => Vec::new();
+    ConnectionStringRecord 0x34 "connection string" this => connection_string_id(this.database_id, &this.name);
     // Audit log.
     AuditRecord 0x1c "audit record" this => this.sequence.to_be_bytes().to_vec();
     AuditCheckpoint 0x1d "audit checkpoint" this => this.sequence.to_be_bytes().to_vec();
@@ -82,6 +85,16 @@ records! {
     AuditSigner 0x2a "audit signer" this => this.thumbprint.clone();
     ClusterSecretRecord 0x1f "cluster secret" this => this.key_id.to_be_bytes().to_vec();
     SecondFactorRecord 0x20 "second factor" this => this.thumbprint.clone();
+}
+
+pub(super) fn connection_string_id(database_id: u64, name: &str) -> Vec<u8> {
+    [database_id.to_be_bytes().as_slice(), name.as_bytes()].concat()
+}
+
+/// Returns the part of a key that the audit log shows before the name of the record.
+pub(super) fn shown_id(key: &[u8]) -> &[u8] {
+    let end = if key.first() == Some(&ConnectionStringRecord::PREFIX) { 9 } else { key.len() };
+    key.get(1..end).unwrap_or_default()
 }
 
 /// Returns the ID of the record that lists a node's well-known admins.

@@ -16,7 +16,9 @@ use rookery_proto::log::v1::{
 use rookery_state::results::Error;
 
 use crate::{
-    Certificate, limits,
+    Certificate,
+    connection_strings::ConnectionStrings,
+    limits,
     list::Entries,
     trust::{self, Trust},
 };
@@ -41,6 +43,7 @@ pub struct Registry {
     nodes: OrdMap<NodeId, Arc<NodeRecord>>,
     /// Several nodes may share a certificate.
     members_by_thumbprint: OrdMap<Thumbprint, OrdSet<NodeId>>,
+    pub(super) connection_strings: ConnectionStrings,
     replacement: Option<Arc<CertificateReplacement>>,
     pub(super) trust: Trust,
     /// Keyed by primary certificate, because all certificates in an entry share one second factor.

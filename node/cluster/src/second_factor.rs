@@ -158,7 +158,7 @@ impl Command for ForgetClusterSecret {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let record = cluster_secret(state.registry, self.key_id)?;
         let current = state.registry.current_cluster_secret();
-        let in_use = state.registry.second_factors().any(|factor| factor.key_id == self.key_id);
+        let in_use = state.registry.is_cluster_secret_used(self.key_id);
         if in_use || current.is_some_and(|current| current.key_id == record.key_id) {
             return Err(overtaken("this cluster secret is still in use").into());
         }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod client_configuration;
+mod connection_strings;
 mod deleted_databases;
 mod outbound;
 mod own_node;

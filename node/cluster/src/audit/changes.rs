@@ -183,7 +183,7 @@ fn label(what: &str, key: &[u8], record: Option<&DynamicMessage>) -> String {
     if let Some(node_id) = records::declaring_node(key) {
         return format!("well-known admins of node {node_id}");
     }
-    let id = match &key[1..] {
+    let id = match records::shown_id(key) {
         [] | [0] => String::new(),
         id => match <[u8; 8]>::try_from(id) {
             Ok(number) => u64::from_be_bytes(number).to_string(),
@@ -282,12 +282,14 @@ fn shown_message(message: &DynamicMessage) -> String {
     format!("{{{}}}", shown.join("; "))
 }
 
-/// Returns the name of a group change's kind or state. Older enums stay numbers, because their audit records must not
-/// change.
+/// Returns the name of a purpose, or of a group change's kind or state. Older enums stay numbers, because their audit
+/// records must not change.
 fn enum_word(field: &FieldDescriptor, number: i32) -> String {
     let kind = field.kind();
-    let named =
-        kind.as_enum().filter(|it| it.full_name().starts_with("rookery.log.v1.GroupChange"));
+    let named = kind.as_enum().filter(|it| {
+        let name = it.full_name();
+        name.starts_with("rookery.log.v1.GroupChange") || name == "rookery.task.v1.Purpose"
+    });
     let value = named.and_then(|it| it.get_value(number));
     let word = value.and_then(|it| Some(it.name().split_once('_')?.1.to_lowercase()));
     word.unwrap_or_else(|| number.to_string())

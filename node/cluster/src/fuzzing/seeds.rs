@@ -127,6 +127,38 @@ pub fn seeds() -> Vec<Vec<u8>> {
             (4, C::SetClientConfiguration(set))
         })),
         seed(&group_changes()),
+        seed(&connections()),
+    ]
+}
+
+fn connections() -> Vec<(u8, C)> {
+    use rookery_proto::{log::v1 as log, security::v1::OutboundRule, task::v1 as task};
+    let rule =
+        OutboundRule { destination: "10.0.0.0/8:*".into(), internal: true, plaintext: false };
+    let rules = log::ChangeOutboundRules { allow: vec![rule], remove: Vec::new() };
+    let sealed = vec![SealedFor { node_id: 1, sealed: vec![1; 90] }];
+    let s3 = task::S3Target {
+        address: "s3.example:443".into(),
+        bucket: "backups".into(),
+        access_key_id: "KEY".into(),
+        tls: Some(task::TlsSettings { trust: Some(task::tls_settings::Trust::PublicRoots(true)) }),
+        ..task::S3Target::default()
+    };
+    let put = log::PutConnectionString {
+        database_id: 1,
+        name: "a".into(),
+        purposes: vec![task::Purpose::Backup.into()],
+        target: Some(task::ConnectionTarget { kind: Some(task::connection_target::Kind::S3(s3)) }),
+        key_id: FIRST_REQUEST,
+        sealed: vec![3; 60],
+        expected_revision: 0,
+    };
+    let delete = log::DeleteConnectionString { database_id: 1, name: "a".into() };
+    vec![
+        (0, C::PutClusterSecret(PutClusterSecret { replaces: 0, sealed })),
+        (2, C::ChangeOutboundRules(rules)),
+        (4, C::PutConnectionString(put)),
+        (4, C::DeleteConnectionString(delete)),
     ]
 }
 

@@ -19,6 +19,7 @@ fn seeds_cover_administrative_commands() {
     println!("applied: {applied:?}\nrefused: {refused:?}");
     for kind in [
         "ChangeDatabaseGroup",
+        "ChangeOutboundRules",
         "CreateDatabase",
         "CreateJoinToken",
         "DeleteCertificate",
@@ -32,6 +33,7 @@ fn seeds_cover_administrative_commands() {
         "PurgeCertificates",
         "PutCertificate",
         "PutClusterSecret",
+        "PutConnectionString",
         "RegisterSealingKey",
         "RemoveNode",
         "RemoveSecondFactor",
