@@ -8,6 +8,7 @@ mod bad_input;
 mod certificates;
 mod cli;
 mod clocks;
+mod connections;
 mod costs;
 mod disk_space;
 mod document_features;

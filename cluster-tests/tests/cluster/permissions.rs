@@ -279,7 +279,7 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
     if let Some(message) = groups::message(method) {
         return Ok(message);
     }
-    if let Some(message) = connections::message(method) {
+    if let Some(message) = connections::message(method, row.variant) {
         return Ok(message);
     }
     if let Some(message) = conflicts::message(method, row.variant) {

@@ -118,10 +118,17 @@ impl Verb {
                 let (node_id, name) = node_of(&client, &node).await?;
                 let what = format!("node {name} from the cluster and revoke its certificate");
                 session.confirm(Action::Remove, &what)?;
-                client
-                    .remove_node(proto::RemoveNodeRequest { node_id, request_id: String::new() })
-                    .await?;
-                done(session, "removed", node_id, &name)
+                let request = proto::RemoveNodeRequest { node_id, request_id: String::new() };
+                let exposed = client.remove_node(request).await?.exposed_connection_strings;
+                if !exposed.is_empty() {
+                    super::message(
+                        "warning: the node may know the secrets of connection strings. Replace them; \
+                         `rookery connstr list DATABASE --exposed` shows which ones remain",
+                    );
+                }
+                let row =
+                    Row::new().with("node_id", node_id).with("name", name).with("removed", true);
+                session.out.one("name", &row.with("exposed_connection_strings", exposed))
             }
             Self::Promote { node } => {
                 let client = session.client()?;

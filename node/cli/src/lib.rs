@@ -18,6 +18,7 @@
 //! | `cluster`, `cert`, `cert_server`, `second_factor`, `db`, `doc`, `index` | commands that call the cluster's services |
 //! | `value`, `counter`, `revisions`, `expiration` | compare-exchange values, counters, and database settings |
 //! | `conflict`, `client_config` | conflicts between databases; the configuration of client libraries |
+//! | `connstr` | connection strings |
 //! | `operation` | long-running operations and their progress display |
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
 //! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
@@ -39,6 +40,7 @@ mod certificate_ref;
 mod client_config;
 mod cluster;
 mod conflict;
+mod connstr;
 mod contexts;
 mod counter;
 mod db;
@@ -192,6 +194,9 @@ enum Command {
     /// Inspect and resolve conflicts with documents from other databases
     #[command(subcommand)]
     Conflict(conflict::Verb),
+    /// Manage connection strings (addresses and logins of other servers)
+    #[command(subcommand)]
+    Connstr(connstr::Verb),
     /// Configure client libraries centrally
     #[command(subcommand)]
     ClientConfig(client_config::Verb),
@@ -299,6 +304,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Revisions(verb) => verb.run(&mut session).await,
         Command::Expiration(verb) => verb.run(&mut session).await,
         Command::Conflict(verb) => verb.run(&mut session).await,
+        Command::Connstr(verb) => verb.run(&mut session).await,
         Command::ClientConfig(verb) => verb.run(&mut session).await,
         Command::Operation(verb) => verb.run(&mut session).await,
         Command::Audit(verb) => verb.run(&mut session).await,

@@ -1,7 +1,7 @@
 //! The cluster secret: a key that all members share. It encrypts secrets in the replicated state.
 //!
 //! ```text
-//! sealed = version 1 (1 byte) ‖ nonce (24) ‖ ciphertext ‖ tag (16)        XChaCha20-Poly1305, random nonce
+//! sealed = version 1 (1 byte) ‖ nonce (24) ‖ ciphertext ‖ tag (16)        XChaCha20-Poly1305, random or derived nonce
 //! associated data = "rookery cluster secret" ‖ version ‖ key ID (8) ‖ owner (32) ‖ purpose (the rest)
 //! ```
 //!
@@ -9,7 +9,7 @@
 //! different encodings. The cluster secret itself is also in the replicated state, sealed for each member with that
 //! member's sealing key.
 
-use rookery_base::names::Thumbprint;
+use rookery_base::names::{RequestId, Thumbprint};
 use zeroize::Zeroizing;
 
 use super::{
@@ -61,6 +61,39 @@ impl ClusterSecret {
     pub fn seal(&self, purpose: &str, owner: &Thumbprint, content: &[u8]) -> Result<Vec<u8>> {
         let mut nonce = [0; NONCE_BYTES];
         random(&mut nonce)?;
+        self.seal_with(nonce, purpose, owner, content)
+    }
+
+    /// Same as [`ClusterSecret::seal`], but a retry of a request gets the same bytes, and so proposes the same command.
+    /// The nonce is derived from all inputs, so a reused request ID never repeats it for other content.
+    ///
+    /// # Errors
+    /// Fails only if the cipher refuses the size of the content.
+    pub fn seal_for_request(
+        &self,
+        request: RequestId,
+        purpose: &str,
+        owner: &Thumbprint,
+        content: &[u8],
+    ) -> Result<Vec<u8>> {
+        let bound = self.bound_to(purpose, owner);
+        let length = (bound.len() as u64).to_be_bytes();
+        let inputs: [&[u8]; 5] =
+            [b"rookery nonce v1", request.as_bytes(), &length, &bound, content];
+        let mut nonce = [0; NONCE_BYTES];
+        hkdf::Hkdf::<sha2::Sha256>::new(None, self.key.expose())
+            .expand_multi_info(&inputs, &mut nonce)
+            .expect("24 bytes is within the HKDF-SHA256 limit of 8,160");
+        self.seal_with(nonce, purpose, owner, content)
+    }
+
+    fn seal_with(
+        &self,
+        nonce: [u8; NONCE_BYTES],
+        purpose: &str,
+        owner: &Thumbprint,
+        content: &[u8],
+    ) -> Result<Vec<u8>> {
         let mut sealed = Vec::with_capacity(1 + NONCE_BYTES + content.len() + TAG_BYTES);
         sealed.push(VERSION);
         sealed.extend_from_slice(&nonce);
@@ -123,6 +156,22 @@ mod tests {
             altered[place] ^= 1;
             assert!(secret(3).open("totp", &alice, &altered).is_err(), "byte {place}");
             assert!(secret(3).open("totp", &alice, &sealed[..place]).is_err(), "{place} bytes");
+        }
+    }
+
+    #[test]
+    fn derived_nonce_repeats_only_if_all_inputs_do() {
+        let (id, alice) = (RequestId::random(), Thumbprint::of(b"alice"));
+        let sealed = secret(3).seal_for_request(id, "login", &alice, b"one").unwrap();
+        assert_eq!(secret(3).seal_for_request(id, "login", &alice, b"one").unwrap(), sealed);
+        assert_eq!(secret(3).open("login", &alice, &sealed).unwrap().as_slice(), b"one");
+        for other in [
+            secret(3).seal_for_request(RequestId::random(), "login", &alice, b"one"),
+            secret(3).seal_for_request(id, "logi", &alice, b"none"),
+            secret(3).seal_for_request(id, "login", &Thumbprint::of(b"bob"), b"one"),
+            secret(3).seal_for_request(id, "login", &alice, b"two"),
+        ] {
+            assert_ne!(other.unwrap()[..=NONCE_BYTES], sealed[..=NONCE_BYTES]);
         }
     }
 

@@ -161,7 +161,8 @@ impl Service {
         }
         let remove = log::RemoveNode { node_id: request.node_id };
         propose(&self.0, permit, &context, id, Command::RemoveNode(remove)).await?;
-        Ok(RemoveNodeResponse {})
+        let exposed = crate::connection_string::exposed(&self.0.consensus.local.registry());
+        Ok(RemoveNodeResponse { exposed_connection_strings: exposed })
     }
 
     pub(crate) async fn get_remote_build(

@@ -15,7 +15,8 @@
 //!
 //! **Invariant:** the plaintext secret exists only in the memory of members.
 
-use rookery_base::names::Thumbprint;
+use prost::Message as _;
+use rookery_base::names::{RequestId, Thumbprint};
 use rookery_cluster::Registry;
 use rookery_consensus::Consensus;
 use rookery_crypto::{ClusterSecret, SealingKey, SealingPublicKey};
@@ -23,9 +24,9 @@ use rookery_edge::convert;
 use rookery_proto::{
     Reason,
     log::v1::{
-        ClusterCommand, ClusterSecretRecord, ForgetClusterSecret, NodeRecord, PutClusterSecret,
-        ResealSecondFactor, SealClusterSecret, SealedFor, SecondFactorRecord,
-        cluster_command::Command,
+        ClusterCommand, ClusterSecretRecord, ConnectionStringRecord, ForgetClusterSecret,
+        NodeRecord, PutClusterSecret, ResealConnectionString, ResealSecondFactor,
+        SealClusterSecret, SealedFor, SecondFactorRecord, cluster_command::Command,
     },
 };
 use tokio::time::Instant;
@@ -38,7 +39,9 @@ use crate::limits;
 const PURPOSE: &str = "cluster secret";
 /// The purpose label used to encrypt second factors with the cluster secret.
 const SECOND_FACTOR: &str = "second factor";
-/// Maximum number of second factors that are re-encrypted in one round.
+/// The purpose label used to encrypt the secrets of connection strings.
+const LOGIN: &str = "connection string";
+/// Maximum number of second factors, and of connection strings, that are re-encrypted in one round.
 const RESEALED_AT_ONCE: usize = 64;
 
 /// Why this node cannot use the cluster secret.
@@ -61,7 +64,7 @@ impl From<Error> for Status {
             Error::NotSealedHere(_) => convert::Answer::new(
                 Code::Unavailable,
                 Reason::ClusterSecretMissing,
-                "This node joined recently and has not yet received the cluster secret that encrypts second factors. \
+                "This node joined recently and has not yet received the cluster secret that encrypts stored secrets. \
                  Retry, or use another node.",
             )
             .retry()
@@ -124,6 +127,33 @@ impl<'a> Secrets<'a> {
         content: &[u8],
     ) -> Result<Vec<u8>, Error> {
         Ok(secret.seal(SECOND_FACTOR, owner, content)?)
+    }
+
+    /// Decrypts the secret of a connection string.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if this node does not have the cluster secret, or if the record was changed.
+    pub(crate) fn open_login(
+        &self,
+        registry: &Registry,
+        record: &ConnectionStringRecord,
+    ) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let secret = registry.cluster_secret(record.key_id);
+        let secret = self.open(registry, secret.ok_or(Error::NotSealedHere(record.key_id))?)?;
+        Ok(secret.open(LOGIN, &login_owner(record), &record.sealed)?)
+    }
+
+    /// Encrypts the secret of a connection string. A retry of `request` gets the same bytes.
+    ///
+    /// # Errors
+    /// [`Error::Crypto`] if the encryption failed.
+    pub(crate) fn seal_login(
+        secret: &ClusterSecret,
+        record: &ConnectionStringRecord,
+        content: &[u8],
+        request: RequestId,
+    ) -> Result<Vec<u8>, Error> {
+        Ok(secret.seal_for_request(request, LOGIN, &login_owner(record), content)?)
     }
 
     fn open(
@@ -196,8 +226,7 @@ impl<'a> Secrets<'a> {
         }
         self.reseal(&registry, current, deadline).await?;
         let unused = |record: &&std::sync::Arc<ClusterSecretRecord>| {
-            record.key_id != current.key_id
-                && !registry.second_factors().any(|factor| factor.key_id == record.key_id)
+            record.key_id != current.key_id && !registry.is_cluster_secret_used(record.key_id)
         };
         for record in registry.cluster_secrets().filter(unused) {
             let forget = ForgetClusterSecret { key_id: record.key_id };
@@ -257,8 +286,40 @@ impl<'a> Secrets<'a> {
             };
             self.put(Command::ResealSecondFactor(reseal), deadline).await?;
         }
+        for record in outdated_logins(registry, current.key_id) {
+            let content = self.open_login(registry, record)?;
+            let secret = self.open(registry, current)?;
+            let reseal = ResealConnectionString {
+                database_id: record.database_id,
+                name: record.name.clone(),
+                secret_revision: record.secret_revision,
+                key_id: current.key_id,
+                sealed: Self::seal_login(&secret, record, &content, RequestId::random())?,
+            };
+            self.put(Command::ResealConnectionString(reseal), deadline).await?;
+        }
         Ok(())
     }
+}
+
+/// Returns the next connection strings whose secrets are sealed with an older cluster secret.
+fn outdated_logins(registry: &Registry, key_id: u64) -> Vec<&ConnectionStringRecord> {
+    if registry.cluster_secrets().count() == 1 {
+        return Vec::new();
+    }
+    let all = registry.all_connection_strings().map(|record| &**record);
+    all.filter(|it| !it.sealed.is_empty() && it.key_id != key_id).take(RESEALED_AT_ONCE).collect()
+}
+
+/// Returns the digest to which the secret of a connection string is bound: its database, its name and its target.
+fn login_owner(record: &ConnectionStringRecord) -> Thumbprint {
+    let bound = ConnectionStringRecord {
+        database_id: record.database_id,
+        name: record.name.clone(),
+        target: record.target.clone(),
+        ..ConnectionStringRecord::default()
+    };
+    Thumbprint::of(&bound.encode_to_vec())
 }
 
 fn owner(record: &SecondFactorRecord) -> Result<Thumbprint, Error> {
@@ -286,4 +347,41 @@ fn seal_to<'n>(
         Ok(SealedFor { node_id: node.id, sealed })
     });
     sealed.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use rookery_proto::task::v1::{ConnectionTarget, S3Target, connection_target::Kind};
+
+    use super::*;
+
+    #[test]
+    fn login_opens_only_for_its_database_name_and_target() {
+        let record = |database_id, name: &str, address: &str| {
+            let s3 = S3Target { address: address.to_owned(), ..S3Target::default() };
+            let target = Some(ConnectionTarget { kind: Some(Kind::S3(s3)) });
+            ConnectionStringRecord {
+                database_id,
+                name: name.to_owned(),
+                target,
+                ..Default::default()
+            }
+        };
+        let key = ClusterSecret::take(1, &Zeroizing::new(vec![7; 32])).unwrap();
+        let sealed =
+            Secrets::seal_login(&key, &record(1, "a", "s3:1"), b"x", RequestId::random()).unwrap();
+        for (record, expected) in [
+            (record(1, "a", "s3:1"), true),
+            (record(2, "a", "s3:1"), false),
+            (record(1, "b", "s3:1"), false),
+            (record(1, "a", "evil:1"), false),
+        ] {
+            assert_eq!(
+                key.open(LOGIN, &login_owner(&record), &sealed).is_ok(),
+                expected,
+                "{record:?}"
+            );
+        }
+    }
 }

@@ -43,6 +43,7 @@ mod client_configuration;
 mod cluster;
 mod cluster_secret;
 mod conflict;
+mod connection_string;
 mod contract;
 mod database;
 mod database_commands;

@@ -57,6 +57,13 @@ pub const PEER_ADDRESSES_INTERVAL: Duration = Duration::from_secs(30);
 /// Default lifetime of a join token.
 pub const JOIN_TOKEN_LIFE_DEFAULT: Duration = Duration::from_secs(3600);
 
+// Limits on connection strings.
+
+/// Maximum length of the secret of a connection string, in bytes.
+pub const LOGIN_SECRET_BYTES_MAX: usize = 1_024;
+/// Maximum number of exposed connection strings that the removal of a node lists.
+pub const EXPOSED_LISTED_MAX: usize = 1_000;
+
 // Limits on managing whole databases.
 
 /// How often the cluster leader looks for deleted databases whose keep time is over.

@@ -1,4 +1,6 @@
-//! Connects the registry to the `outbound` crate: the policy for a connection, and the refusal for a failed one.
+//! Connects the registry to the `outbound` crate: opens buckets, supplies the policy, and converts errors.
+//!
+//! This module reads the registry of this node, which may be stale. Callers authorize their work on a fresh one first.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -6,19 +8,91 @@ use rookery_authz::ServerOperation;
 use rookery_base::{
     config::host_and_port,
     destination::{Endpoint, Host},
-    names::Thumbprint,
+    names::{DatabaseId, Thumbprint},
 };
 use rookery_cluster::Registry;
 use rookery_consensus::Consensus;
 use rookery_edge::{Edge, convert, decision::Call};
-use rookery_outbound::{Connector, Denial, Error, Policy};
+use rookery_outbound::{Connector, Denial, Error, Policy, s3::Bucket};
 use rookery_proto::{
     Reason,
     cluster::v1::{GetRemoteBuildRequest, GetRemoteBuildResponse},
     log::v1::Refusal,
-    refusal::{refusal, with},
+    refusal::{refusal, refusal_at, with},
+    task::v1::{Purpose, S3Target, connection_target::Kind},
 };
 use tonic::Status;
+
+use crate::{
+    cluster_secret::{self, Secrets},
+    limits,
+};
+
+/// Opens the bucket of a stored connection string. Each of its requests checks again that the outbound rules allow the
+/// target, that the database is enabled, and that the connection string still has this target and purpose.
+///
+/// # Errors
+/// Those of [`Registry::usable_connection_string`], `OUTBOUND_NOT_ALLOWED`, or `CLUSTER_SECRET_MISSING` shortly after
+/// this node has joined.
+pub fn open_bucket(
+    edge: &Edge,
+    database: DatabaseId,
+    name: &str,
+    purpose: Purpose,
+) -> Result<Bucket, Refusal> {
+    let registry = edge.consensus.local.registry();
+    let record = registry.usable_connection_string(database, name, purpose)?;
+    let Some(Kind::S3(target)) = record.target.as_ref().and_then(|it| it.kind.as_ref()) else {
+        return Err(refusal(Reason::InvalidArgument, "the connection string has no S3 target"));
+    };
+    let secrets = Secrets::new(&edge.consensus, &edge.node.sealing);
+    let secret = secrets.open_login(&registry, record).map_err(unopened)?;
+    let opened = Arc::clone(record);
+    let connector = connector(&edge.consensus, move |registry| {
+        let current = registry.usable_connection_string(database, &opened.name, purpose);
+        current.is_ok_and(|current| current.target == opened.target)
+    });
+    Bucket::open(connector, target, &String::from_utf8_lossy(&secret)).map_err(refusal_of)
+}
+
+/// Opens a bucket with a login from a request. `path` is the field of the request that holds the target. Each request
+/// of the bucket checks the outbound rules again.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`, `LIMIT_EXCEEDED`, `SECRET_REQUIRED` or `OUTBOUND_NOT_ALLOWED`.
+pub fn open_bucket_with_login(
+    edge: &Edge,
+    path: &str,
+    target: &S3Target,
+    secret: &str,
+) -> Result<Bucket, Refusal> {
+    rookery_cluster::check_s3_target(path, target)?;
+    check_secret(secret)?;
+    Bucket::open(connector(&edge.consensus, |_| true), target, secret).map_err(refusal_of)
+}
+
+/// Validates the field `secret` of a request.
+pub(crate) fn check_secret(secret: &str) -> Result<(), Refusal> {
+    if secret.is_empty() {
+        return Err(refusal_at(Reason::SecretRequired, "secret", "the secret is missing"));
+    }
+    let most = limits::LOGIN_SECRET_BYTES_MAX;
+    if secret.len() > most || secret.contains(char::is_control) {
+        let why = format!("the secret must be one line of at most {most} bytes");
+        return Err(refusal_at(Reason::InvalidArgument, "secret", why));
+    }
+    Ok(())
+}
+
+fn unopened(error: cluster_secret::Error) -> Refusal {
+    if matches!(error, cluster_secret::Error::NotSealedHere(_)) {
+        let message =
+            "this node has not received the cluster secret yet; retry, or use another node";
+        return refusal(Reason::ClusterSecretMissing, message);
+    }
+    tracing::error!(%error, "cannot decrypt the secret of a connection string");
+    refusal(Reason::Internal, "the secret cannot be decrypted; store the connection string again")
+}
 
 /// Returns a connector that needs no outbound rule. Only for addresses that a Cluster Admin has set.
 #[must_use]
@@ -48,9 +122,10 @@ fn listeners(consensus: &Consensus, registry: &Registry) -> Vec<Endpoint> {
     let own = consensus.local.listen_addresses();
     let here = Host::Address(Ipv4Addr::LOCALHOST.into());
     let members = registry.nodes().filter_map(|node| host_and_port(&node.peer_address).ok());
-    members
-        .map(|(host, port)| (Host::Name(host.to_owned()), port)) // The resolver also accepts addresses.
-        .chain([(here, own.peer.port())])
+    // The resolver also accepts an address in place of a name.
+    let members = members.map(|(host, port)| (Host::Name(host.to_owned()), port));
+    std::iter::once((here, own.peer.port()))
+        .chain(members)
         .flat_map(|(host, peer)| {
             [peer, own.ops.port()].map(|port| Endpoint { host: host.clone(), port })
         })

@@ -107,6 +107,10 @@ const ROWS: &str = r#"
 5 rookery conflict show stock a
 5 rookery conflict resolve stock a --keep 1
 2 rookery conflict accept-source stock malformed aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
+0 echo secret | rookery connstr put stock a --s3 a.example:443/b --public-roots --user u --secret-file - --purpose backup
+0 rookery connstr list stock
+6 rookery connstr test stock a
+0 rookery connstr delete stock a --yes
 0 rookery client-config set --db stock --requests-per-unit 30
 0 rookery client-config show
 0 rookery db settings stock

@@ -8,6 +8,7 @@ mod change_feed;
 mod fixture;
 mod inspect;
 mod monitoring;
+mod outbound;
 mod queries;
 mod request_streams;
 mod rpcs;

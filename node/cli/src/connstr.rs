@@ -1,0 +1,221 @@
+//! `rookery connstr`: the connection strings of a database.
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use rookery_client::proto::task::v1::{
+    self as proto, Purpose, connection_target::Kind, tls_settings::Trust,
+};
+
+use super::{
+    Action, Column, CommandError, Result, Row, Session,
+    cert::read_bounded,
+    output::{column, wide},
+};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Verb {
+    /// Create a connection string, or replace one
+    Put(Box<Put>),
+    /// List the connection strings of a database
+    List {
+        /// Database name
+        database: String,
+        /// List only those whose secret a removed node may know
+        #[arg(long)]
+        exposed: bool,
+    },
+    /// Delete a connection string and its secret
+    Delete {
+        /// Database name
+        database: String,
+        /// Name of the connection string
+        name: String,
+    },
+    /// Log in with a connection string, from the connected node
+    Test {
+        /// Database name
+        database: String,
+        /// Name of the connection string
+        name: String,
+        /// Also check that the connection string allows this purpose
+        #[arg(long, value_enum)]
+        purpose: Option<PurposeArg>,
+    },
+}
+
+/// Arguments for `rookery connstr put`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("trust").required(true)))]
+pub(super) struct Put {
+    /// Database name
+    database: String,
+    /// Name of the connection string
+    name: String,
+    /// S3 server, bucket and optional folder
+    #[arg(long, value_name = "HOST:PORT/BUCKET[/PREFIX]")]
+    s3: String,
+    /// Region of the bucket [default: us-east-1]
+    #[arg(long)]
+    region: Option<String>,
+    /// Access key ID
+    #[arg(long)]
+    user: String,
+    /// File containing the secret access key (`-` for stdin); omit it to keep the stored one
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// What the connection string may be used for
+    #[arg(long, value_enum, value_delimiter = ',', required = true)]
+    purpose: Vec<PurposeArg>,
+    /// Verify the server with the CAs in this file
+    #[arg(long, value_name = "FILE", group = "trust")]
+    ca: Option<PathBuf>,
+    /// Accept only the server certificate with this thumbprint
+    #[arg(long, value_name = "THUMBPRINT", group = "trust")]
+    pin: Option<String>,
+    /// Verify the server with the public CAs
+    #[arg(long, group = "trust")]
+    public_roots: bool,
+    /// Connect without TLS; the outbound rule must allow it
+    #[arg(long, group = "trust")]
+    plaintext: bool,
+    /// Replace the connection string, which must have this revision
+    #[arg(long)]
+    revision: Option<u64>,
+}
+
+/// What a connection string may be used for
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(super) enum PurposeArg {
+    /// Write backups
+    Backup,
+    /// Read files for imports
+    Import,
+}
+
+impl From<PurposeArg> for i32 {
+    fn from(purpose: PurposeArg) -> Self {
+        Self::from(match purpose {
+            PurposeArg::Backup => Purpose::Backup,
+            PurposeArg::Import => Purpose::Import,
+        })
+    }
+}
+
+const COLUMNS: &[Column] = &[
+    column("name"),
+    column("target"),
+    column("purposes"),
+    column("secret_set"),
+    column("exposed"),
+    column("revision"),
+    wide("kind"),
+    wide("region"),
+    wide("user"),
+    wide("tls"),
+];
+
+impl Verb {
+    pub(super) async fn run(self, session: &mut Session) -> Result<()> {
+        let client = session.client()?;
+        match self {
+            Self::Put(put) => {
+                let request = put.request()?;
+                let revision = client.put_connection_string(request).await?.revision;
+                let row = Row::new().with("name", put.name).with("revision", revision);
+                session.out.one("name", &row)
+            }
+            Self::List { database, exposed } => {
+                let request =
+                    proto::ListConnectionStringsRequest { database, exposed_only: exposed };
+                let listed = client.list_connection_strings(request).await?.connection_strings;
+                let rows: Vec<Row> = listed.into_iter().map(list_row).collect();
+                session.out.list(COLUMNS, "name", &rows)
+            }
+            Self::Delete { database, name } => {
+                session
+                    .confirm(Action::Delete, &format!("connection string {name} of {database}"))?;
+                let row = Row::new().with("name", name.clone()).with("deleted", true);
+                let request_id = String::new();
+                let request = proto::DeleteConnectionStringRequest { database, name, request_id };
+                client.delete_connection_string(request).await?;
+                session.out.one("name", &row)
+            }
+            Self::Test { database, name, purpose } => {
+                let row = Row::new().with("name", name.clone()).with("connected", true);
+                let purpose = purpose.map_or(0, i32::from);
+                let request = proto::TestConnectionRequest { database, name, purpose };
+                let node = client.test_connection(request).await?.node;
+                session.out.one("name", &row.with("node", node))
+            }
+        }
+    }
+}
+
+impl Put {
+    fn request(&self) -> Result<proto::PutConnectionStringRequest> {
+        let location = self.s3.split_once('/').filter(|_| !self.s3.contains("://"));
+        let (address, path) = location.ok_or_else(|| {
+            CommandError::usage("--s3 must be HOST:PORT/BUCKET or HOST:PORT/BUCKET/PREFIX")
+        })?;
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let trust = match (&self.ca, &self.pin) {
+            (Some(file), _) => Trust::Ca(read_bounded(file)?.to_vec()),
+            (None, Some(pin)) => Trust::Pin(pin.clone()),
+            (None, None) if self.public_roots => Trust::PublicRoots(true),
+            (None, None) => Trust::Plaintext(self.plaintext),
+        };
+        let target = proto::S3Target {
+            address: address.to_owned(),
+            region: self.region.clone().unwrap_or_default(),
+            bucket: bucket.to_owned(),
+            prefix: prefix.trim_end_matches('/').to_owned(),
+            access_key_id: self.user.clone(),
+            tls: Some(proto::TlsSettings { trust: Some(trust) }),
+        };
+        Ok(proto::PutConnectionStringRequest {
+            database: self.database.clone(),
+            name: self.name.clone(),
+            purposes: self.purpose.iter().copied().map(i32::from).collect(),
+            target: Some(proto::ConnectionTarget { kind: Some(Kind::S3(target)) }),
+            secret: self.secret_file.as_deref().map(read_secret).transpose()?.unwrap_or_default(),
+            expected_revision: self.revision.unwrap_or_default(),
+            request_id: String::new(),
+        })
+    }
+}
+
+/// Refuses an empty file, because an empty secret would keep the stored one.
+fn read_secret(path: &Path) -> Result<String> {
+    let bytes = read_bounded(path)?;
+    match std::str::from_utf8(&bytes).map(|text| text.trim_end_matches(['\r', '\n'])) {
+        Ok("") | Err(_) => Err(CommandError::usage("the secret file is empty or not valid UTF-8")),
+        Ok(secret) => Ok(secret.to_owned()),
+    }
+}
+
+fn list_row(string: proto::ConnectionString) -> Row {
+    let purpose_name = |purpose: Purpose| {
+        purpose.as_str_name().trim_start_matches("PURPOSE_").to_lowercase().replace('_', "-")
+    };
+    let purposes: Vec<String> = string.purposes().map(purpose_name).collect();
+    let row = Row::new()
+        .with("name", string.name)
+        .with("purposes", purposes)
+        .with("secret_set", string.secret_set)
+        .with("exposed", string.exposed)
+        .with("revision", string.revision);
+    let Some(Kind::S3(s3)) = string.target.and_then(|target| target.kind) else { return row };
+    let tls = match s3.tls.and_then(|tls| tls.trust) {
+        Some(Trust::Ca(_)) => "ca".to_owned(),
+        Some(Trust::Pin(pin)) => format!("pin {pin}"),
+        Some(Trust::PublicRoots(_)) => "public-roots".to_owned(),
+        Some(Trust::Plaintext(_)) => "plaintext".to_owned(),
+        None => String::new(),
+    };
+    row.with("kind", "s3")
+        .with("target", format!("{}/{}/{}", s3.address, s3.bucket, s3.prefix).trim_end_matches('/'))
+        .with("region", s3.region)
+        .with("user", s3.access_key_id)
+        .with("tls", tls)
+}
