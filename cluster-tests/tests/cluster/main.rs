@@ -8,6 +8,7 @@ mod bad_input;
 mod certificates;
 mod cli;
 mod clocks;
+mod cluster_settings;
 mod connections;
 mod costs;
 mod disk_space;

@@ -4,6 +4,7 @@
 //! contains the expected rule, and the observed decisions must match it. The golden file is meant for
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
+mod cluster_settings;
 mod conflicts;
 mod connections;
 mod documents;
@@ -201,6 +202,9 @@ fn rows() -> Vec<Row> {
     add(CLUSTER, "DemoteNode", "missing", ClusterAdmin);
     add(CLUSTER, "TransferLeader", "missing", ClusterAdmin);
     add(CLUSTER, "TriggerSnapshot", "", ClusterAdmin);
+    for &(service, method, rule) in cluster_settings::ROWS {
+        add(service, method, "", rule);
+    }
     for method in [
         "ListServerCertificates",
         "ReplaceServerCertificates",
@@ -274,6 +278,9 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         return Ok(message);
     }
     if let Some(message) = maintenance::message(method, row.variant) {
+        return Ok(message);
+    }
+    if let Some(message) = cluster_settings::message(method) {
         return Ok(message);
     }
     if let Some(message) = groups::message(method) {

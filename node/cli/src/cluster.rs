@@ -1,5 +1,6 @@
 //! `rookery cluster`: nodes, groups, joining and leaving.
 
+mod observer;
 mod outbound;
 pub(super) mod status;
 
@@ -63,6 +64,9 @@ pub(super) enum Verb {
         #[arg(long, default_value = "cluster")]
         group: String,
     },
+    /// Show why replicas and tasks have moved, or suspend these decisions
+    #[command(subcommand)]
+    Observer(observer::Verb),
     /// Create a snapshot of a Raft group on the connected node
     Snapshot {
         /// Raft group: `cluster` or a database name
@@ -156,6 +160,7 @@ impl Verb {
                     Row::new().with("group", group).with("node_id", node_id).with("name", name);
                 session.out.one("name", &row)
             }
+            Self::Observer(verb) => verb.run(session).await,
             Self::Snapshot { group } => {
                 let request = proto::TriggerSnapshotRequest { group: group.clone() };
                 let made = session.client()?.trigger_snapshot(request).await?;

@@ -94,6 +94,7 @@ fn commands_in_the_documents_exist() {
         "README.md",
         "SECURITY.md",
         "docs/connections.md",
+        "docs/cluster-settings.md",
         "docs/documents.md",
         "docs/operations.md",
         "docs/performance.md",

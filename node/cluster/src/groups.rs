@@ -7,6 +7,7 @@
 //!
 //! **Invariant:** a member of the cluster holds a database until a membership without it has been committed.
 
+mod decisions;
 pub(super) mod placement;
 pub(super) mod plan;
 
@@ -168,7 +169,12 @@ impl Command for MaintainDatabase {
             return Err(refusal(Reason::Concurrency, message).into());
         }
         let now = state.entry.at.0;
-        match self.decision.ok_or_else(|| check::invalid("decision", "is required"))? {
+        let decision = self.decision.ok_or_else(|| check::invalid("decision", "is required"))?;
+        if decisions::is_made_by_observer(decision) {
+            state.require_active_observer()?;
+        }
+        let description = decisions::describe(state.registry, &record, decision);
+        match decision {
             Decision::AddNode(node) => {
                 let change = new_change(state, &record, Kind::Add, node)?;
                 record.changes.push(GroupChange { automatic: true, ..change });
@@ -202,6 +208,7 @@ impl Command for MaintainDatabase {
                 end(&mut record, State::Cancelled, now);
             }
         }
+        state.record_decision(&format!("database {}", record.name), &description, &self.reason)?;
         store_group(state, record)
     }
 }

@@ -45,6 +45,7 @@ mod groups;
 pub mod limits;
 pub mod list;
 mod nodes;
+mod observer;
 mod overwrite;
 mod own_node;
 mod purge;
@@ -94,6 +95,7 @@ pub use self::{
         placement::{Layout, Placement, change_operation},
         plan::NodeHealth,
     },
+    observer::list_decisions,
     registry::{Registry, lost_rights, to_disconnect},
     second_factor::{lock_left_ms, locked, may_manage, recovery_codes_left, used},
     server_certificates::{is_running, swap_reason},
@@ -283,6 +285,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
         Ok(())
     })?;
     trust::load(&mut registry, read, space)?;
+    observer::load(&mut registry, read, space)?;
     records::all::<SecondFactorRecord>(read, space, |record| registry.set_second_factor(record))?;
     records::all::<ClusterSecretRecord>(read, space, |record| {
         registry.set_cluster_secret(record);

@@ -84,6 +84,8 @@ pub const GROUP_REASON_BYTES_MAX: usize = 256;
 pub const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(15 * 60);
 /// How long a substitute may be unreachable before the cluster selects another one.
 pub const SUBSTITUTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of decisions that the observer log keeps.
+pub const DECISIONS_KEPT: u64 = 10_000;
 
 // Limits on client requests and responses.
 

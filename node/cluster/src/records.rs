@@ -19,6 +19,8 @@
 //! | `20` thumbprint (32 bytes) | `SecondFactorRecord` |
 //! | `2a` thumbprint (32 bytes) | `AuditSigner`; never deleted |
 //! | `34` database ID (8 bytes big endian), name | `ConnectionStringRecord` |
+//! | `36` inverted sequence (8 bytes big endian) | `DecisionRecord`; the newest comes first |
+//! | `37` | `ObserverRecord` |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
 //! membership), `70` and `71` for [`rookery_state::results`].
@@ -29,8 +31,8 @@ use prost::Message;
 use rookery_proto::log::v1::{
     AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
     CertificateReplacement, ClusterSecretRecord, ClusterSettings, ConnectionStringRecord,
-    DatabaseRecord, JoinTokenRecord, NodeRecord, SecondFactorRecord, TombstoneRecord, TrustRecord,
-    UseRecord, trust_record,
+    DatabaseRecord, DecisionRecord, JoinTokenRecord, NodeRecord, ObserverRecord,
+    SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
 };
 use rookery_state::{
     results::Error,
@@ -78,6 +80,8 @@ records! {
     };
     CertificateReplacement 0x19 "server certificates" _this => Vec::new();
     ConnectionStringRecord 0x34 "connection string" this => connection_string_id(this.database_id, &this.name);
+    DecisionRecord 0x36 "observer decision" this => decision_id(this.sequence).to_vec();
+    ObserverRecord 0x37 "observer" _this => Vec::new();
     // Audit log.
     AuditRecord 0x1c "audit record" this => this.sequence.to_be_bytes().to_vec();
     AuditCheckpoint 0x1d "audit checkpoint" this => this.sequence.to_be_bytes().to_vec();
@@ -95,6 +99,11 @@ pub(super) fn connection_string_id(database_id: u64, name: &str) -> Vec<u8> {
 pub(super) fn shown_id(key: &[u8]) -> &[u8] {
     let end = if key.first() == Some(&ConnectionStringRecord::PREFIX) { 9 } else { key.len() };
     key.get(1..end).unwrap_or_default()
+}
+
+/// Returns the ID of a decision. Later decisions have lower IDs, because scans only run forwards.
+pub(super) fn decision_id(sequence: u64) -> [u8; 8] {
+    (!sequence).to_be_bytes()
 }
 
 /// Returns the ID of the record that lists a node's well-known admins.

@@ -46,6 +46,7 @@ pub struct Registry {
     pub(super) connection_strings: ConnectionStrings,
     replacement: Option<Arc<CertificateReplacement>>,
     pub(super) trust: Trust,
+    pub(super) observer_suspended: bool,
     /// Keyed by primary certificate, because all certificates in an entry share one second factor.
     second_factors: OrdMap<Thumbprint, Arc<SecondFactorRecord>>,
     sessions_by_end: OrdSet<(Timestamp, Thumbprint)>,

@@ -326,6 +326,23 @@ impl Groups {
         Ok(group.state.read(rookery_cluster::join_tokens)?)
     }
 
+    /// Returns up to `count` decisions of the observer whose sequence number is at most `newest`, newest first.
+    ///
+    /// # Errors
+    /// Same as for [`Self::join_tokens`].
+    pub async fn observer_decisions(
+        &self,
+        _permit: &Permit,
+        newest: u64,
+        count: usize,
+        deadline: Instant,
+    ) -> Result<Vec<rookery_proto::log::v1::DecisionRecord>, Error> {
+        self.linearize_cluster(deadline).await?;
+        rookery_base::cpu::heavy_step().await;
+        let (read, space) = self.group(GroupId::CLUSTER)?.state.view();
+        Ok(rookery_cluster::list_decisions(&*read, space, newest, count)?)
+    }
+
     /// Returns whether this node leads the cluster group, as far as it knows.
     #[must_use]
     pub fn leads_cluster(&self) -> bool {

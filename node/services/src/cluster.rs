@@ -77,6 +77,7 @@ impl Service {
             nodes,
             under_replicated,
             databases: databases.collect(),
+            observer_suspended: context.registry.is_observer_suspended(),
         })
     }
 

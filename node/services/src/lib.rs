@@ -55,6 +55,7 @@ mod key;
 pub mod limits;
 mod monitoring;
 pub mod node_keys;
+mod observer;
 mod operation;
 pub mod outbound;
 mod parse;

@@ -41,6 +41,9 @@ const ROWS: &str = r#"
 0 rookery cluster demote n3
 0 rookery cluster promote n3
 0 rookery cluster transfer-leader n2
+0 rookery cluster observer suspend
+0 rookery cluster observer resume
+0 rookery cluster observer log
 0 rookery cluster snapshot
 5 rookery cluster remove n9
 0 rookery db create stock

@@ -67,6 +67,9 @@ pub(super) async fn run(
                 }
                 print(&mut session.out, &status, local)?;
                 status.nodes.iter().for_each(warn_of_expiry);
+                if status.observer_suspended {
+                    message(super::observer::SUSPENDED);
+                }
                 verdict(problems)
             }
             Err(error) => Err(error),

@@ -29,8 +29,8 @@ static CONTRACT: LazyLock<Option<DescriptorPool>> =
 /// already contains.
 const UNTOLD: &[&str] = &["revision", "registry_revision"];
 
-/// Key prefixes of the records that belong to the audit log itself.
-const OWN_KINDS: &[u8] = &[0x1c, 0x1d, 0x1e, 0x2a];
+/// Key prefixes of the records that belong to the audit log itself, or to the observer log.
+const OWN_KINDS: &[u8] = &[0x1c, 0x1d, 0x1e, 0x2a, 0x36];
 
 /// Byte fields that are shown in hex. They contain identifiers, never secrets.
 const SHOWN_BYTES: &[&str] = &[

@@ -22,11 +22,12 @@ impl Rebalancer {
         }
     }
 
-    /// Makes at most one decision, and returns whether it did. A new leader measures silence from its election.
+    /// Makes at most one decision, and returns whether it did. Silence is measured from the election of this leader,
+    /// or from the end of a suspension.
     async fn observe(&self, silent_since: &mut BTreeMap<u64, Instant>) -> Result<bool, Error> {
         let (cluster, registry) = (self.groups.group(GroupId::CLUSTER)?, self.local.registry());
         let previous = std::mem::take(silent_since);
-        if !cluster.is_leader() {
+        if !cluster.is_leader() || registry.is_observer_suspended() {
             return Ok(false);
         }
         let metrics = cluster.metrics();

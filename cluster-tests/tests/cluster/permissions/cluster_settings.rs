@@ -1,0 +1,16 @@
+//! Rows and requests for the settings of the whole cluster.
+
+use super::Rule::{self, ClusterAdmin, Operator};
+
+const OBSERVER: &str = "/rookery.cluster.v1.ObserverService/";
+
+pub(super) const ROWS: &[(&str, &str, Rule)] = &[
+    (OBSERVER, "ListDecisions", Operator),
+    (OBSERVER, "SuspendObserver", ClusterAdmin),
+    (OBSERVER, "ResumeObserver", ClusterAdmin),
+];
+
+/// Returns a request, or `None` if the method has no row here. Empty requests leave the default settings in force.
+pub(super) fn message(method: &str) -> Option<Vec<u8>> {
+    ROWS.iter().any(|(_, name, _)| *name == method).then(Vec::new)
+}
