@@ -1,5 +1,6 @@
 //! `rookery cluster`: nodes, groups, joining and leaving.
 
+mod elections;
 mod observer;
 mod outbound;
 pub(super) mod status;
@@ -64,6 +65,11 @@ pub(super) enum Verb {
         #[arg(long, default_value = "cluster")]
         group: String,
     },
+    /// Start an election with a node as the candidate; the group pauses until it has a leader again
+    Elect(elections::Elect),
+    /// Show or change the election timeout of all nodes
+    #[command(subcommand)]
+    ElectionTimeout(elections::Timeout),
     /// Show why replicas and tasks have moved, or suspend these decisions
     #[command(subcommand)]
     Observer(observer::Verb),
@@ -160,6 +166,8 @@ impl Verb {
                     Row::new().with("group", group).with("node_id", node_id).with("name", name);
                 session.out.one("name", &row)
             }
+            Self::Elect(elect) => elect.run(session).await,
+            Self::ElectionTimeout(verb) => verb.run(session).await,
             Self::Observer(verb) => verb.run(session).await,
             Self::Snapshot { group } => {
                 let request = proto::TriggerSnapshotRequest { group: group.clone() };
@@ -216,14 +224,18 @@ impl JoinToken {
     }
 }
 
-/// Finds a node by ID or name.
+/// Returns the ID and the name of a node.
 async fn node_of(client: &Client, text: &str) -> Result<(u64, String)> {
     let nodes = client.topology().await?.nodes;
+    find_node(&nodes, text).map(|node| (node.id, node.name.clone()))
+}
+
+/// Finds a node by ID or name.
+fn find_node<'a>(nodes: &'a [proto::Node], text: &str) -> Result<&'a proto::Node> {
     let id = text.parse::<u64>().ok();
     nodes
-        .into_iter()
+        .iter()
         .find(|node| node.name.eq_ignore_ascii_case(text) || Some(node.id) == id)
-        .map(|node| (node.id, node.name))
         .ok_or_else(|| {
             CommandError::not_found(format!("node {text} not found; see `rookery cluster nodes`"))
         })

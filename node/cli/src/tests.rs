@@ -413,7 +413,7 @@ fn json_fields_are_never_renamed_or_removed() {
         ),
         "node node_id reachable fresh group group_id role leader_id term last_log_index committed_index \
          applied_index lag snapshot_index voters learners registry_revision resident_bytes disk_free_bytes disk_full \
-         disk_reserve_held certificate_expires version state_hash",
+         disk_reserve_held certificate_expires version state_hash election_timeout_pending",
     );
 }
 

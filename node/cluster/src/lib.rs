@@ -39,6 +39,7 @@ mod connection_strings;
 mod databases;
 mod deleted_databases;
 mod effect;
+mod election_timeout;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod groups;
@@ -91,6 +92,7 @@ pub use self::{
     certificates::{confirmed, is_primary},
     connection_strings::{check_connection_string, check_s3_target},
     effect::{idle_answer, is_administrative, is_unprivileged, revokes},
+    election_timeout::stored_election_timeout,
     groups::{
         placement::{Layout, Placement, change_operation},
         plan::NodeHealth,
@@ -286,6 +288,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
     })?;
     trust::load(&mut registry, read, space)?;
     observer::load(&mut registry, read, space)?;
+    registry.election_timeout = stored_election_timeout(read, space)?;
     records::all::<SecondFactorRecord>(read, space, |record| registry.set_second_factor(record))?;
     records::all::<ClusterSecretRecord>(read, space, |record| {
         registry.set_cluster_secret(record);

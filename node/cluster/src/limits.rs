@@ -53,6 +53,8 @@ pub const ADDRESS_BYTES_MAX: usize = 260;
 pub const JOIN_TOKEN_ID_BYTES_MAX: usize = 64;
 /// Maximum size of an encrypted cluster secret, in bytes.
 pub const SEALED_SECRET_BYTES_MAX: usize = 256;
+/// Range of a stored election timeout, in milliseconds. It starts at three of the shortest possible heartbeat intervals.
+pub const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 30..=60_000;
 
 // Limits on outbound connections.
 

@@ -10,8 +10,8 @@ use rookery_authz::{Caller, Clearance, Gap, Registration, SecondFactor, Session}
 use rookery_base::names::{DatabaseId, DatabaseName, NodeId, Thumbprint, Timestamp};
 use rookery_proto::config::v1::ClientConfiguration;
 use rookery_proto::log::v1::{
-    CertificateRecord, CertificateReplacement, ClusterSecretRecord, DatabaseRecord, NodeRecord,
-    SecondFactorRecord,
+    CertificateRecord, CertificateReplacement, ClusterSecretRecord, DatabaseRecord,
+    ElectionTimeoutRecord, NodeRecord, SecondFactorRecord,
 };
 use rookery_state::results::Error;
 
@@ -47,6 +47,8 @@ pub struct Registry {
     replacement: Option<Arc<CertificateReplacement>>,
     pub(super) trust: Trust,
     pub(super) observer_suspended: bool,
+    /// The election timeout that replaces the one in the nodes' configuration.
+    pub election_timeout: Option<ElectionTimeoutRecord>,
     /// Keyed by primary certificate, because all certificates in an entry share one second factor.
     second_factors: OrdMap<Thumbprint, Arc<SecondFactorRecord>>,
     sessions_by_end: OrdSet<(Timestamp, Thumbprint)>,

@@ -4,6 +4,7 @@
 mod client_configuration;
 mod connection_strings;
 mod deleted_databases;
+mod election_timeout;
 mod observer;
 mod outbound;
 mod own_node;

@@ -1,5 +1,7 @@
 //! This node's configuration, identity, store and registry. All other components build on it.
 
+mod election_timeout;
+
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
@@ -11,7 +13,7 @@ use rookery_base::{
 };
 use rookery_cluster::{Cluster, Registry};
 use rookery_pki::tls::{CurrentIdentity, TlsIdentity};
-use rookery_proto::Reason;
+use rookery_proto::{Reason, log::v1::ElectionTimeoutRecord};
 use rookery_raft::{
     folder_age::{self, Ages},
     identity::Identity,
@@ -63,7 +65,10 @@ pub enum State {
 
 /// What this node knows without asking another node.
 pub struct LocalNode {
+    /// The configuration, with the election timeout that the cluster had stored when this node started.
     pub(crate) config: Arc<Config>,
+    /// The election timeout in the node's own configuration.
+    configured_timeout: ElectionTimeoutRecord,
     pub(crate) formation: Option<Formation>,
     pub(crate) configured_cas: Vec<Vec<u8>>,
     pub(crate) store: Arc<dyn Store>,
@@ -90,12 +95,14 @@ impl LocalNode {
         check_folder(&identity, parts.expected.as_ref())?;
         parts.sentinel.identify(identity.node_id, identity.incarnation)?;
         let ages = Arc::new(begin_session(&parts)?);
+        let config = election_timeout::effective_config(&parts, &identity)?;
         let state = match identity.is_member() {
             true => State::Joining,
             false => State::Passive(passive_reason(parts.formation.is_some())),
         };
         Ok(Arc::new(Self {
-            config: parts.config,
+            config,
+            configured_timeout: election_timeout::bounds(&parts.config.raft),
             formation: parts.formation,
             configured_cas: parts.configured_cas,
             store: parts.store,

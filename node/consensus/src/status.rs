@@ -71,6 +71,9 @@ impl StatusReports {
             disk_reserve_held: self.local.room.reserve_held(),
             clock_offset_ms: self.freshness.clock_offset_ms(),
             time_confirmed: self.freshness.is_time_confirmed(),
+            election_timeout_min_ms: self.local.config.raft.election_timeout_min_ms,
+            election_timeout_max_ms: self.local.config.raft.election_timeout_max_ms,
+            election_timeout_pending: self.local.is_election_timeout_pending(),
         }
     }
 

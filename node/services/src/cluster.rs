@@ -13,12 +13,14 @@ use rookery_edge::{
 use rookery_proto::{
     cluster::v1::{
         CreateJoinTokenRequest, CreateJoinTokenResponse, DatabasePlacement, DemoteNodeRequest,
-        DemoteNodeResponse, GetRemoteBuildRequest, GetRemoteBuildResponse, GetStatusRequest,
-        GetStatusResponse, GetTopologyRequest, GetTopologyResponse, JoinRequest, JoinResponse,
-        JoinToken as JoinTokenMessage, ListJoinTokensRequest, ListJoinTokensResponse, Node,
-        PromoteNodeRequest, PromoteNodeResponse, RemoveNodeRequest, RemoveNodeResponse,
-        RevokeJoinTokenRequest, RevokeJoinTokenResponse, TransferLeaderRequest,
-        TransferLeaderResponse, TriggerSnapshotRequest, TriggerSnapshotResponse,
+        DemoteNodeResponse, ForceElectionRequest, ForceElectionResponse, GetRemoteBuildRequest,
+        GetRemoteBuildResponse, GetStatusRequest, GetStatusResponse, GetTopologyRequest,
+        GetTopologyResponse, JoinRequest, JoinResponse, JoinToken as JoinTokenMessage,
+        ListJoinTokensRequest, ListJoinTokensResponse, Node, PromoteNodeRequest,
+        PromoteNodeResponse, RemoveNodeRequest, RemoveNodeResponse, RevokeJoinTokenRequest,
+        RevokeJoinTokenResponse, SetElectionTimeoutRequest, SetElectionTimeoutResponse,
+        TransferLeaderRequest, TransferLeaderResponse, TriggerSnapshotRequest,
+        TriggerSnapshotResponse,
     },
     log::v1::{self as log, cluster_command::Command},
     peer::v1::leader_call::Action,
@@ -72,12 +74,15 @@ impl Service {
             node_ids: record.node_ids.clone(),
             replicas: record.policy().replicas,
         });
+        let timeout = context.registry.election_timeout.unwrap_or_default();
         Ok(GetStatusResponse {
             cluster_id,
             nodes,
             under_replicated,
             databases: databases.collect(),
             observer_suspended: context.registry.is_observer_suspended(),
+            election_timeout_min_ms: timeout.min_ms,
+            election_timeout_max_ms: timeout.max_ms,
         })
     }
 
@@ -219,6 +224,37 @@ impl Service {
             consensus.leader_calls.ask_leader(&permit, group, action, None, context.deadline).await;
         moved.map_err(convert::status)?;
         Ok(TransferLeaderResponse {})
+    }
+
+    pub(crate) async fn force_election(
+        &self,
+        call: Call<ForceElectionRequest>,
+    ) -> Result<ForceElectionResponse, Status> {
+        let operation = ServerOperation::ForceElection;
+        let Call { message: request, permit, context, .. } = call;
+        let group = group(&request.group, &context)?;
+        self.0.audited(&context, operation, &format!("group {group}"), "").await?;
+        let elected =
+            self.0.consensus.groups.force_election(&permit, group, context.deadline).await;
+        let (leader, term) = elected.map_err(convert::status)?;
+        Ok(ForceElectionResponse { leader_id: leader.0, term })
+    }
+
+    pub(crate) async fn set_election_timeout(
+        &self,
+        call: Call<SetElectionTimeoutRequest>,
+    ) -> Result<SetElectionTimeoutResponse, Status> {
+        let Call { message: request, permit, context, .. } = call;
+        let id = request_id(&request.request_id)?;
+        // `apply` cannot check this, because the heartbeat interval is not part of the replicated state.
+        let shortest = self.0.consensus.local.shortest_election_timeout_ms();
+        if (1..shortest).contains(&request.min_ms) {
+            let why = format!("must be at least three heartbeat intervals ({shortest} ms)");
+            return Err(convert::invalid("min_ms", why));
+        }
+        let set = log::SetElectionTimeout { min_ms: request.min_ms, max_ms: request.max_ms };
+        propose(&self.0, permit, &context, id, Command::SetElectionTimeout(set)).await?;
+        Ok(SetElectionTimeoutResponse {})
     }
 
     pub(crate) async fn trigger_snapshot(

@@ -41,6 +41,10 @@ const ROWS: &str = r#"
 0 rookery cluster demote n3
 0 rookery cluster promote n3
 0 rookery cluster transfer-leader n2
+5 rookery cluster elect n9
+0 rookery cluster election-timeout set 1s 2s
+0 rookery cluster election-timeout reset
+0 rookery cluster election-timeout show
 0 rookery cluster observer suspend
 0 rookery cluster observer resume
 0 rookery cluster observer log

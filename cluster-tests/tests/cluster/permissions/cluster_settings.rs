@@ -1,6 +1,12 @@
 //! Rows and requests for the settings of the whole cluster.
 
-use super::Rule::{self, ClusterAdmin, Operator};
+use rookery_proto::cluster::v1::ForceElectionRequest;
+
+use super::{
+    CLUSTER,
+    Rule::{self, ClusterAdmin, Operator},
+    bytes,
+};
 
 const OBSERVER: &str = "/rookery.cluster.v1.ObserverService/";
 
@@ -8,9 +14,14 @@ pub(super) const ROWS: &[(&str, &str, Rule)] = &[
     (OBSERVER, "ListDecisions", Operator),
     (OBSERVER, "SuspendObserver", ClusterAdmin),
     (OBSERVER, "ResumeObserver", ClusterAdmin),
+    (CLUSTER, "ForceElection", ClusterAdmin),
+    (CLUSTER, "SetElectionTimeout", ClusterAdmin),
 ];
 
 /// Returns a request, or `None` if the method has no row here. Empty requests leave the default settings in force.
 pub(super) fn message(method: &str) -> Option<Vec<u8>> {
+    if method == "ForceElection" {
+        return Some(bytes(&ForceElectionRequest { group: "missing".into() }));
+    }
     ROWS.iter().any(|(_, name, _)| *name == method).then(Vec::new)
 }

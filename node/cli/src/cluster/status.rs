@@ -47,6 +47,7 @@ const REPLICAS: &[Column] = &[
     column("disk_full"),
     wide("disk_reserve_held"),
     wide("certificate_expires"),
+    wide("election_timeout_pending"),
     wide("version"),
     wide("state_hash"),
 ];
@@ -67,6 +68,7 @@ pub(super) async fn run(
                 }
                 print(&mut session.out, &status, local)?;
                 status.nodes.iter().for_each(warn_of_expiry);
+                super::elections::note_pending_restarts(&status);
                 if status.observer_suspended {
                     message(super::observer::SUSPENDED);
                 }
@@ -155,7 +157,7 @@ fn node_problem(node: &proto::NodeStatus) -> Option<(&'static str, &'static str)
     }
 }
 
-fn name_of(node: &proto::NodeStatus) -> &str {
+pub(super) fn name_of(node: &proto::NodeStatus) -> &str {
     node.node.as_ref().map_or("", |node| &node.name)
 }
 
@@ -314,4 +316,5 @@ pub(crate) fn group_row(status: &proto::NodeStatus, group: &proto::GroupStatus) 
         .with("certificate_expires", time(status.certificate_not_after_unix_ms))
         .with("version", status.version.clone())
         .with("state_hash", group.state_hash.clone())
+        .with("election_timeout_pending", status.election_timeout_pending)
 }

@@ -89,6 +89,52 @@ impl Groups {
         Ok(())
     }
 
+    /// Makes this node a candidate in a group, unless it is the leader. Returns the leader after the election, and its
+    /// term.
+    ///
+    /// # Errors
+    /// A refusal if this node cannot lead the group; [`Error::Timeout`] if no leader is elected in time.
+    pub async fn force_election(
+        &self,
+        _permit: &Permit,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<(NodeId, u64), Error> {
+        let me = self.local.node_id().0;
+        let refused = |reason: Reason, problem: &str| {
+            let name = &self.local.config.node.name;
+            Error::refused(reason, format!("node {name} cannot be elected, because it {problem}"))
+        };
+        let Some(group) = self.find(group) else {
+            return Err(refused(
+                Reason::NotHeldHere,
+                "has no replica of this group; use another node",
+            ));
+        };
+        if !group.raft.voter_ids().any(|voter| voter == me) {
+            let problem = "is not a voter in this group; promote it first";
+            return Err(refused(Reason::FailedPrecondition, problem));
+        }
+        // openraft's trigger ignores that the fence has disabled elections.
+        if !group.may_campaign() {
+            return Err(refused(
+                Reason::ReplicaBehind,
+                "is still receiving the log; try again later",
+            ));
+        }
+        let term = group.metrics().current_term;
+        group.wake();
+        // No pre-vote, because the other voters refuse it as long as they have a leader.
+        group.raft.trigger().elect(false).await.map_err(stopped)?;
+        let is_over = |metrics: &Metrics| {
+            metrics.current_leader.is_some_and(|leader| leader == me || metrics.current_term > term)
+        };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let waited = group.raft.wait(Some(left)).metrics(is_over, "election").await;
+        let metrics = waited.map_err(|_| Error::Timeout)?;
+        Ok((NodeId(metrics.current_leader.unwrap_or_default()), metrics.current_term))
+    }
+
     /// Builds a snapshot of a group, so that its log can be purged. Returns the index that the snapshot covers.
     ///
     /// # Errors
