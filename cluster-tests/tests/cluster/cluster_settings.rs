@@ -8,8 +8,9 @@ use cluster_tests::{
     scenarios,
     wait::eventually,
 };
-use rookery_proto::cluster::v1::{
-    ListDecisionsRequest, observer_service_client::ObserverServiceClient,
+use rookery_proto::{
+    cluster::v1::{ListDecisionsRequest, observer_service_client::ObserverServiceClient},
+    security::v1::{Clearance, ListNotificationsRequest},
 };
 
 #[tokio::test]
@@ -22,6 +23,7 @@ async fn cluster_admin_changes_the_settings_of_the_cluster() -> Result<()> {
             suspension_and_observer_log_survive_a_failover(&mut cluster),
             only_a_voter_can_force_an_election(&cluster),
             node_uses_the_stored_election_timeout_after_its_restart(&mut cluster),
+            ended_contract_causes_a_notice_and_limits_apply(&mut cluster),
         ]
     );
     runner.finish()?;
@@ -108,6 +110,32 @@ async fn node_uses_the_stored_election_timeout_after_its_restart(
     expect_restarts(cluster, "n1, n2").await?;
     ok(cluster, 0, "cluster election-timeout reset").await?;
     expect_restarts(cluster, "n3").await
+}
+
+async fn ended_contract_causes_a_notice_and_limits_apply(cluster: &mut Cluster) -> Result<()> {
+    let line = "licence activate --holder <b>\u{1b}[2J --valid-until 2001-02-03";
+    let output = ok(cluster, 0, line).await?;
+    ensure!(output.stderr.contains("the support contract has ended"), "{output:?}");
+    for text in ["<b>\u{fffd}[2J", "2001-02-03T23:59:59Z"] {
+        ensure!(output.stdout.contains(text), "{output:?}");
+    }
+    let operator = cluster.register("operator", Clearance::Operator, &[]).await?;
+    for (identity, expected) in [(&cluster.administrator, true), (&operator, false)] {
+        let caller = cluster.nodes[1].caller(Some(identity))?;
+        eventually("only Cluster Admins get the notice", START_LIMIT, async || {
+            let request = ListNotificationsRequest::default();
+            let found = caller.trust().list_notifications(request).await?.into_inner();
+            let has_notice =
+                found.notifications.iter().any(|it| it.kind == "SUPPORT_CONTRACT_ENDED");
+            ensure!(has_notice == expected, "{found:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    ok(cluster, 0, "licence limits --databases 1").await?;
+    refused(cluster, "db create more", "LIMIT_EXCEEDED").await?;
+    ok(cluster, 0, "licence limits --databases 0").await?;
+    ok(cluster, 0, "db create more").await.map(drop)
 }
 
 /// Waits until `cluster status` succeeds, and names exactly these nodes for a restart.

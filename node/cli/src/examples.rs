@@ -170,6 +170,11 @@ const EXAMPLES: &[&str] = &[
     "rookery recovery-export --out recovery.bin",
     "rookery recover verify-store --data data --master-key master.key",
     "rookery recover reseal --data data --master-key master.key --new-master-key new.key",
+    "rookery licence show",
+    "rookery licence status",
+    "rookery licence activate --holder 'Example Ltd' --number 4711 --valid-until 2030-12-31",
+    "rookery licence deactivate",
+    "rookery licence limits --databases 20 --tasks 100",
     "rookery bench sales --op mixed --clients 32 --duration 30s",
     "rookery completion bash",
 ];

@@ -26,6 +26,7 @@
 //! | `admin` | the admin socket |
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
 //! | `audit` | the audit log: list, follow, verify, export |
+//! | `licence` | licence texts, the support contract, and limits on databases and tasks |
 //! | `bench` | a load test |
 
 #![forbid(unsafe_code)]
@@ -54,6 +55,7 @@ mod expiration;
 mod index;
 mod init;
 mod keys;
+mod licence;
 mod listing;
 mod monitoring;
 mod node;
@@ -213,6 +215,9 @@ enum Command {
     /// Verify a stopped node's data folder, or change its master key
     #[command(subcommand)]
     Recover(recover::Verb),
+    /// Show the licence texts, store a support contract, or limit databases and tasks
+    #[command(subcommand)]
+    Licence(licence::Verb),
     /// Run a load test
     Bench(bench::Bench),
     /// Print a shell completion script
@@ -312,6 +317,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
         Command::Recover(verb) => verb.run(&mut session, node),
+        Command::Licence(verb) => verb.run(&mut session).await,
         Command::Bench(bench) => bench.run(&mut session).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();

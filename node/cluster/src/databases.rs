@@ -46,6 +46,7 @@ impl Command for CreateDatabase {
                 format!("the cluster has reached the limit of {} databases", limits::DATABASES_MAX);
             return Err(refusal(Reason::LimitExceeded, message).into());
         }
+        state.registry.check_licence_for_new_database()?;
         let node_ids = choose_nodes(state.registry, self)?;
         let replication = Some(replication(self)?);
         let mut settings = state.settings()?;

@@ -43,6 +43,7 @@ mod election_timeout;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod groups;
+mod licence;
 pub mod limits;
 pub mod list;
 mod nodes;
@@ -288,6 +289,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
     })?;
     trust::load(&mut registry, read, space)?;
     observer::load(&mut registry, read, space)?;
+    licence::load(&mut registry, read, space)?;
     registry.election_timeout = stored_election_timeout(read, space)?;
     records::all::<SecondFactorRecord>(read, space, |record| registry.set_second_factor(record))?;
     records::all::<ClusterSecretRecord>(read, space, |record| {

@@ -69,6 +69,11 @@ pub const TARGET_CA_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of the sealed secret of a connection string, in bytes.
 pub const SEALED_LOGIN_BYTES_MAX: usize = 2 * 1024;
 
+// Limits on the licence.
+
+/// Maximum total size of the texts in a support contract, in bytes.
+pub const CONTRACT_BYTES_MAX: usize = 4 * 1024;
+
 // Limits on managing whole databases.
 
 /// How long a deleted database can be kept, in seconds.

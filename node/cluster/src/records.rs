@@ -22,6 +22,7 @@
 //! | `36` inverted sequence (8 bytes big endian) | `DecisionRecord`; the newest comes first |
 //! | `37` | `ObserverRecord` |
 //! | `38` | `ElectionTimeoutRecord` |
+//! | `39` | `LicenceRecord` |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
 //! membership), `70` and `71` for [`rookery_state::results`].
@@ -32,8 +33,9 @@ use prost::Message;
 use rookery_proto::log::v1::{
     AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
     CertificateReplacement, ClusterSecretRecord, ClusterSettings, ConnectionStringRecord,
-    DatabaseRecord, DecisionRecord, ElectionTimeoutRecord, JoinTokenRecord, NodeRecord,
-    ObserverRecord, SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
+    DatabaseRecord, DecisionRecord, ElectionTimeoutRecord, JoinTokenRecord, LicenceRecord,
+    NodeRecord, ObserverRecord, SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord,
+    trust_record,
 };
 use rookery_state::{
     results::Error,
@@ -84,6 +86,7 @@ records! {
     DecisionRecord 0x36 "observer decision" this => decision_id(this.sequence).to_vec();
     ObserverRecord 0x37 "observer" _this => Vec::new();
     ElectionTimeoutRecord 0x38 "election timeout" _this => Vec::new();
+    LicenceRecord 0x39 "licence" _this => Vec::new();
     // Audit log.
     AuditRecord 0x1c "audit record" this => this.sequence.to_be_bytes().to_vec();
     AuditCheckpoint 0x1d "audit checkpoint" this => this.sequence.to_be_bytes().to_vec();

@@ -11,7 +11,7 @@ use rookery_base::names::{DatabaseId, DatabaseName, NodeId, Thumbprint, Timestam
 use rookery_proto::config::v1::ClientConfiguration;
 use rookery_proto::log::v1::{
     CertificateRecord, CertificateReplacement, ClusterSecretRecord, DatabaseRecord,
-    ElectionTimeoutRecord, NodeRecord, SecondFactorRecord,
+    ElectionTimeoutRecord, LicenceRecord, NodeRecord, SecondFactorRecord,
 };
 use rookery_state::results::Error;
 
@@ -47,6 +47,7 @@ pub struct Registry {
     replacement: Option<Arc<CertificateReplacement>>,
     pub(super) trust: Trust,
     pub(super) observer_suspended: bool,
+    pub(super) licence: Arc<LicenceRecord>,
     /// The election timeout that replaces the one in the nodes' configuration.
     pub election_timeout: Option<ElectionTimeoutRecord>,
     /// Keyed by primary certificate, because all certificates in an entry share one second factor.

@@ -5,6 +5,7 @@ mod client_configuration;
 mod connection_strings;
 mod deleted_databases;
 mod election_timeout;
+mod licence;
 mod observer;
 mod outbound;
 mod own_node;

@@ -322,6 +322,27 @@ fn pinned_libraries_include_their_security_fixes() {
 }
 
 #[test]
+fn licence_texts_cover_the_libraries_of_the_binary() {
+    // Cargo.lock cannot tell the libraries of the binary from those of tests and other systems.
+    let tree = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--package=rookery", "--edges=normal,no-proc-macro"])
+        .args(["--prefix=none", "--color=never"])
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+    let texts = fs::read_to_string(root().join("node/cli/src/licence/libraries.txt")).unwrap();
+    let tree = String::from_utf8(tree.stdout).unwrap();
+    let libraries: Vec<&str> = tree.lines().filter(|line| !line.starts_with("rookery")).collect();
+    assert!(libraries.len() > 200, "found only {} libraries", libraries.len());
+    for line in libraries {
+        let (name, version) = line.trim_end_matches(" (*)").split_once(" v").unwrap();
+        let is_listed = texts.contains(&format!("\n{name} {version}: "));
+        assert!(is_listed, "the licence of {name} {version} is missing: run `./dev licences`");
+    }
+}
+
+#[test]
 fn release_builds_have_no_fault_points() {
     let root = root();
     for path in crates().iter().map(|folder| folder.join("Cargo.toml")) {

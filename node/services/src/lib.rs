@@ -52,6 +52,7 @@ mod document;
 mod exchange;
 mod index;
 mod key;
+mod licence;
 pub mod limits;
 mod monitoring;
 pub mod node_keys;

@@ -171,6 +171,11 @@ const ROWS: &str = r#"
 - rookery audit tail --after 1
 0 rookery audit verify
 0 rookery audit export --out audit.jsonl
+0 rookery licence show | grep -c '^rustls '
+0 rookery licence activate --holder ACME --valid-until 2099-12-31
+0 rookery licence deactivate
+0 rookery licence limits --tasks 0
+0 rookery licence status
 0 rookery metrics
 0 rookery keys status
 0 rookery keys rotate --cluster --node n1

@@ -4,10 +4,11 @@ use rookery_proto::cluster::v1::ForceElectionRequest;
 
 use super::{
     CLUSTER,
-    Rule::{self, ClusterAdmin, Operator},
+    Rule::{self, ClusterAdmin, Operator, Registered},
     bytes,
 };
 
+const LICENCE: &str = "/rookery.config.v1.LicenceService/";
 const OBSERVER: &str = "/rookery.cluster.v1.ObserverService/";
 
 pub(super) const ROWS: &[(&str, &str, Rule)] = &[
@@ -16,6 +17,9 @@ pub(super) const ROWS: &[(&str, &str, Rule)] = &[
     (OBSERVER, "ResumeObserver", ClusterAdmin),
     (CLUSTER, "ForceElection", ClusterAdmin),
     (CLUSTER, "SetElectionTimeout", ClusterAdmin),
+    (LICENCE, "GetLicence", Registered),
+    (LICENCE, "ActivateLicence", ClusterAdmin),
+    (LICENCE, "SetLicenceLimits", ClusterAdmin),
 ];
 
 /// Returns a request, or `None` if the method has no row here. Empty requests leave the default settings in force.

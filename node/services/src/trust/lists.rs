@@ -11,7 +11,7 @@ use rookery_proto::security::v1::{
 };
 use tonic::Status;
 
-use crate::{certificate_view, page_size, page_start};
+use crate::{certificate_view, licence, page_size, page_start};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// Usage is recorded with one-minute resolution: the actual time is anywhere within the recorded minute.
@@ -92,7 +92,8 @@ pub(super) fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
     ListWellKnownAdminsResponse { admins }
 }
 
-/// Lists enabled certificates that have expired or expire within 30 days. Users see only their own.
+/// Lists enabled certificates that have expired or expire within 30 days. Users see only their own. For Cluster
+/// Admins, the end of the support contract comes first.
 pub(super) fn notifications(
     request: &ListNotificationsRequest,
     context: &CallContext,
@@ -108,7 +109,12 @@ pub(super) fn notifications(
         (visible && !who.disabled)
             .then(|| (who.thumbprint, notification(who, threshold, context.at)))
     });
-    let (notifications, next_page_token) = page.cut(found);
+    let sees_contract = page.after.is_none() && context.clearance().covers(Clearance::ClusterAdmin);
+    let contract = context.registry.licence().contract.as_ref().filter(|_| sees_contract);
+    let ending = contract.and_then(|contract| licence::notification(contract, context.at));
+    // The position of this notice sorts before all certificates.
+    let ending = Thumbprint::from_bytes(&[0; 32]).ok().zip(ending);
+    let (notifications, next_page_token) = page.cut(ending.into_iter().chain(found));
     Ok(ListNotificationsResponse { notifications, next_page_token })
 }
 
