@@ -38,6 +38,7 @@ mod changes;
 mod client;
 mod connect;
 pub mod context;
+mod diagnostics;
 mod documents;
 mod duplex;
 pub mod error;

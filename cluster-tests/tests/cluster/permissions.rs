@@ -7,6 +7,7 @@
 mod cluster_settings;
 mod conflicts;
 mod connections;
+mod diagnostics;
 mod documents;
 mod exchange;
 mod files;
@@ -225,6 +226,9 @@ fn rows() -> Vec<Row> {
     add(MONITORING, "CloseConnections", "operator", Operator);
     add(MONITORING, "CloseConnections", "cluster-admin", ClusterAdmin);
     add(MONITORING, "GetMetrics", "", Operator);
+    for &(service, method) in diagnostics::METHODS {
+        add(service, method, "", Operator);
+    }
     for method in ["ListRecords", "TailRecords", "Verify", "Export"] {
         add("/rookery.audit.v1.AuditService/", method, "", Operator);
     }
@@ -281,6 +285,9 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         return Ok(message);
     }
     if let Some(message) = cluster_settings::message(method) {
+        return Ok(message);
+    }
+    if let Some(message) = diagnostics::message(method) {
         return Ok(message);
     }
     if let Some(message) = groups::message(method) {

@@ -15,6 +15,7 @@ pub mod jsonl;
 pub mod limits;
 pub mod names;
 pub mod os;
+pub mod ring;
 pub mod telemetry;
 pub mod text;
 pub mod upload;

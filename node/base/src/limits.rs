@@ -315,6 +315,12 @@ pub const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub const LOG_REPEATS_MAX: u32 = 500;
 /// Time window for [`LOG_REPEATS_MAX`].
 pub const LOG_REPEATS_WINDOW: Duration = Duration::from_secs(10);
+/// Maximum number of log events that a node keeps in memory, and of recorded calls.
+pub const RECENT_ITEMS_MAX: usize = 10_000;
+/// Maximum size of the log events that a node keeps in memory, and of the recorded calls, in bytes.
+pub const RECENT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum length of the message and of each field of a log event in memory, in bytes.
+pub const LOG_TEXT_BYTES_MAX: usize = 2 * 1024;
 
 #[cfg(test)]
 mod tests {

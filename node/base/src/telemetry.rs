@@ -7,8 +7,11 @@
 //! ```
 //!
 //! Log calls never wait for the log consumer. They write to a bounded buffer, and only the log thread may block.
+//! [`recent`] also keeps the events that pass `repeats` in memory, and [`levels`] changes the level at run time.
 
+pub mod levels;
 mod output;
+pub mod recent;
 mod repeats;
 
 use std::{
@@ -18,9 +21,9 @@ use std::{
     sync::OnceLock,
 };
 
-use tracing_subscriber::{EnvFilter, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+use tracing_subscriber::{layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use self::{output::Output, repeats::Repeats};
+use self::{output::Output, recent::Recent, repeats::Repeats};
 use crate::{
     config::{Log, LogFormat},
     limits,
@@ -36,19 +39,19 @@ static OUTPUT: OnceLock<Output> = OnceLock::new();
 /// # Errors
 /// Fails if the log level is invalid, another subscriber is already installed, or the log thread cannot be started.
 pub fn init(log: &Log) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(directives(&log.level))?;
+    let filter = levels::filter(&directives(&log.level))?;
     let repeats = Repeats::default();
     let output = Output::start(output::standard_error()?, {
         let repeats = repeats.clone();
         move || repeats.tell()
     })?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let subscriber = tracing_subscriber::registry().with(filter).with(Recent);
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(output.clone())
         .with_ansi(std::io::stderr().is_terminal());
     let installed = match log.format {
-        LogFormat::Text => builder.finish().with(repeats).try_init(),
-        LogFormat::Json => builder.json().finish().with(repeats).try_init(),
+        LogFormat::Text => subscriber.with(lines).with(repeats).try_init(),
+        LogFormat::Json => subscriber.with(lines.json()).with(repeats).try_init(),
     };
     installed.map_err(|e| anyhow::anyhow!("cannot initialize logging: {e}"))?;
     OUTPUT.get_or_init(|| output);

@@ -165,6 +165,8 @@ const EXAMPLES: &[&str] = &[
     "rookery audit verify --file audit.jsonl --certs nodes.pem",
     "rookery audit export --out audit.jsonl",
     "rookery metrics --last 10m",
+    "rookery logs tail --follow --level warn",
+    "rookery logs level debug --target rookery_raft --for 30m",
     "rookery keys status --node n1",
     "rookery keys rotate --database sales --all",
     "rookery recovery-export --out recovery.bin",

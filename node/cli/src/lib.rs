@@ -23,6 +23,7 @@
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
 //! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
 //! | `monitoring` | open connections, rates and latencies |
+//! | `logs`, `follow` | troubleshooting; streams that merge several nodes |
 //! | `admin` | the admin socket |
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
 //! | `audit` | the audit log: list, follow, verify, export |
@@ -52,11 +53,13 @@ mod error;
 mod examples;
 mod exchange;
 mod expiration;
+mod follow;
 mod index;
 mod init;
 mod keys;
 mod licence;
 mod listing;
+mod logs;
 mod monitoring;
 mod node;
 mod operation;
@@ -207,6 +210,9 @@ enum Command {
     Audit(audit::Verb),
     /// Show request rates and latencies per node (exits with code 8 if a node does not respond)
     Metrics(monitoring::Metrics),
+    /// Read the logs of the nodes, and change their log levels
+    #[command(subcommand)]
+    Logs(logs::Verb),
     /// Show and rotate node encryption keys
     #[command(subcommand)]
     Keys(keys::Verb),
@@ -314,6 +320,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Operation(verb) => verb.run(&mut session).await,
         Command::Audit(verb) => verb.run(&mut session).await,
         Command::Metrics(metrics) => metrics.run(&mut session).await,
+        Command::Logs(verb) => verb.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
         Command::Recover(verb) => verb.run(&mut session, node),

@@ -209,7 +209,7 @@ fn sample(node: &str, sample: &proto::Sample) -> Row {
 }
 
 /// Returns an error naming any node that did not respond, because the printed output is then incomplete.
-fn all_answered(nodes: &[proto::NodeAnswer]) -> Result<()> {
+pub(super) fn all_answered(nodes: &[proto::NodeAnswer]) -> Result<()> {
     let silent: Vec<String> = nodes
         .iter()
         .filter(|node| !node.answered)

@@ -101,6 +101,7 @@ fn commands_in_the_documents_exist() {
         "docs/studio.md",
         "docs/testing.md",
         "docs/threat-model.md",
+        "docs/troubleshooting.md",
         "node/studio/src/templates/cluster/token.html",
     ];
     let value = |word: String| match word.as_str() {

@@ -142,6 +142,12 @@ impl LocalNode {
         &self.config.listen
     }
 
+    /// Returns the configuration with which this node was started.
+    #[must_use]
+    pub fn configuration(&self) -> &Config {
+        &self.config
+    }
+
     /// Returns whether this node's disk has too little space for ordinary writes.
     pub(crate) fn is_full(&self) -> bool {
         self.room.level() < Level::Enough

@@ -259,6 +259,11 @@ impl Consensus {
                     Box::pin(self.reads.serve_forwarded_export(permit, key, step, deadline));
                 message.await.map(forward_response::Result::Read)
             }
+            forward_request::Call::Diagnostic(call) => {
+                let call = call.call.ok_or_else(malformed)?;
+                let answer = Box::pin(self.peers.serve_diagnostic(&fresh, author, call));
+                answer.await.map(forward_response::Result::Read)
+            }
             forward_request::Call::Lead(call) => {
                 self.leader_calls.serve_leader(&fresh, from, author, &call, deadline).await?;
                 Ok(forward_response::Result::Led(peer::LeaderAnswer {}))

@@ -1,6 +1,7 @@
 //! The other members: their identities, and how this node calls them.
 
 mod admission;
+pub mod diagnostics;
 mod dialling;
 mod folder_ages;
 pub(super) mod forwarding;
@@ -37,6 +38,7 @@ pub struct Peers {
     pub(crate) last_appends: LastAppends,
     pub(crate) presence: Presence,
     node_calls: OnceLock<Arc<dyn node_calls::Local>>,
+    diagnostics: OnceLock<diagnostics::Handler>,
 }
 
 impl Peers {
@@ -49,6 +51,7 @@ impl Peers {
             last_appends: Default::default(),
             presence: Default::default(),
             node_calls: Default::default(),
+            diagnostics: Default::default(),
         })
     }
 

@@ -45,6 +45,7 @@ impl Lane {
             Some(Call::Propose(proposal)) if is_open_to_users(proposal) => Self::Data,
             Some(Call::Propose(proposal)) => Self::Data.in_group(proposal.group),
             Some(Call::Read(_) | Call::Query(_) | Call::Export(_) | Call::Replica(_)) => Self::Bulk,
+            Some(Call::Diagnostic(_)) => Self::Bulk,
             Some(Call::Lead(_) | Call::Local(_)) | None => Self::Data,
         }
     }

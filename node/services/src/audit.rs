@@ -156,7 +156,7 @@ impl Service {
 }
 
 /// Streams the items that a task sends to a queue. If the task fails, its error is the last item.
-fn answers<T: Send + 'static>(
+pub(crate) fn answers<T: Send + 'static>(
     queue: mpsc::Receiver<T>,
     ended: oneshot::Receiver<Result<(), Status>>,
 ) -> Answers<T> {
@@ -185,7 +185,7 @@ fn lost(error: tokio::task::JoinError) -> Status {
     convert::internal("The audit log could not be read", error)
 }
 
-fn busy(what: &str) -> Status {
+pub(crate) fn busy(what: &str) -> Status {
     convert::Answer::new(
         Code::ResourceExhausted,
         Reason::TooMany,
@@ -194,7 +194,7 @@ fn busy(what: &str) -> Status {
     .status()
 }
 
-fn too_slow(what_to_do: &str) -> Status {
+pub(crate) fn too_slow(what_to_do: &str) -> Status {
     let message = format!("The stream was closed because the client read too slowly. {what_to_do}");
     convert::Answer::new(Code::ResourceExhausted, Reason::ReaderTooSlow, message).status()
 }

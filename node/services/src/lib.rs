@@ -48,12 +48,14 @@ mod contract;
 mod database;
 mod database_commands;
 mod database_group;
+mod diagnostics;
 mod document;
 mod exchange;
 mod index;
 mod key;
 mod licence;
 pub mod limits;
+mod log;
 mod monitoring;
 pub mod node_keys;
 mod observer;
@@ -108,6 +110,8 @@ pub struct Services {
     pub code_checks: Arc<CodeChecks>,
     /// Open database streams.
     stream_slots: Arc<StreamSlots>,
+    /// Open log streams, traffic streams and debug packages.
+    diagnostic_slots: diagnostics::stream::Slots,
     /// The rate limit of change feeds that are catching up.
     feed_pacer: change::Pacer,
     /// Free slots for heavy operations.
@@ -124,18 +128,21 @@ impl Services {
         keys: Arc<NodeKeys>,
         own_certificate: Arc<OwnCertificate>,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        let services = Arc::new(Self {
             edge,
             keys,
             own_certificate,
             code_checks: Arc::default(),
             stream_slots: Arc::default(),
+            diagnostic_slots: diagnostics::stream::Slots::default(),
             feed_pacer: change::Pacer::default(),
             heavy_operations: Arc::new(tokio::sync::Semaphore::new(
                 crate::limits::HEAVY_OPERATIONS_MAX,
             )),
             upload_slots: uploads::UploadSlots::default(),
-        })
+        });
+        diagnostics::install(&services);
+        services
     }
 
     /// Performs a database read. A large response may have to wait until the client has consumed earlier responses.

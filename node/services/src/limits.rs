@@ -69,6 +69,29 @@ pub const EXPOSED_LISTED_MAX: usize = 1_000;
 /// How often the cluster leader looks for deleted databases whose keep time is over.
 pub const DELETED_DATABASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+// Limits on log streams, traffic streams and debug packages.
+
+/// Maximum number of these streams on a node. One certificate may use half of them.
+pub const DIAGNOSTIC_STREAMS_MAX: usize = 16;
+/// Number of messages buffered for the reader of such a stream.
+pub const DIAGNOSTIC_QUEUE: usize = 2;
+/// How long such a stream waits for a slow reader.
+pub const DIAGNOSTIC_PATIENCE: Duration = Duration::from_secs(5);
+/// Size in bytes at which a message to the client is full.
+pub const DIAGNOSTIC_MESSAGE_BYTES: usize = 32 * 1024;
+/// Size in bytes at which a page of one node's events or calls is full.
+pub const DIAGNOSTIC_PAGE_BYTES: usize = 256 * 1024;
+/// Pause between two polls of the nodes.
+pub const DIAGNOSTIC_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for the response of one node.
+pub const DIAGNOSTIC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum length of a text in a filter, in bytes.
+pub const DIAGNOSTIC_FILTER_BYTES_MAX: usize = 256;
+/// Default duration of a changed log level.
+pub const LOG_LEVEL_TIME_DEFAULT: Duration = Duration::from_secs(10 * 60);
+/// Maximum duration of a changed log level.
+pub const LOG_LEVEL_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+
 // Limits on documents and databases.
 
 /// Default size limit of a database.

@@ -336,7 +336,7 @@ impl Page {
 }
 
 /// Returns the registered name of a certificate, or an empty string if it is unknown.
-fn name_of(thumbprint: &str, registry: &Registry) -> String {
+pub(crate) fn name_of(thumbprint: &str, registry: &Registry) -> String {
     let known = thumbprint.parse().ok().and_then(|it: Thumbprint| registry.identity(&it).cloned());
     known.map_or_else(String::new, |known| known.name.clone())
 }

@@ -1,0 +1,22 @@
+//! The streams for troubleshooting. Retries and timeouts apply only until a stream has started.
+
+use rookery_proto::monitoring::v1::{self as monitoring, log_service_client::LogServiceClient};
+use tonic::Streaming;
+
+use crate::{Client, Error, client::Kind};
+
+impl Client {
+    /// Streams the log events of the nodes.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the stream cannot be started. A later error ends the stream with a gRPC status.
+    pub async fn tail_logs(
+        &self,
+        request: monitoring::TailLogsRequest,
+    ) -> Result<Streaming<monitoring::TailLogsResponse>, Error> {
+        self.call(Kind::Read, request, |channel, request| async move {
+            LogServiceClient::new(channel).tail_logs(request).await
+        })
+        .await
+    }
+}
