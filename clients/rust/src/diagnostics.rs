@@ -1,6 +1,9 @@
 //! The streams for troubleshooting. Retries and timeouts apply only until a stream has started.
 
-use rookery_proto::monitoring::v1::{self as monitoring, log_service_client::LogServiceClient};
+use rookery_proto::monitoring::v1::{
+    self as monitoring, log_service_client::LogServiceClient,
+    traffic_service_client::TrafficServiceClient,
+};
 use tonic::Streaming;
 
 use crate::{Client, Error, client::Kind};
@@ -16,6 +19,20 @@ impl Client {
     ) -> Result<Streaming<monitoring::TailLogsResponse>, Error> {
         self.call(Kind::Read, request, |channel, request| async move {
             LogServiceClient::new(channel).tail_logs(request).await
+        })
+        .await
+    }
+
+    /// Streams the calls that the nodes serve.
+    ///
+    /// # Errors
+    /// Same as for [`Client::tail_logs`].
+    pub async fn watch_traffic(
+        &self,
+        request: monitoring::WatchTrafficRequest,
+    ) -> Result<Streaming<monitoring::WatchTrafficResponse>, Error> {
+        self.call(Kind::Read, request, |channel, request| async move {
+            TrafficServiceClient::new(channel).watch_traffic(request).await
         })
         .await
     }

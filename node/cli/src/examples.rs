@@ -167,6 +167,7 @@ const EXAMPLES: &[&str] = &[
     "rookery metrics --last 10m",
     "rookery logs tail --follow --level warn",
     "rookery logs level debug --target rookery_raft --for 30m",
+    "rookery traffic watch --db sales --slower-than 100ms",
     "rookery keys status --node n1",
     "rookery keys rotate --database sales --all",
     "rookery recovery-export --out recovery.bin",

@@ -23,7 +23,7 @@
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
 //! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
 //! | `monitoring` | open connections, rates and latencies |
-//! | `logs`, `follow` | troubleshooting; streams that merge several nodes |
+//! | `logs`, `traffic`, `follow` | troubleshooting; streams that merge several nodes |
 //! | `admin` | the admin socket |
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
 //! | `audit` | the audit log: list, follow, verify, export |
@@ -69,6 +69,7 @@ mod revisions;
 mod second_factor;
 mod server;
 mod subscription;
+mod traffic;
 mod trust;
 mod value;
 mod write_args;
@@ -213,6 +214,9 @@ enum Command {
     /// Read the logs of the nodes, and change their log levels
     #[command(subcommand)]
     Logs(logs::Verb),
+    /// Watch the calls that the nodes serve
+    #[command(subcommand)]
+    Traffic(traffic::Verb),
     /// Show and rotate node encryption keys
     #[command(subcommand)]
     Keys(keys::Verb),
@@ -321,6 +325,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Audit(verb) => verb.run(&mut session).await,
         Command::Metrics(metrics) => metrics.run(&mut session).await,
         Command::Logs(verb) => verb.run(&mut session).await,
+        Command::Traffic(verb) => verb.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
         Command::Recover(verb) => verb.run(&mut session, node),

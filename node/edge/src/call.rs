@@ -63,6 +63,10 @@ pub async fn call(
     let is_export = request.uri().path() == EXPORT_PATH;
     let open_call = request.extensions().get::<Arc<Connection>>().map(Connection::open_call);
     request.extensions_mut().insert(Deadline(deadline));
+    let recorder = match is_grpc && label.kind == rpcs::Kind::Rpc {
+        true => metrics.traffic.begin(label.name, &mut request, began.into_std()),
+        false => None,
+    };
     let token = request.headers_mut().remove(second_factor::SESSION_HEADER);
     let digest = token.and_then(|token| second_factor::token_digest(token.to_str().ok()?));
     if let Some(digest) = digest {
@@ -87,13 +91,17 @@ pub async fn call(
     if is_export {
         response.extensions_mut().insert(NotResumable);
     }
-    let Some(open_call) = open_call else { return response };
-    if response.body().is_end_stream() {
-        return response;
+    if let Some(open_call) = open_call
+        && !response.body().is_end_stream()
+    {
+        let unread = open_call.connection().unread.clone();
+        let metered = MeteredBody::response(response, unread, deadline, is_grpc);
+        response = bounded(metered, open_call, is_grpc, limits::STREAM_LIFE_MAX);
     }
-    let unread = open_call.connection().unread.clone();
-    let response = MeteredBody::response(response, unread, deadline, is_grpc);
-    bounded(response, open_call, is_grpc, limits::STREAM_LIFE_MAX)
+    match recorder {
+        Some(recorder) => recorder.follow(response),
+        None => response,
+    }
 }
 
 /// Runs a handler until `end`. A Studio upload that has started by then may take as long as a stream.

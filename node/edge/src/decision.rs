@@ -32,7 +32,7 @@ use crate::{
     Edge,
     call::{Deadline, SessionDigest},
     connections::Connection,
-    convert, limits, second_factor,
+    convert, limits, second_factor, traffic,
 };
 
 /// The data on which an authorization decision is based: the caller, the time and the registry.
@@ -209,6 +209,7 @@ impl Edge {
             Some(server) => Box::pin(self.decide_extensions(&extensions, server.0)).await?.1,
             None => self.context(&extensions).await?,
         };
+        traffic::note_database(&extensions, message.database(), &context.registry);
         let permit = self.database_permit(&context, message.database(), operation)?;
         Ok(Call { message, permit, context, extensions })
     }

@@ -66,6 +66,13 @@ fn any<M: Name>(message: &M) -> Any {
     }
 }
 
+/// Returns the reason of a status that [`status`] has created.
+pub(super) fn reason(status: &Status) -> Option<String> {
+    let details = RpcStatus::decode(status.details()).ok()?.details;
+    let info = details.iter().find(|it| it.type_url.ends_with(ErrorInfo::NAME))?;
+    ErrorInfo::decode(info.value.as_slice()).ok().map(|info| info.reason)
+}
+
 /// Returns a status with details: the reason, the retry delay, and the invalid field with a description.
 pub(super) fn status(
     code: Code,

@@ -121,3 +121,10 @@ pub const STUDIO_FORM_WAIT: Duration = Duration::from_secs(5);
 pub const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long samples are kept in memory.
 pub const METRICS_KEPT: Duration = Duration::from_secs(3600);
+
+// Limits on the recording of traffic.
+
+/// Maximum number of calls that a node records each second.
+pub const TRAFFIC_CALLS_PER_SECOND_MAX: u32 = 1_000;
+/// How long a node keeps recording calls after they were last read.
+pub const TRAFFIC_RECORDING_TIME: Duration = Duration::from_secs(10);

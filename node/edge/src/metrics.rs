@@ -1,6 +1,6 @@
 //! The metrics of a node, and their output in the Prometheus text format.
 
-use std::{fmt::Write as _, time::Duration};
+use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -18,6 +18,7 @@ use crate::{
     history::History,
     listener::Surface,
     rpcs::{Kind, Label},
+    traffic::Traffic,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -96,6 +97,8 @@ pub struct Metrics {
     peer_calls: Counter,
     /// Metrics for the last hour, for users without Prometheus.
     pub history: History,
+    /// The single calls, while an Operator watches them.
+    pub traffic: Arc<Traffic>,
 }
 
 impl Default for Metrics {
@@ -125,6 +128,7 @@ impl Default for Metrics {
             storage_operations: Family::default(),
             peer_calls: Counter::default(),
             history: History::default(),
+            traffic: Arc::default(),
         };
         metrics.register();
         metrics

@@ -25,18 +25,21 @@ use crate::{Services, limits};
 pub(crate) fn install(services: &Arc<Services>) {
     // A strong reference would be a cycle, and would keep the store open.
     let weak = Arc::downgrade(services);
-    services.consensus.peers.serve_diagnostics_with(Box::new(move |_: &Permit, call: Call| {
-        let services = weak.upgrade()?;
-        serve(&services, call).ok()
-    }));
+    services.consensus.peers.serve_diagnostics_with(Box::new(
+        move |permit: &Permit, call: Call| {
+            let services = weak.upgrade()?;
+            serve(&services, permit, call).ok()
+        },
+    ));
 }
 
 /// Answers a call with the data of this node. Validates the call again, because it may come from another node.
-fn serve(services: &Services, call: Call) -> Result<DiagnosticAnswer, Status> {
+fn serve(services: &Services, permit: &Permit, call: Call) -> Result<DiagnosticAnswer, Status> {
     match call {
         Call::Logs(request) => crate::log::read_here(&request),
         Call::LogLevels(_) => Ok(crate::log::levels_here(services)),
         Call::SetLogLevel(request) => crate::log::set_level_here(services, &request),
+        Call::Traffic(request) => crate::traffic::read_here(services, permit, &request),
     }
 }
 

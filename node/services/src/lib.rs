@@ -68,6 +68,7 @@ mod security;
 mod server_cas;
 mod server_certificate;
 mod subscription;
+mod traffic;
 mod trust;
 mod uploads;
 

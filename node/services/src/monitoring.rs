@@ -251,7 +251,7 @@ fn silent(answer: NodeAnswer, why: &Silence) -> NodeAnswer {
 
 /// Returns the certificates whose connections match a thumbprint. A primary matches itself and its secondaries; any
 /// other certificate matches only itself.
-fn entry(thumbprint: &Thumbprint, registry: &Registry) -> Vec<Thumbprint> {
+pub(crate) fn entry(thumbprint: &Thumbprint, registry: &Registry) -> Vec<Thumbprint> {
     let named = registry.certificate_details(thumbprint);
     match named.filter(|named| !named.is_secondary()) {
         Some(named) => registry.entry(named).map(|it| it.registration.thumbprint).collect(),

@@ -7,8 +7,12 @@ use super::bytes;
 const LOGS: &str = "/rookery.monitoring.v1.LogService/";
 
 /// The RPCs, all of which need Operator clearance.
-pub(super) const METHODS: &[(&str, &str)] =
-    &[(LOGS, "TailLogs"), (LOGS, "SetLogLevel"), (LOGS, "ListLogLevels")];
+pub(super) const METHODS: &[(&str, &str)] = &[
+    (LOGS, "TailLogs"),
+    (LOGS, "SetLogLevel"),
+    (LOGS, "ListLogLevels"),
+    ("/rookery.monitoring.v1.TrafficService/", "WatchTraffic"),
+];
 
 /// The requests name an unknown node, so that they fail after authorization and start no stream.
 pub(super) fn message(method: &str) -> Option<Vec<u8>> {
@@ -21,6 +25,7 @@ pub(super) fn message(method: &str) -> Option<Vec<u8>> {
             ..Default::default()
         }),
         "ListLogLevels" => Vec::new(),
+        "WatchTraffic" => bytes(&monitoring::WatchTrafficRequest { nodes, ..Default::default() }),
         _ => return None,
     })
 }

@@ -27,6 +27,7 @@ fn operation(call: &Call) -> ServerOperation {
     match call {
         Call::Logs(_) | Call::LogLevels(_) => ServerOperation::WatchAdminLogs,
         Call::SetLogLevel(_) => ServerOperation::ConfigureAdminLogs,
+        Call::Traffic(_) => ServerOperation::WatchTraffic,
     }
 }
 

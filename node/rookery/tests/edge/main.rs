@@ -200,7 +200,8 @@ impl Client {
         let http = response.status().as_u16();
         let first = Status::from_header_map(response.headers());
         // A live stream never ends by itself. It has been accepted if its headers contain no status.
-        let is_live = first.is_none() && path.ends_with("/TailRecords");
+        let is_live =
+            first.is_none() && (path.ends_with("/TailRecords") || path.ends_with("/WatchTraffic"));
         let first = if is_live { Some(Status::ok("")) } else { first };
         let collected =
             if is_live { <_>::default() } else { response.into_body().collect().await.unwrap() };
