@@ -1,8 +1,8 @@
 //! The streams for troubleshooting. Retries and timeouts apply only until a stream has started.
 
 use rookery_proto::monitoring::v1::{
-    self as monitoring, log_service_client::LogServiceClient,
-    traffic_service_client::TrafficServiceClient,
+    self as monitoring, debug_service_client::DebugServiceClient,
+    log_service_client::LogServiceClient, traffic_service_client::TrafficServiceClient,
 };
 use tonic::Streaming;
 
@@ -33,6 +33,20 @@ impl Client {
     ) -> Result<Streaming<monitoring::WatchTrafficResponse>, Error> {
         self.call(Kind::Read, request, |channel, request| async move {
             TrafficServiceClient::new(channel).watch_traffic(request).await
+        })
+        .await
+    }
+
+    /// Streams the bytes of a debug package.
+    ///
+    /// # Errors
+    /// Same as for [`Client::tail_logs`].
+    pub async fn collect_package(
+        &self,
+        request: monitoring::CollectPackageRequest,
+    ) -> Result<Streaming<monitoring::CollectPackageResponse>, Error> {
+        self.call(Kind::Read, request, |channel, request| async move {
+            DebugServiceClient::new(channel).collect_package(request).await
         })
         .await
     }

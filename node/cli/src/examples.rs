@@ -168,6 +168,8 @@ const EXAMPLES: &[&str] = &[
     "rookery logs tail --follow --level warn",
     "rookery logs level debug --target rookery_raft --for 30m",
     "rookery traffic watch --db sales --slower-than 100ms",
+    "rookery debug package --out debug.zip",
+    "rookery debug process -o wide",
     "rookery keys status --node n1",
     "rookery keys rotate --database sales --all",
     "rookery recovery-export --out recovery.bin",

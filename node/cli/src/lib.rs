@@ -23,7 +23,7 @@
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
 //! | `effective`, `trust` | additional `cert` subcommands: explain, policy, well-known admins, unused, notifications |
 //! | `monitoring` | open connections, rates and latencies |
-//! | `logs`, `traffic`, `follow` | troubleshooting; streams that merge several nodes |
+//! | `logs`, `traffic`, `debug`, `follow` | troubleshooting; streams that merge several nodes |
 //! | `admin` | the admin socket |
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
 //! | `audit` | the audit log: list, follow, verify, export |
@@ -46,6 +46,7 @@ mod connstr;
 mod contexts;
 mod counter;
 mod db;
+mod debug;
 mod dev;
 mod doc;
 mod effective;
@@ -217,6 +218,9 @@ enum Command {
     /// Watch the calls that the nodes serve
     #[command(subcommand)]
     Traffic(traffic::Verb),
+    /// Inspect the processes of the nodes, or save a debug package
+    #[command(subcommand)]
+    Debug(debug::Verb),
     /// Show and rotate node encryption keys
     #[command(subcommand)]
     Keys(keys::Verb),
@@ -326,6 +330,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Metrics(metrics) => metrics.run(&mut session).await,
         Command::Logs(verb) => verb.run(&mut session).await,
         Command::Traffic(verb) => verb.run(&mut session).await,
+        Command::Debug(verb) => verb.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
         Command::Recover(verb) => verb.run(&mut session, node),

@@ -77,6 +77,12 @@ impl StatusReports {
         }
     }
 
+    /// Returns the approximate size of a group's state and log on this node's disk, or `None` if it cannot be read.
+    #[must_use]
+    pub fn disk_bytes(&self, group: GroupId) -> Option<u64> {
+        self.local.store.disk_bytes(group).ok()
+    }
+
     /// Returns the expiry time of this node's current certificate, or 0 if the certificate cannot be parsed.
     fn certificate_not_after(&self) -> i64 {
         let identity = self.local.tls();

@@ -40,6 +40,8 @@ fn serve(services: &Services, permit: &Permit, call: Call) -> Result<DiagnosticA
         Call::LogLevels(_) => Ok(crate::log::levels_here(services)),
         Call::SetLogLevel(request) => crate::log::set_level_here(services, &request),
         Call::Traffic(request) => crate::traffic::read_here(services, permit, &request),
+        Call::Process(_) => Ok(crate::debug::process_here()),
+        Call::DebugPackage(request) => Ok(crate::debug::files_here(services, request.with_names)),
     }
 }
 

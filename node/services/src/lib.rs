@@ -48,6 +48,7 @@ mod contract;
 mod database;
 mod database_commands;
 mod database_group;
+mod debug;
 mod diagnostics;
 mod document;
 mod exchange;

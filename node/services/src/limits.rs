@@ -85,6 +85,8 @@ pub const DIAGNOSTIC_PAGE_BYTES: usize = 256 * 1024;
 pub const DIAGNOSTIC_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for the response of one node.
 pub const DIAGNOSTIC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the files of one node for a debug package.
+pub const DEBUG_PACKAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum length of a text in a filter, in bytes.
 pub const DIAGNOSTIC_FILTER_BYTES_MAX: usize = 256;
 /// Default duration of a changed log level.

@@ -180,6 +180,8 @@ const ROWS: &str = r#"
 0 rookery logs tail
 0 rookery logs level info --for 1m
 - rookery traffic watch
+0 rookery debug package --out debug.zip
+0 rookery debug process
 0 rookery keys status
 0 rookery keys rotate --cluster --node n1
 0 rookery recovery-export --out recovery.bin --config $NODE/rookery.toml

@@ -5,6 +5,7 @@ use rookery_proto::monitoring::v1 as monitoring;
 use super::bytes;
 
 const LOGS: &str = "/rookery.monitoring.v1.LogService/";
+const DEBUG: &str = "/rookery.monitoring.v1.DebugService/";
 
 /// The RPCs, all of which need Operator clearance.
 pub(super) const METHODS: &[(&str, &str)] = &[
@@ -12,6 +13,8 @@ pub(super) const METHODS: &[(&str, &str)] = &[
     (LOGS, "SetLogLevel"),
     (LOGS, "ListLogLevels"),
     ("/rookery.monitoring.v1.TrafficService/", "WatchTraffic"),
+    (DEBUG, "CollectPackage"),
+    (DEBUG, "GetProcess"),
 ];
 
 /// The requests name an unknown node, so that they fail after authorization and start no stream.
@@ -26,6 +29,8 @@ pub(super) fn message(method: &str) -> Option<Vec<u8>> {
         }),
         "ListLogLevels" => Vec::new(),
         "WatchTraffic" => bytes(&monitoring::WatchTrafficRequest { nodes, ..Default::default() }),
+        "CollectPackage" => bytes(&monitoring::CollectPackageRequest { nodes, with_names: false }),
+        "GetProcess" => bytes(&monitoring::GetProcessRequest { nodes }),
         _ => return None,
     })
 }

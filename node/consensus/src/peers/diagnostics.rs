@@ -28,6 +28,8 @@ fn operation(call: &Call) -> ServerOperation {
         Call::Logs(_) | Call::LogLevels(_) => ServerOperation::WatchAdminLogs,
         Call::SetLogLevel(_) => ServerOperation::ConfigureAdminLogs,
         Call::Traffic(_) => ServerOperation::WatchTraffic,
+        Call::Process(_) => ServerOperation::ViewProcess,
+        Call::DebugPackage(_) => ServerOperation::DebugPackage,
     }
 }
 
