@@ -356,11 +356,13 @@ pub struct Log {
     pub level: String,
     /// Whether each event is a line of text or a JSON object.
     pub format: LogFormat,
+    /// Queries that take at least this many milliseconds are logged. 0 disables this.
+    pub slow_query_ms: u64,
 }
 
 impl Default for Log {
     fn default() -> Self {
-        Self { level: "info".to_owned(), format: LogFormat::Text }
+        Self { level: "info".to_owned(), format: LogFormat::Text, slow_query_ms: 1000 }
     }
 }
 
@@ -806,6 +808,10 @@ impl Config {
         self.storage_problems(&mut refuse);
         self.time_problems(&mut refuse);
         self.authorization.problems(&mut refuse);
+        if Duration::from_millis(self.log.slow_query_ms) > limits::DEADLINE_MAX {
+            let advice = "use at most 60000, or 0 to log no queries";
+            refuse("log.slow_query_ms", "is out of range".into(), advice);
+        }
         if let Err(e) = tracing_subscriber::EnvFilter::try_new(&self.log.level) {
             refuse(
                 "log.level",

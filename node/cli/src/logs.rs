@@ -40,6 +40,9 @@ pub(super) struct Tail {
     /// Show only events that contain this text
     #[arg(long)]
     text: Option<String>,
+    /// Show only slow queries
+    #[arg(long, conflicts_with = "target")]
+    slow_queries: bool,
 }
 
 #[derive(Debug, Args)]
@@ -56,6 +59,9 @@ pub(super) struct Level {
     #[arg(long = "for", requires = "level", value_parser = seconds, value_name = "TIME")]
     duration: Option<u64>,
 }
+
+/// The target of the events for slow queries.
+const SLOW_QUERIES: &str = "rookery_query::slow";
 
 const LEVELS: &[Column] =
     &[column("node"), column("target"), column("level"), column("seconds_left")];
@@ -75,7 +81,10 @@ impl Tail {
         let mut request = proto::TailLogsRequest {
             nodes: self.node,
             level: self.level.unwrap_or_default(),
-            target: self.target.unwrap_or_default(),
+            target: match self.slow_queries {
+                true => SLOW_QUERIES.to_owned(),
+                false => self.target.unwrap_or_default(),
+            },
             text: self.text.unwrap_or_default(),
             follow: self.follow,
             last: Some(self.last),

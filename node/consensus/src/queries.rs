@@ -16,7 +16,10 @@ use futures::{
 use parking_lot::Mutex;
 use prost::Message;
 use rookery_authz::DatabasePermit;
-use rookery_base::names::{GroupId, NodeId, Thumbprint};
+use rookery_base::{
+    config::Config,
+    names::{GroupId, NodeId, Thumbprint},
+};
 use rookery_database::requests::Reader;
 use rookery_proto::{
     Reason,
@@ -66,11 +69,21 @@ impl Streamed for QueryDocumentsResponse {
 }
 
 /// The queries that run on this node.
-#[derive(Default)]
 pub(super) struct Queries {
     scheduler: Arc<Scheduler>,
     pub forwarded: Forwarded<QueryDocumentsResponse>,
     exports: Forwarded<ExportDatabaseResponse>,
+}
+
+impl Queries {
+    pub(super) fn new(config: &Config) -> Self {
+        let scheduler = Scheduler::new(Duration::from_millis(config.log.slow_query_ms));
+        Self {
+            scheduler: Arc::new(scheduler),
+            forwarded: Forwarded::default(),
+            exports: Forwarded::default(),
+        }
+    }
 }
 
 /// The streams that this node serves for other nodes.

@@ -33,7 +33,7 @@ impl Reads {
             groups: proposals.groups.clone(),
             freshness: proposals.freshness.clone(),
             proposals: proposals.clone(),
-            queries: Default::default(),
+            queries: Queries::new(&proposals.local.config),
             replica_calls: Default::default(),
         })
     }

@@ -1,5 +1,8 @@
 //! Runs a plan and produces one page of rows.
 
+use std::cell::Cell;
+
+use rookery_database::requests::Reader;
 use rookery_proto::document::v1::{Document, QueryDocumentsResponse, QuerySummary};
 
 use super::{
@@ -23,28 +26,53 @@ pub(super) struct Execution {
     snapshot: Snapshot,
     plan: Plan,
     pub budget: QueryBudget,
+    /// The work of the last run, even if it has failed.
+    pub work: Cell<Work>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Work {
+    pub entries_read: u64,
+    pub documents_read: u64,
+    pub rows: u64,
+    has_abandoned_index: bool,
 }
 
 impl Execution {
     pub(crate) fn new(request: Request, snapshot: Snapshot, budget: QueryBudget) -> Result<Self> {
         let plan =
             Plan::new(&request.query, IndexChoice::parse(&request.message.index), &snapshot)?;
-        Ok(Self { request, snapshot, plan, budget })
+        Ok(Self { request, snapshot, plan, budget, work: Cell::default() })
+    }
+
+    pub(crate) fn reader(&self) -> Reader {
+        self.request.reader
+    }
+
+    /// Describes how the last run has read the documents.
+    pub(crate) fn describe_plan(&self) -> String {
+        self.access().describe(&self.request.query)
+    }
+
+    fn access(&self) -> &Access {
+        static FULL_SCAN: Access = Access::Scan(None);
+        if self.work.get().has_abandoned_index { &FULL_SCAN } else { &self.plan.access }
     }
 
     /// Runs the query. Returns the last message, and sends all earlier ones through the host.
     pub(crate) fn run(&self, host: &dyn Host) -> Result<QueryDocumentsResponse> {
-        let Self { request, snapshot, plan, budget } = self;
+        let Self { request, snapshot, plan, budget, work } = self;
         let meter = Meter::new(host, *budget);
         let source = Source::new(snapshot, &meter, request, &plan.access);
         let mut page = Page::new(request, &meter, &source);
-        let next = if request.message.plan_only {
-            None
-        } else {
-            page.fill(&plan.access).map_err(|error| self.add_suggestion(error))?
-        };
-        let full_scan = Access::Scan(None);
-        let access = if source.has_abandoned_index.get() { &full_scan } else { &plan.access };
+        let filled = if request.message.plan_only { Ok(None) } else { page.fill(&plan.access) };
+        work.set(Work {
+            entries_read: meter.entries_read.get(),
+            documents_read: meter.documents_read.get(),
+            rows: page.output.row_count(),
+            has_abandoned_index: source.has_abandoned_index.get(),
+        });
+        let next = filled.map_err(|error| self.add_suggestion(error))?;
         let mut notes = [plan.notes.clone(), source.notes()?].concat();
         let mut suggestion = plan.suggestion.clone();
         if let Some(path) = source.unknown_path()? {
@@ -56,8 +84,8 @@ impl Execution {
             next_page_token: next
                 .map_or_else(String::new, |bookmark| request.encode_token(&bookmark)),
             position: Some(snapshot.position),
-            index: access.index().map_or_else(String::new, |index| index.name.clone()),
-            plan: access.describe(&request.query),
+            index: self.access().index().map_or_else(String::new, |index| index.name.clone()),
+            plan: self.describe_plan(),
             entries_read: meter.entries_read.get(),
             documents_read: meter.documents_read.get(),
             memory_bytes: meter.peak_memory_bytes.get() as u64,

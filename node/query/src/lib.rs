@@ -10,6 +10,7 @@
 //! | `evaluate`, `sorting`, `groups` | conditions and columns, `order by`, `group by` |
 //! | `execute`, `output` | runs a plan, and turns rows into pages and messages |
 //! | `meter`, `scheduler` | the limits of one query, and of all queries on a node |
+//! | `slow` | the log of slow queries |
 //!
 //! This crate does not authorize callers or choose snapshots, and never writes.
 //!
@@ -32,6 +33,7 @@ mod parser;
 mod plan;
 mod request;
 mod scheduler;
+mod slow;
 mod sorting;
 mod source;
 mod syntax;

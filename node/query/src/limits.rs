@@ -61,3 +61,12 @@ pub const QUERY_RETRY_DELAY: Duration = Duration::from_millis(200);
 pub const QUERY_STALL_MAX: Duration = Duration::from_secs(3);
 /// How often a query that waits for its client checks whether it must end.
 pub const QUERY_STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+// Limits on the log of slow queries.
+
+/// Maximum number of slow queries that a node logs in each [`SLOW_QUERY_WINDOW`].
+pub const SLOW_QUERIES_MAX: u32 = 200;
+/// Maximum number of slow queries of one certificate that a node logs in each [`SLOW_QUERY_WINDOW`].
+pub const SLOW_QUERIES_PER_CERTIFICATE_MAX: u32 = 20;
+/// Time window for [`SLOW_QUERIES_MAX`].
+pub const SLOW_QUERY_WINDOW: Duration = Duration::from_secs(60);

@@ -75,6 +75,10 @@ impl<'a> Output<'a> {
         self.included.len()
     }
 
+    pub(crate) fn row_count(&self) -> u64 {
+        self.rows
+    }
+
     /// Returns the last message.
     pub(crate) fn finish(self, summary: QuerySummary) -> QueryDocumentsResponse {
         QueryDocumentsResponse {

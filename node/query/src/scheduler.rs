@@ -45,6 +45,7 @@ use super::{
     Error, Request, Result, Snapshot,
     execute::Execution,
     meter::{Host, QueryBudget},
+    slow::SlowQueries,
 };
 use crate::limits;
 
@@ -58,6 +59,7 @@ pub struct Scheduler {
     /// The number of queries that have a per-certificate slot and are waiting for a node-wide slot.
     waiting: AtomicUsize,
     stall_max: Duration,
+    slow: SlowQueries,
 }
 
 struct Quota {
@@ -80,6 +82,7 @@ struct Ticket {
     permits: Vec<OwnedSemaphorePermit>,
     certificate: Arc<Quota>,
     account: Arc<Account>,
+    owner: Option<Thumbprint>,
 }
 
 impl Default for Scheduler {
@@ -89,11 +92,18 @@ impl Default for Scheduler {
             certificates: Mutex::default(),
             waiting: AtomicUsize::new(0),
             stall_max: limits::QUERY_STALL_MAX,
+            slow: SlowQueries::default(),
         }
     }
 }
 
 impl Scheduler {
+    /// Creates a scheduler that logs the queries that take at least `slow_query`. Zero disables that log.
+    #[must_use]
+    pub fn new(slow_query: Duration) -> Self {
+        Self { slow: SlowQueries::new(slow_query), ..Self::default() }
+    }
+
     /// Starts a query for the certificate `owner`, and returns its messages. Dropping the stream cancels the query.
     ///
     /// # Errors
@@ -107,10 +117,12 @@ impl Scheduler {
     ) -> Result<BoxStream<'static, Result<QueryDocumentsResponse, Stop>>, Stop> {
         let budget = QueryBudget { reads_max: request.reads_max, ..QueryBudget::until(deadline) };
         let execution = Execution::new(request, snapshot, budget).map_err(Error::into_stop)?;
-        match execution.run(&Inline { until: Instant::now() + limits::QUERY_INLINE_TIME_MAX }) {
-            Ok(message) => return Ok(stream::iter([Ok(message)]).boxed()),
-            Err(Error::Interrupted) => {}
-            Err(error) => return Err(error.into_stop()),
+        let result =
+            execution.run(&Inline { until: Instant::now() + limits::QUERY_INLINE_TIME_MAX });
+        if !matches!(result, Err(Error::Interrupted)) {
+            self.slow.note(&execution, owner, result.as_ref().err(), Duration::ZERO);
+            let message = result.map_err(Error::into_stop)?;
+            return Ok(stream::iter([Ok(message)]).boxed());
         }
         let ticket = self.admit(owner)?;
         let (demands, receiver) = mpsc::channel::<Demand>(1);
@@ -144,7 +156,7 @@ impl Scheduler {
         certificates.insert(owner, Arc::downgrade(&certificate));
         let enter = |quota: &Quota| quota.admitted.clone().try_acquire_owned().map_err(|_| busy());
         let permits = vec![enter(&certificate)?, enter(&self.node)?];
-        Ok(Ticket { permits, certificate, account: Account::of(owner.into()) })
+        Ok(Ticket { permits, certificate, account: Account::of(owner.into()), owner })
     }
 
     async fn wait_for_slot(&self, ticket: &mut Ticket) {
@@ -178,7 +190,12 @@ impl Scheduler {
             stalled: Cell::new(Duration::ZERO),
             ticket,
         };
-        let thread = spawn_blocking(move || worker.send(execution.run(&worker)?));
+        let thread = spawn_blocking(move || {
+            let result = execution.run(&worker);
+            let (owner, stalled) = (worker.ticket.owner, worker.stalled.get());
+            worker.scheduler.slow.note(&execution, owner, result.as_ref().err(), stalled);
+            worker.send(result?)
+        });
         thread.await.unwrap_or(Err(Error::Interrupted))
     }
 

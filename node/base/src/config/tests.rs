@@ -144,6 +144,12 @@ fn refusals_name_file_key_and_remedy() {
     );
     check_refused(GOOD, &[], &["storage.cache_mib=1"], &["storage.cache_mib is out of range"]);
     check_refused(&with("[log]\nlevel = \"a=b=c\"\n"), &[], &[], &["log.level is invalid"]);
+    check_refused(
+        &with("[log]\nslow_query_ms = 60001\n"),
+        &[],
+        &[],
+        &["log.slow_query_ms is out of range"],
+    );
     check_refused(&with("[log]\nformat = \"xml\"\n"), &[], &[], &["unknown variant `xml`"]);
     check_refused(
         GOOD,

@@ -50,6 +50,7 @@ const SETTINGS: &[&str] = &[
     "clients.mib_per_second",
     "log.level",
     "log.format",
+    "log.slow_query_ms",
 ];
 
 /// The additional settings in a package with names.
