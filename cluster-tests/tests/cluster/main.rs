@@ -50,4 +50,5 @@ mod statistics;
 mod status;
 mod studio_sessions;
 mod subscriptions;
+mod troubleshooting;
 mod trust;

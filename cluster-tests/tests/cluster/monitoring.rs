@@ -17,7 +17,7 @@ use rookery_proto::{
     log::v1::{AuditOutcome, AuditRecord},
     monitoring::v1::{
         CloseConnectionsRequest, CloseConnectionsResponse, Connection, GetMetricsRequest,
-        ListConnectionsRequest, ListConnectionsResponse, NodeAnswer,
+        ListConnectionsRequest, ListConnectionsResponse, NodeAnswer, SetLogLevelRequest,
     },
     peer::v1::{
         self as peer, channel_request, channel_response, forward_request, forward_response,
@@ -406,6 +406,14 @@ async fn forwarded_request_is_authorized_again(
         ..peer::LocalConnections::default()
     }));
     let figures = local(local_call::Call::Metrics(peer::LocalMetrics {}));
+    let diagnostic =
+        |call| forward_request::Call::Diagnostic(peer::DiagnosticCall { call: Some(call) });
+    let logs = diagnostic(peer::diagnostic_call::Call::Logs(Default::default()));
+    let package = diagnostic(peer::diagnostic_call::Call::DebugPackage(Default::default()));
+    let trace = diagnostic(peer::diagnostic_call::Call::SetLogLevel(SetLogLevelRequest {
+        level: "trace".to_owned(),
+        ..Default::default()
+    }));
     // Promotes a node that is already a voter.
     let promote = forward_request::Call::Lead(peer::LeaderCall {
         group: 0,
@@ -419,6 +427,9 @@ async fn forwarded_request_is_authorized_again(
         (&user, &cut, "CLEARANCE_TOO_LOW"),
         (&user, &look, "CLEARANCE_TOO_LOW"),
         (&user, &figures, "CLEARANCE_TOO_LOW"),
+        (&user, &logs, "CLEARANCE_TOO_LOW"),
+        (&user, &package, "CLEARANCE_TOO_LOW"),
+        (operator, &trace, "INVALID_ARGUMENT"),
         (&user, &promote, "CLEARANCE_TOO_LOW"),
         (operator, &promote, "CLEARANCE_TOO_LOW"),
         (&unknown, &promote, "CERTIFICATE_UNKNOWN"),
