@@ -68,7 +68,7 @@ pub(crate) struct PageRequest {
 fn bounds_of(day: &str) -> (i64, i64) {
     let day = Some(day.trim()).filter(|day| day.len() == "2026-11-22".len());
     let day: Option<jiff::civil::Date> = day.and_then(|day| day.parse().ok());
-    let begin = day.and_then(|day| day.to_zoned(jiff::tz::TimeZone::UTC).ok());
+    let begin = day.and_then(|day| day.to_zoned_datetime(jiff::tz::TimeZone::UTC).ok());
     begin.map_or((0, 0), |begin| {
         let first = begin.timestamp().as_millisecond();
         (first, first.saturating_add(24 * 3_600_000 - 1))

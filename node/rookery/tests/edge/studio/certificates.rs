@@ -74,7 +74,7 @@ impl Fixture {
 /// Returns a certificate in PEM and its key. The certificate is valid between these two days, relative to today.
 fn dated(name: &str, from: i32, to: i32) -> (String, String) {
     let midnight = |days: i32| {
-        let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
+        let today = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).date();
         let day = today.saturating_add(jiff::Span::new().days(days));
         rcgen::date_time_ymd(
             day.year().into(),
