@@ -180,6 +180,7 @@ const EXAMPLES: &[&str] = &[
     "rookery licence activate --holder 'Example Ltd' --number 4711 --valid-until 2030-12-31",
     "rookery licence deactivate",
     "rookery licence limits --databases 20 --tasks 100",
+    "rookery recover export sales --data data --master-key master.key --out sales.rookery",
     "rookery bench sales --op mixed --clients 32 --duration 30s",
     "rookery completion bash",
 ];

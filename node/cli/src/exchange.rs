@@ -1,7 +1,7 @@
 //! `rookery db export` and `rookery db import`.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Write as _},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
@@ -12,8 +12,8 @@ use rookery_client::{Client, proto::exchange::v1 as proto};
 use serde_json::Value;
 
 use super::{
-    CommandError, Format, Result, Row, Session, audit::new_file, error::Exit, message,
-    operation::ProgressBar,
+    CommandError, Format, Result, Row, Session, error::Exit, message, operation::ProgressBar,
+    partial_file::PartialFile,
 };
 
 /// Files up to this size are imported so quickly that the hint on resuming would only distract.
@@ -33,7 +33,7 @@ pub(super) struct Export {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum FileFormat {
+pub(super) enum FileFormat {
     /// One document per line
     Jsonl,
     /// Exact bytes, with attachments, counters and compare-exchange values
@@ -46,25 +46,20 @@ impl Export {
             return self.download(client, |bytes| session.out.bytes(bytes)).await.map(drop);
         };
         let failed = |error| CommandError::file(path, &error);
-        // Fail before the download if the name is taken.
-        new_file(path)?;
-        fs::remove_file(path).map_err(failed)?;
-        // An incomplete file under the final name could be mistaken for a backup.
-        let partial = path.with_file_name(format!("export-{}.partial", uuid::Uuid::now_v7()));
-        let (mut file, bar, mut total) = (new_file(&partial)?, ProgressBar::default(), 0_u64);
+        let (mut partial, bar, mut total) =
+            (PartialFile::create(path)?, ProgressBar::default(), 0_u64);
         let write = |bytes: &[u8]| {
             total += bytes.len() as u64;
             bar.show(total >> 20, 0, "MiB");
-            file.write_all(bytes).map_err(failed)
+            partial.file.write_all(bytes).map_err(failed)
         };
         let result = tokio::select! {
             result = self.download(client, write) => result,
             Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::cancelled()),
         };
         drop(bar);
-        let summary = result
-            .and_then(|summary| publish(&file, &partial, path).map(|()| summary))
-            .inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        let summary = result?;
+        partial.publish()?;
         let row = Row::new().with("file", path.display().to_string()).with("bytes", total);
         session.out.one("file", &with_counts(row, summary.exported).with("index", summary.index))
     }
@@ -74,12 +69,7 @@ impl Export {
         client: &Client,
         mut write: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<proto::ExportSummary> {
-        let extension = self.out.as_deref().and_then(Path::extension).unwrap_or_default();
-        let format = match self.format {
-            None if extension == "rookery" => proto::ExportFormat::Rookery,
-            Some(FileFormat::Rookery) => proto::ExportFormat::Rookery,
-            Some(FileFormat::Jsonl) | None => proto::ExportFormat::Jsonl,
-        };
+        let format = format_of(self.format, self.out.as_deref());
         let request =
             proto::ExportDatabaseRequest { database: self.name.clone(), format: format.into() };
         let mut export = client.export_database(request).await?;
@@ -87,27 +77,30 @@ impl Export {
             write(&bytes)?;
         }
         let summary = export.summary().unwrap_or_default();
-        let proto::ItemCounts { attachments, counters, values, .. } =
-            summary.omitted.unwrap_or_default();
-        if [attachments, counters, values] != [0; 3] {
-            message(&format!(
-                "warning: jsonl omits attachments ({attachments}), counters ({counters}) and compare-exchange values \
-                 ({values}); use --format rookery to export them"
-            ));
-        }
+        warn_of_omissions(&summary);
         Ok(summary)
     }
 }
 
-/// Durably gives a complete file its final name, which must be free.
-fn publish(file: &File, partial: &Path, path: &Path) -> Result<()> {
-    let failed = |error| CommandError::file(path, &error);
-    file.sync_all().map_err(failed)?;
-    // Claim the name first, because a rename replaces an existing file.
-    new_file(path)?;
-    fs::rename(partial, path).inspect_err(|_| drop(fs::remove_file(path))).map_err(failed)?;
-    // A directory can be writable without being readable.
-    File::open(path.with_file_name(".")).map_or(Ok(()), |it| it.sync_all()).map_err(failed)
+/// Returns the selected format, or the one that the name of the file implies.
+pub(super) fn format_of(format: Option<FileFormat>, out: Option<&Path>) -> proto::ExportFormat {
+    let extension = out.and_then(Path::extension).unwrap_or_default();
+    match format {
+        None if extension == "rookery" => proto::ExportFormat::Rookery,
+        Some(FileFormat::Rookery) => proto::ExportFormat::Rookery,
+        Some(FileFormat::Jsonl) | None => proto::ExportFormat::Jsonl,
+    }
+}
+
+pub(super) fn warn_of_omissions(summary: &proto::ExportSummary) {
+    let proto::ItemCounts { attachments, counters, values, .. } =
+        summary.omitted.unwrap_or_default();
+    if [attachments, counters, values] != [0; 3] {
+        message(&format!(
+            "warning: jsonl omits attachments ({attachments}), counters ({counters}) and compare-exchange values \
+             ({values}); use --format rookery to export them"
+        ));
+    }
 }
 
 /// Arguments for `rookery db import`.
@@ -214,27 +207,10 @@ impl Import {
     }
 }
 
-fn with_counts(row: Row, counts: Option<proto::ItemCounts>) -> Row {
+pub(super) fn with_counts(row: Row, counts: Option<proto::ItemCounts>) -> Row {
     let counts = counts.unwrap_or_default();
     row.with("documents", counts.documents)
         .with("attachments", counts.attachments)
         .with("counters", counts.counters)
         .with("values", counts.values)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finished_export_never_replaces_a_file() -> io::Result<()> {
-        let folder = tempfile::tempdir()?;
-        let (partial, path) = (folder.path().join("partial"), folder.path().join("export"));
-        for (content, is_free) in [("first", true), ("second", false)] {
-            fs::write(&partial, content)?;
-            assert_eq!(publish(&File::open(&partial)?, &partial, &path).is_ok(), is_free);
-            assert_eq!(fs::read_to_string(&path)?, "first");
-        }
-        Ok(())
-    }
 }

@@ -65,6 +65,7 @@ mod monitoring;
 mod node;
 mod operation;
 mod output;
+mod partial_file;
 mod recover;
 mod revisions;
 mod second_factor;
@@ -226,7 +227,7 @@ enum Command {
     Keys(keys::Verb),
     /// Export a recovery file that unlocks this node's data if the master key is lost
     RecoveryExport(keys::RecoveryExport),
-    /// Verify a stopped node's data folder, or change its master key
+    /// Verify, export or recover the data folder of a stopped node
     #[command(subcommand)]
     Recover(recover::Verb),
     /// Show the licence texts, store a support contract, or limit databases and tasks

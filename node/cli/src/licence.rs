@@ -115,7 +115,9 @@ fn row(licence: proto::GetLicenceResponse) -> Row {
 
 /// Parses a date, and returns its last second in UTC as milliseconds since the Unix epoch.
 fn end_of_day(text: &str) -> std::result::Result<i64, &'static str> {
-    let end = text.parse::<Date>().and_then(|date| date.at(23, 59, 59, 0).to_zoned_datetime(TimeZone::UTC));
+    let end = text
+        .parse::<Date>()
+        .and_then(|date| date.at(23, 59, 59, 0).to_zoned_datetime(TimeZone::UTC));
     end.map(|end| end.timestamp().as_millisecond())
         .map_err(|_| "expected a date such as 2030-12-31")
 }

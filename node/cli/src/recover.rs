@@ -1,4 +1,6 @@
-//! `rookery recover`: verifies the data folder of a stopped node, or changes its master key.
+//! `rookery recover`: commands for the data folder of a stopped node.
+
+mod export;
 
 use std::{
     path::{Path, PathBuf},
@@ -33,6 +35,8 @@ pub(super) enum Verb {
         #[command(flatten)]
         new: New,
     },
+    /// Export a database from a data folder without changing the folder
+    Export(export::Export),
 }
 
 /// Options that specify the current master key.
@@ -95,6 +99,7 @@ impl Verb {
         match self {
             Self::VerifyStore { data, with } => verify_store(session, node, &data, &with),
             Self::Reseal { data, with, new } => reseal(session, &data, &with, &new),
+            Self::Export(export) => export.run(session, node),
         }
     }
 }

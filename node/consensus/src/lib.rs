@@ -27,6 +27,8 @@
 //! | [`Consensus`] | `lifecycle`, `jobs`, `membership`, `duties` | starts the components; forms and joins a cluster |
 //! | [`PeerCalls`] | `peer_calls` | the server side of calls between nodes |
 //!
+//! [`recovery`] is not a component: it works on the data folder of a stopped node.
+//!
 //! **Invariant:** nothing enters a log without a [`Permit`](rookery_authz::Permit) for its author, and a forwarded
 //! command contains the thumbprint of its author, never that of the node that forwards it.
 
@@ -52,6 +54,7 @@ mod placement;
 mod proposals;
 mod queries;
 mod reads;
+pub mod recovery;
 mod replica_calls;
 mod replicas;
 mod status;

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 use rookery_base::names::{DatabaseId, GroupId, NodeId};
 use rookery_cluster::{Placement as _, Registry};
 use rookery_raft::{fence::Fence, handle, identity::NODE_SPACE, types::Member};
-use rookery_state::storage::{Batch, ControlFlow, Durability};
+use rookery_state::storage::{self, Batch, ControlFlow, Durability, Read};
 use tokio::time::Instant;
 
 use crate::{
@@ -50,7 +50,7 @@ impl Replicas {
             return Ok(());
         }
         let me = self.local.node_id();
-        let held = self.held_databases()?;
+        let held = held_databases(self.local.store.as_ref())?;
         for (id, is_destroying) in &held {
             if *is_destroying {
                 self.destroy_replica(*id)?; // A crash interrupted this.
@@ -187,19 +187,19 @@ impl Replicas {
         self.local.store.write(marker, Durability::Synced)?;
         Ok(())
     }
+}
 
-    /// Returns the databases with data on this node, and whether each is being destroyed.
-    fn held_databases(&self) -> Result<Vec<(DatabaseId, bool)>, Error> {
-        let mut held = Vec::new();
-        let end = [MARKER, &[0xff; 9]].concat();
-        self.local.store.scan(NODE_SPACE, MARKER, Bound::Excluded(&end), &mut |key, value| {
-            if let Some(id) = key.strip_prefix(MARKER).and_then(|rest| rest.try_into().ok()) {
-                held.push((DatabaseId(u64::from_be_bytes(id)), value[..] == *DESTROYING));
-            }
-            ControlFlow::Continue(())
-        })?;
-        Ok(held)
-    }
+/// Returns the databases with data on this node, and whether each is being destroyed.
+pub(crate) fn held_databases(read: &dyn Read) -> storage::Result<Vec<(DatabaseId, bool)>> {
+    let mut held = Vec::new();
+    let end = [MARKER, &[0xff; 9]].concat();
+    read.scan(NODE_SPACE, MARKER, Bound::Excluded(&end), &mut |key, value| {
+        if let Some(id) = key.strip_prefix(MARKER).and_then(|rest| rest.try_into().ok()) {
+            held.push((DatabaseId(u64::from_be_bytes(id)), value[..] == *DESTROYING));
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(held)
 }
 
 fn marker_key(id: DatabaseId) -> Vec<u8> {

@@ -240,7 +240,7 @@ impl GroupState {
     /// The write does not need a sync: see `state_machine`.
     pub fn advance(&self, mut batch: Batch, applied: &AppliedRecord) -> Result<(), storage::Error> {
         let generation = *self.generation.read();
-        batch.put(record_space(self.group), APPLIED, applied.encode(generation));
+        put_record(&mut batch, self.group, generation, applied);
         // The write may wait for a log fsync. A stalled disk must not block the other tasks of this thread.
         rookery_base::cpu::blocking(|| {
             if self.group != GroupId::CLUSTER {
@@ -325,7 +325,7 @@ impl GroupState {
             return Err(snapshot::Error::Superseded);
         }
         let mut batch = Batch::default();
-        batch.put(record_space(self.group), APPLIED, applied.encode(generation));
+        put_record(&mut batch, self.group, generation, applied);
         batch.delete(record_space(self.group), STAGING);
         batch.delete_range(self.space_of(*current), [], None);
         fault_point!("snapshot-install-before").map_err(storage::Error::file)?;
@@ -341,7 +341,21 @@ fn record_space(group: GroupId) -> Space {
     Space { table: Table::Node, group, generation: 0 }
 }
 
-fn read_record(read: &dyn Read, group: GroupId) -> Result<(u32, AppliedRecord), MachineError> {
+/// Adds the `applied` record of a group to a batch.
+pub(crate) fn put_record(
+    batch: &mut Batch,
+    group: GroupId,
+    generation: u32,
+    applied: &AppliedRecord,
+) {
+    batch.put(record_space(group), APPLIED, applied.encode(generation));
+}
+
+/// Returns the current generation of a group's state, and its `applied` record.
+pub(crate) fn read_record(
+    read: &dyn Read,
+    group: GroupId,
+) -> Result<(u32, AppliedRecord), MachineError> {
     let Some(bytes) = read.get(record_space(group), APPLIED)? else {
         return Ok(Default::default());
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use rookery_base::names::{GroupId, Incarnation, NodeId};
 use rookery_proto::{log::v1 as log, peer::v1 as peer};
-use rookery_state::storage::{self, Batch, Durability, Space, Store, Table};
+use rookery_state::storage::{self, Batch, Durability, Read, Space, Store, Table};
 
 use super::types::{Member, PROTOCOL_VERSION, member_from, member_to};
 
@@ -33,10 +33,8 @@ impl Identity {
     /// # Errors
     /// Fails if the store cannot be accessed or a record is malformed.
     pub fn load_or_make(store: &dyn Store) -> storage::Result<Self> {
-        if let Some(bytes) = store.get(NODE_SPACE, IDENTITY_KEY)? {
-            return Self::decode(&bytes).ok_or_else(|| {
-                storage::Error::Folder("the data folder's identity record is damaged".to_owned())
-            });
+        if let Some(identity) = Self::load(store)? {
+            return Ok(identity);
         }
         let bytes: [u8; 16] = rand::random();
         let incarnation =
@@ -49,6 +47,17 @@ impl Identity {
         };
         identity.save(store)?;
         Ok(identity)
+    }
+
+    /// Reads the record from the data folder, if there is one.
+    ///
+    /// # Errors
+    /// Same as for [`Identity::load_or_make`].
+    pub fn load(read: &dyn Read) -> storage::Result<Option<Self>> {
+        let damaged =
+            || storage::Error::Folder("the data folder's identity record is damaged".to_owned());
+        let bytes = read.get(NODE_SPACE, IDENTITY_KEY)?;
+        bytes.map(|bytes| Self::decode(&bytes).ok_or_else(damaged)).transpose()
     }
 
     /// Writes the record durably.

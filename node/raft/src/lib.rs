@@ -13,6 +13,7 @@
 //! | `network`, `peer_service` | the client side and the server side of Raft messages |
 //! | `channel`, `link`, `lane`, `connection` | the connections to one other node |
 //! | `flapping`, `folder_age` | finds unstable links, and data folders that were rolled back |
+//! | `recovery` | the replicas of a stopped node |
 
 #![forbid(unsafe_code)]
 pub mod applied;
@@ -35,6 +36,7 @@ pub mod log_store;
 pub mod network;
 mod open_views;
 pub mod peer_service;
+pub mod recovery;
 pub mod snapshot;
 pub mod state_machine;
 pub mod state_size;

@@ -111,11 +111,11 @@ impl LogStore {
     }
 }
 
-fn space(group: GroupId) -> Space {
+pub(crate) fn space(group: GroupId) -> Space {
     Space { table: Table::Raft, group, generation: 0 }
 }
 
-fn entry_key(index: u64) -> Vec<u8> {
+pub(crate) fn entry_key(index: u64) -> Vec<u8> {
     [[ENTRY].as_slice(), &index.to_be_bytes()].concat()
 }
 
@@ -141,6 +141,11 @@ fn read_message<M: Message + Default>(
 /// Reads an entry from the store. Returns `None` if it was purged or is not written yet.
 pub fn stored_entry(read: &dyn Read, group: GroupId, index: u64) -> io::Result<Option<log::Entry>> {
     read_message(read, group, &entry_key(index), "invalid entry")
+}
+
+/// Returns the last position and the vote of a log that is not open.
+pub(crate) fn stored_position(read: &dyn Read, group: GroupId) -> io::Result<log::SentinelGroup> {
+    Ok(read_tail(read, group)?.position(group))
 }
 
 fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {

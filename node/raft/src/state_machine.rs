@@ -178,7 +178,15 @@ impl StateMachine {
             let outcome = match entry.payload {
                 EntryPayload::Blank => Outcome::default(),
                 EntryPayload::Normal(command) => {
-                    self.apply_command(entry.log_id.index, &command, &mut overlay, &mut author)?
+                    let (group, index) = (self.state.group(), entry.log_id.index);
+                    apply_command(
+                        &*self.machine,
+                        group,
+                        index,
+                        &command,
+                        &mut overlay,
+                        &mut author,
+                    )?
                 }
                 EntryPayload::Membership(new) => {
                     membership = Some(StoredMembership::new(Some(entry.log_id), new));
@@ -252,49 +260,6 @@ impl StateMachine {
         Ok(())
     }
 
-    fn apply_command(
-        &self,
-        index: u64,
-        command: &CommandBytes,
-        overlay: &mut Overlay<'_>,
-        author: &mut Option<Thumbprint>,
-    ) -> Result<Outcome, MachineError> {
-        let Ok(command) = log::Command::decode(command.0.clone()) else {
-            return Ok(self.poison(index, "it is not a valid command"));
-        };
-        *author = Thumbprint::from_bytes(&command.author).ok();
-        if !results::is_supported(command.version) {
-            let why = format!(
-                "it has version {}, but this node supports up to version {COMMAND_VERSION}; install the Rookery \
-                 version that the other nodes run",
-                command.version
-            );
-            return Err(MachineError::Entry { index, why });
-        }
-        overlay.mark();
-        let applying = AssertUnwindSafe(|| self.machine.apply(index, &command, overlay));
-        if let Ok(applied) = panic::catch_unwind(applying) {
-            return Ok(Outcome(Some(Box::new(applied?))));
-        }
-        overlay.undo();
-        Ok(self.poison(index, "the state machine panicked"))
-    }
-
-    /// Returns the refusal for an entry that cannot be applied. All nodes refuse such an entry and change nothing,
-    /// because they have the same entry and run the same code. If the nodes stopped instead, they would stop again
-    /// after every restart.
-    fn poison(&self, index: u64, why: &str) -> Outcome {
-        let group = self.state.group();
-        tracing::error!(%group, index, why, "cannot apply a log entry; every node rejects it");
-        let refusal = log::Refusal {
-            reason: Reason::EntryRefused.to_string(),
-            message: "The entry could not be applied; nothing was changed.".to_owned(),
-            ..log::Refusal::default()
-        };
-        let outcome = Some(log::applied::Outcome::Refusal(refusal));
-        Outcome(Some(Box::new(log::Applied { index, registry_revision: 0, outcome })))
-    }
-
     /// Returns a snapshot of the current state.
     ///
     /// The state itself is the snapshot, so it is always the newest one. It is still correct to purge the log up to the
@@ -315,6 +280,50 @@ impl StateMachine {
         self.applied = staged.install(&self.state)?;
         Ok(())
     }
+}
+
+/// Decodes and applies a command, and sets `author` to its author.
+pub(crate) fn apply_command(
+    machine: &dyn Machine,
+    group: GroupId,
+    index: u64,
+    command: &CommandBytes,
+    overlay: &mut Overlay<'_>,
+    author: &mut Option<Thumbprint>,
+) -> Result<Outcome, MachineError> {
+    let Ok(command) = log::Command::decode(command.0.clone()) else {
+        return Ok(poison(group, index, "it is not a valid command"));
+    };
+    *author = Thumbprint::from_bytes(&command.author).ok();
+    if !results::is_supported(command.version) {
+        let why = format!(
+            "it has version {}, but this node supports up to version {COMMAND_VERSION}; install the Rookery \
+             version that the other nodes run",
+            command.version
+        );
+        return Err(MachineError::Entry { index, why });
+    }
+    overlay.mark();
+    let applying = AssertUnwindSafe(|| machine.apply(index, &command, overlay));
+    if let Ok(applied) = panic::catch_unwind(applying) {
+        return Ok(Outcome(Some(Box::new(applied?))));
+    }
+    overlay.undo();
+    Ok(poison(group, index, "the state machine panicked"))
+}
+
+/// Returns the refusal for an entry that cannot be applied. All nodes refuse such an entry and change nothing,
+/// because they have the same entry and run the same code. If the nodes stopped instead, they would stop again
+/// after every restart.
+fn poison(group: GroupId, index: u64, why: &str) -> Outcome {
+    tracing::error!(%group, index, why, "cannot apply a log entry; every node rejects it");
+    let refusal = log::Refusal {
+        reason: Reason::EntryRefused.to_string(),
+        message: "The entry could not be applied; nothing was changed.".to_owned(),
+        ..log::Refusal::default()
+    };
+    let outcome = Some(log::applied::Outcome::Refusal(refusal));
+    Outcome(Some(Box::new(log::Applied { index, registry_revision: 0, outcome })))
 }
 
 fn answer(replies: Vec<(Option<ApplyResponder<Types>>, Outcome)>) {

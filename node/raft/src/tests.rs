@@ -56,7 +56,7 @@ impl Watermarks for NoopWatermarks {
 }
 
 /// A state machine that stores the request ID of each command under its index.
-struct RecordingMachine;
+pub(crate) struct RecordingMachine;
 
 impl Machine for RecordingMachine {
     fn apply(

@@ -7,5 +7,6 @@
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod limits;
+pub mod recovery;
 pub mod results;
 pub mod storage;

@@ -18,7 +18,7 @@ mod rotation;
 mod sentinel;
 
 pub use counts::operation_counts;
-pub use rocks::{FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Walk, verify};
+pub use rocks::{FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Walk, open_read_only, verify};
 pub use room::{Level, Probe, RESERVE_FILE, Room, free_bytes};
 pub use rotation::{Phase, Progress, Rotation, Subject};
 pub use sentinel::Sentinel;

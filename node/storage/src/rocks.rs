@@ -68,7 +68,7 @@ mod verify;
 pub use files::FilesByKey;
 use readers::{ReaderGuard, Readers};
 pub use reseal::{OldKeyUsage, Step, UnusedKeys, Walk};
-pub use verify::verify;
+pub use verify::{open_read_only, verify};
 
 /// Length of the key prefix: group and generation.
 const PREFIX_BYTES: usize = 8 + 4;
@@ -140,17 +140,7 @@ impl Rocks {
         empty_unwritten_log(&store)?;
         files::drop_remade(&store, keyring.keys().file_versions().last().unwrap_or_default())?;
         let database = Arc::new(open_database(&store, &env, false, cache_bytes)?);
-        let inner = Inner {
-            database,
-            keyring,
-            path: store,
-            room,
-            failing: FailureLatch::default(),
-            gate: RwLock::new(()),
-            readers: Readers::default(),
-            reclaims: reclaim::Requests::default(),
-            compacting: Mutex::new(()),
-        };
+        let inner = Inner::new(database, keyring, store, room);
         reclaim::resume(&inner)?;
         let inner = Arc::new(inner);
         let mut compacts = true;
@@ -487,6 +477,20 @@ fn engine(error: &rocksdb::Error) -> Error {
 }
 
 impl Inner {
+    fn new(database: Arc<DB>, keyring: Arc<Keyring>, path: PathBuf, room: Arc<Room>) -> Self {
+        Self {
+            database,
+            keyring,
+            path,
+            room,
+            failing: FailureLatch::default(),
+            gate: RwLock::new(()),
+            readers: Readers::default(),
+            reclaims: reclaim::Requests::default(),
+            compacting: Mutex::new(()),
+        }
+    }
+
     fn open(&self, space: Space, full_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>> {
         self.keyring.keys().open(&place(space, full_key), sealed).map_err(|error| {
             if let rookery_crypto::Error::NotAuthentic(why) = error {
@@ -661,6 +665,28 @@ trait Source: Send + Sync {
         handle: &Arc<BoundColumnFamily<'a>>,
         options: ReadOptions,
     ) -> DBRawIteratorWithThreadMode<'a, DB>;
+}
+
+impl Source for Inner {
+    fn inner(&self) -> &Inner {
+        self
+    }
+
+    fn pinned(
+        &self,
+        handle: &Arc<BoundColumnFamily<'_>>,
+        key: &[u8],
+    ) -> std::result::Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
+        self.database.get_pinned_cf(handle, key)
+    }
+
+    fn iterator<'a>(
+        &'a self,
+        handle: &Arc<BoundColumnFamily<'a>>,
+        options: ReadOptions,
+    ) -> DBRawIteratorWithThreadMode<'a, DB> {
+        self.database.raw_iterator_cf_opt(handle, options)
+    }
 }
 
 impl Source for Rocks {
@@ -857,7 +883,7 @@ macro_rules! read_through_source {
         }
     )*};
 }
-read_through_source!(Rocks, View);
+read_through_source!(Inner, Rocks, View);
 
 impl Store for Rocks {
     fn write(&self, batch: Batch, durability: Durability) -> Result<()> {

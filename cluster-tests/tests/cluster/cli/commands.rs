@@ -187,6 +187,7 @@ const ROWS: &str = r#"
 0 rookery recovery-export --out recovery.bin --config $NODE/rookery.toml
 9 rookery recover verify-store --data $NODE/data --master-key $NODE/master.key
 9 rookery recover reseal --data $NODE/data --master-key $NODE/master.key --new-master-key $NODE/master.key
+9 rookery recover export stock --data $NODE/data --master-key $NODE/master.key --out stopped.jsonl
 0 rookery db sample-data stock
 0 rookery db compact stock
 0 rookery db transactions stock

@@ -54,7 +54,7 @@ impl Machine for DatabaseMachine {
     }
 }
 
-fn machine_error(index: u64, error: results::Error) -> MachineError {
+pub(crate) fn machine_error(index: u64, error: results::Error) -> MachineError {
     if let results::Error::Storage(error) = error {
         return MachineError::Storage(error);
     }

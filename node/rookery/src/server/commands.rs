@@ -1,18 +1,53 @@
 //! Connects the command line to the server.
 
-use std::{path::Path, sync::Arc};
+use std::{io::Write, path::Path, sync::Arc};
 
-use rookery_base::config::Config;
+use rookery_base::{config::Config, names::DatabaseName};
 use rookery_cli::Node;
+use rookery_consensus::recovery;
 use rookery_crypto::{Keyring, SEALING_KEY_FILE, SealingKey};
 use rookery_edge::own_certificate::IdentityStore;
-use rookery_state::storage::{self, Verification};
+use rookery_exchange::Exporter;
+use rookery_proto::exchange::v1::{ExportFormat, ExportSummary};
+use rookery_state::{
+    recovery::DatabaseView,
+    storage::{self, Verification},
+};
 
 /// The functions that the command line calls.
-pub const NODE: Node = Node { run: |config| Box::pin(run(config)), check: super::check, verify };
+pub const NODE: Node = Node {
+    run: |config| Box::pin(run(config)),
+    check: super::check,
+    verify,
+    view_database,
+    export,
+};
 
 async fn run(config: Config) -> anyhow::Result<()> {
     super::run(config, super::shutdown_signal()?).await
+}
+
+fn view_database(
+    data: &Path,
+    keyring: &Arc<Keyring>,
+    name: &DatabaseName,
+) -> storage::Result<Option<DatabaseView>> {
+    recovery::view_database(&rookery_storage::open_read_only(data, keyring)?, name)
+}
+
+fn export(
+    view: &DatabaseView,
+    format: ExportFormat,
+    out: &mut dyn Write,
+) -> anyhow::Result<ExportSummary> {
+    let mut exporter = Exporter::new(view.read.clone(), view.space, view.index, format);
+    loop {
+        let message = exporter.next_message()?;
+        out.write_all(&message.data)?;
+        if let Some(summary) = message.summary {
+            return Ok(summary);
+        }
+    }
 }
 
 /// Verifies the store, the sentinel and all other encrypted files of a data folder.

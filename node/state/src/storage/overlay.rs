@@ -5,6 +5,7 @@ use std::{
     cell::Cell,
     collections::BTreeMap,
     ops::{Bound, ControlFlow},
+    sync::Arc,
 };
 
 use sha2::{Digest, Sha256};
@@ -352,39 +353,7 @@ impl<'a> Overlay<'a> {
             self.count_read(key, &value);
             visit(key, value)
         };
-        let range = (Bound::Included(from), to);
-        let mut pending = self.pending.range::<[u8], _>(range).peekable();
-        let mut broke = false;
-        self.base.scan(self.space, from, to, &mut |key, value| {
-            while let Some((pending_key, pending_value)) =
-                pending.next_if(|(pending_key, _)| pending_key.as_slice() < key)
-            {
-                if let Some(value) = pending_value
-                    && visit(pending_key, value.clone()).is_break()
-                {
-                    broke = true;
-                    return ControlFlow::Break(());
-                }
-            }
-            let flow = match pending.next_if(|(pending_key, _)| pending_key.as_slice() == key) {
-                Some((_, None)) => ControlFlow::Continue(()),
-                Some((_, Some(value))) => visit(key, value.clone()),
-                None => visit(key, value),
-            };
-            broke = flow.is_break();
-            flow
-        })?;
-        if broke {
-            return Ok(());
-        }
-        for (key, value) in pending {
-            if let Some(value) = value
-                && visit(key, value.clone()).is_break()
-            {
-                break;
-            }
-        }
-        Ok(())
+        scan_merged(self.base, self.space, &self.pending, from, to, &mut visit)
     }
 
     /// Returns the state hash, including pending changes.
@@ -404,6 +373,97 @@ impl<'a> Overlay<'a> {
             }
         }
         batch
+    }
+
+    /// Returns a view of the keyspace with the pending changes, which stay in memory. `base` must be the base of this
+    /// overlay.
+    #[must_use]
+    pub fn into_view(self, base: Arc<dyn Read>) -> Arc<dyn Read> {
+        Arc::new(PendingView { base, space: self.space, pending: self.pending })
+    }
+}
+
+/// Scans a keyspace as if `changes` had been written to it.
+fn scan_merged(
+    base: &dyn Read,
+    space: Space,
+    changes: &BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    from: &[u8],
+    to: Bound<&[u8]>,
+    visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
+) -> Result<()> {
+    let range = (Bound::Included(from), to);
+    let mut pending = changes.range::<[u8], _>(range).peekable();
+    let mut broke = false;
+    base.scan(space, from, to, &mut |key, value| {
+        while let Some((pending_key, pending_value)) =
+            pending.next_if(|(pending_key, _)| pending_key.as_slice() < key)
+        {
+            if let Some(value) = pending_value
+                && visit(pending_key, value.clone()).is_break()
+            {
+                broke = true;
+                return ControlFlow::Break(());
+            }
+        }
+        let flow = match pending.next_if(|(pending_key, _)| pending_key.as_slice() == key) {
+            Some((_, None)) => ControlFlow::Continue(()),
+            Some((_, Some(value))) => visit(key, value.clone()),
+            None => visit(key, value),
+        };
+        broke = flow.is_break();
+        flow
+    })?;
+    if broke {
+        return Ok(());
+    }
+    for (key, value) in pending {
+        if let Some(value) = value
+            && visit(key, value.clone()).is_break()
+        {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// A store with changes to one keyspace that are never written.
+struct PendingView {
+    base: Arc<dyn Read>,
+    space: Space,
+    pending: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+impl Read for PendingView {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        match self.pending.get(key).filter(|_| space == self.space) {
+            Some(value) => Ok(value.clone()),
+            None => self.base.get(space, key),
+        }
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: Bound<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let is_empty = matches!(to, Bound::Included(to) | Bound::Excluded(to) if to < from);
+        if space != self.space || is_empty {
+            return self.base.scan(space, from, to, visit);
+        }
+        scan_merged(&*self.base, space, &self.pending, from, to, visit)
+    }
+
+    /// Scans the whole keyspace. Only Raft logs need this method to be fast.
+    fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let mut last = None;
+        self.scan(space, &[], Bound::Unbounded, &mut |key, value| {
+            last = Some((key.to_vec(), value));
+            ControlFlow::Continue(())
+        })?;
+        Ok(last)
     }
 }
 

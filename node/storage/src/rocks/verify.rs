@@ -15,13 +15,13 @@ use std::{
 use rocksdb::{BoundColumnFamily, DB};
 use rookery_base::names::GroupId;
 use rookery_crypto::{FILE_HEADER_BYTES, FileCipher, Keyring, STORE_FOLDER};
-use rookery_state::storage::{Error, Result, Space, Table, Verification};
+use rookery_state::storage::{Error, Read, Result, Space, Table, Verification};
 
 use super::{
-    PREFIX_BYTES, TABLES, column_family, database_options, env, family_options, file_error, place,
-    total_order,
+    Inner, PREFIX_BYTES, TABLES, column_family, database_options, env, family_options, file_error,
+    place, total_order,
 };
-use crate::sentinel;
+use crate::{Room, sentinel};
 
 /// Authenticates a data folder's entire store and its sentinel, using the folder's keyring. Changes nothing.
 ///
@@ -45,6 +45,16 @@ pub fn verify(folder: &Path, keyring: &Arc<Keyring>) -> Result<Verification> {
         Err(error) => found.fail(STORE_FOLDER, error.to_string()),
     }
     Ok(found)
+}
+
+/// Opens the store of a stopped node for reading. Changes nothing in the data folder.
+///
+/// # Errors
+/// [`Error::Engine`] if the store is missing or one of its files is damaged.
+pub fn open_read_only(folder: &Path, keyring: &Arc<Keyring>) -> Result<Arc<dyn Read>> {
+    let store = folder.join(STORE_FOLDER);
+    let database = Arc::new(open(&store, FileCipher::new(Arc::clone(keyring)))?);
+    Ok(Arc::new(Inner::new(database, Arc::clone(keyring), store, Arc::new(Room::unwatched()))))
 }
 
 fn open(store: &Path, cipher: FileCipher) -> Result<DB> {
