@@ -23,6 +23,7 @@ use protox::prost_reflect::{
 const AREAS: &[&str] = &[
     "admin",
     "audit",
+    "backup",
     "cluster",
     "config",
     "database",

@@ -22,6 +22,7 @@ macro_rules! area {
 
 area!(admin);
 area!(audit);
+area!(backup);
 area!(cluster);
 area!(config);
 area!(database);

@@ -103,6 +103,7 @@ reasons! {
         SecondaryCertificate = "SECONDARY_CERTIFICATE",
         SecondFactorCodeUsed = "SECOND_FACTOR_CODE_USED",
         SecondFactorLocked = "SECOND_FACTOR_LOCKED",
+        SecondFactorLost = "SECOND_FACTOR_LOST",
         SecondFactorNotEnrolled = "SECOND_FACTOR_NOT_ENROLLED",
         SecondFactorRequired = "SECOND_FACTOR_REQUIRED",
         ServerCaInUse = "SERVER_CA_IN_USE",

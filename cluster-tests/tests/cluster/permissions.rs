@@ -103,6 +103,7 @@ const SECURITY: &str = "/rookery.security.v1.SecurityService/";
 const TRUST: &str = "/rookery.security.v1.TrustService/";
 const SECOND_FACTOR: &str = "/rookery.security.v1.SecondFactorService/";
 const CLUSTER: &str = "/rookery.cluster.v1.ClusterService/";
+const CLUSTER_BACKUP: &str = "/rookery.backup.v1.ClusterBackupService/";
 const KEYS: &str = "/rookery.security.v1.KeyService/";
 const MONITORING: &str = "/rookery.monitoring.v1.MonitoringService/";
 const SERVERS: &str = "/rookery.security.v1.ServerCertificateService/";
@@ -156,6 +157,8 @@ fn rows() -> Vec<Row> {
     for &(method, variant, rule) in maintenance::ROWS {
         add(DATABASES, method, variant, rule);
     }
+    add(CLUSTER_BACKUP, "ListLostDatabases", "", Operator);
+    add(CLUSTER_BACKUP, "ForgetLostDatabase", "missing", Operator);
     add(SECURITY, "WhoAmI", "", Public);
     add(SECURITY, "ListCertificates", "", Operator);
     add(SECURITY, "GetCertificate", "", Operator);
@@ -333,6 +336,7 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
             request_id: request_id(),
             keep_seconds: 0,
         }),
+        "ListLostDatabases" | "ForgetLostDatabase" => Vec::new(),
         "WhoAmI" => bytes(&security::WhoAmIRequest {}),
         "ExportServerCertificates" => bytes(&security::ExportServerCertificatesRequest::default()),
         "ListCertificates" => bytes(&security::ListCertificatesRequest::default()),

@@ -291,6 +291,11 @@ pub const GROUP_DISK_SHARES_MAX: u32 = DISK_SHARES / 2;
 /// The least amount of deleted data that is worth a compaction of its own, in bytes.
 pub const RECLAIMED_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
+// Limits on the recovery from a disaster.
+
+/// Number of log indexes that a recovery skips. The lost nodes cannot have written more entries than this.
+pub const RECOVERY_INDEX_GAP: u64 = 1_000_000_000_000;
+
 // Limits on Studio pages and forms.
 
 /// Maximum size of a form, in bytes. Sufficient for a form-encoded document of the maximum size.

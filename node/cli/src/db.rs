@@ -3,6 +3,7 @@
 pub(super) mod group;
 
 mod deleted;
+mod lost;
 mod maintenance;
 
 use clap::{Args, Subcommand};
@@ -23,6 +24,9 @@ pub(super) enum Verb {
         /// List deleted databases that can still be restored (requires Operator clearance)
         #[arg(long)]
         deleted: bool,
+        /// List databases that a recovery or a rebuild of the cluster has lost (requires Operator clearance)
+        #[arg(long, conflicts_with = "deleted")]
+        lost: bool,
     },
     /// Create a database
     Create {
@@ -82,6 +86,11 @@ pub(super) enum Verb {
     Maintenance(maintenance::Verb),
     #[command(flatten)]
     Deletion(deleted::Verb),
+    /// Give up a lost database, and delete all grants on it
+    Forget {
+        /// Database ID, as shown by `db list --lost`
+        id: u64,
+    },
     /// Enable a disabled database
     Enable {
         /// Database name
@@ -126,8 +135,10 @@ impl Verb {
         let is_summary =
             session.out.format == super::Format::Table && !matches!(self, Self::Record { .. });
         let record = match self {
-            Self::List { deleted: false } => return list(session).await,
-            Self::List { deleted: true } => return deleted::list(session).await,
+            Self::List { deleted: true, .. } => return deleted::list(session).await,
+            Self::List { lost: true, .. } => return lost::list(session).await,
+            Self::List { .. } => return list(session).await,
+            Self::Forget { id } => return lost::forget(session, id).await,
             Self::Create { name, replicas, nodes, size_max: size_bytes_max } => {
                 let replicas = replicas.unwrap_or_default();
                 let request = proto::CreateDatabaseRequest {

@@ -251,6 +251,7 @@ fn remedy(error: &rookery_client::Error) -> Option<String> {
         Reason::SecondFactorNotEnrolled => {
             "rookery second-factor enrol, then rookery second-factor confirm"
         }
+        Reason::SecondFactorLost => "rookery second-factor remove CERTIFICATE, as an administrator",
         Reason::NodeInUse if metadata("databases").is_some() => "rookery db group",
         Reason::DatabaseFull if metadata("deletions_max").is_some() => {
             "rookery db settings with --tombstones-kept or --prune-early"

@@ -100,6 +100,7 @@ const EXAMPLES: &[&str] = &[
     "rookery db delete sales --keep 7d",
     "rookery db undelete 481516234 --as sales-old",
     "rookery db destroy 481516234",
+    "rookery db forget 481516234",
     "rookery db enable sales",
     "rookery db disable sales",
     "rookery doc get sales orders/1",
@@ -181,6 +182,7 @@ const EXAMPLES: &[&str] = &[
     "rookery licence deactivate",
     "rookery licence limits --databases 20 --tasks 100",
     "rookery recover export sales --data data --master-key master.key --out sales.rookery",
+    "rookery recover new-cluster --data data --master-key master.key",
     "rookery bench sales --op mixed --clients 32 --duration 30s",
     "rookery completion bash",
 ];

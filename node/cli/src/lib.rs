@@ -404,6 +404,7 @@ enum Action {
     Close,
     Delete,
     Disable,
+    Recover,
     Remove,
     Revert,
 }
@@ -414,6 +415,7 @@ impl Action {
             Self::Close => ("Close", "closing"),
             Self::Delete => ("Delete", "deleting"),
             Self::Disable => ("Disable", "disabling"),
+            Self::Recover => ("Recover", "recovering"),
             Self::Remove => ("Remove", "removing"),
             Self::Revert => ("Revert", "reverting"),
         }

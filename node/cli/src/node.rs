@@ -7,7 +7,7 @@ use rookery_base::{config::Config, names::DatabaseName};
 use rookery_client::proto::exchange::v1::{ExportFormat, ExportSummary};
 use rookery_crypto::Keyring;
 use rookery_state::{
-    recovery::DatabaseView,
+    recovery::{DatabaseView, Recovery},
     storage::{self, Verification},
 };
 
@@ -27,4 +27,6 @@ pub struct Node {
     pub view_database: ViewDatabase,
     /// Writes an export of such a database.
     pub export: fn(&DatabaseView, ExportFormat, &mut dyn Write) -> anyhow::Result<ExportSummary>,
+    /// Prepares the recovery of a cluster from the data folder of a stopped node.
+    pub plan_new_cluster: fn(&Path, &Arc<Keyring>) -> storage::Result<Recovery>,
 }

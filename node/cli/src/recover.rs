@@ -1,6 +1,7 @@
 //! `rookery recover`: commands for the data folder of a stopped node.
 
 mod export;
+mod new_cluster;
 
 use std::{
     path::{Path, PathBuf},
@@ -37,6 +38,8 @@ pub(super) enum Verb {
     },
     /// Export a database from a data folder without changing the folder
     Export(export::Export),
+    /// Make a node the only member of a new cluster, after most nodes were lost for good
+    NewCluster(new_cluster::NewCluster),
 }
 
 /// Options that specify the current master key.
@@ -100,6 +103,7 @@ impl Verb {
             Self::VerifyStore { data, with } => verify_store(session, node, &data, &with),
             Self::Reseal { data, with, new } => reseal(session, &data, &with, &new),
             Self::Export(export) => export.run(session, node),
+            Self::NewCluster(recover) => recover.run(session, node),
         }
     }
 }

@@ -255,7 +255,7 @@ fn append(
     let mut head = match records::get::<AuditHead>(state, &[])? {
         Some(head) => head,
         None => {
-            let genesis = record::genesis(&registry.cluster_id).to_vec();
+            let genesis = record::genesis(registry.founding_id()).to_vec();
             let none = AuditLink { sequence: 0, hash: genesis.clone() };
             AuditHead {
                 hash: genesis.clone(),
@@ -424,7 +424,7 @@ impl Command for CheckpointAudit {
             return Err(refusal(Reason::AuditChainDiffers, message).into());
         }
         let certificate = signer(state, signed);
-        let cluster_id = &state.registry.cluster_id;
+        let cluster_id = state.registry.founding_id();
         let Some(der) = certificate.filter(|it| checkpoint::is_signed(cluster_id, signed, it))
         else {
             let message = "the checkpoint is not signed by the member that proposed it";

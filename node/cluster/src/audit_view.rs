@@ -55,10 +55,10 @@ impl AuditView {
         &self.registry
     }
 
-    /// Returns the ID of the cluster that the chain belongs to.
+    /// Returns the ID of the cluster in which the chain began.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
-        &self.registry.cluster_id
+        self.registry.founding_id()
     }
 
     /// Returns the starting point for chain verification: the last pruned records and their hashes.

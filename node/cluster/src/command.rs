@@ -16,7 +16,7 @@ pub(super) enum Authority {
     Database(DatabaseOperation, DatabaseId),
     /// A node with a valid join token.
     Token,
-    /// The node that forms the cluster.
+    /// The node that forms or recovers the cluster.
     Setup,
 }
 

@@ -301,7 +301,10 @@ fn judge(command: &Command, applied: &Applied, before: StateView<'_>, after: Sta
     let author = Thumbprint::from_bytes(&command.author).ok();
     let at = Timestamp(command.at_unix_ms);
     let Some(author) = author else {
-        let own = matches!(cluster.command, Some(C::FormCluster(_) | C::JoinNode(_)));
+        let own = matches!(
+            cluster.command,
+            Some(C::FormCluster(_) | C::RecoverCluster(_) | C::JoinNode(_))
+        );
         assert!(own || !changed, "the node did {:?} by itself", kind(cluster));
         return;
     };

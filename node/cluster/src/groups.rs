@@ -16,8 +16,9 @@ use rookery_base::names::{DatabaseId, NodeId, NodeName};
 use rookery_proto::{
     Reason,
     log::v1::{
-        CancelDatabaseChange, ChangeDatabaseGroup, DatabaseRecord, GroupChange, MaintainDatabase,
-        OrderDatabaseNodes, Refusal, Replication, SetDatabaseReplicas, cluster_outcome,
+        CancelDatabaseChange, ChangeDatabaseGroup, DatabaseRecord, GroupChange, GroupFence,
+        MaintainDatabase, OrderDatabaseNodes, Refusal, Replication, SetDatabaseReplicas,
+        cluster_outcome,
         group_change::{Kind, State},
         maintain_database::Decision,
     },
@@ -214,6 +215,23 @@ impl Command for MaintainDatabase {
 }
 
 impl ApplyContext<'_, '_> {
+    /// Makes a node the only one of a database, in a recovery. The cluster adds replicas again when nodes join.
+    pub(super) fn confine_database(
+        &mut self,
+        mut record: DatabaseRecord,
+        node: u64,
+        fence: GroupFence,
+    ) -> Result<(), Stop> {
+        if record.change().is_some() {
+            end(&mut record, State::Failed, self.entry.at.0);
+        }
+        record.node_ids = vec![node];
+        record.learner_ids.clear();
+        record.lost_ids.clear();
+        record.fence = Some(fence);
+        store_group(self, record).map(drop)
+    }
+
     /// Takes a node that is leaving the cluster out of all its databases.
     ///
     /// Refuses if it is one of the last two voters of a database, before or after a change in progress. The node is

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Every command is authorized a second time here, using its author's thumbprint and the registry at its log position.
-//! If two administrators revoke each other, the first one in the log wins, on every node. Only two commands need no
-//! registered author: the one that forms the cluster, and the one that admits a node with a join token.
+//! If two administrators revoke each other, the first one in the log wins, on every node. Only the commands that form or
+//! recover the cluster, and the one that admits a node with a join token, need no registered author.
 //!
 //! The state is stored in records ([`records`], written through an [`Overlay`]) and kept in memory as a [`Registry`]
 //! for readers. [`Cluster::apply`] changes a working copy. [`Cluster::publish`] makes the changes visible to readers
@@ -46,12 +46,14 @@ mod groups;
 mod licence;
 pub mod limits;
 pub mod list;
+mod lost_databases;
 mod nodes;
 mod observer;
 mod overwrite;
 mod own_node;
 mod purge;
 mod records;
+mod recovery;
 mod registry;
 mod second_factor;
 mod server_cas;
@@ -73,8 +75,8 @@ use rookery_proto::{
     log::v1::{
         Applied, AuditHead, CertificateRecord, CertificateReplacement, ClusterCommand,
         ClusterOutcome, ClusterSecretRecord, ClusterSettings, Command as Envelope,
-        ConnectionStringRecord, DatabaseRecord, Done, JoinTokenRecord, NodeRecord, Refusal,
-        SecondFactorRecord, applied, cluster_outcome, command as envelope,
+        ConnectionStringRecord, DatabaseRecord, Done, JoinTokenRecord, LostDatabaseRecord,
+        NodeRecord, Refusal, SecondFactorRecord, applied, cluster_outcome, command as envelope,
     },
     refusal::{refusal, with},
 };
@@ -100,7 +102,7 @@ pub use self::{
     },
     observer::list_decisions,
     registry::{Registry, lost_rights, to_disconnect},
-    second_factor::{lock_left_ms, locked, may_manage, recovery_codes_left, used},
+    second_factor::{is_lost, lock_left_ms, locked, may_manage, recovery_codes_left, used},
     server_certificates::{is_running, swap_reason},
     trust::{
         LastUse, Renewal, SecurityPolicy, THRESHOLDS, WellKnownAdmin, expiry_threshold,
@@ -270,14 +272,14 @@ pub fn join_tokens(read: &dyn Read, space: Space) -> Result<Vec<JoinTokenRecord>
 fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
     let mut registry = Registry::default();
     if let Some(settings) = records::settings(read, space)? {
-        registry.cluster_id = settings.cluster_id;
-        registry.revision = settings.registry_revision;
-        registry.next_database_id = settings.next_database_id;
-        registry.server_cas = settings.server_cas.into();
-        registry.client_configuration = settings.client_configuration.unwrap_or_default();
+        registry.set_settings(settings);
     }
     records::all::<CertificateRecord>(read, space, |record| registry.set_certificate(record))?;
     records::all::<DatabaseRecord>(read, space, |record| registry.set_database(record))?;
+    records::all::<LostDatabaseRecord>(read, space, |record| {
+        registry.set_lost_database(record);
+        Ok(())
+    })?;
     records::all::<NodeRecord>(read, space, |record| registry.set_node(record))?;
     records::all::<CertificateReplacement>(read, space, |record| {
         registry.set_replacement(record);
@@ -450,6 +452,13 @@ impl ApplyContext<'_, '_> {
 
     fn settings(&self) -> Result<ClusterSettings, Error> {
         records::require(self.overlay, &[])
+    }
+
+    fn store_settings(&mut self, settings: ClusterSettings) -> Result<(), Error> {
+        self.changed = true;
+        records::put(self.overlay, &settings)?;
+        self.registry.set_settings(settings);
+        Ok(())
     }
 
     fn store_certificate(&mut self, record: CertificateRecord) -> Result<(), Error> {

@@ -80,12 +80,11 @@ impl Command for FormCluster {
         }
         written_by_the_node(state)?;
         let settings = ClusterSettings {
-            client_configuration: None,
             cluster_id: self.cluster_id.clone(),
             next_node_id: self.nodes.len() as u64 + 1,
             next_database_id: u64::from(self.database_id_offset) + 1,
             registry_revision: 0,
-            server_cas: Vec::new(),
+            ..ClusterSettings::default()
         };
         records::put(state.overlay, &settings)?;
         state.registry.cluster_id.clone_from(&self.cluster_id);
@@ -265,22 +264,24 @@ impl Command for RemoveNode {
         let had: Vec<Vec<u8>> = had.collect();
         shares_no_certificate(state, id, &had)?;
         state.leave_databases(self.node_id)?;
-        let node = NodeRecord {
-            removed: true,
-            revision: state.entry.index,
-            other_thumbprints: Vec::new(),
-            ..node
-        };
-        state.store_node(node.clone())?;
-        for thumbprint in &had {
-            state.forget_unless_a_members(thumbprint)?;
-        }
+        let node = state.remove_member(node)?;
         state.replacement_without_removed()?;
         Ok(cluster_outcome::Outcome::Node(node))
     }
 }
 
 impl ApplyContext<'_, '_> {
+    /// Marks a node as removed, and revokes those of its certificates that no other member has.
+    pub(super) fn remove_member(&mut self, mut node: NodeRecord) -> Result<NodeRecord, Stop> {
+        let others = std::mem::take(&mut node.other_thumbprints);
+        let node = NodeRecord { removed: true, revision: self.entry.index, ..node };
+        self.store_node(node.clone())?;
+        for thumbprint in std::iter::once(&node.thumbprint).chain(&others) {
+            self.forget_unless_a_members(thumbprint)?;
+        }
+        Ok(node)
+    }
+
     /// Returns the registration record for a member's certificate.
     pub(super) fn node_certificate(
         &self,

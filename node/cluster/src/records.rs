@@ -23,6 +23,7 @@
 //! | `37` | `ObserverRecord` |
 //! | `38` | `ElectionTimeoutRecord` |
 //! | `39` | `LicenceRecord` |
+//! | `3a` database ID (8 bytes big endian) | `LostDatabaseRecord` |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
 //! membership), `70` and `71` for [`rookery_state::results`].
@@ -34,8 +35,8 @@ use rookery_proto::log::v1::{
     AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
     CertificateReplacement, ClusterSecretRecord, ClusterSettings, ConnectionStringRecord,
     DatabaseRecord, DecisionRecord, ElectionTimeoutRecord, JoinTokenRecord, LicenceRecord,
-    NodeRecord, ObserverRecord, SecondFactorRecord, TombstoneRecord, TrustRecord, UseRecord,
-    trust_record,
+    LostDatabaseRecord, NodeRecord, ObserverRecord, SecondFactorRecord, TombstoneRecord,
+    TrustRecord, UseRecord, trust_record,
 };
 use rookery_state::{
     results::Error,
@@ -72,6 +73,7 @@ records! {
     ClusterSettings 0x10 "cluster settings" _this => Vec::new();
     CertificateRecord 0x11 "certificate" this => this.thumbprint.clone();
     DatabaseRecord 0x12 "database" this => this.id.to_be_bytes().to_vec();
+    LostDatabaseRecord 0x3a "lost database" this => this.id.to_be_bytes().to_vec();
     NodeRecord 0x13 "node" this => this.id.to_be_bytes().to_vec();
     JoinTokenRecord 0x14 "join token" this => this.id.as_bytes().to_vec();
     UseRecord 0x16 "use" this => this.thumbprint.clone();

@@ -10,8 +10,9 @@ use rookery_authz::{Caller, Clearance, Gap, Registration, SecondFactor, Session}
 use rookery_base::names::{DatabaseId, DatabaseName, NodeId, Thumbprint, Timestamp};
 use rookery_proto::config::v1::ClientConfiguration;
 use rookery_proto::log::v1::{
-    CertificateRecord, CertificateReplacement, ClusterSecretRecord, DatabaseRecord,
-    ElectionTimeoutRecord, LicenceRecord, NodeRecord, SecondFactorRecord,
+    CertificateRecord, CertificateReplacement, ClusterSecretRecord, ClusterSettings,
+    DatabaseRecord, ElectionTimeoutRecord, LicenceRecord, LostDatabaseRecord, NodeRecord,
+    SecondFactorRecord,
 };
 use rookery_state::results::Error;
 
@@ -30,6 +31,9 @@ pub struct Registry {
     pub revision: u64,
     /// A UUID; empty until the cluster is formed.
     pub cluster_id: String,
+    /// The clusters from which this one was recovered or rebuilt, oldest first.
+    pub former_cluster_ids: Arc<[String]>,
+    founding_cluster_id: String,
     /// The next database ID to assign. A lower ID without a record belongs to a deleted database.
     pub next_database_id: u64,
     /// The client configuration of the whole cluster.
@@ -40,6 +44,7 @@ pub struct Registry {
     entries: Entries,
     databases: OrdMap<DatabaseId, Arc<DatabaseRecord>>,
     database_by_key: OrdMap<String, DatabaseId>,
+    pub(super) lost_databases: OrdMap<DatabaseId, Arc<LostDatabaseRecord>>,
     nodes: OrdMap<NodeId, Arc<NodeRecord>>,
     /// Several nodes may share a certificate.
     members_by_thumbprint: OrdMap<Thumbprint, OrdSet<NodeId>>,
@@ -61,6 +66,27 @@ impl Registry {
     #[must_use]
     pub fn is_formed(&self) -> bool {
         !self.cluster_id.is_empty()
+    }
+
+    /// Returns the ID with which the cluster was formed. Unlike `cluster_id`, a recovery does not change it. The audit
+    /// chain, the cluster secrets and the source IDs of databases are bound to it, so that they stay valid.
+    #[must_use]
+    pub fn founding_id(&self) -> &str {
+        if self.founding_cluster_id.is_empty() {
+            &self.cluster_id
+        } else {
+            &self.founding_cluster_id
+        }
+    }
+
+    pub(super) fn set_settings(&mut self, settings: ClusterSettings) {
+        self.cluster_id = settings.cluster_id;
+        self.former_cluster_ids = settings.former_cluster_ids.into();
+        self.founding_cluster_id = settings.founding_cluster_id;
+        self.revision = settings.registry_revision;
+        self.next_database_id = settings.next_database_id;
+        self.server_cas = settings.server_cas.into();
+        self.client_configuration = settings.client_configuration.unwrap_or_default();
     }
 
     /// Returns whether a registered certificate was unexpired at `from` and has expired at `to`.
@@ -516,10 +542,10 @@ fn facts(record: &SecondFactorRecord) -> Result<Option<SecondFactor>, Error> {
 /// here.
 #[must_use]
 pub fn lost_rights(before: &Registry, after: &Registry) -> Vec<Thumbprint> {
-    // Access to a kept database already ended when it was deleted.
+    // Access to a kept or lost database has already ended.
     let is_obsolete = |id: DatabaseId| {
-        after.database_by_id(id).is_none()
-            && before.database_by_id(id).is_some_and(|record| record.deletion.is_some())
+        let was_kept = before.database_by_id(id).is_some_and(|record| record.deletion.is_some());
+        after.database_by_id(id).is_none() && (was_kept || before.lost_database(id).is_some())
     };
     narrowed(before, after, is_obsolete)
 }

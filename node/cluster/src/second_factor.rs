@@ -504,6 +504,23 @@ fn use_up(
     Ok(())
 }
 
+/// Returns whether the secret of a second factor was lost in a recovery, so that no code can be checked.
+#[must_use]
+pub fn is_lost(record: &SecondFactorRecord) -> bool {
+    record.sealed.is_empty()
+}
+
+/// Returns what remains of a second factor without its secret. A confirmed one must stay, or the certificate alone
+/// would grant access.
+pub(super) fn without_secret(record: SecondFactorRecord) -> Option<SecondFactorRecord> {
+    record.confirmed.then_some(SecondFactorRecord {
+        key_id: 0,
+        sealed: Vec::new(),
+        session: None,
+        ..record
+    })
+}
+
 /// Returns whether the command ends the session of this second factor.
 pub(super) fn is_session_of(record: &SecondFactorRecord, end: &EndSession) -> bool {
     record.session.as_ref().is_some_and(|session| session.token_digest == end.token_digest)

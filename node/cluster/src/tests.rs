@@ -9,6 +9,7 @@ mod licence;
 mod observer;
 mod outbound;
 mod own_node;
+mod recovery;
 mod second_factor;
 mod server_certificates;
 mod trust;
@@ -1056,6 +1057,7 @@ fn command_and_record_encodings_are_stable() {
         next_node_id: 2,
         next_database_id: 3,
         registry_revision: 4,
+        ..ClusterSettings::default()
     };
     let mut memory = Memory::default();
     memory.batch(0, |state| {

@@ -175,7 +175,7 @@ impl AuditLog {
             thumbprint: tls.thumbprint().as_bytes().to_vec(),
             ..AuditCheckpoint::default()
         };
-        let message = checkpoint::message(&self.local.registry().cluster_id, &checkpoint);
+        let message = checkpoint::message(self.local.registry().founding_id(), &checkpoint);
         let signed = tls.sign(&message).map_err(|error| Error::Stopped(error.to_string()))?;
         checkpoint.scheme = signed.scheme;
         checkpoint.signature = signed.signature;

@@ -129,6 +129,9 @@ pub const COMPACTION_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 pub const COMPACTION_RESULTS_MAX: usize = 1_000;
 /// The numbers after which the database IDs of a new cluster may start. All IDs then have nine digits.
 pub const DATABASE_ID_OFFSETS: std::ops::Range<u32> = 100_000_000..990_000_000;
+/// How many database IDs a recovery or a rebuild may skip. The number is random, so that two clusters from the same
+/// origin do not assign the same IDs.
+pub const SKIPPED_DATABASE_IDS: std::ops::Range<u32> = 1_000_000..2_000_000;
 
 // Limits for changing the nodes of a database.
 

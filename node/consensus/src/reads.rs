@@ -88,7 +88,7 @@ impl Reads {
                 space,
                 position: Position { index, registry_revision: permit.revision() },
                 node: &self.local.config.node.name,
-                cluster_id: &registry.cluster_id,
+                cluster_id: registry.founding_id(),
                 size_bytes_max: record.map_or(0, |record| record.size_bytes_max),
                 pause: pause.as_ref(),
             })

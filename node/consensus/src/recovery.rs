@@ -1,24 +1,36 @@
-//! Reads the data folder of a stopped node (ADR 48).
+//! Reads the data folder of a stopped node, and turns it into a new cluster after the loss of the majority (ADR 48).
+//!
+//! **Invariant:** a recovery is one atomic write. A folder is never partly in the old cluster and partly in the new one.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use rookery_base::names::{DatabaseId, DatabaseName, GroupId};
+use rookery_base::names::{DatabaseId, DatabaseName, GroupId, RequestId, Timestamp};
 use rookery_cluster::{Cluster, Placement as _};
-use rookery_proto::log::v1::{Applied, Command, DatabaseRecord};
+use rookery_proto::log::v1::{
+    Applied, ClusterCommand, Command, DatabaseRecord, GroupFence, NodeRecord, RecoverCluster,
+    SurvivingDatabase, cluster_command, command,
+};
 use rookery_raft::{
     identity::Identity,
     recovery::StoppedReplica,
     state_machine::{Machine, MachineError},
 };
 use rookery_state::{
-    recovery::DatabaseView,
-    storage::{Error, Overlay, Read, Result, Space},
+    recovery::{DatabaseFate, DatabaseView, Recovery},
+    storage::{Batch, Durability, Error, Overlay, Read, Result, Space, Store},
 };
+use rookery_storage::Sentinel;
 
 use crate::{
     groups::machines::{DatabaseMachine, machine_error},
+    limits,
+    peers::members::member,
+    proposals::answer,
     replicas::held_databases,
 };
+
+/// The author of a recovery in the audit log.
+const AUTHOR: &str = "owner of the data folder";
 
 /// Returns the content of a database, or `None` if the node knows no database with this name. Writes nothing.
 ///
@@ -41,6 +53,75 @@ pub fn view_database(read: &Arc<dyn Read>, name: &DatabaseName) -> Result<Option
         is_incomplete: !record.is_served_by(node.identity.node_id.0),
         read: replica.state.into_view(Arc::clone(read)),
     }))
+}
+
+/// Prepares the recovery that makes a node the only member of a cluster with a new ID. Writes nothing by itself.
+/// `was_rolled_back` says that the sentinel refuses the folder as an older copy.
+///
+/// # Errors
+/// Fails if the node is not a member, a log is shorter than what was synced, or the store is damaged.
+pub fn plan_new_cluster(
+    store: Arc<dyn Store>,
+    sentinel: Sentinel,
+    was_rolled_back: bool,
+    now: Timestamp,
+) -> Result<Recovery> {
+    let (node, group) = StoppedNode::open(store.as_ref())?;
+    let registry = node.cluster.registry();
+    let me = registry.node(node.identity.node_id).ok_or_else(|| {
+        folder_error("this node was removed from its cluster, or never finished joining it; use another node")
+    })?;
+    let others = || registry.nodes().filter(|other| other.id != me.id);
+    let mut recovery = Recovery {
+        node: me.name.clone(),
+        cluster_id: registry.cluster_id.clone(),
+        former_cluster_id: registry.former_cluster_ids.last().cloned().unwrap_or_default(),
+        removed_nodes: others().map(|other| other.name.clone()).collect(),
+        shares_certificate: others().any(|other| shares_certificate(me, other)),
+        was_rolled_back,
+        last_change_unix_ms: group.last_command_unix_ms,
+        databases: Vec::new(),
+        commit: None,
+    };
+    let is_alone = others().count() == 0 && group.membership.voter_ids().eq([me.id]);
+    if is_alone && !was_rolled_back {
+        return Ok(recovery);
+    }
+    check_length(&sentinel, &group)?;
+    let mut batch = Batch::default();
+    let mut databases = Vec::new();
+    for record in registry.databases() {
+        let (fate, fence) = node.restart_database(&mut batch, &sentinel, me, record)?;
+        databases
+            .extend(fence.map(|fence| SurvivingDatabase { id: record.id, fence: Some(fence) }));
+        recovery.databases.push(fate);
+    }
+    recovery.former_cluster_id =
+        std::mem::replace(&mut recovery.cluster_id, uuid::Uuid::now_v7().to_string());
+    let recover = RecoverCluster {
+        cluster_id: recovery.cluster_id.clone(),
+        node_id: me.id,
+        databases,
+        skipped_database_ids: rand::random_range(limits::SKIPPED_DATABASE_IDS),
+    };
+    node.restart_cluster(&mut batch, group, me, recover, now)?;
+    recovery.commit = Some(Box::new(move || {
+        store.write(batch, Durability::Synced)?;
+        // The nodes that remember a newer copy of the folder belong to the former cluster.
+        if was_rolled_back { sentinel.refuse("") } else { Ok(()) }
+    }));
+    Ok(recovery)
+}
+
+fn shares_certificate(one: &NodeRecord, other: &NodeRecord) -> bool {
+    let other = member(other);
+    std::iter::once(&one.thumbprint).chain(&one.other_thumbprints).any(|it| other.has(it))
+}
+
+/// Refuses a log that was truncated. The recovery would hide that for good.
+fn check_length(sentinel: &Sentinel, replica: &StoppedReplica<'_>) -> Result<()> {
+    let position = &replica.position;
+    sentinel.check(GroupId(position.group), position.last_log_id.as_ref(), position.vote.as_ref())
 }
 
 /// A stopped member, after the last entry of its cluster log.
@@ -71,6 +152,66 @@ impl<'a> StoppedNode<'a> {
         }
         let machine = DatabaseMachine::default();
         StoppedReplica::replay(self.read, id.into(), &machine).map(Some).map_err(folder_error)
+    }
+
+    /// Makes this node the only member of a database's group. Returns no fence if the database is lost.
+    fn restart_database(
+        &self,
+        batch: &mut Batch,
+        sentinel: &Sentinel,
+        me: &NodeRecord,
+        record: &DatabaseRecord,
+    ) -> Result<(DatabaseFate, Option<GroupFence>)> {
+        let name = record.name.clone();
+        let lost =
+            DatabaseFate { name, is_lost: true, is_incomplete: false, last_write_unix_ms: 0 };
+        let Some(mut replica) = self.replica(record)? else { return Ok((lost, None)) };
+        check_length(sentinel, &replica)?;
+        let Some(last) = replica.last else { return Ok((lost, None)) };
+        let fate = DatabaseFate {
+            is_lost: false,
+            is_incomplete: !record.is_served_by(me.id),
+            last_write_unix_ms: replica.last_command_unix_ms,
+            ..lost
+        };
+        let start = replica.next_start(self.identity.node_id);
+        rookery_database::record_gap(&mut replica.state, last.index, start.index)?;
+        replica.restart(batch, start, &member(me)).map_err(folder_error)?;
+        Ok((
+            fate,
+            Some(GroupFence { term: start.term, node_id: start.node_id, index: start.index }),
+        ))
+    }
+
+    /// Applies the recovery to the registry, makes this node the only member of the cluster group, and changes its
+    /// identity.
+    fn restart_cluster(
+        self,
+        batch: &mut Batch,
+        mut group: StoppedReplica<'_>,
+        me: &NodeRecord,
+        recover: RecoverCluster,
+        now: Timestamp,
+    ) -> Result<()> {
+        let (cluster_id, id) = (recover.cluster_id.clone(), self.identity.node_id);
+        let recover =
+            ClusterCommand { command: Some(cluster_command::Command::RecoverCluster(recover)) };
+        let command = Command {
+            version: self.cluster.registry().command_version(),
+            request_id: RequestId::random().as_bytes().to_vec(),
+            internal_reason: AUTHOR.to_owned(),
+            at_unix_ms: now.0,
+            origin_node_id: id.0,
+            command: Some(command::Command::Cluster(recover)),
+            ..Command::default()
+        };
+        let start = group.next_start(id);
+        let applied = self.cluster.apply(start.index, &command, &mut group.state);
+        answer(applied.map_err(folder_error)?).map_err(folder_error)?;
+        group.restart(batch, start, &member(me)).map_err(folder_error)?;
+        Identity { cluster_id, peers: BTreeMap::from([(id, member(me))]), ..self.identity }
+            .put(batch);
+        Ok(())
     }
 }
 

@@ -33,6 +33,7 @@ mod due;
 mod freeing;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
+mod gaps;
 mod history;
 mod identifiers;
 pub mod indexes;
@@ -61,6 +62,7 @@ pub use conflicts::source_id;
 pub use contents::Contents;
 pub use due::next_due;
 pub use freeing::{Freeing, freeing};
+pub use gaps::record_gap;
 pub use read::{Collections, ListQuery, Page, collections, get, list, size};
 pub use read::{decode_document, size_of_collection};
 pub(crate) use records::after_prefix;

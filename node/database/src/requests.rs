@@ -66,7 +66,7 @@ pub struct View<'a> {
     pub position: Position,
     /// Name of the node that sends the response.
     pub node: &'a str,
-    /// The ID of the cluster.
+    /// The ID with which the cluster was formed.
     pub cluster_id: &'a str,
     /// The size limit of the database.
     pub size_bytes_max: u64,

@@ -65,15 +65,20 @@ impl Identity {
     /// # Errors
     /// Fails if the store cannot be written.
     pub fn save(&self, store: &dyn Store) -> storage::Result<()> {
+        let mut batch = Batch::default();
+        self.put(&mut batch);
+        store.write(batch, Durability::Synced)
+    }
+
+    /// Adds the record to a batch.
+    pub fn put(&self, batch: &mut Batch) {
         let record = log::NodeIdentity {
             cluster_id: self.cluster_id.clone(),
             node_id: self.node_id.0,
             incarnation: self.incarnation.as_bytes().to_vec(),
             peers: self.peers.iter().map(|(id, member)| member_to(id.0, member)).collect(),
         };
-        let mut batch = Batch::default();
         batch.put(NODE_SPACE, IDENTITY_KEY, record.encode_to_vec());
-        store.write(batch, Durability::Synced)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

@@ -148,6 +148,14 @@ pub(crate) fn stored_position(read: &dyn Read, group: GroupId) -> io::Result<log
     Ok(read_tail(read, group)?.position(group))
 }
 
+/// Adds the changes that empty a log that is not open, as if all entries up to `start` had been purged.
+pub(crate) fn restart(batch: &mut Batch, group: GroupId, start: log::LogId) {
+    let vote = log::Vote { term: start.term, node_id: start.node_id, committed: true };
+    batch.delete_range(space(group), entry_key(0), None);
+    batch.put(space(group), PURGED, start.encode_to_vec());
+    batch.put(space(group), VOTE, vote.encode_to_vec());
+}
+
 fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     let vote = read_message::<log::Vote>(read, group, VOTE, "vote")?;
     let purged = read_message::<log::LogId>(read, group, PURGED, "purged position")?;

@@ -7,14 +7,18 @@ use std::io;
 
 use openraft::EntryPayload;
 use prost::Message as _;
-use rookery_base::names::GroupId;
+use rookery_base::names::{GroupId, NodeId};
 use rookery_proto::log::v1::{self as log, entry::Payload};
-use rookery_state::storage::{Overlay, Read, Space, Table};
+use rookery_state::storage::{Batch, Overlay, Read, Space, Table};
 
 use crate::{
-    applied, log_store,
+    applied::{self, AppliedRecord},
+    limits, log_store,
     state_machine::{Machine, apply_command},
-    types::{LogId, Membership, entry_from},
+    types::{
+        LogId, Member, Membership, StoredMembership, entry_from, log_id_from, member_to,
+        membership_from,
+    },
 };
 
 /// A replica after the last entry of its log. The changes of the entries that it had not applied are only in memory.
@@ -65,6 +69,38 @@ impl<'a> StoppedReplica<'a> {
         let last_command_unix_ms = last_command_time(read, group, next(last))?;
         Ok(Self { state, position, last, membership, last_command_unix_ms })
     }
+
+    /// Returns the position at which the log can start again on `node`. Its index is far ahead, so that no revision or
+    /// etag of a lost entry is ever assigned again.
+    #[must_use]
+    pub fn next_start(&self, node: NodeId) -> log::LogId {
+        let (term, index) = self.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
+        let voted = self.position.vote.map_or(0, |vote| vote.term);
+        log::LogId {
+            term: term.max(voted).saturating_add(1),
+            node_id: node.0,
+            index: index.saturating_add(limits::RECOVERY_INDEX_GAP),
+        }
+    }
+
+    /// Adds the changes that make this replica the only member of its group. Its state becomes a snapshot at `start`,
+    /// which is the result of [`Self::next_start`].
+    ///
+    /// # Errors
+    /// Fails if openraft refuses the membership.
+    pub fn restart(self, batch: &mut Batch, start: log::LogId, member: &Member) -> io::Result<()> {
+        let alone = membership_from(&log::Membership {
+            configurations: vec![log::VoterSet { node_ids: vec![start.node_id] }],
+            nodes: vec![member_to(start.node_id, member)],
+        })?;
+        let (log_id, space) = (Some(log_id_from(&start)), self.state.space());
+        let membership = StoredMembership::new(log_id, alone);
+        let record = AppliedRecord { log_id, membership, hash: self.state.hash() };
+        batch.changes.extend(self.state.into_batch().changes);
+        applied::put_record(batch, space.group, space.generation, &record);
+        log_store::restart(batch, space.group, start);
+        Ok(())
+    }
 }
 
 /// Returns the time of the last command before the index `end`, or 0 if it was purged.
@@ -86,11 +122,11 @@ mod tests {
     };
 
     use rookery_crypto::{Keyring, MasterKey};
-    use rookery_state::storage::{Batch, Durability, Store as _};
+    use rookery_state::storage::{Durability, StateHash, Store as _};
     use rookery_storage::Rocks;
 
     use super::*;
-    use crate::{applied::AppliedRecord, tests::RecordingMachine, types::log_id_from};
+    use crate::tests::RecordingMachine;
 
     const GROUP: GroupId = GroupId(7);
     const STATE: Space = Space { table: Table::State, group: GROUP, generation: 0 };
@@ -111,7 +147,7 @@ mod tests {
             hash: state.hash(),
             ..AppliedRecord::default()
         };
-        let mut batch: Batch = state.into_batch();
+        let mut batch = state.into_batch();
         applied::put_record(&mut batch, GROUP, 0, &record);
         for index in 0..4 {
             let request_id = b"replayed".to_vec();
@@ -145,5 +181,27 @@ mod tests {
         assert_eq!(values(&*view), ["applied", "applied", "replayed", "replayed"]);
         assert_eq!(view.get(STATE, &3_u64.to_be_bytes()).unwrap().unwrap(), b"replayed");
         assert_eq!(values(&*store), ["applied", "applied"]);
+    }
+
+    #[test]
+    fn restarted_replica_keeps_all_entries_and_is_the_only_voter() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = half_applied(folder.path());
+        let replica = StoppedReplica::replay(&*store, GROUP, &RecordingMachine).unwrap();
+        let (start, mut batch) = (replica.next_start(NodeId(1)), Batch::default());
+        assert_eq!((start.term, start.index), (3, 3 + limits::RECOVERY_INDEX_GAP));
+        replica.restart(&mut batch, start, &Member::default()).unwrap();
+        store.write(batch, Durability::Synced).unwrap();
+
+        assert_eq!(values(&*store), ["applied", "applied", "replayed", "replayed"]);
+        let replica = StoppedReplica::replay(&*store, GROUP, &RecordingMachine).unwrap();
+        assert_eq!(replica.last, Some(log_id_from(&start)));
+        assert_eq!(replica.position.last_log_id, Some(start));
+        assert_eq!(replica.membership.voter_ids().collect::<Vec<_>>(), [1]);
+        let mut hash = StateHash::default();
+        (0_u64..)
+            .zip(values(&*store))
+            .for_each(|(key, it)| hash.add(&key.to_be_bytes(), it.as_bytes()));
+        assert_eq!(replica.state.hash(), hash);
     }
 }

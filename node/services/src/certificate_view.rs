@@ -27,11 +27,14 @@ pub(crate) fn grants<'a>(
     named.collect()
 }
 
-/// Returns the grants that would apply again if their deleted databases were restored.
+/// Returns the grants that would apply again if their deleted or lost databases were restored.
 fn kept_grants(registration: &Registration, registry: &Registry) -> Vec<Grant> {
     let kept = registration.grants.iter().filter_map(|(id, access)| {
-        let record = registry.database_by_id(*id).filter(|it| it.deletion.is_some())?;
-        let database = format!("{} (ID {})", record.name, record.id);
+        let name = match registry.lost_database(*id) {
+            Some(lost) => &lost.name,
+            None => &registry.database_by_id(*id).filter(|it| it.deletion.is_some())?.name,
+        };
+        let database = format!("{name} (ID {id})");
         Some(Grant { database, access: (*access).into() })
     });
     kept.collect()

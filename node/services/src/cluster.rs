@@ -49,6 +49,7 @@ impl Service {
         let nodes = nodes.map(public).collect();
         Ok(GetTopologyResponse {
             cluster_id: context.registry.cluster_id.clone(),
+            former_cluster_ids: context.registry.former_cluster_ids.to_vec(),
             answering_node_id: status.node.as_ref().map_or(0, |node| node.id),
             nodes,
         })

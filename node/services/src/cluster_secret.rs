@@ -274,7 +274,9 @@ impl<'a> Secrets<'a> {
         current: &ClusterSecretRecord,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let old = registry.second_factors().filter(|factor| factor.key_id != current.key_id);
+        let old = registry
+            .second_factors()
+            .filter(|factor| factor.key_id != current.key_id && !rookery_cluster::is_lost(factor));
         for factor in old.take(RESEALED_AT_ONCE) {
             let content = self.open_factor(registry, factor)?;
             let secret = self.open(registry, current)?;
@@ -331,7 +333,7 @@ fn owner(record: &SecondFactorRecord) -> Result<Thumbprint, Error> {
 
 /// Returns the context to which an encrypted secret is bound: the cluster and the node.
 fn context(registry: &Registry, node_id: u64) -> Vec<u8> {
-    [registry.cluster_id.as_bytes(), &node_id.to_be_bytes()].concat()
+    [registry.founding_id().as_bytes(), &node_id.to_be_bytes()].concat()
 }
 
 /// Encrypts the secret for each of the given nodes that has registered a sealing key.

@@ -87,7 +87,7 @@ impl Service {
 }
 
 fn local_source<R>(call: &DatabaseCall<R>) -> String {
-    rookery_database::source_id(&call.context.registry.cluster_id, call.permit.database())
+    rookery_database::source_id(call.context.registry.founding_id(), call.permit.database())
 }
 
 /// Describes a rule for the audit log.

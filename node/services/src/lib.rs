@@ -41,6 +41,7 @@ mod certificate_view;
 mod change;
 mod client_configuration;
 mod cluster;
+mod cluster_backup;
 mod cluster_secret;
 mod conflict;
 mod connection_string;

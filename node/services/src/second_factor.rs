@@ -324,6 +324,12 @@ fn in_force<'f>(
         let reason = Reason::SecondFactorNotEnrolled;
         return Err(convert::Answer::new(Code::FailedPrecondition, reason, message).status());
     };
+    if rookery_cluster::is_lost(record) {
+        let message = "The secret of this second factor was lost when the cluster was recovered. Ask an administrator \
+             to remove the second factor and set up a new one.";
+        let reason = Reason::SecondFactorLost;
+        return Err(convert::Answer::new(Code::FailedPrecondition, reason, message).status());
+    }
     match rookery_cluster::lock_left_ms(record, fresh.at.0) {
         0 => Ok(record),
         left => Err(convert::refusal(rookery_cluster::locked(left))),

@@ -188,11 +188,13 @@ const ROWS: &str = r#"
 9 rookery recover verify-store --data $NODE/data --master-key $NODE/master.key
 9 rookery recover reseal --data $NODE/data --master-key $NODE/master.key --new-master-key $NODE/master.key
 9 rookery recover export stock --data $NODE/data --master-key $NODE/master.key --out stopped.jsonl
+9 rookery recover new-cluster --data $NODE/data --master-key $NODE/master.key --yes
 0 rookery db sample-data stock
 0 rookery db compact stock
 0 rookery db transactions stock
 5 rookery db undelete 999
 5 rookery db destroy 999 --yes
+5 rookery db forget 999 --yes
 0 rookery db delete stock --yes
 0 rookery context delete admin --yes
 - rookery dev --nodes 1

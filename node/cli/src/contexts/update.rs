@@ -42,7 +42,9 @@ impl Update {
         }
         let client = session.client_of(&context)?;
         let topology = client.get_topology(GetTopologyRequest {}).await?;
-        if !context.cluster_id.is_empty() && context.cluster_id != topology.cluster_id {
+        let is_related = context.cluster_id == topology.cluster_id
+            || topology.former_cluster_ids.contains(&context.cluster_id);
+        if !context.cluster_id.is_empty() && !is_related {
             return Err(CommandError::conflict(format!(
                 "the context belongs to cluster {}, but the node belongs to cluster {}; import a package of that cluster",
                 context.cluster_id, topology.cluster_id
@@ -61,7 +63,12 @@ impl Update {
             CommandError::from(error).hint(advice)
         })?;
         let before = ContextFile::parse(&read(&path)?)?;
-        let file = ContextFile { addresses: updated.addresses, ca: CA_FILE.into(), ..before };
+        let file = ContextFile {
+            addresses: updated.addresses,
+            ca: CA_FILE.into(),
+            cluster_id: topology.cluster_id,
+            ..before
+        };
         write_private(&path.with_file_name(CA_FILE), pem.as_bytes())?;
         write_private(&path, file.to_toml().as_bytes())?;
         let row = Row::new()

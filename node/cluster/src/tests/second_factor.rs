@@ -63,7 +63,7 @@ impl Replica {
 
     /// Like [`Self::with_pending`], but the second factor is confirmed at `NOW`, with a two-hour session that requires
     /// a token.
-    fn with_session() -> Self {
+    pub(super) fn with_session() -> Self {
         let mut replica = Self::with_pending();
         let confirm = OpenSession { confirms: true, ..replica.session("alice", step(NOW)) };
         replica.ok(Cert("n2"), open(confirm));

@@ -15,7 +15,7 @@ use super::{ReadRequest, Reader, View};
 use crate::{
     changes,
     check::{self, invalid},
-    conflicts, limits,
+    conflicts, gaps, limits,
     position::{Cursor, Position},
     records::{self, Prefix, Records},
 };
@@ -110,6 +110,13 @@ impl ChangesQuery {
         // A stale replica can be behind a valid cursor, but a linearizable read cannot.
         if !self.request.stale_ok && cursor.needs_deletions_after().index > index {
             return Err(foreign_cursor().into());
+        }
+        let was_recovered = index >= limits::RECOVERY_INDEX_GAP;
+        if was_recovered && gaps::is_skipped(&view.records(), cursor.needs_deletions_after().index)?
+        {
+            let why = "the cursor follows changes that were lost when the cluster was recovered; read the feed from \
+                       the start";
+            return Err(refusal(Reason::ChangesPruned, why).into());
         }
         if !self.request.puts_only
             && cursor.needs_deletions_after() < changes::pruned_position(&view.records())?

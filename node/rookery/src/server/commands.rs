@@ -2,7 +2,12 @@
 
 use std::{io::Write, path::Path, sync::Arc};
 
-use rookery_base::{config::Config, names::DatabaseName};
+use rookery_base::{
+    clock::{Clock as _, SystemClock},
+    config::Config,
+    fault,
+    names::DatabaseName,
+};
 use rookery_cli::Node;
 use rookery_consensus::recovery;
 use rookery_crypto::{Keyring, SEALING_KEY_FILE, SealingKey};
@@ -10,9 +15,10 @@ use rookery_edge::own_certificate::IdentityStore;
 use rookery_exchange::Exporter;
 use rookery_proto::exchange::v1::{ExportFormat, ExportSummary};
 use rookery_state::{
-    recovery::DatabaseView,
+    recovery::{DatabaseView, Recovery},
     storage::{self, Verification},
 };
+use rookery_storage::{Rocks, Sentinel};
 
 /// The functions that the command line calls.
 pub const NODE: Node = Node {
@@ -21,6 +27,7 @@ pub const NODE: Node = Node {
     verify,
     view_database,
     export,
+    plan_new_cluster,
 };
 
 async fn run(config: Config) -> anyhow::Result<()> {
@@ -48,6 +55,14 @@ fn export(
             return Ok(summary);
         }
     }
+}
+
+fn plan_new_cluster(data: &Path, keyring: &Arc<Keyring>) -> storage::Result<Recovery> {
+    fault::arm().map_err(storage::Error::Engine)?;
+    let (sentinel, recorded) = Sentinel::open(data, keyring)?;
+    let was_rolled_back = recorded.is_some_and(|it| !it.refused.is_empty());
+    let store = Rocks::open(data, keyring.clone())?;
+    recovery::plan_new_cluster(store, sentinel, was_rolled_back, SystemClock.wall())
 }
 
 /// Verifies the store, the sentinel and all other encrypted files of a data folder.
