@@ -10,6 +10,10 @@ use super::output::{Format, printable};
 /// The result of a command.
 pub(super) type Result<T> = std::result::Result<T, CommandError>;
 
+/// The hint for a cluster that may have lost its majority.
+pub(super) const LOST_MAJORITY: &str =
+    "If most nodes are lost for good, see `rookery recover new-cluster` in docs/recovery.md.";
+
 /// Exit codes. They are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -122,6 +126,10 @@ impl CommandError {
     /// Sets the reason code, for an error that the command line has found itself.
     pub(super) fn with_reason(self, reason: Reason) -> Self {
         Self { reason: reason.to_string(), ..self }
+    }
+
+    pub(super) fn has_reason(&self, reason: Reason) -> bool {
+        self.reason == reason.as_str()
     }
 
     pub(super) fn is_broken_pipe(&self) -> bool {
@@ -241,6 +249,7 @@ impl From<rookery_client::Error> for CommandError {
 fn remedy(error: &rookery_client::Error) -> Option<String> {
     let metadata = |key: &str| error.failure()?.metadata.get(key).map(|value| printable(value));
     let remedy = match Reason::parse(error.reason())? {
+        Reason::AuthorizationStale => return Some(LOST_MAJORITY.to_owned()),
         Reason::ReplacementRunning | Reason::ReplacementSwapping => {
             "rookery cert server replace --supersede"
         }
@@ -297,6 +306,7 @@ mod tests {
             (Reason::DatabaseFull, &[], None),
             (Reason::ChangeUnderWay, &[("database", "sales")], Some("operation list sales")),
             (Reason::ChangeUnderWay, &[], None),
+            (Reason::SecondFactorLost, &[], Some("as an administrator")),
             (Reason::SourceInUse, &[("source", "a"), ("sender", "b")], Some("DATABASE a b")),
         ] {
             let failure = Failure {
@@ -315,5 +325,19 @@ mod tests {
             assert_eq!(remedy.is_some(), expected.is_some(), "{reason}: {error}");
             assert!(remedy.unwrap_or_default().ends_with(expected.unwrap_or_default()), "{error}");
         }
+    }
+
+    #[test]
+    fn node_without_a_majority_names_the_recovery() {
+        let failure = Failure {
+            code: tonic::Code::Unavailable,
+            reason: Reason::AuthorizationStale.to_string(),
+            message: "stale".into(),
+            metadata: Default::default(),
+            violations: Vec::new(),
+            retry_after: None,
+        };
+        let error = CommandError::from(rookery_client::Error::Unavailable(Box::new(failure)));
+        assert!(error.message.contains("rookery recover new-cluster"), "{error}");
     }
 }

@@ -33,6 +33,7 @@ pub const JOBS: &[Job<Consensus>] = jobs! {
     "stale registry on a leader" "every 250 ms" handover.watch_freshness;
     "flapping links of a leader" "every 100 ms" handover.watch_links;
     "lost leaders" "every 50 ms" groups.replace_lost_leaders;
+    "lost majority" "every second" freshness.report_lost_majority;
     "idle databases" "every second" groups.rest_idle_databases;
     "state scrub" "every 6 hours" groups.scrub;
     "age of the data folder" "every second" peers.advance_folder_age;

@@ -132,6 +132,10 @@ pub const DATABASE_ID_OFFSETS: std::ops::Range<u32> = 100_000_000..990_000_000;
 /// How many database IDs a recovery or a rebuild may skip. The number is random, so that two clusters from the same
 /// origin do not assign the same IDs.
 pub const SKIPPED_DATABASE_IDS: std::ops::Range<u32> = 1_000_000..2_000_000;
+/// How long a member may be without a majority before its log names the way out.
+pub const NO_MAJORITY_NOTICE: Duration = Duration::from_secs(5);
+/// How long until that notice becomes a warning, and the time between the warnings.
+pub const NO_MAJORITY_WARNING: Duration = Duration::from_secs(5 * 60);
 
 // Limits for changing the nodes of a database.
 

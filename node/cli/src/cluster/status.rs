@@ -7,7 +7,7 @@ use rookery_client::{Client, Reason, proto::cluster::v1 as proto};
 use crate::{
     Column, CommandError, Out, Result, Row, Session,
     db::group::replication_text,
-    error::Exit,
+    error::{Exit, LOST_MAJORITY},
     message,
     output::{Format, column, printable, time, wide},
     server,
@@ -100,7 +100,9 @@ async fn fetch(
     loop {
         let status = client.get_status(proto::GetStatusRequest { local_only }).await;
         let status = status.map_err(|error| match CommandError::from(error) {
-            error if error.exit == Exit::Unavailable => error.hint(NO_MAJORITY),
+            // This error already names the recovery.
+            error if error.has_reason(Reason::AuthorizationStale) => error.hint(NO_MAJORITY),
+            error if error.exit == Exit::Unavailable => error.hint(NO_MAJORITY).hint(LOST_MAJORITY),
             error => error,
         })?;
         let problems = if local_only { Vec::new() } else { problems(&status) };

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 
 use crate::{Error, Freshness, State, freshness::cluster_time::Moment, limits};
 
+const NO_MAJORITY: &str = "this node cannot reach a majority of its cluster and refuses all calls; start the other \
+    nodes. If most nodes are lost for good, see `rookery recover new-cluster` in docs/recovery.md";
+
 impl Freshness {
     /// Keeps the registry fresh: sends a request to the leader three times per lease, and immediately when a call is
     /// waiting.
@@ -26,6 +29,24 @@ impl Freshness {
                 continue;
             }
             drop(tokio::time::timeout(pause, self.local.lease.wanted.notified()).await);
+        }
+    }
+
+    /// Logs what to do while this member has no majority. Runs until the node stops.
+    pub(crate) async fn report_lost_majority(&self) {
+        let mut seconds = 0_u64;
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            // A full disk has a message of its own.
+            let is_cut_off = self.local.state() == State::Member
+                && !self.local.is_fresh()
+                && !self.local.is_full();
+            seconds = if is_cut_off { seconds + 1 } else { 0 };
+            if seconds == limits::NO_MAJORITY_NOTICE.as_secs() {
+                tracing::info!(seconds, "{NO_MAJORITY}");
+            } else if is_cut_off && seconds.is_multiple_of(limits::NO_MAJORITY_WARNING.as_secs()) {
+                tracing::warn!(seconds, "{NO_MAJORITY}");
+            }
         }
     }
 
