@@ -37,6 +37,7 @@ area!(security);
 area!(task);
 
 mod client_configuration;
+mod cluster_backup;
 pub mod codec;
 mod operation_record;
 mod reason;

@@ -1,7 +1,7 @@
 //! The client methods, one for each client-facing RPC.
 
 use rookery_proto::{
-    Page, PageRequest, Request, audit::v1 as audit, cluster::v1 as cluster,
+    Page, PageRequest, Request, audit::v1 as audit, backup::v1 as backup, cluster::v1 as cluster,
     document::v1 as document, security::v1 as security,
 };
 use uuid::Uuid;
@@ -70,7 +70,7 @@ macro_rules! methods {
 
 rookery_proto::rpcs!(methods);
 
-/// Audit log streams. Retries and timeouts apply only until the stream has started.
+/// Streams of the audit log and of cluster backups. Retries and timeouts apply only until the stream has started.
 impl Client {
     /// Streams audit records as they are written.
     ///
@@ -102,6 +102,24 @@ impl Client {
             audit::audit_service_client::AuditServiceClient::new(channel)
                 .max_decoding_message_size(message_bytes_max())
                 .export(request)
+                .await
+        })
+        .await
+    }
+
+    /// Streams the parts of a cluster backup, which are not encrypted yet.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if the stream cannot be started. A later error ends the stream with a gRPC status.
+    pub async fn back_up_cluster(
+        &self,
+        mut request: backup::BackUpClusterRequest,
+    ) -> Result<tonic::Streaming<backup::BackUpClusterResponse>, Error> {
+        let kind = kind(&mut request, false, || self.next_request_id());
+        self.call(kind, request, |channel, request| async move {
+            backup::cluster_backup_service_client::ClusterBackupServiceClient::new(channel)
+                .max_decoding_message_size(message_bytes_max())
+                .back_up_cluster(request)
                 .await
         })
         .await

@@ -157,6 +157,7 @@ fn rows() -> Vec<Row> {
     for &(method, variant, rule) in maintenance::ROWS {
         add(DATABASES, method, variant, rule);
     }
+    add(CLUSTER_BACKUP, "BackUpCluster", "", ClusterAdmin);
     add(CLUSTER_BACKUP, "ListLostDatabases", "", Operator);
     add(CLUSTER_BACKUP, "ForgetLostDatabase", "missing", Operator);
     add(SECURITY, "WhoAmI", "", Public);
@@ -336,7 +337,7 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
             request_id: request_id(),
             keep_seconds: 0,
         }),
-        "ListLostDatabases" | "ForgetLostDatabase" => Vec::new(),
+        "BackUpCluster" | "ListLostDatabases" | "ForgetLostDatabase" => Vec::new(),
         "WhoAmI" => bytes(&security::WhoAmIRequest {}),
         "ExportServerCertificates" => bytes(&security::ExportServerCertificatesRequest::default()),
         "ListCertificates" => bytes(&security::ListCertificatesRequest::default()),

@@ -349,6 +349,7 @@ const ABSENT: &[(u32, u32)] = &[(2, 26), (2, 52), (2, 53), (2, 55)];
 #[rustfmt::skip]
 const BESIDES: &[Row] = &[
     ("join as a node, with a token", "Y Y Y Y Y Y Y T", &["join-cluster"]),
+    ("back up the cluster", "Y Y - - - - - -", &["back-up-cluster"]),
     (
         "audit log (same rule as admin logs)",
         "Y Y Y - - - - -",

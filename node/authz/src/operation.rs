@@ -181,6 +181,7 @@ operations! {
     ServerOperation: ServerRule {
         // The cluster itself.
         "B1.1" FormCluster "form-cluster" ClusterAdmin "Creates a cluster and registers its first Cluster Admin.";
+        "B1.1b" BackUpCluster "back-up-cluster" ClusterAdmin "Backs up certificates, grants, policies and the list of databases.";
         "B1.2b" CreateJoinToken "create-join-token" ClusterAdmin "Creates a join token for one node.";
         "B1.2c" ListJoinTokens "list-join-tokens" ClusterAdmin "Lists unused join tokens, without their secrets.";
         "B1.2d" RevokeJoinToken "revoke-join-token" ClusterAdmin "Revokes a join token.";

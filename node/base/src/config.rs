@@ -23,7 +23,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use formation::{Administrator, Formation, FormationError, Member};
+pub use formation::{Administrator, Formation, FormationBackup, FormationError, Member};
 
 use crate::{
     limits,

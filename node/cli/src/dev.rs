@@ -187,6 +187,7 @@ fn prepared(folder: &Path, count: u8) -> Result<Vec<String>> {
         san: &[],
         listen: None,
         data: Path::new("data"),
+        backup: None,
     };
     plan.cluster()?;
     Ok(nodes.into_iter().map(|node| node.name).collect())

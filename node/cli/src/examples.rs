@@ -174,6 +174,8 @@ const EXAMPLES: &[&str] = &[
     "rookery keys status --node n1",
     "rookery keys rotate --database sales --all",
     "rookery recovery-export --out recovery.bin",
+    "rookery backup key --out backup.key",
+    "rookery backup cluster --out cluster.backup --key-file backup.key",
     "rookery recover verify-store --data data --master-key master.key",
     "rookery recover reseal --data data --master-key master.key --new-master-key new.key",
     "rookery licence show",

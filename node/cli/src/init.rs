@@ -8,6 +8,7 @@
 //!
 //! `admin.zip` is written last. If it exists, everything else does too, and `--if-missing` does nothing.
 
+pub(super) mod backup;
 pub(super) mod pki;
 
 use std::{
@@ -27,6 +28,7 @@ use super::{
     contexts::{private_folder, write_private},
     output::column,
 };
+use backup::Backup;
 use pki::Credential;
 
 /// Default port of the ops listener.
@@ -72,6 +74,15 @@ pub(super) struct Init {
     /// Do nothing if the output folder has already been fully initialized
     #[arg(long)]
     if_missing: bool,
+    /// Rebuild a lost cluster from this file of `rookery backup cluster`
+    #[arg(long, value_name = "FILE", requires = "key_file", conflicts_with = "name")]
+    from_cluster_backup: Option<PathBuf>,
+    /// Key of the cluster backup
+    #[arg(long, value_name = "FILE", requires = "from_cluster_backup")]
+    key_file: Option<PathBuf>,
+    /// Rebuild the cluster with a CA that the existing clients do not trust
+    #[arg(long, requires = "from_cluster_backup")]
+    confirm_untrusted: bool,
 }
 
 /// A node to create.
@@ -94,6 +105,8 @@ pub(super) struct Plan<'a> {
     /// otherwise.
     pub(super) listen: Option<IpAddr>,
     pub(super) data: &'a Path,
+    /// The backup that a new cluster starts with.
+    pub(super) backup: Option<&'a Backup>,
 }
 
 const COLUMNS: &[Column] = &[
@@ -118,6 +131,7 @@ impl Init {
                 "no nodes specified: use --nodes for a new cluster, or --name for an additional node",
             ));
         }
+        let backup = self.backup()?;
         let plan = Plan {
             nodes: all,
             out: &self.out,
@@ -126,6 +140,7 @@ impl Init {
             san: &self.san,
             listen: self.listen,
             data: &self.data,
+            backup: backup.as_ref(),
         };
         let marker = match &single {
             Some(node) => self.out.join(&node.name).join("rookery.toml"),
@@ -144,6 +159,24 @@ impl Init {
         }
         let rows = if single.is_some() { plan.join_later()? } else { plan.cluster()? };
         session.out.list(COLUMNS, "name", &rows)
+    }
+
+    /// Verifies the cluster backup, if one is given, and checks that its clients will trust the new nodes.
+    fn backup(&self) -> Result<Option<Backup>> {
+        let (Some(file), Some(key_file)) = (&self.from_cluster_backup, &self.key_file) else {
+            return Ok(None);
+        };
+        let backup = Backup::verify(file, key_file)?;
+        let ca =
+            self.ca.as_ref().map(|folder| pki::certificate(&folder.join("ca.crt"))).transpose()?;
+        if !self.confirm_untrusted && !ca.is_some_and(|ca| backup.server_cas.contains(&ca)) {
+            return Err(CommandError::usage(
+                "the existing clients would refuse the new nodes. Add --ca DIR, the folder with ca.crt and ca.key of \
+                 a CA that the old cluster listed. If its key is lost, add --confirm-untrusted",
+            ));
+        }
+        super::message(&backup.description());
+        Ok(Some(backup))
     }
 
     fn single(&self) -> Result<Option<NewNode>> {
@@ -203,6 +236,7 @@ impl Plan<'_> {
         for (node, made) in self.nodes.iter().zip(&made) {
             let folder = self.write_node(node, made, &ca, true)?;
             write_private(&folder.join("cluster.toml"), text.as_bytes())?;
+            self.backup.map_or(Ok(()), |backup| backup.copy_to(&folder))?;
         }
         self.write_administrator(&admin, &ca, &formation)?;
         self.nodes.iter().map(|node| self.written(node)).collect()
@@ -264,6 +298,7 @@ impl Plan<'_> {
         };
         Formation {
             cluster_id: uuid::Uuid::now_v7().to_string(),
+            backup: self.backup.map(|_| backup::files()),
             nodes: (1..).zip(self.nodes.iter().zip(made)).map(member).collect(),
             administrators: vec![Administrator {
                 name: self.admin.to_owned(),
@@ -454,6 +489,7 @@ mod tests {
             san: &[],
             listen: None,
             data: Path::new("data"),
+            backup: None,
         }
     }
 

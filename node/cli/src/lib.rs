@@ -28,6 +28,7 @@
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
 //! | `audit` | the audit log: list, follow, verify, export |
 //! | `licence` | licence texts, the support contract, and limits on databases and tasks |
+//! | `backup` | backup keys and cluster backups |
 //! | `bench` | a load test |
 
 #![forbid(unsafe_code)]
@@ -35,6 +36,7 @@
 mod admin;
 mod attachment;
 mod audit;
+mod backup;
 mod bench;
 mod cert;
 mod cert_server;
@@ -227,6 +229,9 @@ enum Command {
     Keys(keys::Verb),
     /// Export a recovery file that unlocks this node's data if the master key is lost
     RecoveryExport(keys::RecoveryExport),
+    /// Create backups and their keys
+    #[command(subcommand)]
+    Backup(backup::Verb),
     /// Verify, export or recover the data folder of a stopped node
     #[command(subcommand)]
     Recover(recover::Verb),
@@ -334,6 +339,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Debug(verb) => verb.run(&mut session).await,
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
+        Command::Backup(verb) => verb.run(&mut session).await,
         Command::Recover(verb) => verb.run(&mut session, node),
         Command::Licence(verb) => verb.run(&mut session).await,
         Command::Bench(bench) => bench.run(&mut session).await,

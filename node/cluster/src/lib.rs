@@ -30,6 +30,7 @@
 
 mod audit;
 pub mod audit_view;
+mod backup;
 mod certificate;
 mod certificates;
 mod check;
@@ -91,6 +92,7 @@ pub use self::{
         AuditChunk, audit_before, audit_checkpoint, audit_chunk, audit_hash, audit_head,
         audit_signer,
     },
+    backup::ClusterBackup,
     certificate::{Certificate, CertificateEntry},
     certificates::{confirmed, is_primary},
     connection_strings::{check_connection_string, check_s3_target},

@@ -79,6 +79,11 @@ pub const CONTRACT_BYTES_MAX: usize = 4 * 1024;
 /// How long a deleted database can be kept, in seconds.
 pub const DELETED_DATABASE_KEPT_SECONDS: RangeInclusive<u64> = 3_600..=90 * 24 * 3_600;
 
+// Limits on cluster backups.
+
+/// Size in bytes after which a part of a cluster backup ends. A restore writes one log entry for each part.
+pub const BACKUP_PART_BYTES: usize = 128 * 1024;
+
 // Limits for changing the nodes of a database.
 
 /// Maximum number of voters in a database. There is one more while a lost node is being replaced.

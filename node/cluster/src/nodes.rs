@@ -74,34 +74,48 @@ impl Command for FormCluster {
     /// Registers nodes 1 to N, their certificates, and the first administrators. No clearance is required: the node
     /// builds this command from local files, whose owner is trusted.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        if state.registry.is_formed() {
-            let refused = refusal(Reason::AlreadyFormed, "this cluster has already been formed");
-            return Err(with(refused, "cluster_id", &state.registry.cluster_id).into());
-        }
+        not_formed(state)?;
         written_by_the_node(state)?;
-        let settings = ClusterSettings {
-            cluster_id: self.cluster_id.clone(),
-            next_node_id: self.nodes.len() as u64 + 1,
-            next_database_id: u64::from(self.database_id_offset) + 1,
-            registry_revision: 0,
-            ..ClusterSettings::default()
-        };
-        records::put(state.overlay, &settings)?;
-        state.registry.cluster_id.clone_from(&self.cluster_id);
-        state.registry.next_database_id = settings.next_database_id;
-        for (id, (node, der)) in (1..).zip(self.nodes.iter().zip(&self.node_certificates)) {
-            let parsed = check::certificate("node_certificates", der)?;
-            admit(state, NodeRecord { id, ..node.clone() }, der, &parsed)?;
+        if state.registry.revision != 0 {
+            let message = "another node has begun to restore a backup; give all nodes the same formation file";
+            return Err(refusal(Reason::FailedPrecondition, message).into());
         }
-        for administrator in &self.administrators {
-            let collection = check::check_put(administrator, "administrators.")?;
-            let record = state.new_record(administrator, &collection);
-            state.store_certificate(record)?;
-        }
-        state.store_server_cas(self.server_cas.clone())?;
-        let formed = FormedCluster { cluster_id: self.cluster_id.clone() };
-        Ok(cluster_outcome::Outcome::FormedCluster(formed))
+        register_founders(state, self)
     }
+}
+
+pub(super) fn not_formed(state: &ApplyContext<'_, '_>) -> Result<(), Refusal> {
+    if state.registry.is_formed() {
+        let refused = refusal(Reason::AlreadyFormed, "this cluster has already been formed");
+        return Err(with(refused, "cluster_id", &state.registry.cluster_id));
+    }
+    Ok(())
+}
+
+/// Stores the settings of a new cluster, its nodes and its administrators.
+pub(super) fn register_founders(state: &mut ApplyContext<'_, '_>, form: &FormCluster) -> Outcome {
+    let settings = ClusterSettings {
+        cluster_id: form.cluster_id.clone(),
+        next_node_id: form.nodes.len() as u64 + 1,
+        next_database_id: u64::from(form.database_id_offset) + 1,
+        registry_revision: 0,
+        ..ClusterSettings::default()
+    };
+    records::put(state.overlay, &settings)?;
+    state.registry.cluster_id.clone_from(&form.cluster_id);
+    state.registry.next_database_id = settings.next_database_id;
+    for (id, (node, der)) in (1..).zip(form.nodes.iter().zip(&form.node_certificates)) {
+        let parsed = check::certificate("node_certificates", der)?;
+        admit(state, NodeRecord { id, ..node.clone() }, der, &parsed)?;
+    }
+    for administrator in &form.administrators {
+        let collection = check::check_put(administrator, "administrators.")?;
+        let record = state.new_record(administrator, &collection);
+        state.store_certificate(record)?;
+    }
+    state.store_server_cas(form.server_cas.clone())?;
+    let formed = FormedCluster { cluster_id: form.cluster_id.clone() };
+    Ok(cluster_outcome::Outcome::FormedCluster(formed))
 }
 
 impl Command for JoinNode {

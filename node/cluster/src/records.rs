@@ -145,6 +145,11 @@ pub(super) fn put<R: Record>(state: &mut Overlay<'_>, record: &R) -> Result<(), 
     Ok(state.put(&key::<R>(&record.id()), record.encode_to_vec())?)
 }
 
+/// Returns the key and the value under which [`put`] stores a record.
+pub(super) fn encode<R: Record>(record: &R) -> (Vec<u8>, Vec<u8>) {
+    (key::<R>(&record.id()), record.encode_to_vec())
+}
+
 pub(super) fn delete<R: Record>(state: &mut Overlay<'_>, id: &[u8]) -> Result<(), Error> {
     state.delete(&key::<R>(id))?;
     Ok(())

@@ -57,7 +57,7 @@ impl Command for RecoverCluster {
 }
 
 /// Refuses a command that was sent with a certificate, even that of a member. Only the owner of a node's files may
-/// recover a cluster.
+/// recover or rebuild a cluster.
 pub(super) fn refuse_certificates(state: &ApplyContext<'_, '_>) -> Result<(), Refusal> {
     match state.entry.author {
         Author::Node(_) => Ok(()),

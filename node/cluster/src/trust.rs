@@ -179,7 +179,7 @@ impl Trust {
         self.well_known = all.map(|it| (it, Arc::new(well_known(it)))).collect();
     }
 
-    fn set(&mut self, record: TrustRecord) -> Result<(), Error> {
+    pub(super) fn set(&mut self, record: TrustRecord) -> Result<(), Error> {
         match record.record {
             Some(trust_record::Record::Policy(policy)) => {
                 self.policy = Arc::new(SecurityPolicy::try_from(policy)?);
@@ -204,7 +204,7 @@ impl Trust {
         Ok(())
     }
 
-    fn set_tombstone(&mut self, record: &TombstoneRecord) -> Result<(), Error> {
+    pub(super) fn set_tombstone(&mut self, record: &TombstoneRecord) -> Result<(), Error> {
         let key = KeyDigest::from_bytes(&record.key_digest)
             .ok_or_else(|| Error::corrupt("tombstone", "its digest has the wrong length"))?;
         self.tombstones.insert(key);

@@ -24,7 +24,7 @@
 //! | [`Operations`] | `operations` | advances long-running operations on the leader of their database |
 //! | `Rebalancer` | `placement` | adds, removes and replaces the nodes of databases |
 //! | `Replicas` | `replicas` | starts and destroys this node's replicas, as the registry says |
-//! | [`Consensus`] | `lifecycle`, `jobs`, `membership`, `duties` | starts the components; forms and joins a cluster |
+//! | [`Consensus`] | `lifecycle`, `jobs`, `membership`, `cluster_backup`, `duties` | starts the components; forms and joins a cluster |
 //! | [`PeerCalls`] | `peer_calls` | the server side of calls between nodes |
 //!
 //! [`recovery`] is not a component: it works on the data folder of a stopped node.
@@ -35,6 +35,7 @@
 #![forbid(unsafe_code)]
 
 pub mod audit;
+mod cluster_backup;
 mod disk_space;
 mod duties;
 mod error;

@@ -77,16 +77,27 @@ impl Consensus {
             .values()
             .map(|member| self.certificate_of(member))
             .collect::<Result<_, _>>()?;
-        let command = ClusterCommand {
-            command: Some(cluster_command::Command::FormCluster(FormCluster {
-                cluster_id: identity.cluster_id.clone(),
-                nodes,
-                node_certificates,
-                administrators,
-                database_id_offset: rand::random_range(limits::DATABASE_ID_OFFSETS),
-                server_cas: self.local.configured_cas.clone(),
-            })),
+        let form = FormCluster {
+            cluster_id: identity.cluster_id.clone(),
+            nodes,
+            node_certificates,
+            administrators,
+            database_id_offset: rand::random_range(limits::DATABASE_ID_OFFSETS),
+            server_cas: self.local.configured_cas.clone(),
         };
+        match self.local.formation.as_ref().and_then(|it| it.backup.clone()) {
+            Some(backup) => self.form_from_backup(form, backup).await,
+            None => self.propose_setup(cluster_command::Command::FormCluster(form), deadline).await,
+        }
+    }
+
+    /// Proposes a command on behalf of the owner of this node's files, before the cluster is formed.
+    pub(super) async fn propose_setup(
+        &self,
+        command: cluster_command::Command,
+        deadline: Instant,
+    ) -> Result<Applied, Error> {
+        let command = ClusterCommand { command: Some(command) };
         let permit = Permit::internal(ServerOperation::FormCluster, "(setup)");
         self.proposals.propose_cluster(permit, RequestId::random(), command, deadline).await
     }

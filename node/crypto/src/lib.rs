@@ -16,6 +16,7 @@
 //! Each node has its own data keys. They are created on that node, stored only in its keyring, and never written to a
 //! Raft log. There is deliberately no default key, no way to print a key, and no way to run without one.
 
+mod backup_files;
 mod backup_stream;
 mod cluster_secret;
 mod file;
@@ -41,6 +42,7 @@ use rookery_base::names::GroupId;
 use sha2::{Digest, Sha256};
 use zeroize::Zeroize;
 
+pub use backup_files::{cluster_backup_reader, cluster_backup_writer, read_backup_key};
 pub use backup_stream::{
     BACKUP_HEADER_BYTES, BackupError, BackupHeader, BackupKey, BackupReader, BackupWriter, ChainId,
     ExpectedBackup, WholeBackup,

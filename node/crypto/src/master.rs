@@ -196,7 +196,7 @@ fn from_environment(name: &str) -> Result<MasterKey> {
 }
 
 /// Parses exactly 32 raw bytes. The error message points out common mistakes.
-fn raw(content: &[u8]) -> std::result::Result<SecretKey, String> {
+pub(super) fn raw(content: &[u8]) -> std::result::Result<SecretKey, String> {
     if let Ok(mut bytes) = <[u8; 32]>::try_from(content) {
         return Ok(SecretKey::take(&mut bytes));
     }

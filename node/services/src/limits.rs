@@ -15,6 +15,11 @@ pub const BULK_BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Maximum size of the documents of one bulk insert that are in flight, in bytes.
 pub const BULK_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
+// Limits on cluster backups.
+
+/// Maximum number of concurrent cluster backups on a node.
+pub const CLUSTER_BACKUPS_MAX: usize = 4;
+
 // Limits on the audit log and on commands whose only effect is an audit record.
 
 /// Maximum number of records that are scanned for one page of the audit list, including those that do not match the filter.

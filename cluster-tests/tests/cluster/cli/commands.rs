@@ -185,6 +185,8 @@ const ROWS: &str = r#"
 0 rookery keys status
 0 rookery keys rotate --cluster --node n1
 0 rookery recovery-export --out recovery.bin --config $NODE/rookery.toml
+0 rookery backup key --out backup.key
+0 rookery backup cluster --out cluster.backup --key-file backup.key
 9 rookery recover verify-store --data $NODE/data --master-key $NODE/master.key
 9 rookery recover reseal --data $NODE/data --master-key $NODE/master.key --new-master-key $NODE/master.key
 9 rookery recover export stock --data $NODE/data --master-key $NODE/master.key --out stopped.jsonl

@@ -11,6 +11,9 @@
 //! [[administrators]]
 //! name = "admin"
 //! certificate = "…"
+//! [backup]                       # only to rebuild a cluster
+//! file = "restore.backup"
+//! key_file = "restore.key"
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -32,6 +35,18 @@ pub struct Formation {
     pub nodes: Vec<Member>,
     /// The certificates that are registered as Cluster Admins.
     pub administrators: Vec<Administrator>,
+    /// The cluster backup that the new cluster starts with.
+    pub backup: Option<FormationBackup>,
+}
+
+/// The files of a cluster backup. They are read only until the cluster is formed.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormationBackup {
+    /// The encrypted backup.
+    pub file: PathBuf,
+    /// Its key.
+    pub key_file: PathBuf,
 }
 
 /// An initial member of the cluster.
@@ -77,6 +92,8 @@ struct File {
     nodes: Vec<FileNode>,
     #[serde(default)]
     administrators: Vec<FileAdministrator>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<FormationBackup>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -97,7 +114,7 @@ struct FileAdministrator {
 }
 
 impl Formation {
-    /// Reads a formation file. Relative certificate paths are resolved against the file's folder.
+    /// Reads a formation file. Relative paths are resolved against the file's folder.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is invalid. The error includes the file path.
@@ -130,7 +147,11 @@ impl Formation {
             .into_iter()
             .map(|admin| administrator(admin, folder))
             .collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { cluster_id: file.cluster_id, nodes, administrators })
+        let backup = file.backup.map(|it| FormationBackup {
+            file: folder.join(it.file),
+            key_file: folder.join(it.key_file),
+        });
+        Ok(Self { cluster_id: file.cluster_id, nodes, administrators, backup })
     }
 
     /// Returns the content of the file, with the certificates in PEM.
@@ -138,6 +159,7 @@ impl Formation {
     pub fn to_toml(&self) -> String {
         let file = File {
             cluster_id: self.cluster_id.clone(),
+            backup: self.backup.clone(),
             nodes: self.nodes.iter().map(Member::to_file).collect(),
             administrators: self
                 .administrators

@@ -320,6 +320,7 @@ mod formation_file {
         Formation {
             cluster_id: "0198c0de-0000-7000-8000-000000000001".to_owned(),
             nodes: vec![member(1), member(2)],
+            backup: None,
             administrators: vec![Administrator {
                 name: "admin".to_owned(),
                 certificate: certificate("admin").0,
