@@ -17,6 +17,7 @@ mod commands;
 mod dev;
 mod documents;
 mod queries;
+mod recovery;
 
 use std::{
     fmt::Write as _,

@@ -78,7 +78,7 @@ async fn operations(cluster: &mut Cluster, number: usize, block: &[String]) -> R
 }
 
 /// Returns the lines of each fenced block that contains `rookery` commands.
-fn blocks(file: &str) -> Result<Vec<Vec<String>>> {
+pub(super) fn blocks(file: &str) -> Result<Vec<Vec<String>>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the repository")?;
     let text = fs::read_to_string(root.join(file)).with_context(|| file.to_owned())?;
     let fenced = text.split("\n```").skip(1).step_by(2);
