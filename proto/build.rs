@@ -39,6 +39,8 @@ const AREAS: &[&str] = &[
 ];
 /// The options that this build script reads. They are not part of the descriptors for clients.
 const OPTIONS: &str = "rookery/options/v1/options.proto";
+/// Messages that are read from files. They are checked like requests.
+const FROM_FILES: &[&str] = &[".rookery.log.v1.BackupItem", ".rookery.log.v1.BackupManifest"];
 /// Default maximum request size, in KiB.
 const REQUEST_KIB: u32 = 64;
 
@@ -362,8 +364,9 @@ fn shapes(contract: &Contract, descriptors: &FileDescriptorSet) -> Result<String
             }
         }
     }
+    received.extend(FROM_FILES.iter().map(|name| (*name, true)));
     let mut code = String::new();
-    let mut open: Vec<&str> = requests.values().copied().collect();
+    let mut open: Vec<&str> = requests.values().chain(FROM_FILES).copied().collect();
     let mut written = BTreeSet::new();
     while let Some(name) = open.pop() {
         if written.insert(name) {

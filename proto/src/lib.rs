@@ -42,6 +42,7 @@ pub mod codec;
 mod operation_record;
 mod reason;
 pub mod refusal;
+mod task_record;
 
 pub use reason::Reason;
 

@@ -55,6 +55,9 @@ reasons! {
         AlreadyExists = "ALREADY_EXISTS",
         NameInUse = "NAME_IN_USE",
     }
+    DataLoss {
+        BackupDamaged = "BACKUP_DAMAGED",
+    }
     DeadlineExceeded {
         DeadlineExceeded = "DEADLINE_EXCEEDED",
     }
@@ -64,6 +67,8 @@ reasons! {
         AuditChainDiffers = "AUDIT_CHAIN_DIFFERS",
         AuditCheckpointStale = "AUDIT_CHECKPOINT_STALE",
         AuditSignatureRefused = "AUDIT_SIGNATURE_REFUSED",
+        BackupIncomplete = "BACKUP_INCOMPLETE",
+        BackupKeyWrong = "BACKUP_KEY_WRONG",
         ChangesPruned = "CHANGES_PRUNED",
         ChangeRefused = "CHANGE_REFUSED",
         ChangeUnderWay = "CHANGE_UNDER_WAY",
@@ -88,6 +93,8 @@ reasons! {
         NotEmpty = "NOT_EMPTY",
         NotFormed = "NOT_FORMED",
         NotHeldHere = "NOT_HELD_HERE",
+        NoAuthor = "NO_AUTHOR",
+        NoRunner = "NO_RUNNER",
         NoNextMasterKey = "NO_NEXT_MASTER_KEY",
         OperationCancelled = "OPERATION_CANCELLED",
         OperationInterrupted = "OPERATION_INTERRUPTED",
@@ -108,10 +115,12 @@ reasons! {
         SecondFactorRequired = "SECOND_FACTOR_REQUIRED",
         ServerCaInUse = "SERVER_CA_IN_USE",
         ServerCertificateInUse = "SERVER_CERTIFICATE_IN_USE",
+        StaleEpoch = "STALE_EPOCH",
         StorageFailed = "STORAGE_FAILED",
         SubscriptionDisabled = "SUBSCRIPTION_DISABLED",
         SubscriptionInUse = "SUBSCRIPTION_IN_USE",
         SubscriptionTaken = "SUBSCRIPTION_TAKEN",
+        UsedByTasks = "USED_BY_TASKS",
         WellKnown = "WELL_KNOWN",
     }
     Internal {
@@ -119,6 +128,7 @@ reasons! {
     }
     InvalidArgument {
         AttachmentMismatch = "ATTACHMENT_MISMATCH",
+        FolderUnknown = "FOLDER_UNKNOWN",
         InvalidArgument = "INVALID_ARGUMENT",
         RequestIdReused = "REQUEST_ID_REUSED",
         SecretRequired = "SECRET_REQUIRED",
@@ -128,6 +138,7 @@ reasons! {
     }
     PermissionDenied {
         ClearanceTooLow = "CLEARANCE_TOO_LOW",
+        ConnectionInUse = "CONNECTION_IN_USE",
         DatabaseAccessDenied = "DATABASE_ACCESS_DENIED",
         JoinTokenRefused = "JOIN_TOKEN_REFUSED",
         LastClusterAdmin = "LAST_CLUSTER_ADMIN",
@@ -161,6 +172,7 @@ reasons! {
         DestinationRefused = "DESTINATION_REFUSED",
         DestinationUnreachable = "DESTINATION_UNREACHABLE",
         ExportInterrupted = "EXPORT_INTERRUPTED",
+        DestinationFull = "DESTINATION_FULL",
         JoinInterrupted = "JOIN_INTERRUPTED",
         QueryInterrupted = "QUERY_INTERRUPTED",
         SubscriptionInterrupted = "SUBSCRIPTION_INTERRUPTED",

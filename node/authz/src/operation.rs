@@ -230,7 +230,8 @@ operations! {
         "B1.16d" DisableDatabase "disable-database" Operator "Disables a database.";
         "B1.16e" RestoreDeletedDatabase "restore-deleted-database" Operator "Restores a deleted database that is still kept.";
         "B1.16f" SetDatabaseLimit "set-database-limit" Operator "Sets the size limit of a database.";
-        "B1.17" SetTaskState "set-task-state" Operator "Enables or disables an ongoing task.";
+        "B1.17a" SetTaskState "set-task-state" Operator "Enables or disables an ongoing task.";
+        "B1.17b" ListClusterTasks "list-cluster-tasks" Operator "Lists the ongoing tasks of all databases.";
         "B1.18a" DefineExternalReplication "define-external-replication" Operator "Defines an external replication.";
         "B1.18b" DeleteExternalReplication "delete-external-replication" Operator "Deletes an external replication.";
         "B1.19a" CreateEtl "create-etl" Operator "Creates or changes an ETL task.";
@@ -354,7 +355,7 @@ operations! {
         "B2.18" ManageSubscription "manage-subscription" ReadWrite "Creates, changes or deletes a subscription.";
         "B2.19" ConsumeSubscription "consume-subscription" Read "Receives a subscription's documents.";
         "B2.20" WatchChanges "watch-changes" Read "Watches document changes.";
-        "B2.21" ListTasks "list-tasks" Read "Lists ongoing tasks and their state.";
+        "B2.21" ListTasks "list-tasks" ReadFiltered "Lists ongoing tasks and their state.";
         "B2.22" ManageAnalyzers "manage-analyzers" Admin "Stores or deletes sorters and analyzers.";
         "B2.23" ConfigureStorage "configure-storage" Admin "Configures compression and refresh.";
         "B2.24" ConfigureDatabase "configure-database" Admin "Reads and writes the database's settings.";

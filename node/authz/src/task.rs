@@ -52,7 +52,10 @@ impl DatabaseOperation {
     /// Returns whether the operation is allowed on a disabled database.
     #[must_use]
     pub fn serves_while_disabled(self) -> bool {
-        matches!(self, Self::ViewDatabase | Self::ViewOperations | Self::KillOperation)
+        matches!(
+            self,
+            Self::ViewDatabase | Self::ViewOperations | Self::KillOperation | Self::ListTasks
+        )
     }
 }
 

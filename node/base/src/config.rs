@@ -10,6 +10,7 @@
 //! | [`load`] | reads and merges the layers, validates the values | unknown keys, wrong types, values out of range |
 //! | [`Config::check_files`] | checks the configured files | missing files, keys that others can read |
 
+mod folders;
 mod formation;
 
 use std::{
@@ -23,6 +24,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use folders::{Folder, Tasks};
 pub use formation::{Administrator, Formation, FormationBackup, FormationError, Member};
 
 use crate::{
@@ -76,6 +78,8 @@ pub struct Config {
     pub authorization: Authorization,
     /// Rate limits for clients.
     pub clients: Clients,
+    /// The folders for backups.
+    pub tasks: Tasks,
     /// Log level and format.
     pub log: Log,
 }
@@ -750,6 +754,10 @@ impl Config {
         if let Some(file) = &self.formation.file {
             check_file("formation.file", file, false);
         }
+        self.tasks.check_folders(&self.node.data, &mut |key, problem, advice| {
+            let origin = Origin::File(loaded_from.to_owned());
+            problems.push(Problem { origin, key: key.into(), problem, advice: advice.into() });
+        });
         let socket = self.admin_socket();
         if std::os::unix::net::SocketAddr::from_pathname(&socket).is_err() {
             problems.push(Problem {
@@ -777,6 +785,7 @@ impl Config {
         self.encryption.files_mut().for_each(resolve);
         self.encryption.next.iter_mut().flat_map(|next| next.files_mut()).for_each(resolve);
         self.formation.file.iter_mut().for_each(resolve);
+        self.tasks.folders.values_mut().for_each(|folder| resolve(&mut folder.path));
     }
 
     fn default_advertised(&mut self) {
@@ -812,6 +821,7 @@ impl Config {
             let advice = "use at most 60000, or 0 to log no queries";
             refuse("log.slow_query_ms", "is out of range".into(), advice);
         }
+        self.tasks.problems(&mut refuse);
         if let Err(e) = tracing_subscriber::EnvFilter::try_new(&self.log.level) {
             refuse(
                 "log.level",

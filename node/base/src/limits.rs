@@ -308,6 +308,15 @@ pub const SUBSCRIPTION_BATCH_DEFAULT: u32 = 256;
 /// Maximum number of documents in a batch.
 pub const SUBSCRIPTION_BATCH_MAX: u32 = 4_096;
 
+// Limits on tasks and backups.
+
+/// Maximum length of the name of a task or a folder, in bytes.
+pub const TASK_NAME_BYTES_MAX: usize = 64;
+/// Maximum number of folders in the configuration of a node.
+pub const FOLDERS_MAX: usize = 16;
+/// Maximum number of task instances that one command assigns.
+pub const TASKS_ASSIGNED_MAX: usize = 256;
+
 // Limits on metrics and log output.
 
 /// Size of the log line buffer, in bytes. When it is full, further lines are dropped.

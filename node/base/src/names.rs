@@ -478,3 +478,21 @@ impl NodeName {
         Ok(Self(text.to_owned()))
     }
 }
+
+/// Checks the name of a task or a folder. Such names are safe in paths, URLs and log lines.
+///
+/// # Errors
+/// The rule that the name breaks.
+pub fn check_task_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let max = limits::TASK_NAME_BYTES_MAX;
+    if name.len() <= max
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(is_allowed)
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "must start with a letter or digit, and have at most {max} letters, digits, `-`, `_` and `.`"
+    ))
+}
