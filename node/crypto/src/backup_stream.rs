@@ -198,6 +198,8 @@ pub enum ExpectedBackup<'a> {
     Full(DatabaseId),
     /// The incremental backup that follows this backup.
     After(&'a WholeBackup),
+    /// The backup of this database with this sequence number, whatever precedes it.
+    Numbered(DatabaseId, u64),
 }
 
 /// The header of a backup stream. A [`BackupReader`] returns an authenticated header. [`BackupHeader::parse`] does not
@@ -326,6 +328,9 @@ impl BackupHeader {
     fn compare(&self, expected: ExpectedBackup<'_>) -> Result<(), BackupError> {
         let (database, chain, sequence, previous) = match expected {
             ExpectedBackup::Full(database) => (database, self.chain, 0, [0; CHECK_BYTES]),
+            ExpectedBackup::Numbered(database, sequence) => {
+                (database, self.chain, sequence, self.previous)
+            }
             ExpectedBackup::After(whole) => {
                 let before = whole.header();
                 (before.database, before.chain, before.following()?, before.check)

@@ -18,8 +18,8 @@ use rookery_proto::{
     Reason,
     document::v1::Attachment,
     log::v1::{
-        AttachmentRecord, ContentRecord, DatabaseOutcome, DiscardUpload, LinkAttachment, Refusal,
-        StoreChunk,
+        AttachmentRecord, ContentRecord, DatabaseOutcome, DiscardUpload, DocumentWrite,
+        LinkAttachment, Refusal, StoreChunk,
     },
     refusal::{refusal, refusal_at},
 };
@@ -33,13 +33,14 @@ use super::{
     context::Context,
     due::{self, ItemBudget},
     records::{self, Prefix, Records},
+    writes::Write as _,
 };
 use crate::limits;
 
 /// The key prefix of `ContentRecord`s. They are stored apart from the chunks, so that counting files reads no content.
 pub(super) const HEADS: [u8; 2] = [Prefix::Attachment as u8, 0];
 const CHUNKS: [u8; 2] = [Prefix::Attachment as u8, 1];
-const CONTENT_ID_BYTES: usize = 16;
+pub(super) const CONTENT_ID_BYTES: usize = 16;
 const SHA256_BYTES: usize = 32;
 
 /// Counts the references of a record that is being stored.
@@ -110,6 +111,29 @@ pub(super) fn resolve(
     Ok(AttachmentRecord { name, content_type, content_id, sha256, bytes })
 }
 
+/// Validates the references of a record from a backup.
+pub(super) fn check_references(all: &[AttachmentRecord]) -> Result<(), Refusal> {
+    if all.len() > limits::ATTACHMENTS_MAX || !all.is_sorted_by(|a, b| a.name < b.name) {
+        return Err(invalid("attachments", "the list of attachments is malformed"));
+    }
+    all.iter().try_for_each(|it| link_to(it).check(&DocumentWrite::default()))
+}
+
+/// Refuses references from a backup that do not match the stored content.
+pub(super) fn require(context: &mut Context<'_, '_>, all: &[AttachmentRecord]) -> Result<(), Stop> {
+    for attachment in all {
+        if resolve(context, &link_to(attachment))? != *attachment {
+            return Err(incomplete().into());
+        }
+    }
+    Ok(())
+}
+
+fn link_to(attachment: &AttachmentRecord) -> LinkAttachment {
+    let AttachmentRecord { name, content_type, content_id, sha256, .. } = attachment.clone();
+    LinkAttachment { name, content_type, content_id, sha256 }
+}
+
 /// Deletes the chunks of content from the due list, last one first, as far as the budget allows.
 pub(super) fn clean_up(
     context: &mut Context<'_, '_>,
@@ -170,7 +194,9 @@ impl Command for StoreChunk {
             if new.bytes != end_offset(self) {
                 return Err(incomplete().into());
             }
-            new.sha256.clone_from(&self.sha256);
+            if new.sha256.is_empty() {
+                (new.sha256, new.revision) = (self.sha256.clone(), context.index);
+            }
         }
         new.upload_until_unix_ms = context.now.saturating_add(limits::UPLOAD_KEPT_MS);
         if new.references == 0 {
@@ -198,7 +224,7 @@ impl Command for DiscardUpload {
 }
 
 /// Ends an upload. Its content is discarded unless something refers to it.
-fn end_upload(context: &mut Context<'_, '_>, id: &[u8]) -> Result<(), Error> {
+pub(super) fn end_upload(context: &mut Context<'_, '_>, id: &[u8]) -> Result<(), Error> {
     let Some(old) = head(context.state, id)? else { return Ok(()) };
     let discarded = old.references == 0;
     let due_unix_ms = discarded.then_some(context.now);

@@ -131,6 +131,22 @@ pub(super) fn latest_possible_deletion(
     }
 }
 
+/// Returns the time of the newest tombstone that was pruned, for a backup.
+pub(super) fn stored_pruned_time(state: &impl Records) -> Result<i64, Error> {
+    Ok(state.record(PRUNED_TIME)?.unwrap_or_default())
+}
+
+/// Sets the time that [`stored_pruned_time`] returned in the original database.
+pub(super) fn restore_pruned_time(
+    context: &mut Context<'_, '_>,
+    unix_ms: i64,
+) -> Result<(), Error> {
+    if unix_ms > pruned_time(context)? {
+        context.state.put(PRUNED_TIME, unix_ms.encode_to_vec())?;
+    }
+    Ok(())
+}
+
 fn pruned_time(context: &mut Context<'_, '_>) -> Result<i64, Error> {
     records::parse(&context.state.get_cached(PRUNED_TIME)?.unwrap_or_default())
 }

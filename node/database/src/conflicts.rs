@@ -11,7 +11,7 @@ pub(super) mod losers;
 mod merge;
 mod rules;
 mod sources;
-mod vector;
+pub(super) mod vector;
 
 use rookery_proto::{
     document::v1::{ForeignVersion, VectorPart},
@@ -19,8 +19,8 @@ use rookery_proto::{
 };
 use rookery_state::results::{Error, Stop};
 
-pub(super) use self::losers::expire;
 pub use self::sources::source_id;
+pub(super) use self::{losers::expire, merge::check_version};
 use super::{
     changes,
     context::Context,
@@ -140,7 +140,7 @@ fn document_version(source: &str, id: &str, record: &DocumentRecord) -> ForeignV
     }
 }
 
-fn deletion_time(tombstone: &DeletionRecord) -> i64 {
+pub(super) fn deletion_time(tombstone: &DeletionRecord) -> i64 {
     tombstone.modified_unix_ms.unwrap_or(tombstone.deleted_unix_ms)
 }
 

@@ -212,6 +212,43 @@ pub(super) fn restamp(
     replace(context, id, Some(old), Some(&record))
 }
 
+/// Stores a document from a backup. It gets a new position, and keeps all other metadata. No revision is kept.
+pub(super) fn restore(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    record: &DocumentRecord,
+) -> Result<(), Stop> {
+    attachments::require(context, &record.attachments)?;
+    let old = load(context, id)?;
+    if old.is_none() {
+        history::record_creation(context, id)?;
+    }
+    let old_record = old.as_ref().map(|old| &old.record);
+    let Position { index: revision, ordinal } =
+        changes::record_put(context, id, old_record, &record.collection)?;
+    replace(
+        context,
+        id,
+        old.as_ref(),
+        Some(&DocumentRecord { revision, ordinal, ..record.clone() }),
+    )
+}
+
+/// Like [`restore`], for a deletion.
+pub(super) fn restore_deletion(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    collection: &str,
+    stamp: Stamp,
+) -> Result<(), Stop> {
+    let Some(old) = load(context, id)? else {
+        return Ok(changes::replace_tombstone(context, id, collection, stamp)?);
+    };
+    changes::record_deletion(context, id, &old.record, stamp)?;
+    replace(context, id, Some(&old), None)?;
+    Ok(counters::delete_all(context, id)?)
+}
+
 /// Processes a document from the due list: deletes it if it has expired, and refreshes it otherwise. Returns the cost
 /// in bytes.
 pub(super) fn expire_or_refresh(context: &mut Context<'_, '_>, id: &str) -> Result<usize, Stop> {

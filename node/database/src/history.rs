@@ -14,7 +14,8 @@ use rookery_authz::DatabaseOperation;
 use rookery_proto::{
     Reason,
     log::v1::{
-        DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord, Refusal, VersionRecord,
+        BackupVersion, DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord, Refusal,
+        VersionRecord,
     },
     refusal::refusal,
 };
@@ -141,12 +142,38 @@ impl Command for DeleteRevisions {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
-        let mut history = History::load(context, &self.id)?;
-        let deleted_versions = history.head.versions;
-        history.hide_all(context)?;
-        history.save(context, None)?;
+        let deleted_versions = clear(context, &self.id)?;
+        if deleted_versions > 0 {
+            context.settings.0.revisions_erased_index = context.index;
+            context.settings.save(context.state)?;
+        }
         Ok(DatabaseOutcome { deleted_versions, ..DatabaseOutcome::default() })
     }
+}
+
+/// Removes all entries of a history, and returns the number of its versions.
+pub(super) fn clear(context: &mut Context<'_, '_>, id: &str) -> Result<u32, Error> {
+    let mut history = History::load(context, id)?;
+    let versions = history.head.versions;
+    history.hide_all(context)?;
+    history.save(context, None).map(|()| versions)
+}
+
+/// Appends an entry from a backup. It gets a new position, and keeps all other metadata.
+pub(super) fn restore(context: &mut Context<'_, '_>, version: &BackupVersion) -> Result<(), Stop> {
+    let Position { index: revision, ordinal } = context.next_position();
+    let bytes = version.json.len() as u64;
+    let entry =
+        VersionRecord { revision, ordinal, bytes, ..version.record.clone().unwrap_or_default() };
+    attachments::require(context, &entry.attachments)?;
+    let mut history = History::load(context, &version.id)?;
+    history.head.deleted_unix_ms = version.deleted_unix_ms;
+    if entry.deleted {
+        history.push(context, entry);
+    } else {
+        history.push_with_json(context, entry, version.json.clone())?;
+    }
+    Ok(history.trim_and_save(context)?)
 }
 
 /// A history that is being changed.
@@ -171,9 +198,18 @@ impl<'a> History<'a> {
         document: DocumentRecord,
     ) -> Result<(), Stop> {
         let version = VersionRecord { replaced_unix_ms: context.now, ..metadata(&document) };
+        self.push_with_json(context, version, document.json)
+    }
+
+    fn push_with_json(
+        &mut self,
+        context: &mut Context<'_, '_>,
+        version: VersionRecord,
+        json: Vec<u8>,
+    ) -> Result<(), Stop> {
         context.sizes.others.add(Size::with_id(self.id, version.bytes))?;
         attachments::retain(context, &version.attachments)?;
-        context.state.replace(&key(self.id, self.head.next, JSON), None, Some(document.json));
+        context.state.replace(&key(self.id, self.head.next, JSON), None, Some(json));
         self.head.versions += 1;
         self.head.bytes += version.bytes;
         self.push(context, version);
@@ -271,6 +307,20 @@ pub(super) fn entry(state: &impl Records, id: &str, number: u64) -> Result<Versi
     state.record(&key(id, number, METADATA))?.ok_or_else(|| records::missing("revision"))
 }
 
+/// Adds the JSON to the entry with this number. It is empty for a deletion marker.
+pub(super) fn with_json(
+    state: &impl Records,
+    id: &str,
+    number: u64,
+    entry: VersionRecord,
+) -> Result<(VersionRecord, Vec<u8>), Error> {
+    if entry.deleted {
+        return Ok((entry, Vec::new()));
+    }
+    let json = state.bytes(&key(id, number, JSON))?;
+    Ok((entry, json.ok_or_else(|| records::missing("revision"))?))
+}
+
 /// Finds the entry with this etag by binary search, and returns it with its JSON.
 pub(super) fn find(
     state: &impl Records,
@@ -286,11 +336,7 @@ pub(super) fn find(
         match Position::from(&entry).cmp(&wanted) {
             Ordering::Less => low = middle + 1,
             Ordering::Greater => high = middle,
-            Ordering::Equal if entry.deleted => return Ok((entry, Vec::new())),
-            Ordering::Equal => {
-                let json = state.bytes(&key(id, middle, JSON))?;
-                return Ok((entry, json.ok_or_else(|| records::missing("revision"))?));
-            }
+            Ordering::Equal => return Ok(with_json(state, id, middle, entry)?),
         }
     }
     Err(not_found().into())

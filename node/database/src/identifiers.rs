@@ -40,6 +40,15 @@ pub(super) fn allocate(
         .into())
 }
 
+/// Continues a sequence from a backup after `last`, which must not be 0.
+pub(super) fn restore(context: &mut Context<'_, '_>, prefix: &str, last: u64) -> Result<(), Error> {
+    let key = Prefix::LastNumber.key(prefix);
+    if context.state.get(&key)?.is_none() {
+        context.sizes.others.add(Size::with_id(prefix, 0))?;
+    }
+    Ok(context.state.put(&key, last.encode_to_vec())?)
+}
+
 fn is_taken(context: &Context<'_, '_>, id: &str) -> Result<bool, Error> {
     if context.batch_ids.contains(id) {
         return Ok(true);

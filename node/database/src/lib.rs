@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod attachments;
+pub mod backup;
 mod bulk;
 mod changes;
 mod check;
@@ -44,6 +45,7 @@ mod position;
 mod read;
 mod records;
 pub mod requests;
+mod restore;
 pub mod sample_data;
 mod settings;
 mod sizes;

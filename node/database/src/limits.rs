@@ -220,3 +220,14 @@ pub const SUBSCRIPTION_WORKER_BYTES_MAX: usize = 256;
 pub const SUBSCRIPTION_QUERY_BYTES_MAX: usize = 4 * 1024;
 /// How long a hold lasts without renewal, in milliseconds.
 pub const SUBSCRIPTION_HOLD_MS: i64 = 10_000;
+
+// Limits on backups.
+
+/// One step of reading a backup's items ends after this many bytes.
+pub const BACKUP_STEP_BYTES_MAX: usize = 256 * 1024;
+/// One step of reading a backup's items ends after this many records.
+pub const BACKUP_STEP_RECORDS_MAX: usize = 256;
+/// Maximum number of items in one `RestoreBatch`.
+pub const RESTORE_ITEMS_MAX: usize = 1_000;
+/// The latest time that the metadata in a backup may contain: the end of the year 9998, in milliseconds since 1970.
+pub const RESTORED_UNIX_MS_MAX: i64 = 253_370_764_799_999;

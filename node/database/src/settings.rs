@@ -135,7 +135,11 @@ impl Command for SetRevisionRules {
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
         let operation_id = operations::start_trim(context)?;
+        let index = context.index;
         update(context, &self.expected_etag, |settings| {
+            if settings.may_have_histories {
+                settings.revisions_erased_index = index;
+            }
             settings.revision_rules.clone_from(&self.rules);
             settings.may_have_histories |= !self.rules.is_empty();
         })

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod attachments;
+mod backups;
 mod bounds;
 mod conflicts;
 mod convergence;
@@ -79,7 +80,7 @@ fn command(request: u64, at: i64, writes: Vec<DocumentWrite>) -> Command {
 
 /// A database that applies entries one by one.
 #[derive(Default)]
-struct Database {
+pub(super) struct Database {
     memory: Memory,
     index: u64,
 }

@@ -236,7 +236,7 @@ fn names_document(write: &DocumentWrite) -> bool {
     typed(write).is_some_and(|kind| kind.target(&write.id) != Target::Value)
 }
 
-fn check_write(write: &DocumentWrite) -> Result<&dyn Write, Refusal> {
+pub(super) fn check_write(write: &DocumentWrite) -> Result<&dyn Write, Refusal> {
     let kind = typed(write).ok_or_else(|| invalid("operation", "the write has no operation"))?;
     match kind.target(&write.id) {
         Target::Document | Target::Counter(_) => drop(check::document_id("id", &write.id)?),

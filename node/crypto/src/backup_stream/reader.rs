@@ -88,6 +88,12 @@ impl<R: Read> BackupReader<R> {
         &self.header
     }
 
+    /// Returns the encrypted input.
+    #[must_use]
+    pub fn get_ref(&self) -> &R {
+        &self.input
+    }
+
     /// Returns the proof that the whole backup was read.
     ///
     /// # Errors
@@ -100,6 +106,12 @@ impl<R: Read> BackupReader<R> {
             }
             State::Failed(error) => Err(error.into()),
         }
+    }
+
+    /// Returns the proof without reading the rest. Only for a backup that is known to have been written completely.
+    #[must_use]
+    pub fn assume_whole(self) -> WholeBackup {
+        WholeBackup::new(self.header)
     }
 
     /// Fetches, authenticates and decrypts the next chunk.

@@ -3,7 +3,7 @@
 use prost::Message as _;
 use rookery_proto::{
     Reason,
-    log::v1::{ConflictRecord, LosingVersionRecord, Refusal},
+    log::v1::{BackupLoser, ConflictRecord, LosingVersionRecord, Refusal},
     refusal::{refusal, refusal_at},
 };
 use rookery_state::results::{Error, Stop};
@@ -85,6 +85,19 @@ impl<'a> Losers<'a> {
         }
         Ok(())
     }
+}
+
+/// Appends a losing version from a backup.
+pub(crate) fn restore(context: &mut Context<'_, '_>, loser: &BackupLoser) -> Result<(), Stop> {
+    let record = loser.record.clone().unwrap_or_default();
+    let id = record.version.as_ref().map_or("", |version| &version.id);
+    attachments::require(context, &record.attachments)?;
+    let mut losers = Losers::new(id, head(context.state, id)?);
+    losers.push(context, &record)?;
+    losers.head.lost_unix_ms.pop();
+    losers.head.lost_unix_ms.push(loser.lost_unix_ms);
+    losers.head.open = loser.open;
+    Ok(losers.save(context)?)
 }
 
 /// Discards the expired losing versions of a document, as far as the budget allows.

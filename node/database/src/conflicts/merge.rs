@@ -94,7 +94,7 @@ fn foreign_sources(command: &MergeDocuments) -> BTreeSet<&str> {
         .collect()
 }
 
-fn check_version(version: &ForeignVersion) -> Result<(), Refusal> {
+pub(crate) fn check_version(version: &ForeignVersion) -> Result<(), Refusal> {
     check::document_id("id", &version.id)?;
     check::collection(&version.collection)?;
     vector::check(&version.vector)?;

@@ -10,7 +10,7 @@ use crate::{
     limits,
 };
 
-pub(super) fn check(vector: &[VectorPart]) -> Result<(), Refusal> {
+pub(crate) fn check(vector: &[VectorPart]) -> Result<(), Refusal> {
     if vector.is_empty() {
         return Err(invalid("vector", "the vector is empty; read the feed with `with_versions`"));
     }
@@ -59,7 +59,7 @@ pub(super) fn join(a: &[VectorPart], b: &[VectorPart]) -> Vec<VectorPart> {
 }
 
 /// Returns the stored vector, or derives the vector of a record that never took part in a merge.
-pub(super) fn or_derived(stored: &[VectorPart], source: &str, revision: u64) -> Vec<VectorPart> {
+pub(crate) fn or_derived(stored: &[VectorPart], source: &str, revision: u64) -> Vec<VectorPart> {
     if stored.is_empty() {
         return vec![VectorPart { source: source.to_owned(), index: revision }];
     }

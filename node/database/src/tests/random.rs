@@ -10,6 +10,7 @@ use rookery_proto::document::v1::{
 };
 
 use super::{
+    backups::{Chain, assert_same},
     model::Model,
     script::{Session, join},
 };
@@ -26,6 +27,7 @@ fn random_histories_match_the_model() {
         let mut run = Run::default();
         let mut followers =
             ["", "c", "d"].map(|collection| Follower { collection, ..<_>::default() });
+        let mut chain = Chain::default();
         for _ in 0..120 {
             if generator.below(5) == 0 {
                 run.advance(generator.pick(&[1_000, 10_000, 30_000]));
@@ -33,6 +35,14 @@ fn random_histories_match_the_model() {
             run.step(&generator.line(&run.model));
             if let Some(follower) = followers.get_mut(generator.below(8)) {
                 follower.follow(&run, generator.pick(&[1, 2, usize::MAX]));
+            }
+            if generator.below(6) == 0 {
+                chain.back_up(&run.session);
+            }
+            if generator.below(30) == 0 {
+                run.step("run-due");
+                chain.back_up(&run.session);
+                assert_same(&run.session, &chain.restore(run.model.now), &IDS);
             }
         }
         run.delete_everything();

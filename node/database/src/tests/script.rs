@@ -43,8 +43,8 @@ pub(super) fn join(items: impl IntoIterator<Item = String>) -> String {
 #[derive(Default)]
 pub(super) struct Session {
     pub cluster_id: &'static str,
-    database: Database,
-    now: i64,
+    pub database: Database,
+    pub now: i64,
     size_bytes_max: u64,
     saved: BTreeMap<String, String>,
 }
