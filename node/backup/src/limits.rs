@@ -1,0 +1,22 @@
+//! The limits of this crate.
+
+/// Maximum number of backups in a chain. A restore opens all of them before its call returns.
+pub const CHAIN_BACKUPS_MAX: u64 = 500;
+/// Maximum number of entries in one folder of a store.
+pub const LISTING_ENTRIES_MAX: usize = 100_000;
+/// Maximum size of a marker, in bytes.
+pub const MARKER_BYTES_MAX: u64 = 4 * 1024;
+/// Maximum size of the manifest or of one item, in bytes. Sufficient for the largest document with its metadata.
+pub const ITEM_BYTES_MAX: usize = rookery_base::limits::DOCUMENT_BYTES_MAX + 512 * 1024;
+/// Maximum size of a batch with more than one item, in bytes.
+pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// The largest zstd window that a file may use, as a power of two. It bounds the memory of a reader.
+pub const WINDOW_LOG_MAX: u32 = 23;
+/// The size of one write to a store, in bytes.
+pub const WRITE_BYTES: usize = 1024 * 1024;
+/// A file is synced whenever it has grown by this many bytes. One large sync could stall the log on the same disk.
+pub const SYNC_BYTES: u64 = 4 * 1024 * 1024;
+/// A backup leaves at least this percentage of its file system free.
+pub const FREE_PERCENT_MIN: u64 = 5;
+/// A backup leaves at least this many bytes of its file system free.
+pub const FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
