@@ -97,11 +97,12 @@ impl Registry {
             && self.all_nodes().any(|node| node.removed && node.revision > record.secret_revision)
     }
 
-    /// Returns whether a cluster secret seals a second factor or a connection string.
+    /// Returns whether a cluster secret seals a second factor, a connection string or a backup key.
     #[must_use]
     pub fn is_cluster_secret_used(&self, key_id: u64) -> bool {
         self.second_factors().any(|factor| factor.key_id == key_id)
             || self.all_connection_strings().any(|record| record.key_id == key_id)
+            || self.all_tasks().flat_map(|task| &task.key).any(|it| it.cluster_secret_id == key_id)
     }
 
     pub(super) fn set_connection_string(&mut self, record: ConnectionStringRecord) {
@@ -145,7 +146,9 @@ impl Command for PutConnectionString {
             require_key(state.registry, self.key_id)?;
             record.secret_revision = state.entry.index;
         }
+        let tasks = state.tasks_to_redirect(self.database_id, &self.name)?;
         state.store_connection_string(record)?;
+        state.restart_tasks(tasks)?;
         Ok(done())
     }
 }
@@ -167,6 +170,16 @@ impl Command for DeleteConnectionString {
         let database = DatabaseId(self.database_id);
         if state.registry.connection_string(database, &self.name).is_none() {
             return Err(not_found().into());
+        }
+        // Otherwise a new connection string with this name could redirect the tasks.
+        let users = state.registry.tasks_using(self.database_id, &self.name);
+        let users = users.take(limits::REFUSAL_NAMES_MAX).map(|it| state.registry.task_label(it));
+        let users = Vec::from_iter(users).join(", ");
+        if !users.is_empty() {
+            let message = format!(
+                "these tasks use the connection string: {users}; change or delete them first"
+            );
+            return Err(refusal(Reason::UsedByTasks, message).into());
         }
         state.forget_connection_string(database, &self.name)?;
         Ok(done())
@@ -355,7 +368,7 @@ pub fn check_s3_target(path: &str, target: &S3Target) -> Result<(), Refusal> {
     }
 }
 
-fn check_name(name: &str) -> Result<(), Refusal> {
+pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
     let most = limits::CONNECTION_STRING_NAME_BYTES_MAX;
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
     if is_plain && (1..=most).contains(&name.len()) {

@@ -15,6 +15,7 @@ use rookery_proto::{
     },
     refusal::{refusal, refusal_at},
 };
+use rookery_state::results::Stop;
 
 use crate::{ApplyContext, Error, Outcome, Registry, check, command::Command, limits, records};
 
@@ -36,38 +37,7 @@ impl Command for CreateDatabase {
     }
 
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
-        let name = check::database_name(&self.name)?;
-        if let Some(other) = state.registry.database(&name) {
-            let message = format!("database {} already exists", other.name);
-            return Err(refusal_at(Reason::AlreadyExists, "name", message).into());
-        }
-        if state.registry.databases().count() >= limits::DATABASES_MAX {
-            let message =
-                format!("the cluster has reached the limit of {} databases", limits::DATABASES_MAX);
-            return Err(refusal(Reason::LimitExceeded, message).into());
-        }
-        state.registry.check_licence_for_new_database()?;
-        let node_ids = choose_nodes(state.registry, self)?;
-        let replication = Some(replication(self)?);
-        let mut settings = state.settings()?;
-        let record = DatabaseRecord {
-            id: settings.next_database_id,
-            name: self.name.clone(),
-            enabled: true,
-            founding_node_ids: node_ids.clone(),
-            node_ids,
-            created_unix_ms: state.entry.at.0,
-            created_by: state.author(),
-            revision: state.entry.index,
-            size_bytes_max: self.size_bytes_max,
-            replication,
-            ..DatabaseRecord::default()
-        };
-        settings.next_database_id += 1;
-        state.registry.next_database_id = settings.next_database_id;
-        records::put(state.overlay, &settings)?;
-        state.store_database(record.clone())?;
-        Ok(cluster_outcome::Outcome::Database(record))
+        state.create_database(self).map(cluster_outcome::Outcome::Database)
     }
 }
 
@@ -91,6 +61,10 @@ impl Command for SetDatabaseState {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (_, found) = state.existing(&self.name)?;
         let mut record = DatabaseRecord::clone(&found);
+        if record.restore_id != 0 {
+            let why = "the database is being restored; it is enabled when the restore is done";
+            return Err(refusal(Reason::FailedPrecondition, why).into());
+        }
         if record.enabled != self.enabled {
             record.enabled = self.enabled;
             record.revision = state.entry.index;
@@ -138,6 +112,10 @@ impl Command for DeleteDatabase {
     /// Deletes the database and all grants on it in the same log entry, unless the database is kept.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let (name, found) = state.existing(&self.name)?;
+        if found.restore_id != 0 {
+            state.cancel_restore(found.restore_id)?;
+            return Ok(cluster_outcome::Outcome::Database(DatabaseRecord::clone(&found)));
+        }
         if self.keep_seconds != 0 {
             return state.keep_deleted(&found, self.keep_seconds);
         }
@@ -148,6 +126,44 @@ impl Command for DeleteDatabase {
 }
 
 impl ApplyContext<'_, '_> {
+    pub(super) fn create_database(
+        &mut self,
+        create: &CreateDatabase,
+    ) -> Result<DatabaseRecord, Stop> {
+        let name = check::database_name(&create.name)?;
+        if let Some(other) = self.registry.database(&name) {
+            let message = format!("database {} already exists", other.name);
+            return Err(refusal_at(Reason::AlreadyExists, "name", message).into());
+        }
+        if self.registry.databases().count() >= limits::DATABASES_MAX {
+            let message =
+                format!("the cluster has reached the limit of {} databases", limits::DATABASES_MAX);
+            return Err(refusal(Reason::LimitExceeded, message).into());
+        }
+        self.registry.check_licence_for_new_database()?;
+        let node_ids = choose_nodes(self.registry, create)?;
+        let replication = Some(replication(create)?);
+        let mut settings = self.settings()?;
+        let record = DatabaseRecord {
+            id: settings.next_database_id,
+            name: create.name.clone(),
+            enabled: true,
+            founding_node_ids: node_ids.clone(),
+            node_ids,
+            created_unix_ms: self.entry.at.0,
+            created_by: self.author(),
+            revision: self.entry.index,
+            size_bytes_max: create.size_bytes_max,
+            replication,
+            ..DatabaseRecord::default()
+        };
+        settings.next_database_id += 1;
+        self.registry.next_database_id = settings.next_database_id;
+        records::put(self.overlay, &settings)?;
+        self.store_database(record.clone())?;
+        Ok(record)
+    }
+
     pub(super) fn drop_grants(&mut self, database: u64) -> Result<(), Error> {
         let id = DatabaseId(database);
         let granted: Vec<_> =

@@ -59,9 +59,13 @@ pub fn is_unprivileged(registry: &Registry, author: &Thumbprint, command: &Clust
             action.database_id != 0 && !is_administrative(registry, Some(author), command)
         }
         Some(C::SetClientConfiguration(_)) => !is_administrative(registry, Some(author), command),
-        Some(C::PutConnectionString(_) | C::DeleteConnectionString(_)) => {
-            !is_administrative(registry, Some(author), command)
-        }
+        Some(
+            C::PutConnectionString(_)
+            | C::DeleteConnectionString(_)
+            | C::PutTask(_)
+            | C::DeleteTask(_)
+            | C::RunTask(_),
+        ) => !is_administrative(registry, Some(author), command),
         Some(C::EnrolSecondFactor(enrol)) => own(&enrol.thumbprint),
         Some(C::RemoveSecondFactor(remove)) => own(&remove.thumbprint),
         _ => false,

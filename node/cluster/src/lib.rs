@@ -56,9 +56,11 @@ mod purge;
 mod records;
 mod recovery;
 mod registry;
+mod restores;
 mod second_factor;
 mod server_cas;
 mod server_certificates;
+mod tasks;
 mod trust;
 mod versions;
 
@@ -104,8 +106,10 @@ pub use self::{
     },
     observer::list_decisions,
     registry::{Registry, lost_rights, to_disconnect},
+    restores::check_restored_settings,
     second_factor::{is_lost, lock_left_ms, locked, may_manage, recovery_codes_left, used},
     server_certificates::{is_running, swap_reason},
+    tasks::{Instance, SERVER_WIDE, SilentSeconds, task_right},
     trust::{
         LastUse, Renewal, SecurityPolicy, THRESHOLDS, WellKnownAdmin, expiry_threshold,
         renewal::{Renewable, renewable},
@@ -172,8 +176,11 @@ impl Cluster {
     pub fn publish(&self) -> Arc<Registry> {
         let working = self.working.lock();
         let published = self.published.load_full();
-        if published.revision == working.revision && published.same_uses(&working) {
-            return published; // Neither the revision nor the last-use data has changed.
+        if published.revision == working.revision
+            && published.same_uses(&working)
+            && published.tasks.has_same_progress(&working.tasks)
+        {
+            return published;
         }
         let next = Arc::new(working.clone());
         self.published.store(Arc::clone(&next));
@@ -295,6 +302,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
     observer::load(&mut registry, read, space)?;
     licence::load(&mut registry, read, space)?;
     registry.election_timeout = stored_election_timeout(read, space)?;
+    registry.tasks = tasks::Tasks::load(read, space)?;
     records::all::<SecondFactorRecord>(read, space, |record| registry.set_second_factor(record))?;
     records::all::<ClusterSecretRecord>(read, space, |record| {
         registry.set_cluster_secret(record);
@@ -497,7 +505,7 @@ impl ApplyContext<'_, '_> {
         self.forget_connection_strings(DatabaseId(id))?;
         records::delete::<DatabaseRecord>(self.overlay, &id.to_be_bytes())?;
         self.registry.remove_database(name, DatabaseId(id));
-        Ok(())
+        self.forget_tasks_of(id)
     }
 
     fn store_node(&mut self, record: NodeRecord) -> Result<(), Error> {

@@ -103,3 +103,34 @@ pub const DECISIONS_KEPT: u64 = 10_000;
 
 /// Highest limit that the client configuration can set for the calls in a unit of work.
 pub const REQUESTS_PER_UNIT_MAX: u32 = 10_000;
+
+// Limits on tasks and restores.
+
+/// Maximum number of tasks of one database.
+pub const DATABASE_TASKS_MAX: usize = 100;
+/// Maximum number of server-wide tasks. Each of them has a status for every database.
+pub const SERVER_WIDE_TASKS_MAX: usize = 8;
+/// Maximum number of tasks in a cluster.
+pub const TASKS_MAX: usize = 20_000;
+/// Maximum length of a cron expression or the name of a time zone, in bytes.
+pub const SCHEDULE_TEXT_BYTES_MAX: usize = 128;
+/// Maximum length of a message in the status of a task or a restore, in characters.
+pub const TASK_MESSAGE_CHARS_MAX: usize = 400;
+/// Number of errors that the status of a task keeps.
+pub const TASK_ERRORS_MAX: usize = 20;
+/// Default time for which a runner may be silent, in seconds. A backup that moves must start again, so this is long.
+pub const FAILOVER_SECONDS_DEFAULT: u32 = 300;
+/// Maximum time for which a runner may be silent, in seconds.
+pub const FAILOVER_SECONDS_MAX: u32 = 3_600;
+/// Delay before the second attempt of a task, in milliseconds. It doubles with each attempt.
+pub const TASK_RETRY_MS_MIN: i64 = 5_000;
+/// Maximum delay between two attempts of a task, in milliseconds.
+pub const TASK_RETRY_MS_MAX: i64 = 15 * 60 * 1_000;
+/// A task fails after its destination has refused this many attempts, so that its account is not locked.
+pub const TASK_REFUSALS_MAX: u32 = 3;
+/// Maximum number of restores and verifications that run or wait.
+pub const RESTORES_ACTIVE_MAX: usize = 32;
+/// Number of ended restores and verifications that are kept.
+pub const RESTORES_ENDED_MAX: usize = 100;
+/// Default for the number of days for which retention keeps every backup.
+pub const BACKUP_KEEP_DAYS_MIN_DEFAULT: u32 = 7;

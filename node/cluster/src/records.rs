@@ -18,6 +18,9 @@
 //! | `1f` key ID (8 bytes big endian) | `ClusterSecretRecord` |
 //! | `20` thumbprint (32 bytes) | `SecondFactorRecord` |
 //! | `2a` thumbprint (32 bytes) | `AuditSigner`; never deleted |
+//! | `30` task ID (8 bytes big endian) | `TaskRecord` |
+//! | `31` database ID, task ID | `TaskStatusRecord` |
+//! | `32` log index | `RestoreRecord` |
 //! | `34` database ID (8 bytes big endian), name | `ConnectionStringRecord` |
 //! | `36` inverted sequence (8 bytes big endian) | `DecisionRecord`; the newest comes first |
 //! | `37` | `ObserverRecord` |
@@ -35,8 +38,8 @@ use rookery_proto::log::v1::{
     AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
     CertificateReplacement, ClusterSecretRecord, ClusterSettings, ConnectionStringRecord,
     DatabaseRecord, DecisionRecord, ElectionTimeoutRecord, JoinTokenRecord, LicenceRecord,
-    LostDatabaseRecord, NodeRecord, ObserverRecord, SecondFactorRecord, TombstoneRecord,
-    TrustRecord, UseRecord, trust_record,
+    LostDatabaseRecord, NodeRecord, ObserverRecord, RestoreRecord, SecondFactorRecord, TaskRecord,
+    TaskStatusRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
 };
 use rookery_state::{
     results::Error,
@@ -89,6 +92,9 @@ records! {
     ObserverRecord 0x37 "observer" _this => Vec::new();
     ElectionTimeoutRecord 0x38 "election timeout" _this => Vec::new();
     LicenceRecord 0x39 "licence" _this => Vec::new();
+    TaskRecord 0x30 "task" this => this.id.to_be_bytes().to_vec();
+    TaskStatusRecord 0x31 "task status" this => this.instance.unwrap_or_default().to_bytes();
+    RestoreRecord 0x32 "restore" this => this.id().to_be_bytes().to_vec();
     // Audit log.
     AuditRecord 0x1c "audit record" this => this.sequence.to_be_bytes().to_vec();
     AuditCheckpoint 0x1d "audit checkpoint" this => this.sequence.to_be_bytes().to_vec();

@@ -21,13 +21,14 @@ use crate::{
     connection_strings::ConnectionStrings,
     limits,
     list::Entries,
+    tasks::Tasks,
     trust::{self, Trust},
 };
 
 /// The data for authorization and routing, as of one log position.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Registry {
-    /// Log index of the last entry that changed the registry. Last-use updates do not count.
+    /// Log index of the last entry that changed the registry. Last use and the progress of tasks do not count.
     pub revision: u64,
     /// A UUID; empty until the cluster is formed.
     pub cluster_id: String,
@@ -55,6 +56,7 @@ pub struct Registry {
     pub(super) licence: Arc<LicenceRecord>,
     /// The election timeout that replaces the one in the nodes' configuration.
     pub election_timeout: Option<ElectionTimeoutRecord>,
+    pub(super) tasks: Tasks,
     /// Keyed by primary certificate, because all certificates in an entry share one second factor.
     second_factors: OrdMap<Thumbprint, Arc<SecondFactorRecord>>,
     sessions_by_end: OrdSet<(Timestamp, Thumbprint)>,

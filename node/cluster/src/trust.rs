@@ -78,8 +78,19 @@ pub struct SecurityPolicy {
     pub second_factor_required_for: Vec<Clearance>,
     /// The destinations outside the cluster to which nodes may connect.
     pub outbound_rules: Vec<OutboundRule>,
+    /// Retention deletes no backup that is younger than this many days. `None`: the default.
+    pub backup_keep_days_min: Option<u32>,
     /// Log index of the last change; 0 if the policy was never set.
     pub revision: u64,
+}
+
+impl SecurityPolicy {
+    /// Returns for how many days retention keeps every backup. A stolen certificate of a database Admin therefore cannot
+    /// remove the restore points from before the theft.
+    #[must_use]
+    pub fn backup_keep_days(&self) -> u32 {
+        self.backup_keep_days_min.unwrap_or(crate::limits::BACKUP_KEEP_DAYS_MIN_DEFAULT)
+    }
 }
 
 impl TryFrom<SecurityPolicyRecord> for SecurityPolicy {
@@ -97,6 +108,7 @@ impl TryFrom<SecurityPolicyRecord> for SecurityPolicy {
                 .collect::<Result<_, _>>()
                 .map_err(|e| corrupt(e.to_string()))?,
             outbound_rules: record.outbound_rules,
+            backup_keep_days_min: record.backup_keep_days_min,
             revision: record.revision,
         })
     }
