@@ -108,6 +108,7 @@ const COLUMNS: &[Column] = &[
     column("purposes"),
     column("secret_set"),
     column("exposed"),
+    column("used_by"),
     column("revision"),
     wide("kind"),
     wide("region"),
@@ -204,6 +205,7 @@ fn list_row(string: proto::ConnectionString) -> Row {
         .with("purposes", purposes)
         .with("secret_set", string.secret_set)
         .with("exposed", string.exposed)
+        .with("used_by", string.used_by)
         .with("revision", string.revision);
     let Some(Kind::S3(s3)) = string.target.and_then(|target| target.kind) else { return row };
     let tls = match s3.tls.and_then(|tls| tls.trust) {

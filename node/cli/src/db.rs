@@ -310,6 +310,7 @@ fn state_name(number: i32) -> &'static str {
     match proto::DatabaseState::try_from(number) {
         Ok(proto::DatabaseState::Enabled) => "enabled",
         Ok(proto::DatabaseState::Disabled) => "disabled",
+        Ok(proto::DatabaseState::Restoring) => "restoring",
         Ok(proto::DatabaseState::Unspecified) | Err(_) => "",
     }
 }

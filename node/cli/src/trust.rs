@@ -29,7 +29,7 @@ pub(super) enum Verb {
     ListWellKnown,
     /// List certificates that expire soon or have expired
     Notifications,
-    /// Show or set the security policy for renewals and second factors
+    /// Show or set the security policy for renewals, second factors and backups
     #[command(subcommand)]
     Policy(Policy),
 }
@@ -49,6 +49,9 @@ pub(super) enum Policy {
         /// Clearances that require a second factor
         #[arg(long, value_enum, value_delimiter = ',', value_name = "CLEARANCE")]
         second_factor_for: Vec<ClearanceArg>,
+        /// Days for which retention keeps every backup, whatever its schedule says [default: 7]
+        #[arg(long, value_name = "DAYS")]
+        backup_keep_days_min: Option<u32>,
         /// Fail unless the policy's current etag matches this value
         #[arg(long)]
         etag: Option<String>,
@@ -164,7 +167,13 @@ impl Policy {
             Self::Show => {
                 client.get_security_policy(proto::GetSecurityPolicyRequest {}).await?.policy
             }
-            Self::Set { renewal, renew_cluster_admins, second_factor_for, etag } => {
+            Self::Set {
+                renewal,
+                renew_cluster_admins,
+                second_factor_for,
+                backup_keep_days_min,
+                etag,
+            } => {
                 let renewal = match renewal {
                     RenewalArg::Explicit => proto::Renewal::Explicit,
                     RenewalArg::SameKeySameIssuer => proto::Renewal::SameKeySameIssuer,
@@ -183,6 +192,7 @@ impl Policy {
                         .collect(),
                     etag: String::new(),
                     outbound_rules: Vec::new(),
+                    backup_keep_days_min,
                 };
                 let request = proto::SetSecurityPolicyRequest {
                     policy: Some(policy),
@@ -208,5 +218,6 @@ fn policy_row(policy: &proto::SecurityPolicy) -> Row {
         .with("renewal", renewal)
         .with("renewal_for_cluster_admin", policy.renewal_for_cluster_admin)
         .with("second_factor_required_for", clearances)
+        .with("backup_keep_days_min", policy.backup_keep_days_min)
         .with("etag", policy.etag.clone())
 }

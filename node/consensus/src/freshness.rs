@@ -73,22 +73,7 @@ impl Fresh {
     ) -> Result<(), Error> {
         let right = TaskRight::named(kind)
             .ok_or_else(|| Error::refused(Reason::InvalidArgument, "unknown kind of operation"))?;
-        let Self { registry, at } = self;
-        let decide = |thumbprint| {
-            rookery_authz::decide_task(
-                registry.caller(Some(thumbprint)),
-                right,
-                database,
-                *at,
-                registry.revision,
-            )
-        };
-        let Err(denied) = decide(author) else { return Ok(()) };
-        let is_renewed = denied.reason == DeniedReason::CertificateExpired
-            && registry.certificate_details(&author).is_some_and(|certificate| {
-                registry.entry(certificate).any(|it| decide(it.registration.thumbprint).is_ok())
-            });
-        if is_renewed { Ok(()) } else { Err(denied.into()) }
+        Ok(self.registry.decide_task(author, right, database, self.at)?)
     }
 }
 

@@ -4,6 +4,7 @@
 //! the record, so a new leader simply continues. For an operation that runs on one node, the leader only checks that the
 //! node still reports.
 
+mod backups;
 mod by_query;
 mod compaction;
 

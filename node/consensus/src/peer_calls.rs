@@ -299,7 +299,10 @@ fn decide_read(
 
 fn needs_enabled_database(proposal: &Proposal) -> bool {
     let Some(proposal::Command::Database(command)) = &proposal.command else { return false };
-    !matches!(command.command, Some(Command::CancelOperation(_) | Command::ReportOperation(_)))
+    !matches!(
+        command.command,
+        Some(Command::CancelOperation(_) | Command::ReportOperation(_) | Command::RestoreBatch(_))
+    )
 }
 
 fn decide_export(

@@ -338,7 +338,7 @@ impl Drop for RemoteQuery {
     }
 }
 
-fn snapshot(group: &Group, registry_revision: u64) -> Result<Snapshot, Error> {
+pub(crate) fn snapshot(group: &Group, registry_revision: u64) -> Result<Snapshot, Error> {
     let view = group.state.view_with_record();
     group.check_not_retired()?;
     let (read, space, applied) = view.map_err(|error| match error {

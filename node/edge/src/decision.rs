@@ -346,6 +346,14 @@ pub(super) fn arrived(extensions: &Extensions) -> Result<RequestExtensions, Stat
 }
 
 fn disabled(record: &DatabaseRecord) -> Status {
+    if record.restore_id != 0 {
+        let message = format!(
+            "The database {} is being restored. Wait until the restore is done.",
+            record.name
+        );
+        return convert::Answer::new(Code::FailedPrecondition, Reason::DatabaseDisabled, message)
+            .status();
+    }
     convert::Answer::new(
         Code::FailedPrecondition,
         Reason::DatabaseDisabled,

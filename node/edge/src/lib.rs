@@ -65,6 +65,7 @@ pub mod request_streams;
 pub mod rpcs;
 pub mod second_factor;
 mod streams;
+pub mod task_metrics;
 pub mod traffic;
 pub mod unread;
 pub mod unregistered_certificates;

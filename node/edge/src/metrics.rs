@@ -12,6 +12,7 @@ use rookery_base::telemetry;
 use rookery_proto::cluster::v1::NodeStatus;
 use tonic::Code;
 
+use crate::task_metrics::TaskMetrics;
 use crate::{
     allowance::Limit,
     expiry::{STATES, Survey},
@@ -95,6 +96,8 @@ pub struct Metrics {
     log_dropped: Counter,
     storage_operations: Family<StorageOperation, Counter>,
     peer_calls: Counter,
+    /// The state of tasks and backups.
+    pub tasks: TaskMetrics,
     /// Metrics for the last hour, for users without Prometheus.
     pub history: History,
     /// The single calls, while an Operator watches them.
@@ -127,6 +130,7 @@ impl Default for Metrics {
             log_dropped: Counter::default(),
             storage_operations: Family::default(),
             peer_calls: Counter::default(),
+            tasks: TaskMetrics::default(),
             history: History::default(),
             traffic: Arc::default(),
         };
@@ -142,6 +146,7 @@ const SECONDS: [f64; 14] =
 impl Metrics {
     fn register(&self) {
         let mut registry = self.registry.lock();
+        self.tasks.register(&mut registry);
         registry.register(
             "requests",
             "Requests by RPC or page area, and by gRPC status code",

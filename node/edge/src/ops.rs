@@ -52,6 +52,7 @@ fn state_name(consensus: &Consensus) -> &'static str {
 async fn metrics_page(State(edge): State<Arc<Edge>>) -> Response {
     let status = edge.consensus.status.status_local();
     let certificates = expiry::survey(&edge.consensus.local.registry(), edge.clock.wall());
+    edge.metrics.tasks.update(&edge.consensus.local.registry(), edge.clock.wall());
     let page = edge.metrics.encode(&status, &certificates);
     let mut response = page.into_response();
     let kind =

@@ -258,6 +258,7 @@ impl RunningNode {
             refusals: Some(note_refused_peers(self.consensus.clone())),
         };
         let background = Background {
+            services: services.clone(),
             consensus: self.consensus.clone(),
             edge: edge.clone(),
             advertise: config.advertise.clone(),

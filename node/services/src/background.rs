@@ -20,8 +20,12 @@ use rookery_base::{
 use rookery_consensus::Consensus;
 use rookery_edge::Edge;
 
+use crate::{Services, task};
+
 /// The data that the jobs share.
 pub struct Background {
+    /// The services.
+    pub services: Arc<Services>,
     /// The Raft groups.
     pub consensus: Arc<Consensus>,
     /// The node's open connections and metrics, and access to the node itself.
@@ -57,6 +61,8 @@ jobs! {
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
     "CA expiry notices" "every hour" Drop expiry_notices::warn_of_cas;
     "deleted databases" "every second, on the cluster leader" Drop deleted_databases::destroy_regularly;
+    "task scheduler" "every 250 ms, on the cluster leader" Drop task::scheduler::assign_regularly;
+    "task runner" "every 250 ms, and at shutdown" Finish task::runner::run_regularly;
     "last use of certificates" "every minute, and at shutdown" Finish last_used::record_regularly;
     "metrics sampling" "every 10 seconds" Drop metrics::sample_regularly;
 }

@@ -25,8 +25,9 @@ use rookery_proto::{
     Reason,
     log::v1::{
         ClusterCommand, ClusterSecretRecord, ConnectionStringRecord, ForgetClusterSecret,
-        NodeRecord, PutClusterSecret, ResealConnectionString, ResealSecondFactor,
-        SealClusterSecret, SealedFor, SecondFactorRecord, cluster_command::Command,
+        NodeRecord, PutClusterSecret, ResealConnectionString, ResealSecondFactor, ResealTask,
+        SealClusterSecret, SealedBackupKey, SealedFor, SecondFactorRecord, TaskRecord,
+        cluster_command::Command,
     },
 };
 use tokio::time::Instant;
@@ -41,7 +42,9 @@ const PURPOSE: &str = "cluster secret";
 const SECOND_FACTOR: &str = "second factor";
 /// The purpose label used to encrypt the secrets of connection strings.
 const LOGIN: &str = "connection string";
-/// Maximum number of second factors, and of connection strings, that are re-encrypted in one round.
+/// The purpose label used to encrypt the backup keys of tasks.
+const BACKUP_KEY: &str = "backup key";
+/// Maximum number of secrets of each kind that are re-encrypted in one round.
 const RESEALED_AT_ONCE: usize = 64;
 
 /// Why this node cannot use the cluster secret.
@@ -154,6 +157,38 @@ impl<'a> Secrets<'a> {
         request: RequestId,
     ) -> Result<Vec<u8>, Error> {
         Ok(secret.seal_for_request(request, LOGIN, &login_owner(record), content)?)
+    }
+
+    /// Decrypts the backup key of a task.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if this node does not have the cluster secret, or if the record was changed.
+    pub(crate) fn open_backup_key(
+        &self,
+        registry: &Registry,
+        task: &TaskRecord,
+    ) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let key = task.key.clone().unwrap_or_default();
+        let secret = registry.cluster_secret(key.cluster_secret_id);
+        let secret =
+            self.open(registry, secret.ok_or(Error::NotSealedHere(key.cluster_secret_id))?)?;
+        Ok(secret.open(BACKUP_KEY, &task_owner(task.database_id, task.name()), &key.sealed)?)
+    }
+
+    /// Encrypts the backup key of a task. A retry of `request` gets the same bytes.
+    ///
+    /// # Errors
+    /// [`Error::Crypto`] if the encryption failed.
+    pub(crate) fn seal_backup_key(
+        secret: &ClusterSecret,
+        (database_id, name): (u64, &str),
+        key: &[u8],
+        key_id: String,
+        request: RequestId,
+    ) -> Result<SealedBackupKey, Error> {
+        let sealed =
+            secret.seal_for_request(request, BACKUP_KEY, &task_owner(database_id, name), key)?;
+        Ok(SealedBackupKey { cluster_secret_id: secret.id(), sealed, key_id })
     }
 
     fn open(
@@ -300,6 +335,26 @@ impl<'a> Secrets<'a> {
             };
             self.put(Command::ResealConnectionString(reseal), deadline).await?;
         }
+        for task in outdated_tasks(registry, current.key_id) {
+            let (key, secret) =
+                (self.open_backup_key(registry, task)?, self.open(registry, current)?);
+            let (database_id, name) = (task.database_id, task.name());
+            let key_id = task.key.clone().unwrap_or_default().key_id;
+            let new = Self::seal_backup_key(
+                &secret,
+                (database_id, name),
+                &key,
+                key_id,
+                RequestId::random(),
+            )?;
+            let reseal = ResealTask {
+                database_id,
+                name: name.to_owned(),
+                old: task.key.clone(),
+                new: Some(new),
+            };
+            self.put(Command::ResealTask(reseal), deadline).await?;
+        }
         Ok(())
     }
 }
@@ -311,6 +366,18 @@ fn outdated_logins(registry: &Registry, key_id: u64) -> Vec<&ConnectionStringRec
     }
     let all = registry.all_connection_strings().map(|record| &**record);
     all.filter(|it| !it.sealed.is_empty() && it.key_id != key_id).take(RESEALED_AT_ONCE).collect()
+}
+
+/// Returns the next tasks whose keys are sealed with an older cluster secret.
+fn outdated_tasks(registry: &Registry, key_id: u64) -> Vec<&TaskRecord> {
+    let is_outdated =
+        |task: &&TaskRecord| task.key.as_ref().is_some_and(|it| it.cluster_secret_id != key_id);
+    registry.all_tasks().map(|task| &**task).filter(is_outdated).take(RESEALED_AT_ONCE).collect()
+}
+
+/// Returns the digest to which the key of a task is bound: its database and its name.
+fn task_owner(database_id: u64, name: &str) -> Thumbprint {
+    Thumbprint::of(format!("{database_id}/{}", name.to_ascii_lowercase()).as_bytes())
 }
 
 /// Returns the digest to which the secret of a connection string is bound: its database, its name and its target.

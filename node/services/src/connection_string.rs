@@ -2,18 +2,15 @@
 
 use std::sync::Arc;
 
-use rookery_authz::{DatabaseOperation, DatabasePermit, ServerOperation};
-use rookery_base::{
-    cpu,
-    names::{DatabaseId, RequestId},
-};
+use rookery_authz::{DatabaseOperation, ServerOperation};
+use rookery_base::{cpu, names::DatabaseId};
 use rookery_cluster::Registry;
 use rookery_edge::{
     convert,
-    decision::{Call, CallContext, DatabaseCall},
+    decision::{Call, DatabaseCall},
 };
 use rookery_proto::{
-    log::v1::{self as log, ClusterCommand, ConnectionStringRecord, cluster_command::Command},
+    log::v1::{self as log, ConnectionStringRecord, cluster_command::Command},
     task::v1::{
         ConnectionString, DeleteConnectionStringRequest, DeleteConnectionStringResponse,
         ListConnectionStringsRequest, ListConnectionStringsResponse, Purpose,
@@ -24,7 +21,7 @@ use rookery_proto::{
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use crate::{Services, cluster_secret::Secrets, limits, outbound, outcome, request_id};
+use crate::{Services, cluster_secret::Secrets, limits, outbound, request_id};
 
 service! {
     /// The connection string service.
@@ -63,7 +60,7 @@ impl Service {
             sealed: record.sealed,
             expected_revision: request.expected_revision,
         });
-        let revision = self.propose(&permit, &context, id, put).await?;
+        let revision = self.0.propose_for_database(&permit, &context, id, put).await?;
         Ok(PutConnectionStringResponse { revision })
     }
 
@@ -80,6 +77,10 @@ impl Service {
             target: record.target.clone(),
             secret_set: !record.sealed.is_empty(),
             exposed: registry.is_exposed(record),
+            used_by: registry
+                .tasks_using(database.0, &record.name)
+                .map(|it| registry.task_label(it))
+                .collect(),
         });
         let connection_strings =
             shown.filter(|it| it.exposed || !call.message.exposed_only).collect();
@@ -94,7 +95,9 @@ impl Service {
         let id = request_id(&request.request_id)?;
         let delete =
             log::DeleteConnectionString { database_id: permit.database().0, name: request.name };
-        self.propose(&permit, &context, id, Command::DeleteConnectionString(delete)).await?;
+        self.0
+            .propose_for_database(&permit, &context, id, Command::DeleteConnectionString(delete))
+            .await?;
         Ok(DeleteConnectionStringResponse {})
     }
 
@@ -120,24 +123,6 @@ impl Service {
             .map_err(convert::refusal)?;
         bucket.probe().await.map_err(|error| convert::refusal(outbound::refusal_of(error)))?;
         Ok(TestConnectionResponse { node: self.0.node.name.clone() })
-    }
-
-    /// Validates and proposes a command. Returns its log index.
-    async fn propose(
-        &self,
-        permit: &DatabasePermit,
-        context: &CallContext,
-        id: RequestId,
-        command: Command,
-    ) -> Result<u64, Status> {
-        let command = ClusterCommand { command: Some(command) };
-        rookery_cluster::check(&command).map_err(convert::refusal)?;
-        let proposals = &self.0.consensus.proposals;
-        let applied =
-            proposals.propose_cluster_for_database(permit, id, command, context.deadline).await;
-        let applied = applied.map_err(convert::status)?;
-        let index = applied.index;
-        outcome(applied).map(|_| index)
     }
 }
 

@@ -321,7 +321,11 @@ fn shown(record: &log::DatabaseRecord, access: Access, registry: &Registry) -> D
 }
 
 fn state(record: &log::DatabaseRecord) -> DatabaseState {
-    if record.enabled { DatabaseState::Enabled } else { DatabaseState::Disabled }
+    match (record.restore_id, record.enabled) {
+        (0, true) => DatabaseState::Enabled,
+        (0, false) => DatabaseState::Disabled,
+        _ => DatabaseState::Restoring,
+    }
 }
 
 /// Returns the names of the members that hold a database.

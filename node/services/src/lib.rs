@@ -36,6 +36,7 @@ pub mod admin;
 mod attachment;
 mod audit;
 pub mod background;
+mod backup;
 mod bulk;
 mod certificate_view;
 mod change;
@@ -70,6 +71,7 @@ mod security;
 mod server_cas;
 mod server_certificate;
 mod subscription;
+mod task;
 mod traffic;
 mod trust;
 mod uploads;
@@ -119,6 +121,8 @@ pub struct Services {
     feed_pacer: change::Pacer,
     /// Free slots for heavy operations.
     heavy_operations: Arc<tokio::sync::Semaphore>,
+    /// Lets one backup of each database run at a time.
+    backup_locks: backup::DatabaseLocks,
     /// Running uploads of attachments.
     upload_slots: uploads::UploadSlots,
 }
@@ -142,6 +146,7 @@ impl Services {
             heavy_operations: Arc::new(tokio::sync::Semaphore::new(
                 crate::limits::HEAVY_OPERATIONS_MAX,
             )),
+            backup_locks: backup::DatabaseLocks::default(),
             upload_slots: uploads::UploadSlots::default(),
         });
         diagnostics::install(&services);

@@ -136,3 +136,22 @@ pub const SUBSCRIPTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const SUBSCRIPTION_FILTER_SLICE: Duration = Duration::from_millis(100);
 /// Timeout for testing one document.
 pub const SUBSCRIPTION_FILTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+// Limits on tasks, backups and restores.
+
+/// How often a node looks for tasks that are due, and the cluster leader for tasks without a runner.
+pub const TASK_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often running work is authorized again while it waits for its destination.
+pub const WORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a restore or a single backup waits for a leader before it fails.
+pub const WORK_PATIENCE: Duration = Duration::from_secs(60);
+/// A backup is overdue when it has been due for this long, in milliseconds.
+pub const BACKUP_OVERDUE_MS: i64 = 3_600_000;
+/// Number of future runs that a task shows.
+pub const TASK_RUNS_SHOWN: usize = 5;
+/// Maximum number of skipped runs that one backup counts.
+pub const SKIPPED_RUNS_MAX: usize = 10_000;
+/// Maximum number of blocked tasks in a response.
+pub const BLOCKED_TASKS_LISTED_MAX: usize = 100;
+/// A page of restore points ends after this many files.
+pub const RESTORE_POINTS_PER_PAGE: usize = 500;

@@ -84,14 +84,14 @@ pub(crate) fn check_secret(secret: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn unopened(error: cluster_secret::Error) -> Refusal {
+pub(crate) fn unopened(error: cluster_secret::Error) -> Refusal {
     if matches!(error, cluster_secret::Error::NotSealedHere(_)) {
         let message =
             "this node has not received the cluster secret yet; retry, or use another node";
         return refusal(Reason::ClusterSecretMissing, message);
     }
-    tracing::error!(%error, "cannot decrypt the secret of a connection string");
-    refusal(Reason::Internal, "the secret cannot be decrypted; store the connection string again")
+    tracing::error!(%error, "cannot decrypt a stored secret");
+    refusal(Reason::Internal, "the secret cannot be decrypted; store it again")
 }
 
 /// Returns a connector that needs no outbound rule. Only for addresses that a Cluster Admin has set.

@@ -264,7 +264,7 @@ impl Service {
         let outcome =
             propose(&self.0, permit, &context, id, Command::EditCertificate(edit)).await?;
         let certificate = Some(self.shown_outcome(outcome, &context)?);
-        Ok(EditCertificateResponse { certificate })
+        Ok(EditCertificateResponse { certificate, blocked_tasks: self.0.blocked_tasks(&context) })
     }
 
     pub(crate) async fn disable_certificate(
@@ -275,7 +275,10 @@ impl Service {
         let id = request_id(&request.request_id)?;
         let set = state_command(&request.thumbprint, &request.expected_etag, true)?;
         let certificate = Some(self.set_state(permit, &context, id, set).await?);
-        Ok(DisableCertificateResponse { certificate })
+        Ok(DisableCertificateResponse {
+            certificate,
+            blocked_tasks: self.0.blocked_tasks(&context),
+        })
     }
 
     pub(crate) async fn enable_certificate(
@@ -313,7 +316,7 @@ impl Service {
             }
             return Err(status);
         }
-        Ok(DeleteCertificateResponse {})
+        Ok(DeleteCertificateResponse { blocked_tasks: self.0.blocked_tasks(&context) })
     }
 
     /// Deletes expired certificates. `apply` decides for each one whether the caller may delete it.

@@ -335,6 +335,8 @@ fn needs_confirmed_time(proposal: &Proposal) -> bool {
                 | Command::CheckpointAudit(_)
                 | Command::NoteExpiry(_)
                 | Command::RecordUse(_)
+                | Command::PutTask(_)
+                | Command::ReportTask(_)
         )
 }
 

@@ -39,8 +39,12 @@ pub(crate) fn decide_proposal(
                 return decide_server_command(fresh, from, author, ServerOperation::PeerCall)
                     .map(Ok);
             }
-            let operation = client_operation(command)?;
             let id = DatabaseId(proposal.group);
+            if matches!(command.command, Some(Command::RestoreBatch(_))) {
+                decide_server_command(fresh, from, author, ServerOperation::PeerCall)?;
+                return decide_restore_batch(fresh, from, id).map(Ok);
+            }
+            let operation = client_operation(command)?;
             let _permit =
                 rookery_authz::decide_database(caller, operation, id, fresh.at, revision)?;
             if let Some(kind) = rookery_database::operations::kind(command) {
@@ -50,6 +54,28 @@ pub(crate) fn decide_proposal(
         }
         Some(_) | None => Ok(Err(())),
     }
+}
+
+/// Allows a batch only from the node that restores this database, and only while the author of the restore may do so. The
+/// author cannot propose it, because a restore may outlast a second-factor session.
+pub(crate) fn decide_restore_batch(
+    fresh: &Fresh,
+    from: NodeId,
+    database: DatabaseId,
+) -> Result<(), Error> {
+    let registry = &fresh.registry;
+    let record = registry.database_by_id(database);
+    if record.is_none() && !registry.was_deleted(database) {
+        return Err(Error::NotLeader); // This node has not applied the start of the restore yet.
+    }
+    let restore = record.and_then(|it| registry.restore(it.restore_id));
+    let restore = restore.filter(|it| it.runner_id == from.0).ok_or_else(|| {
+        Error::refused(
+            Reason::OperationCancelled,
+            "the database is not being restored by this node",
+        )
+    })?;
+    registry.decide_restore(restore, fresh.at).map_err(|refusal| Error::Refused(refusal.into()))
 }
 
 fn decide_server_command(

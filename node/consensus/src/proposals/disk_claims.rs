@@ -94,6 +94,8 @@ impl Proposals {
         } else if let Some(Command::BulkBatch(batch)) = &command.command {
             let bytes = 2 * prost::Message::encoded_len(batch) as u64;
             shares_of(bytes, spare_bytes).max(of_writes(&batch.writes))
+        } else if let Some(Command::RestoreBatch(batch)) = &command.command {
+            shares_of(2 * prost::Message::encoded_len(batch) as u64, spare_bytes)
         } else if let Some(Command::MergeDocuments(merge)) = &command.command {
             let bytes = merge.versions.len() as u64 * limits::REWRITE_DISK_BYTES_MAX;
             shares_of(bytes.min(limits::BATCH_REWRITE_DISK_BYTES_MAX), spare_bytes)

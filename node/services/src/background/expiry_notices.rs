@@ -60,7 +60,9 @@ async fn record_due_notices(consensus: &Consensus) -> Result<(), Error> {
     // The cluster records the notice before this node logs it. If leadership is lost in between, the notice may be
     // missing from the log output, but it never appears twice.
     consensus.proposals.propose_as_member(command, deadline).await?;
-    due.iter().for_each(|(certificate, days)| log_notice(&certificate.registration, *days, at));
+    due.iter().for_each(|(certificate, days)| {
+        log_notice(&registry, &certificate.registration, *days, at)
+    });
     Ok(())
 }
 
@@ -79,13 +81,18 @@ fn due_notices(
     })
 }
 
-fn log_notice(registration: &Registration, threshold: u32, at: Timestamp) {
+fn log_notice(registry: &Registry, registration: &Registration, threshold: u32, at: Timestamp) {
     let Registration { thumbprint, name, clearance, not_after, .. } = registration;
     let days_left = not_after.0.saturating_sub(at.0).div_euclid(DAY_MS);
     if *clearance == Clearance::ClusterNode {
         tracing::warn!(%thumbprint, name, threshold, days_left, "node certificate is expiring or has expired");
     } else {
         tracing::info!(%thumbprint, %clearance, threshold, days_left, "certificate is expiring or has expired");
+    }
+    let tasks = registry.tasks_by(thumbprint).take(limits::REFUSAL_NAMES_MAX);
+    let tasks = Vec::from_iter(tasks.map(|task| registry.task_label(task))).join(", ");
+    if !tasks.is_empty() {
+        tracing::warn!(%thumbprint, tasks, days_left, "these tasks stop when their author's certificate expires; renew it, or take them over");
     }
 }
 

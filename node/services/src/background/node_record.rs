@@ -1,14 +1,14 @@
 //! Keeps this node's registry record up to date: its addresses, the public key that other nodes use to encrypt secrets
-//! for it, and the highest command version that it supports.
+//! for it, its folders, and the highest command version that it supports.
 
 use std::{sync::Arc, time::Duration};
 
-use rookery_base::config::{Advertise, host_and_port};
+use rookery_base::config::{Advertise, Tasks, host_and_port};
 use rookery_cluster::COMMAND_VERSION;
 use rookery_pki::certificates;
 use rookery_proto::log::v1::{
-    ClusterCommand, DeclareCommandVersion, NodeRecord, RegisterSealingKey, SetNodeAddresses,
-    cluster_command::Command,
+    ClusterCommand, DeclareCommandVersion, DeclareFolders, NodeRecord, RegisterSealingKey,
+    SetNodeAddresses, cluster_command::Command,
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,9 +26,12 @@ pub(super) async fn keep_current(node: Arc<Background>, _: CancellationToken) {
     warn_of_uncovered_host(&node);
     loop {
         let record = consensus.local.registry().node(consensus.local.node_id()).cloned();
-        if let Some((what, command)) =
-            record.and_then(|it| next_update(&it, key.as_bytes(), &node.advertise))
-        {
+        let folders = &consensus.local.configuration().tasks;
+        let update = |it: Arc<NodeRecord>| {
+            next_update(&it, key.as_bytes(), &node.advertise)
+                .or_else(|| folder_update(&it, folders))
+        };
+        if let Some((what, command)) = record.and_then(update) {
             let command = ClusterCommand { command: Some(command) };
             match consensus
                 .proposals
@@ -89,6 +92,15 @@ fn next_update(
         return Some(("command version", Command::DeclareCommandVersion(command)));
     }
     None
+}
+
+fn folder_update(record: &NodeRecord, tasks: &Tasks) -> Option<(&'static str, Command)> {
+    let folders = Vec::from_iter(tasks.folders.keys().cloned());
+    let is_outdated = record.folders != folders;
+    is_outdated.then_some((
+        "folders",
+        Command::DeclareFolders(DeclareFolders { node_id: record.id, folders }),
+    ))
 }
 
 #[cfg(test)]

@@ -29,7 +29,12 @@ pub(super) const NODE_FILES: &[File] = &[
 ];
 
 /// The files about replicated state. The node that received the call writes them.
-pub(super) const CLUSTER_FILES: &[File] = &[("nodes.json", nodes), ("databases.json", databases)];
+pub(super) const CLUSTER_FILES: &[File] = &[
+    ("nodes.json", nodes),
+    ("databases.json", databases),
+    ("tasks.json", tasks),
+    ("licence.json", licence),
+];
 
 /// The settings in every package. Paths and commands are never listed, because they may contain secrets.
 const SETTINGS: &[&str] = &[
@@ -135,6 +140,49 @@ fn databases(source: &Source<'_>) -> String {
         })
     });
     pretty(databases.collect())
+}
+
+fn tasks(source: &Source<'_>) -> String {
+    let now = source.services.clock.wall();
+    let tasks = source.registry.instances().take(crate::limits::PAGE_SIZE_MAX).map(|instance| {
+        let (status, (state, cause)) = (instance.status(), instance.state(now));
+        let errors = status.errors.iter().map(|error| {
+            json!({
+                "unix_ms": error.unix_ms,
+                "reason": error.reason,
+                "message": source.named(&error.message),
+                "count": error.count,
+            })
+        });
+        json!({
+            "id": instance.task.id,
+            "name": source.named(instance.task.name()),
+            "database_id": instance.database.id,
+            "state": state.as_str_name(),
+            "reason": cause.reason,
+            "runner_id": instance.runner(),
+            "epoch": status.epoch,
+            "last_success_unix_ms": status.any_unix_ms,
+            "errors": Value::from_iter(errors),
+        })
+    });
+    pretty(
+        json!({ "count": source.registry.instances().count(), "first": Value::from_iter(tasks) }),
+    )
+}
+
+fn licence(source: &Source<'_>) -> String {
+    let licence = source.registry.licence();
+    let contract = licence.contract.as_ref().map(|it| {
+        json!({
+            "holder": source.named(&it.holder),
+            "number": it.number,
+            "valid_until_unix_ms": it.valid_until_unix_ms,
+        })
+    });
+    pretty(
+        json!({ "contract": contract, "databases_max": licence.databases_max, "tasks_max": licence.tasks_max }),
+    )
 }
 
 fn status(source: &Source<'_>) -> String {

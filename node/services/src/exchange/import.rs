@@ -55,7 +55,7 @@ pub(super) async fn start(
     let start = StartOperation { unit: "documents".into(), description, ..Default::default() };
     let (kind, database) = (ServerOperation::ImportDatabase, request.database.clone());
     let id = services.start_server_operation(context, kind, &database, "", start).await?;
-    let operation = LocalOperation::claim(services, context, kind, &database, &id)
+    let operation = LocalOperation::claim(services, context, kind.name(), &database, &id)
         .await?
         .ok_or_else(interrupted)?;
     let (responses, receiver) = mpsc::channel(1);

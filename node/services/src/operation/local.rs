@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use rookery_authz::{DatabaseOperation, ServerOperation};
+use rookery_authz::DatabaseOperation;
 use rookery_base::names::{DatabaseId, Thumbprint};
 use rookery_consensus::Error;
 use rookery_database::operations;
@@ -42,9 +42,10 @@ struct Shared {
     database: DatabaseId,
     id: u64,
     run: u64,
-    kind: ServerOperation,
+    /// The name of the permission that the author needs.
+    kind: &'static str,
     author: Thumbprint,
-    progress: Mutex<OperationProgress>,
+    progress: Arc<Mutex<OperationProgress>>,
     /// Why the work must stop. It is set before `stopping` is cancelled.
     cause: OnceLock<Status>,
     stopping: CancellationToken,
@@ -55,7 +56,7 @@ impl LocalOperation {
     pub(crate) async fn claim(
         services: &Arc<Services>,
         context: &CallContext,
-        kind: ServerOperation,
+        kind: &'static str,
         database: &str,
         id: &str,
     ) -> Result<Option<Self>, Status> {
@@ -69,7 +70,8 @@ impl LocalOperation {
             run: rand::random::<u64>().max(1),
             kind,
             author: context.thumbprint().ok_or_else(unexpected_outcome)?,
-            progress: Mutex::new(OperationProgress { state, ..OperationProgress::default() }),
+            progress: Mutex::new(OperationProgress { state, ..OperationProgress::default() })
+                .into(),
             cause: OnceLock::new(),
             stopping: CancellationToken::new(),
         });
@@ -105,6 +107,11 @@ impl LocalOperation {
     /// Changes the progress that the next report contains.
     pub(crate) fn update(&self, change: impl FnOnce(&mut OperationProgress)) {
         change(&mut self.shared.progress.lock());
+    }
+
+    /// Returns the progress, for a thread that changes it.
+    pub(crate) fn progress(&self) -> Arc<Mutex<OperationProgress>> {
+        self.shared.progress.clone()
     }
 
     /// Checks that the next batch may start. Waits while the database is disabled or the registry is stale.
@@ -193,7 +200,7 @@ impl Shared {
         let Ok(fresh) = self.services.consensus.freshness.fresh(deadline).await else {
             return false;
         };
-        let decision = fresh.decide_task(self.author, self.kind.name(), self.database);
+        let decision = fresh.decide_task(self.author, self.kind, self.database);
         let error = match (decision, fresh.registry.database_by_id(self.database)) {
             (Ok(()), Some(record)) => return record.enabled,
             (Ok(()), None) => Error::refused(Reason::NotFound, "the database was deleted"),

@@ -28,6 +28,7 @@ pub(super) fn shown(policy: &rookery_cluster::SecurityPolicy) -> SecurityPolicy 
             .map(|clearance| i32::from(*clearance))
             .collect(),
         outbound_rules: policy.outbound_rules.clone(),
+        backup_keep_days_min: Some(policy.backup_keep_days()),
         etag: policy.revision.to_string(),
     }
 }
@@ -67,6 +68,7 @@ pub(super) async fn set(
         renewal_for_cluster_admin: policy.renewal_for_cluster_admin,
         second_factor_required_for: clearances(&policy.second_factor_required_for)?,
         outbound_rules: Vec::new(),
+        backup_keep_days_min: policy.backup_keep_days_min,
         revision: 0,
     };
     let set = log::SetSecurityPolicy {
