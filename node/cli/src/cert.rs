@@ -178,6 +178,7 @@ impl Edit {
             confirm_self_demotion: self.confirm_self_demotion,
         };
         let answer = client.edit_certificate(request).await?;
+        crate::task::warn_of_blocked(&answer.blocked_tasks);
         show(session, answer.certificate)
     }
 }
@@ -202,6 +203,7 @@ async fn disable(
         request_id: String::new(),
     };
     let answer = client.disable_certificate(request).await?;
+    crate::task::warn_of_blocked(&answer.blocked_tasks);
     show(session, answer.certificate)
 }
 
@@ -214,7 +216,7 @@ async fn delete(session: &mut Session, certificate: &CertificateRef) -> Result<(
         thumbprint: thumbprint.to_string(),
         request_id: String::new(),
     };
-    client.delete_certificate(request).await?;
+    crate::task::warn_of_blocked(&client.delete_certificate(request).await?.blocked_tasks);
     let row = Row::new()
         .with("thumbprint", thumbprint.to_string())
         .with("name", certificate.name)

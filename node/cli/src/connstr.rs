@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use rookery_client::proto::task::v1::{
     self as proto, Purpose, connection_target::Kind, tls_settings::Trust,
 };
@@ -15,7 +15,7 @@ use super::{
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// Create a connection string, or replace one
+    /// Create a connection string, or replace one; without --secret-file, it keeps its secret
     Put(Box<Put>),
     /// List the connection strings of a database
     List {
@@ -46,7 +46,6 @@ pub(super) enum Verb {
 
 /// Arguments for `rookery connstr put`.
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("trust").required(true)))]
 pub(super) struct Put {
     /// Database name
     database: String,
@@ -55,18 +54,28 @@ pub(super) struct Put {
     /// S3 server, bucket and optional folder
     #[arg(long, value_name = "HOST:PORT/BUCKET[/PREFIX]")]
     s3: String,
+    /// What the connection string may be used for
+    #[arg(long, value_enum, value_delimiter = ',', required = true)]
+    purpose: Vec<PurposeArg>,
+    #[command(flatten)]
+    login: S3Login,
+    /// Replace the connection string, which must have this revision
+    #[arg(long)]
+    revision: Option<u64>,
+}
+
+/// How to reach an S3 server.
+#[derive(Debug, Args)]
+pub(crate) struct S3Login {
     /// Region of the bucket [default: us-east-1]
     #[arg(long)]
     region: Option<String>,
     /// Access key ID
     #[arg(long)]
-    user: String,
-    /// File containing the secret access key (`-` for stdin); omit it to keep the stored one
+    user: Option<String>,
+    /// File containing the secret access key (`-` for stdin)
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// What the connection string may be used for
-    #[arg(long, value_enum, value_delimiter = ',', required = true)]
-    purpose: Vec<PurposeArg>,
     /// Verify the server with the CAs in this file
     #[arg(long, value_name = "FILE", group = "trust")]
     ca: Option<PathBuf>,
@@ -79,9 +88,6 @@ pub(super) struct Put {
     /// Connect without TLS; the outbound rule must allow it
     #[arg(long, group = "trust")]
     plaintext: bool,
-    /// Replace the connection string, which must have this revision
-    #[arg(long)]
-    revision: Option<u64>,
 }
 
 /// What a connection string may be used for
@@ -155,34 +161,50 @@ impl Verb {
 
 impl Put {
     fn request(&self) -> Result<proto::PutConnectionStringRequest> {
-        let location = self.s3.split_once('/').filter(|_| !self.s3.contains("://"));
-        let (address, path) = location.ok_or_else(|| {
-            CommandError::usage("--s3 must be HOST:PORT/BUCKET or HOST:PORT/BUCKET/PREFIX")
-        })?;
-        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let trust = match (&self.ca, &self.pin) {
-            (Some(file), _) => Trust::Ca(read_bounded(file)?.to_vec()),
-            (None, Some(pin)) => Trust::Pin(pin.clone()),
-            (None, None) if self.public_roots => Trust::PublicRoots(true),
-            (None, None) => Trust::Plaintext(self.plaintext),
-        };
-        let target = proto::S3Target {
-            address: address.to_owned(),
-            region: self.region.clone().unwrap_or_default(),
-            bucket: bucket.to_owned(),
-            prefix: prefix.trim_end_matches('/').to_owned(),
-            access_key_id: self.user.clone(),
-            tls: Some(proto::TlsSettings { trust: Some(trust) }),
-        };
+        let target = self.login.target(&self.s3)?;
         Ok(proto::PutConnectionStringRequest {
             database: self.database.clone(),
             name: self.name.clone(),
             purposes: self.purpose.iter().copied().map(i32::from).collect(),
             target: Some(proto::ConnectionTarget { kind: Some(Kind::S3(target)) }),
-            secret: self.secret_file.as_deref().map(read_secret).transpose()?.unwrap_or_default(),
+            secret: self.login.secret()?,
             expected_revision: self.revision.unwrap_or_default(),
             request_id: String::new(),
         })
+    }
+}
+
+impl S3Login {
+    /// Returns the target for a `location` of the form `HOST:PORT/BUCKET[/PREFIX]`.
+    pub(crate) fn target(&self, location: &str) -> Result<proto::S3Target> {
+        let (address, path) =
+            location.split_once('/').filter(|_| !location.contains("://")).ok_or_else(|| {
+                CommandError::usage(
+                    "an S3 location must be HOST:PORT/BUCKET or HOST:PORT/BUCKET/PREFIX",
+                )
+            })?;
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let missing = |options| CommandError::usage(format!("an S3 location needs {options}"));
+        let trust = match (&self.ca, &self.pin) {
+            (Some(file), _) => Trust::Ca(read_bounded(file)?.to_vec()),
+            (None, Some(pin)) => Trust::Pin(pin.clone()),
+            (None, None) if self.public_roots => Trust::PublicRoots(true),
+            (None, None) if self.plaintext => Trust::Plaintext(true),
+            (None, None) => return Err(missing("--ca, --pin, --public-roots or --plaintext")),
+        };
+        Ok(proto::S3Target {
+            address: address.to_owned(),
+            region: self.region.clone().unwrap_or_default(),
+            bucket: bucket.to_owned(),
+            prefix: prefix.trim_end_matches('/').to_owned(),
+            access_key_id: self.user.clone().ok_or_else(|| missing("--user"))?,
+            tls: Some(proto::TlsSettings { trust: Some(trust) }),
+        })
+    }
+
+    /// Returns the secret access key. It is empty if no file was given.
+    pub(crate) fn secret(&self) -> Result<String> {
+        Ok(self.secret_file.as_deref().map(read_secret).transpose()?.unwrap_or_default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! `rookery dev`: a secure playground on this machine, with the same binary and TLS setup as in production.
 //!
-//! 1. Create keys and configuration as `init` does, using free loopback ports.
+//! 1. Create keys and configuration as `init` does, using free loopback ports, and a folder for backups.
 //! 2. Start the nodes as child processes, each in its own process group.
 //! 3. Wait until every node is ready. In a new playground, allow outbound connections to this machine.
 //! 4. Import the administrator's context and print example commands.
@@ -9,6 +9,7 @@
 
 use std::{
     fs,
+    io::Write as _,
     net::TcpListener,
     path::{Path, PathBuf},
     process::Stdio,
@@ -42,6 +43,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 /// Name of the imported context.
 const CONTEXT: &str = "dev";
+/// Name and path of the folder for backups, which all nodes share.
+const BACKUP_FOLDER: &str = "backups";
 /// Number of log bytes to show when a node fails.
 const LOG_TAIL_BYTES: usize = 2_000;
 
@@ -190,6 +193,15 @@ fn prepared(folder: &Path, count: u8) -> Result<Vec<String>> {
         backup: None,
     };
     plan.cluster()?;
+    let backups = folder.join(BACKUP_FOLDER);
+    private_folder(&backups)?;
+    for node in &nodes {
+        let path = folder.join(&node.name).join("rookery.toml");
+        let section = format!("\n[tasks.folders.{BACKUP_FOLDER}]\npath = \"../{BACKUP_FOLDER}\"\n");
+        let file = fs::OpenOptions::new().append(true).open(&path);
+        file.and_then(|mut file| file.write_all(section.as_bytes()))
+            .map_err(|e| CommandError::file(&path, &e))?;
+    }
     Ok(nodes.into_iter().map(|node| node.name).collect())
 }
 

@@ -12,7 +12,7 @@ pub(super) type Result<T> = std::result::Result<T, CommandError>;
 
 /// The hint for a cluster that may have lost its majority.
 pub(super) const LOST_MAJORITY: &str =
-    "If most nodes are lost for good, see `rookery recover new-cluster` in docs/recovery.md.";
+    "If most nodes are lost for good, see `rookery recover new-cluster` in docs/backup.md.";
 
 /// Exit codes. They are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,6 +123,18 @@ impl CommandError {
         Self { reason, ..Self::new(exit, kind, message) }
     }
 
+    /// Returns the error for an operation or a task that did not succeed.
+    pub(super) fn of_work(reason: &str, message: &str) -> Self {
+        let (exit, kind) = if reason == Reason::BackupDamaged {
+            (Exit::CheckFailed, "check-failed")
+        } else if reason.starts_with("DESTINATION_") {
+            (Exit::Unavailable, "unavailable")
+        } else {
+            (Exit::Conflict, "conflict")
+        };
+        Self { reason: reason.to_owned(), ..Self::new(exit, kind, printable(message)) }
+    }
+
     /// Sets the reason code, for an error that the command line has found itself.
     pub(super) fn with_reason(self, reason: Reason) -> Self {
         Self { reason: reason.to_string(), ..self }
@@ -206,6 +218,7 @@ impl From<rookery_client::Error> for CommandError {
             Error::Invalid(_) => Exit::Usage,
             Error::Exhausted(_) | Error::Unavailable(_) => Exit::Unavailable,
             Error::Timeout(_) | Error::Unknown { .. } => Exit::TimedOut,
+            Error::Server(failure) if failure.code == tonic::Code::DataLoss => Exit::CheckFailed,
             Error::Server(_) | Error::Decode(_) => Exit::Unexpected,
         };
         let request_id = match &error {
@@ -261,6 +274,8 @@ fn remedy(error: &rookery_client::Error) -> Option<String> {
             "rookery second-factor enrol, then rookery second-factor confirm"
         }
         Reason::SecondFactorLost => "rookery second-factor remove CERTIFICATE, as an administrator",
+        Reason::BackupIncomplete => "rookery backup list; --accept-older restores what is there",
+        Reason::UsedByTasks => "rookery backup unschedule, or rookery backup schedule --to",
         Reason::NodeInUse if metadata("databases").is_some() => "rookery db group",
         Reason::DatabaseFull if metadata("deletions_max").is_some() => {
             "rookery db settings with --tombstones-kept or --prune-early"

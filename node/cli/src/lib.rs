@@ -28,7 +28,7 @@
 //! | `keys`, `recover` | keys of running nodes; data folders of stopped ones |
 //! | `audit` | the audit log: list, follow, verify, export |
 //! | `licence` | licence texts, the support contract, and limits on databases and tasks |
-//! | `backup` | backup keys and cluster backups |
+//! | `backup`, `task` | backups, schedules and restores; the states of tasks |
 //! | `bench` | a load test |
 
 #![forbid(unsafe_code)]
@@ -73,6 +73,7 @@ mod revisions;
 mod second_factor;
 mod server;
 mod subscription;
+mod task;
 mod traffic;
 mod trust;
 mod value;
@@ -229,9 +230,12 @@ enum Command {
     Keys(keys::Verb),
     /// Export a recovery file that unlocks this node's data if the master key is lost
     RecoveryExport(keys::RecoveryExport),
-    /// Create backups and their keys
+    /// Back up and restore databases, and back up the cluster's own state
     #[command(subcommand)]
     Backup(backup::Verb),
+    /// Show, enable and disable tasks, such as backup schedules
+    #[command(subcommand)]
+    Task(task::Verb),
     /// Verify, export or recover the data folder of a stopped node
     #[command(subcommand)]
     Recover(recover::Verb),
@@ -340,6 +344,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::Keys(verb) => verb.run(&mut session).await,
         Command::RecoveryExport(export) => export.run(&mut session).await,
         Command::Backup(verb) => verb.run(&mut session).await,
+        Command::Task(verb) => verb.run(&mut session).await,
         Command::Recover(verb) => verb.run(&mut session, node),
         Command::Licence(verb) => verb.run(&mut session).await,
         Command::Bench(bench) => bench.run(&mut session).await,

@@ -158,7 +158,7 @@ pub(super) fn outcome(operation: &Operation) -> Result<()> {
         }
         _ => format!("Operation {id} did not finish: {message}"),
     };
-    Err(CommandError::conflict(printable(&text)))
+    Err(CommandError::of_work(&operation.reason, &text))
 }
 
 /// A progress bar on standard error, if that is a terminal. It disappears when it is dropped.
@@ -209,7 +209,7 @@ fn print(out: &mut Out, operation: &Operation) -> Result<()> {
     out.list(&[column("failed"), column("reason"), column("message")], "failed", &rows)
 }
 
-fn row(operation: &Operation) -> Row {
+pub(super) fn row(operation: &Operation) -> Row {
     let state = operation.state().as_str_name().trim_start_matches("OPERATION_STATE_");
     Row::new()
         .with("id", &*operation.id)

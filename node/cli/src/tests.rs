@@ -93,12 +93,12 @@ fn commands_in_the_documents_exist() {
     const FILES: &[&str] = &[
         "README.md",
         "SECURITY.md",
+        "docs/backup.md",
         "docs/connections.md",
         "docs/cluster-settings.md",
         "docs/documents.md",
         "docs/operations.md",
         "docs/performance.md",
-        "docs/recovery.md",
         "docs/studio.md",
         "docs/testing.md",
         "docs/threat-model.md",

@@ -1,0 +1,250 @@
+//! `rookery task`: the states of tasks, and what can be done with every kind of them.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use rookery_client::{
+    Client,
+    proto::task::v1::{
+        ListClusterTasksRequest, ListTasksRequest, PutBackupScheduleRequest,
+        PutServerWideBackupRequest, SetTaskStateRequest, Task, TaskAction, TaskError,
+    },
+};
+use serde_json::{Value, json};
+
+use super::{
+    CommandError, Format, Out, Result, Row, Session,
+    backup::{Destination, key_bytes},
+    listing::{Limit, Listing},
+    message,
+    output::{column, period, printable, time, wide},
+};
+
+/// The database name that stands for all databases.
+pub(crate) const ALL_DATABASES: &str = "*";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Verb {
+    /// List tasks with their states
+    List {
+        /// Database name; omit it for all tasks (requires Operator clearance)
+        database: Option<String>,
+        #[command(flatten)]
+        limit: Limit,
+    },
+    /// Show a task with its next runs and its last errors
+    Show(TaskName),
+    /// Switch a task on; its author stays the same
+    Enable(TaskName),
+    /// Switch a task off, and stop what it is doing
+    Disable(TaskName),
+    /// Start the next attempt of a failed task now
+    Retry(TaskName),
+    /// Become the author of a task, so that it runs with your permissions
+    TakeOver {
+        #[command(flatten)]
+        task: TaskName,
+        /// Backup key; required for a schedule that was restored
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TaskName {
+    /// Database name, or '*' for a task of all databases
+    pub(crate) database: String,
+    /// Name of the task
+    pub(crate) name: String,
+}
+
+const LISTING: Listing = Listing {
+    columns: &[
+        column("database"),
+        column("name"),
+        column("kind"),
+        column("state"),
+        column("reason"),
+        column("runner"),
+        column("last_backup"),
+        column("next_run"),
+        column("overdue"),
+        wide("all_databases"),
+        wide("destination"),
+        wide("author"),
+        wide("message"),
+    ],
+    name: "name",
+    noun: "tasks",
+};
+
+impl Verb {
+    pub(super) async fn run(self, session: &mut Session) -> Result<()> {
+        let client = session.client()?;
+        let task = match self {
+            Self::List { database, limit } => {
+                let fetch = async |page_size, page_token| {
+                    let (tasks, next) =
+                        page(&client, database.as_deref(), page_size, page_token).await?;
+                    Ok((tasks.iter().map(row).collect(), next))
+                };
+                return LISTING.print(&mut session.out, limit, fetch).await;
+            }
+            Self::Show(task) => task.get(&client).await?,
+            Self::Enable(task) => task.act(&client, TaskAction::Enable).await?,
+            Self::Disable(task) => task.act(&client, TaskAction::Disable).await?,
+            Self::Retry(task) => task.act(&client, TaskAction::Retry).await?,
+            Self::TakeOver { task, key_file } => {
+                let key = key_bytes(key_file.as_deref())?;
+                task.save(&client, task.get(&client).await?, key).await?
+            }
+        };
+        print(&mut session.out, &task)
+    }
+}
+
+/// Returns tasks and the next page token. Without a database, they are those of the whole cluster.
+async fn page(
+    client: &Client,
+    database: Option<&str>,
+    page_size: u32,
+    page_token: String,
+) -> Result<(Vec<Task>, String)> {
+    if let Some(database) = database.filter(|it| *it != ALL_DATABASES) {
+        let listed = client.list_tasks(ListTasksRequest { database: database.to_owned() }).await?;
+        return Ok((listed.tasks, String::new()));
+    }
+    let server_wide_only = database.is_some();
+    let request = ListClusterTasksRequest { page_size, page_token, server_wide_only };
+    let page = client.list_cluster_tasks(request).await?;
+    Ok((page.tasks, page.next_page_token))
+}
+
+impl TaskName {
+    pub(crate) async fn find(&self, client: &Client) -> Result<Option<Task>> {
+        let (mut tasks, _) = page(client, Some(&self.database), 0, String::new()).await?;
+        tasks.retain(|task| task.server_wide == (self.database == ALL_DATABASES));
+        Ok(tasks.into_iter().find(|task| task.name.eq_ignore_ascii_case(&self.name)))
+    }
+
+    /// Stores the definition of `task` under this name, unless the stored one has changed. An empty key keeps the old one.
+    pub(crate) async fn save(&self, client: &Client, task: Task, key: Vec<u8>) -> Result<Task> {
+        let (name, request_id) = (self.name.clone(), String::new());
+        let Task { backup: schedule, placement, revision: expected_revision, .. } = task;
+        let saved = if self.database == ALL_DATABASES {
+            let request = PutServerWideBackupRequest {
+                name,
+                schedule,
+                key,
+                placement,
+                expected_revision,
+                request_id,
+            };
+            client.put_server_wide_backup(request).await?.task
+        } else {
+            let database = self.database.clone();
+            let request = PutBackupScheduleRequest {
+                database,
+                name,
+                schedule,
+                key,
+                placement,
+                expected_revision,
+                request_id,
+            };
+            client.put_backup_schedule(request).await?.task
+        };
+        Ok(saved.unwrap_or_default())
+    }
+
+    async fn get(&self, client: &Client) -> Result<Task> {
+        self.find(client).await?.ok_or_else(|| not_found(&self.database, &self.name))
+    }
+
+    async fn act(&self, client: &Client, action: TaskAction) -> Result<Task> {
+        let database = Some(self.database.clone()).filter(|it| it != ALL_DATABASES);
+        let request = SetTaskStateRequest {
+            database: database.unwrap_or_default(),
+            name: self.name.clone(),
+            action: action.into(),
+            request_id: String::new(),
+        };
+        client.set_task_state(request).await?;
+        self.get(client).await
+    }
+}
+
+pub(crate) fn not_found(database: &str, name: &str) -> CommandError {
+    CommandError::not_found(format!("there is no task {database}/{name}"))
+        .hint("Use: rookery task list")
+}
+
+/// Tells the caller which tasks a change of a certificate has stopped.
+pub(crate) fn warn_of_blocked(labels: &[String]) {
+    if !labels.is_empty() {
+        let labels = printable(&labels.join(", "));
+        message(&format!(
+            "These tasks ran in its name and are now blocked: {labels}\n  Use: rookery task take-over DATABASE NAME"
+        ));
+    }
+}
+
+pub(crate) fn state_name(task: &Task) -> String {
+    task.state().as_str_name().trim_start_matches("TASK_STATE_").to_lowercase()
+}
+
+pub(crate) fn print(out: &mut Out, task: &Task) -> Result<()> {
+    let errors = Vec::from_iter(task.errors.iter().map(error_row));
+    let next_runs = Vec::from_iter(task.next_runs.iter().map(|run| time(run.unix_ms)));
+    let row = row(task).with("next_runs", next_runs);
+    if !matches!(out.format, Format::Table | Format::Wide) {
+        return out.one("name", &row.with("errors", json!(errors)));
+    }
+    out.one("name", &row)?;
+    if errors.is_empty() {
+        return Ok(());
+    }
+    out.line("")?;
+    out.list(&["time", "node", "count", "reason", "message"].map(column), "time", &errors)
+}
+
+fn error_row(error: &TaskError) -> Row {
+    Row::new()
+        .with("time", time(error.unix_ms))
+        .with("node", &*error.node)
+        .with("count", error.count)
+        .with("reason", &*error.reason)
+        .with("message", &*error.message)
+}
+
+fn row(task: &Task) -> Row {
+    let kind = task.kind().as_str_name().trim_start_matches("TASK_KIND_").to_lowercase();
+    let row = Row::new()
+        .with("database", if task.database.is_empty() { ALL_DATABASES } else { &task.database })
+        .with("name", &*task.name)
+        .with("kind", kind)
+        .with("all_databases", task.server_wide)
+        .with("state", state_name(task))
+        .with("reason", &*task.reason);
+    // Without Admin access, the node sends nothing else.
+    let Some(schedule) = task.backup.clone() else { return row };
+    let placement = task.placement.clone().unwrap_or_default();
+    row.with("message", &*task.message)
+        .with("runner", &*task.runner)
+        .with("author", &*task.author)
+        .with("last_backup", task.last_backup.as_ref().map_or(Value::Null, |it| time(it.unix_ms)))
+        .with("next_run", task.next_runs.first().map_or(Value::Null, |it| time(it.unix_ms)))
+        .with("overdue", task.overdue)
+        .with("skipped_runs", task.skipped_runs)
+        .with("full", schedule.full)
+        .with("incremental", schedule.incremental)
+        .with("time_zone", schedule.time_zone)
+        .with("destination", Destination(schedule.destination.unwrap_or_default()).to_string())
+        .with("keep_chains", schedule.keep_chains)
+        .with("keep_days", schedule.keep_days)
+        .with("key_id", &*task.key_id)
+        .with("node", placement.pinned_node)
+        .with("only_there", placement.pin_strict)
+        .with("failover", period(placement.failover_seconds.into()))
+        .with("revision", task.revision)
+}
