@@ -3,6 +3,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    io::Write as _,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -115,6 +117,33 @@ impl Cluster {
             folder,
             finished: false,
         })
+    }
+
+    /// Adds a folder for backups to the configuration of all nodes, for their next start. Creates it if it is missing, and
+    /// returns its path.
+    ///
+    /// # Errors
+    /// The folder or a configuration file cannot be written.
+    pub fn share_folder(&self, name: &str) -> Result<PathBuf> {
+        let path = self.folder().join(format!("folder-{name}"));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        for node in &self.nodes {
+            let mut file = fs::OpenOptions::new().append(true).open(node.configuration())?;
+            writeln!(file, "\n[tasks.folders.{name}]\npath = '{}'", path.display())?;
+        }
+        Ok(path)
+    }
+
+    /// Same as [`Cluster::start`], with a folder for backups that all nodes share. Also returns its path.
+    ///
+    /// # Errors
+    /// Same as for [`Cluster::start`].
+    pub async fn start_with_folder(count: usize, name: &str) -> Result<(Self, PathBuf)> {
+        let mut cluster = Self::prepare(count, &[]).await?;
+        let path = cluster.share_folder(name)?;
+        cluster.nodes.iter_mut().try_for_each(Node::start)?;
+        cluster.ready().await?;
+        Ok((cluster, path))
     }
 
     /// Returns the temporary folder of this cluster. Tests may create files in it.

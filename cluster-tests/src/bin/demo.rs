@@ -1,12 +1,12 @@
 //! The demo: starts three nodes, tests the permissions of every role on each of them, kills a leader with SIGKILL,
-//! revokes a certificate that has open connections, and searches the disks for plaintext. Exits with 0 only if every
-//! check passed.
+//! revokes a certificate that has open connections, searches the disks for plaintext, and restores a backup. Exits with 0
+//! only if every check passed.
 
 #![allow(clippy::print_stdout, clippy::print_stderr)] // Prints its results.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
 };
@@ -87,7 +87,7 @@ impl Steps {
 
 async fn demo(arguments: &Arguments) -> Result<()> {
     let mut steps = Steps { number: 0, last: Instant::now() };
-    let mut cluster = Cluster::start(3).await?;
+    let (mut cluster, backups) = Cluster::start_with_folder(3, "nightly").await?;
     steps.done(
         "three nodes are ready; PKI, configuration and the first Cluster Admin were created by `rookery init`",
     );
@@ -102,6 +102,7 @@ async fn demo(arguments: &Arguments) -> Result<()> {
     failover(&mut cluster, &mut steps).await?;
     revocation(&cluster, &people, &mut steps).await?;
     search_the_disks(&cluster, &people, &mut steps)?;
+    back_up_and_restore(&cluster, &backups, &mut steps).await?;
     if !arguments.once {
         stay(&mut cluster, &people).await?;
     }
@@ -526,6 +527,40 @@ fn search_the_disks(
         markers.len(),
         bytes as f64 / 1e6
     ));
+    Ok(())
+}
+
+// ---- backup ----
+
+async fn back_up_and_restore(cluster: &Cluster, backups: &Path, steps: &mut Steps) -> Result<()> {
+    let run = async |line: &str| {
+        let output = cluster.run(0, line).await?;
+        anyhow::ensure!(output.code == 0, "`rookery {line}`: {}", output.stderr);
+        Ok(format!("rookery {line}"))
+    };
+    let (admin, planted) = (cluster.admin(0)?, planted());
+    let before = read_all(&admin, GRANTED, "").await?;
+    run("backup key --out backup.key").await?;
+    let command =
+        run(&format!("backup now {GRANTED} --to folder:nightly --key-file backup.key")).await?;
+    let found = markers::search(backups, &[planted.id.clone(), GRANTED.to_owned()])?;
+    anyhow::ensure!(
+        found.files > 0 && found.hits.is_empty(),
+        "found in the backup: {:?}",
+        found.hits
+    );
+    steps.done(&format!(
+        "{} documents backed up into {} encrypted bytes",
+        before.len(),
+        found.bytes
+    ));
+    steps.detail(&command);
+    admin.put(GRANTED, "written-after-the-backup", "{}").await?;
+    let command = run(&format!("backup restore --from folder:nightly --database {GRANTED} --as restored --key-file backup.key")).await?;
+    let after = read_all(&admin, "restored", "").await?;
+    anyhow::ensure!(after == before, "the restored documents differ from those in the backup");
+    steps.done("the backup restored as a new database: the same documents byte for byte, without a later write");
+    steps.detail(&command);
     Ok(())
 }
 

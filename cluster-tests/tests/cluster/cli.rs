@@ -13,9 +13,11 @@
 //! Values that differ between runs are masked: thumbprints, UUIDs, times, addresses, log indexes. `UPDATE_EXPECT=1`
 //! updates the golden files.
 
+mod backups;
 mod commands;
 mod dev;
 mod documents;
+mod guide;
 mod queries;
 mod recovery;
 
@@ -33,7 +35,7 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn command_line_matches_the_session_scripts() -> Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+    let (mut cluster, _) = Cluster::start_with_folder(3, "nightly").await?;
     // Nodes log a warning when a local administration command is used.
     cluster.expect_in_logs("over the admin socket");
     let runner = Runner::in_order();

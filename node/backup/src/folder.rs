@@ -204,7 +204,7 @@ impl Read for OldFile {
 /// Returns whether enough stays free after a write. A node may keep its data on the same file system.
 fn has_room(used: u64, free: u64, bytes: u64) -> bool {
     let share = used.saturating_add(free) / 100 * limits::FREE_PERCENT_MIN;
-    free.saturating_sub(bytes) >= share.max(limits::FREE_BYTES_MIN)
+    free.saturating_sub(bytes) >= share.clamp(limits::FREE_BYTES_MIN, limits::FREE_BYTES_MAX)
 }
 
 fn split(name: &str) -> (&str, &str) {

@@ -20,3 +20,5 @@ pub const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 pub const FREE_PERCENT_MIN: u64 = 5;
 /// A backup leaves at least this many bytes of its file system free.
 pub const FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+/// A backup need not leave more than this many bytes free, however large the file system is.
+pub const FREE_BYTES_MAX: u64 = 8 * FREE_BYTES_MIN;

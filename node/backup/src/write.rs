@@ -88,6 +88,7 @@ impl Backup<'_> {
             drop(repository.store.delete(&path)); // Otherwise a later run deletes it.
             repository.store.delete_folder(&chain.folder());
         })?;
+        rookery_base::fault_point!("backup-marker-before").map_err(|error| unreadable(&error))?;
         let json = serde_json::to_vec(&marker).map_err(|error| unreadable(&error))?;
         let marker_path = chain.path(&marker_name(sequence));
         if !repository.waiting(|| repository.store.put_if_absent(&marker_path, &json))? {

@@ -60,6 +60,8 @@ pub const NAMES: &[&str] = &[
     // Every write to the storage engine.
     "store-write-before",
     "store-write-after",
+    // After the file of a backup is written, and before its marker makes it count.
+    "backup-marker-before",
 ];
 
 /// Returns whether [`NAMES`] contains a name. Evaluated at compile time.

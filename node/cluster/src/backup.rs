@@ -14,7 +14,7 @@ use rookery_proto::{
     log::v1::{
         CertificateRecord, ClusterBackupPart, ClusterBackupRecord, ClusterBackupSummary,
         ClusterSettings, DatabaseRecord, FormCluster, FormClusterFromBackup, Refusal,
-        RestoreClusterRecords, SecurityPolicyRecord, TombstoneRecord, TrustRecord,
+        RestoreClusterRecords, SecurityPolicyRecord, TaskRecord, TombstoneRecord, TrustRecord,
         cluster_backup_record::Kind, trust_record,
     },
 };
@@ -32,6 +32,7 @@ use crate::{
     records::{self, Record},
     recovery::refuse_certificates,
     second_factor::without_secret,
+    tasks::{SERVER_WIDE, without_author},
 };
 
 /// Reads the next records of one kind.
@@ -58,6 +59,12 @@ const SECTIONS: &[Section] = &[
         })
     },
     |backup| backup.take(|record| without_secret(record).map(Kind::SecondFactor)),
+    |backup| backup.take(|record| Some(Kind::Licence(record))),
+    |backup| {
+        backup.take(|task: TaskRecord| {
+            (task.database_id == SERVER_WIDE).then(|| Kind::Task(without_author(task, 0)))
+        })
+    },
     |backup| backup.take(|record| Some(Kind::LostDatabase(record))),
     |backup| {
         let cluster_id = backup.summary.cluster_id.clone();
@@ -201,6 +208,19 @@ fn insert(registry: &mut Registry, kind: Kind, revision: u64) -> Result<(Vec<u8>
         }
         Kind::SecondFactor(record) => {
             registry.set_second_factor(record.clone())?;
+            Ok(records::encode(&record))
+        }
+        Kind::Licence(record) => {
+            registry.licence = Arc::new(record.clone());
+            Ok(records::encode(&record))
+        }
+        Kind::Task(record) => {
+            let record = TaskRecord {
+                database_id: SERVER_WIDE,
+                disabled: true,
+                ..without_author(record, revision)
+            };
+            registry.tasks.insert(record.clone());
             Ok(records::encode(&record))
         }
         Kind::LostDatabase(record) => {

@@ -7,8 +7,8 @@ use rookery_base::names::NodeId;
 use rookery_proto::{
     Reason,
     log::v1::{
-        DatabaseRecord, GroupFence, JoinTokenRecord, NodeRecord, RecoverCluster, Refusal,
-        SecondFactorRecord,
+        ConnectionStringRecord, DatabaseRecord, GroupFence, JoinTokenRecord, NodeRecord,
+        RecoverCluster, Refusal, SealedBackupKey, SecondFactorRecord,
     },
     refusal::{refusal, refusal_at},
 };
@@ -20,6 +20,7 @@ use crate::{
     done,
     lost_databases::lost_record,
     records, second_factor,
+    tasks::without_author,
 };
 
 impl Command for RecoverCluster {
@@ -109,6 +110,18 @@ fn forget_unreadable_secrets(state: &mut ApplyContext<'_, '_>) -> Result<(), Sto
             Some(factor) => state.store_second_factor(factor)?,
             None => state.forget_second_factor(&thumbprint)?,
         }
+    }
+    let strings = state.registry.all_connection_strings();
+    for string in Vec::from_iter(strings.filter(|it| unreadable.contains(&it.key_id)).cloned()) {
+        let string = Arc::unwrap_or_clone(string);
+        let bare =
+            ConnectionStringRecord { key_id: 0, sealed: Vec::new(), secret_revision: 0, ..string };
+        state.store_connection_string(bare)?;
+    }
+    let is_lost = |key: &SealedBackupKey| unreadable.contains(&key.cluster_secret_id);
+    let tasks = state.registry.all_tasks().filter(|it| it.key.as_ref().is_some_and(is_lost));
+    for task in Vec::from_iter(tasks.cloned()) {
+        state.store_task(without_author(Arc::unwrap_or_clone(task), state.entry.index))?;
     }
     for key_id in unreadable {
         state.forget_cluster_secret(key_id)?;

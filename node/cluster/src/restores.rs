@@ -169,7 +169,7 @@ impl ApplyContext<'_, '_> {
     fn publish_restored(
         &mut self,
         database: &DatabaseRecord,
-        _restore: &RestoreRecord,
+        restore: &RestoreRecord,
         settings: &RestoredSettings,
         progress: &mut OperationProgress,
     ) -> Result<(), Stop> {
@@ -197,8 +197,14 @@ impl ApplyContext<'_, '_> {
             self.store_connection_string(bare)?;
         }
         let skipped = self.restore_tasks(database.id, &settings.tasks)?;
-        for (name, count) in [("tasks", settings.tasks.len() - skipped), ("skipped tasks", skipped)]
-        {
+        let origin = restore.origin.clone().unwrap_or_default();
+        let grants = self.reclaim_lost_database(
+            &origin.cluster_id,
+            origin.database_id,
+            DatabaseId(database.id),
+        )?;
+        let tasks = settings.tasks.len() - skipped;
+        for (name, count) in [("tasks", tasks), ("skipped tasks", skipped), ("grants", grants)] {
             progress.counts.extend((count > 0).then(|| (name.to_owned(), count as u64)));
         }
         Ok(())

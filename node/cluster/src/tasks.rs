@@ -43,7 +43,7 @@ impl Tasks {
     pub(crate) fn load(read: &dyn Read, space: Space) -> Result<Self, Error> {
         let mut tasks = Self::default();
         records::all::<TaskRecord>(read, space, |record| {
-            tasks.records.insert(key(record.database_id, record.name()), record.into());
+            tasks.insert(record);
             Ok(())
         })?;
         records::all::<TaskStatusRecord>(read, space, |record| {
@@ -55,6 +55,10 @@ impl Tasks {
             Ok(())
         })?;
         Ok(tasks)
+    }
+
+    pub(crate) fn insert(&mut self, record: TaskRecord) {
+        self.records.insert(key(record.database_id, record.name()), record.into());
     }
 
     /// Returns whether the data that changes without a new registry revision is the same.
@@ -207,7 +211,8 @@ impl Registry {
             return Some((TaskState::Disabled, Refusal::default()));
         }
         let Ok(author) = Thumbprint::from_bytes(&task.author) else {
-            let why = "the task was restored from a backup; save it again with its key";
+            let why =
+                "the task was restored or recovered without its key; save it again with the key";
             return Some((TaskState::Blocked, refusal(Reason::NoAuthor, why)));
         };
         let database = DatabaseId(task.database_id);
@@ -274,11 +279,16 @@ pub fn task_right(database_id: u64) -> TaskRight {
     }
 }
 
+/// Returns a task that is blocked until someone saves it again with its key.
+pub(crate) fn without_author(task: TaskRecord, revision: u64) -> TaskRecord {
+    TaskRecord { key: None, author: Vec::new(), revision, ..task }
+}
+
 impl ApplyContext<'_, '_> {
     pub(crate) fn store_task(&mut self, record: TaskRecord) -> Result<(), Error> {
         self.changed = true;
         records::put(self.overlay, &record)?;
-        self.registry.tasks.records.insert(key(record.database_id, record.name()), record.into());
+        self.registry.tasks.insert(record);
         Ok(())
     }
 

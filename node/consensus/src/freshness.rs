@@ -39,7 +39,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rookery_authz::{DeniedReason, TaskRight};
+use rookery_authz::TaskRight;
 use rookery_base::names::{DatabaseId, NodeId, Thumbprint, Timestamp};
 use rookery_cluster::Registry;
 use rookery_proto::Reason;

@@ -12,7 +12,6 @@ use std::{
     sync::Arc,
 };
 
-use prost::Message as _;
 use rookery_proto::{
     document::v1::{ChangeKind, PutValue, VectorPart},
     index::v1::IndexState,

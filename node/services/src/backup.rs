@@ -291,8 +291,11 @@ fn parse_position(text: &str) -> Option<(Location, ChainName)> {
 
 /// Returns the name of a chain's database, if this cluster knows it.
 fn known_name(registry: &Registry, chain: &BackupChain) -> Option<String> {
-    let record = registry.database_by_id(DatabaseId(chain.database_id));
-    record.filter(|_| chain.cluster_id == registry.cluster_id).map(|it| it.name.clone())
+    let id = DatabaseId(chain.database_id);
+    let is_ours = chain.cluster_id == registry.cluster_id
+        || registry.former_cluster_ids.contains(&chain.cluster_id);
+    let name = registry.database_by_id(id).map(|it| &it.name);
+    name.or_else(|| Some(&registry.lost_database(id)?.name)).filter(|_| is_ours).cloned()
 }
 
 /// Supervises work that belongs to a call and ends with it.

@@ -186,6 +186,23 @@ const ROWS: &str = r#"
 0 rookery keys rotate --cluster --node n1
 0 rookery recovery-export --out recovery.bin --config $NODE/rookery.toml
 0 rookery backup key --out backup.key
+0 rookery db create saved
+0 rookery backup folders
+0 rookery backup schedule saved --name nightly --full '0 0 29 2 *' --to folder:nightly --key-file backup.key
+0 rookery backup now saved --schedule nightly
+0 rookery backup list --from folder:nightly
+0 rookery backup verify --from folder:nightly --database saved --key-file backup.key
+6 rookery backup restore --from folder:nightly --database saved --key-file backup.key
+0 rookery backup restores
+5 rookery backup cancel 999999
+0 rookery task list
+0 rookery task show saved nightly
+0 rookery task disable saved nightly
+0 rookery task enable saved nightly
+0 rookery task retry saved nightly
+0 rookery task take-over saved nightly
+0 rookery backup unschedule saved --name nightly --yes
+0 rookery db delete saved --yes
 0 rookery backup cluster --out cluster.backup --key-file backup.key
 9 rookery recover verify-store --data $NODE/data --master-key $NODE/master.key
 9 rookery recover reseal --data $NODE/data --master-key $NODE/master.key --new-master-key $NODE/master.key

@@ -1,16 +1,14 @@
-//! The loss of most or all nodes. The tests follow docs/recovery.md, and run each of its commands.
+//! The loss of most or all nodes. The tests follow docs/backup.md.
 
 use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    time::{Instant, SystemTime},
+    time::SystemTime,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use cluster_tests::{
-    authenticator,
-    binary::Output,
     caller::Decision,
     cluster::{Cluster, START_LIMIT},
     node::{Addresses, Node},
@@ -18,27 +16,45 @@ use cluster_tests::{
 };
 use serde_json::Value;
 
-use super::{documents::blocks, shell};
+use super::{
+    guide::{Block, Desk, NO_RUNS},
+    shell,
+};
 
-/// The exit code for an unavailable cluster.
-const UNAVAILABLE: i32 = 8;
 /// The options that open the data folder of a node from its own folder.
 const FOLDER: &str = "--data data --master-key master.key";
 /// The value of `--nodes` in the guide.
 const EXAMPLE_NODES: &str =
     "n1=n1.example:7443:7444,n2=n2.example:7443:7444,n3=n3.example:7443:7444";
 
-/// The blocks of commands in the guide, in order.
-#[derive(Clone, Copy)]
-enum Block {
-    BackUp,
-    Export,
-    NewCluster,
-    Check,
-    Rebuild,
-    Rescue,
-    Forget,
-}
+/// Stores every kind of content, for the full backup.
+const FILL: &str = r#"revisions set sales --versions 5
+expiration set sales --collection Sessions=1h
+index put sales ByTotal --collection Orders --field total
+doc put sales orders/ '{"total":1.50}' --collection Orders
+doc put sales gone '{}' --collection Orders
+attachment put sales orders/1 pki/ca/ca.crt
+counter add sales orders/1 views 7
+value put sales lock '"held"'"#;
+/// Changes every kind of content, for the incremental backup.
+const CHANGE: &str = r#"doc patch sales orders/1 '{"total":2.50}'
+doc put sales orders/ '{"total":99}' --collection Orders
+doc delete sales gone
+attachment put sales orders/2 pki/admin/admin.crt
+counter add sales orders/1 views 1
+value put sales other 2"#;
+/// Reads every kind of content.
+const READ: &str = "doc list sales
+doc get sales orders/1
+doc get sales orders/2
+doc revisions sales orders/1
+doc revisions sales gone
+doc query sales 'from Orders where total > 50'
+counter get sales orders/1
+value list sales
+index list sales
+revisions show sales
+expiration show sales";
 
 #[tokio::test]
 async fn one_surviving_node_becomes_a_cluster_that_grows_again() -> Result<()> {
@@ -113,7 +129,7 @@ async fn export_changes_nothing(desk: &Desk) -> Result<()> {
 }
 
 /// Returns the size and the modification time of each file in a folder and its subfolders.
-fn files(folder: &Path) -> Result<BTreeMap<PathBuf, (u64, SystemTime)>> {
+pub(super) fn files(folder: &Path) -> Result<BTreeMap<PathBuf, (u64, SystemTime)>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -191,10 +207,11 @@ async fn old_node_is_refused(cluster: &Cluster, desk: &Desk) -> Result<()> {
 }
 
 #[tokio::test]
-async fn cluster_is_rebuilt_from_its_backup_and_old_packages_work() -> Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+async fn cluster_is_rebuilt_from_backups_alone_and_old_packages_work() -> Result<()> {
+    let (mut cluster, _) = Cluster::start_with_folder(3, "nightly").await?;
     let desk = Desk::open(&cluster, cluster.folder()).await?;
     desk.run("db create sales").await?;
+    desk.run_all(FILL).await?;
     desk.run("cert generate alice --clearance operator").await?;
     desk.run("cert generate bob --clearance user --db sales:rw").await?;
     desk.run("cert generate carol --clearance operator").await?;
@@ -203,7 +220,11 @@ async fn cluster_is_rebuilt_from_its_backup_and_old_packages_work() -> Result<()
     desk.run("cert policy set --renewal same-key-same-issuer").await?;
     desk.run("client-config set --requests-per-unit 4321").await?;
     cluster.same_state().await?;
-    desk.follow(Block::BackUp, &[]).await?;
+    desk.run("cluster outbound allow s3.example:443").await?;
+    desk.follow(Block::SetUp, &NO_RUNS).await?;
+    desk.run_all(CHANGE).await?;
+    desk.run("backup now sales --schedule nightly").await?;
+    let before = content(&desk).await?;
     ensure!(desk.run("audit list --operation back-up-cluster").await?.contains("back-up-cluster"));
     let backup = fs::read(desk.0.join("cluster.backup"))?;
     ensure!(!backup.windows(5).any(|bytes| bytes == b"alice"), "the backup is not encrypted");
@@ -227,7 +248,38 @@ async fn cluster_is_rebuilt_from_its_backup_and_old_packages_work() -> Result<()
     desk.follow(Block::Rescue, &[]).await?;
     cluster.same_state().await?;
     desk.run("--context-file alice.zip db list").await?;
+
+    desk.follow(Block::RestoreLost, &[]).await?;
+    let after = content(&desk).await?;
+    ensure!(after == before, "restored:\n{after:#?}\nbacked up:\n{before:#?}");
+    desk.run("attachment get sales orders/1 ca.crt --out restored.crt").await?;
+    ensure!(fs::read(desk.0.join("restored.crt"))? == fs::read(desk.0.join("pki/ca/ca.crt"))?);
+    let id = desk.text("--context-file bob.zip doc put sales orders/ '{}'", "id").await?;
+    ensure!(id == "orders/3", "the sequence continues with {id}");
+    ensure!(desk.run("db list --lost -o name").await?.trim().is_empty());
+    ensure!(desk.run("cluster outbound list").await?.contains("s3.example"));
+    desk.run("backup now sales --schedule nightly").await?;
     cluster.finish().await
+}
+
+/// Returns what the commands of [`READ`] show to an old client, without what a restore renews.
+async fn content(desk: &Desk) -> Result<Vec<Value>> {
+    fn strip(value: &mut Value) {
+        match value {
+            Value::Object(fields) => {
+                fields.retain(|name, _| !["etag", "revision", "version"].contains(&name.as_str()));
+                fields.values_mut().for_each(strip);
+            }
+            Value::Array(items) => items.iter_mut().for_each(strip),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+        }
+    }
+    let mut content = Vec::new();
+    for command in READ.lines() {
+        content.push(desk.json(&format!("--context-file bob.zip {command}")).await?);
+    }
+    content.iter_mut().for_each(strip);
+    Ok(content)
 }
 
 /// Replaces the nodes by new ones at the same addresses, and waits until they serve the old administrator.
@@ -247,84 +299,8 @@ async fn rebuild(cluster: &mut Cluster, desk: &Desk) -> Result<()> {
     for node in &mut cluster.nodes {
         let folder = desk.0.join("rebuilt").join(&node.name);
         *node = Node::prepared(&node.name, &folder, node.addresses)?;
-        node.start()?;
     }
+    cluster.share_folder("nightly")?;
+    cluster.nodes.iter_mut().try_for_each(Node::start)?;
     cluster.ready().await
-}
-
-/// The folder in which an operator runs commands, as the first Cluster Admin by default.
-struct Desk(PathBuf);
-
-impl Desk {
-    async fn open(cluster: &Cluster, folder: &Path) -> Result<Self> {
-        let desk = Self(folder.to_owned());
-        desk.run(&format!("context import {}", cluster.package.display())).await?;
-        Ok(desk)
-    }
-
-    /// Runs the commands of a block with the given replacements, and returns their output. The caller starts the nodes.
-    async fn follow(&self, block: Block, replacements: &[(&str, &str)]) -> Result<String> {
-        let blocks = blocks("docs/recovery.md")?;
-        ensure!(blocks.len() == Block::Forget as usize + 1, "the guide has other blocks");
-        let mut shown = String::new();
-        for line in blocks[block as usize].iter().filter(|it| !it.starts_with("rookery start ")) {
-            let command = line.split(" #").next().and_then(|it| it.strip_prefix("rookery "));
-            let mut command =
-                command.with_context(|| format!("`{line}` is no command"))?.to_owned();
-            for &(example, real) in replacements {
-                command = command.replace(example, real);
-            }
-            shown.push_str(&self.run(&format!("{command} --yes")).await?);
-        }
-        Ok(shown)
-    }
-
-    /// Gives a certificate an active second factor, and returns its secret. Afterwards n1 has the cluster secret.
-    async fn set_up_second_factor(&self, cluster: &mut Cluster, name: &str) -> Result<String> {
-        let secret = self.text(&format!("second-factor enrol {name}"), "secret").await?;
-        cluster.same_state().await?;
-        let (n1, code) = (cluster.nodes[0].addresses.client, authenticator::code(&secret, 0)?);
-        self.run(&format!("--context-file {name}.zip --address {n1} second-factor confirm {code}"))
-            .await?;
-        Ok(secret)
-    }
-
-    /// Tries to log in with the next code, because the current one may be used.
-    async fn log_in(&self, name: &str, secret: &str) -> Result<Output> {
-        let code = authenticator::code(secret, 1)?;
-        let login = format!("rookery --context-file {name}.zip second-factor login --code-stdin");
-        self.when_available(&format!("echo {code} | {login}")).await
-    }
-
-    /// Runs a command, and returns a text field of its result.
-    async fn text(&self, command: &str, field: &str) -> Result<String> {
-        let result = self.json(command).await?;
-        Ok(result[field].as_str().with_context(|| format!("no {field} in {result}"))?.to_owned())
-    }
-
-    async fn json(&self, command: &str) -> Result<Value> {
-        Ok(serde_json::from_str(&self.run(&format!("{command} -o json")).await?)?)
-    }
-
-    /// Runs a command that must succeed, and returns its output.
-    async fn run(&self, command: &str) -> Result<String> {
-        Ok(self.exits(0, command).await?.stdout)
-    }
-
-    async fn exits(&self, code: i32, command: &str) -> Result<Output> {
-        let output = self.when_available(&format!("rookery {command}")).await?;
-        ensure!(output.code == code, "`{command}` did not exit with {code}: {output:?}");
-        Ok(output)
-    }
-
-    /// Repeats a line while the cluster is unavailable, such as during an election.
-    async fn when_available(&self, line: &str) -> Result<Output> {
-        let start = Instant::now();
-        loop {
-            let output = shell(&self.0, line).await?;
-            if output.code != UNAVAILABLE || start.elapsed() > START_LIMIT {
-                return Ok(output);
-            }
-        }
-    }
 }

@@ -130,10 +130,10 @@ impl Command for SetTaskState {
     /// Keeps the author, so that enabling a task cannot lend it the permissions of the caller.
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let task = state.registry.existing_task(self.database_id, &self.name)?;
-        let disabled = match self.action() {
-            TaskAction::Retry if task.disabled => return Err(is_disabled().into()),
-            action => action == TaskAction::Disable,
-        };
+        if task.disabled && self.action() == TaskAction::Retry {
+            return Err(is_disabled().into());
+        }
+        let disabled = self.action() == TaskAction::Disable;
         if disabled != task.disabled || self.action() == TaskAction::Retry {
             let revision = state.entry.index;
             state.store_task(TaskRecord { disabled, revision, ..TaskRecord::clone(&task) })?;

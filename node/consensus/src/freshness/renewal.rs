@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::{Error, Freshness, State, freshness::cluster_time::Moment, limits};
 
 const NO_MAJORITY: &str = "this node cannot reach a majority of its cluster and refuses all calls; start the other \
-    nodes. If most nodes are lost for good, see `rookery recover new-cluster` in docs/recovery.md";
+    nodes. If most nodes are lost for good, see `rookery recover new-cluster` in docs/backup.md";
 
 impl Freshness {
     /// Keeps the registry fresh: sends a request to the leader three times per lease, and immediately when a call is

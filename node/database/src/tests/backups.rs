@@ -71,7 +71,7 @@ fn store(session: &mut Session, items: &[Item]) -> Result<DatabaseOutcome, Refus
 pub(super) fn assert_same(original: &Session, restored: &Session, ids: &[&str]) {
     let documents = |session: &Session| {
         let all = session.read::<ListDocumentsRequest>(|_| ()).unwrap().documents.into_iter();
-        Vec::from_iter(all.map(|it| Document { etag: String::new(), revision: 0, ..it }))
+        Vec::from_iter(all.map(|it| Document { etag: String::new(), ..it }))
     };
     assert_eq!(documents(original), documents(restored));
     let values = |session: &Session| {
@@ -82,7 +82,7 @@ pub(super) fn assert_same(original: &Session, restored: &Session, ids: &[&str]) 
     for id in ids {
         let history = |session: &Session| {
             let all = session.history(id).unwrap_or_default().into_iter();
-            Vec::from_iter(all.map(|it| Revision { etag: String::new(), revision: 0, ..it }))
+            Vec::from_iter(all.map(|it| Revision { etag: String::new(), ..it }))
         };
         assert_eq!(history(original), history(restored), "history of {id}");
         let counters = |session: &Session| {

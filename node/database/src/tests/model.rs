@@ -66,6 +66,7 @@ impl Model {
                 | Command::StoreChunk(_)
                 | Command::DiscardUpload(_)
                 | Command::BulkBatch(_)
+                | Command::RestoreBatch(_)
                 | Command::MergeDocuments(_)
                 | Command::AcceptSource(_)
                 | Command::ResolveConflict(_)

@@ -43,9 +43,9 @@ pub(super) async fn start(
     mut create: Option<CreateDatabase>,
 ) -> Result<Restore, Status> {
     let id = request_id(id)?;
-    let find = |registry: &Registry| {
-        registry.restores().find(|it| it.request_id == id.to_string()).cloned()
-    };
+    let id_text = hex::encode(id.as_bytes());
+    let find =
+        |registry: &Registry| registry.restores().find(|it| it.request_id == id_text).cloned();
     if let Some(earlier) = find(&context.registry) {
         return Ok(shown(&earlier));
     }
@@ -65,7 +65,7 @@ pub(super) async fn start(
         create,
         runner_id: services.consensus.local.node_id().0,
         run: rand::random(),
-        request_id: id.to_string(),
+        request_id: id_text.clone(),
         origin: Some(plan.origin()),
         bytes: plan.bytes(),
     };

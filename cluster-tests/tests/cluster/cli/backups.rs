@@ -1,0 +1,289 @@
+//! Backups and restores of databases, in a folder and on two S3 servers.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use cluster_tests::{
+    cluster::{Cluster, START_LIMIT},
+    markers,
+    s3::{BUCKET, Server},
+    scenario::Runner,
+    scenarios,
+    wait::eventually,
+};
+use serde_json::Value;
+
+use super::{
+    guide::{Block, Desk, NO_RUNS},
+    shell,
+};
+
+const SCHEDULE: &str = "--full '0 0 29 2 *' --key-file backup.key";
+const FROM: &str = "--from folder:nightly --key-file backup.key";
+
+#[tokio::test]
+async fn databases_are_backed_up_and_restored() -> Result<()> {
+    let (mut cluster, folder) = Cluster::start_with_folder(3, "nightly").await?;
+    cluster.expect_in_logs("a scheduled backup failed");
+    let desk = Desk::open(&cluster, cluster.folder()).await?;
+    desk.run_all(
+        "db create sales
+cert generate dora --clearance user --db sales:admin
+cert generate rita --clearance user --db sales:r",
+    )
+    .await?;
+    let runner = Runner::in_order();
+    scenarios!(
+        runner,
+        [
+            the_guide_restores_a_copy_without_grants_or_running_tasks(&desk, &folder),
+            a_restore_reaches_each_point_in_time(&desk),
+            a_damaged_chain_leaves_no_database(&desk, &folder),
+            a_task_stops_with_its_author(&desk),
+            admin_access_reaches_no_path_and_destroys_no_backup(&desk),
+            a_schedule_for_all_databases_covers_new_ones(&desk),
+            buckets_hold_backups_unless_the_login_is_wrong(&desk),
+            another_node_completes_the_backup_of_a_killed_runner(&mut cluster, &desk, &folder),
+        ]
+    );
+    runner.finish()?;
+    cluster.same_state().await?;
+    cluster.finish().await
+}
+
+async fn the_guide_restores_a_copy_without_grants_or_running_tasks(
+    desk: &Desk,
+    folder: &Path,
+) -> Result<()> {
+    desk.run(r#"doc put sales a '{"step":"planted-first"}'"#).await?;
+    desk.follow(Block::SetUp, &NO_RUNS).await?;
+    desk.follow(Block::Restore, &[]).await?;
+    desk.follow(Block::Tasks, &[]).await?;
+    ensure!(desk.run("doc get sales2 a").await?.contains("planted-first"));
+    desk.exits(4, "--context-file dora.zip doc get sales2 a").await?;
+    let task = desk.json("task show sales2 nightly").await?;
+    ensure!(task["state"] == "disabled" && task["author"] == "" && task["key_id"] == "", "{task}");
+    let task = desk.json("task enable sales2 nightly").await?;
+    ensure!(task["state"] == "blocked" && task["reason"] == "NO_AUTHOR", "{task}");
+    desk.fails(6, "never replaces", &format!("backup restore {FROM} --database sales --as sales2"))
+        .await?;
+    desk.run("db delete sales2 --yes").await?;
+    let found = markers::search(folder, &["planted-first".to_owned(), "sales".to_owned()])?;
+    ensure!(found.files == 2 && found.hits.is_empty(), "{} files: {:?}", found.files, found.hits);
+    Ok(())
+}
+
+async fn a_restore_reaches_each_point_in_time(desk: &Desk) -> Result<()> {
+    desk.run(r#"doc put sales a '{"step":"second"}'"#).await?;
+    let second = desk.json("backup now sales --schedule nightly").await?;
+    desk.run("doc delete sales a").await?;
+    let third = desk.json("backup now sales --schedule nightly").await?;
+    ensure!(third["sequence"] == 2 && third["chain"] == second["chain"], "{third}");
+    let until = second["time"].as_str().context("its time")?;
+    let restored = desk
+        .json(&format!("backup restore {FROM} --database sales --as then --until {until}"))
+        .await?;
+    ensure!(restored["backup_time"] == until && restored["files"] == 2, "{restored}");
+    ensure!(desk.run("doc get then a").await?.contains("second"));
+    desk.run(&format!("backup restore {FROM} --database sales --as now")).await?;
+    desk.exits(5, "doc get now a").await?;
+    desk.run_all("db delete then --yes\ndb delete now --yes").await
+}
+
+async fn a_damaged_chain_leaves_no_database(desk: &Desk, folder: &Path) -> Result<()> {
+    let first = &points(desk, "sales").await?[0];
+    let restore = format!(
+        "backup restore --from folder:nightly --database-id {} --as broken",
+        first["database_id"]
+    );
+    desk.run("backup key --out other.key").await?;
+    desk.fails(6, "BACKUP_KEY_WRONG", &format!("{restore} --key-file other.key")).await?;
+    let restore = format!("{restore} --key-file backup.key");
+    let path = files(folder, ".rkb")?.into_iter().nth(1).context("the first increment")?;
+    let (intact, name) =
+        (fs::read(&path)?, path.file_name().context("its name")?.to_string_lossy());
+    for position in [20, intact.len() / 2, intact.len() - 1] {
+        let mut damaged = intact.clone();
+        damaged[position] ^= 1;
+        fs::write(&path, damaged)?;
+        desk.fails(9, &name, &restore).await?;
+        desk.exits(5, "db show broken").await?;
+    }
+    fs::write(&path, intact)?;
+
+    let newest = files(folder, ".json")?.pop().context("the last marker")?;
+    let marker = fs::read(&newest)?;
+    fs::remove_file(&newest)?;
+    desk.fails(6, "--accept-older", &restore).await?;
+    let older = desk.json(&format!("backup verify {FROM} --database sales --accept-older")).await?;
+    ensure!(older["files"] == 2, "{older}");
+    Ok(fs::write(&newest, marker)?)
+}
+
+async fn a_task_stops_with_its_author(desk: &Desk) -> Result<()> {
+    desk.run("--context-file dora.zip task take-over sales nightly").await?;
+    let disabled = desk.exits(0, "cert disable dora --yes").await?;
+    ensure!(disabled.stderr.contains("blocked: sales/nightly"), "{disabled:?}");
+    let before = points(desk, "sales").await?.len();
+    desk.run("task disable sales nightly").await?;
+    desk.run("task enable sales nightly").await?;
+    desk.fails(6, "is blocked", "backup now sales --schedule nightly").await?;
+    let seen = desk.json("--context-file rita.zip task show sales nightly").await?;
+    ensure!(seen["reason"] == "CERTIFICATE_DISABLED" && seen["destination"].is_null(), "{seen}");
+    ensure!(points(desk, "sales").await?.len() == before, "a blocked task wrote a backup");
+    desk.run("cert enable dora").await?;
+    eventually("the requested backup is written", START_LIMIT, async || {
+        ensure!(points(desk, "sales").await?.len() > before, "it is not");
+        Ok(())
+    })
+    .await
+}
+
+async fn admin_access_reaches_no_path_and_destroys_no_backup(desk: &Desk) -> Result<()> {
+    let dora = "--context-file dora.zip backup";
+    for path in ["..", "/etc", "nightly/.."] {
+        desk.fails(
+            2,
+            "FOLDER_UNKNOWN",
+            &format!("{dora} now sales --to folder:{path} --key-file backup.key"),
+        )
+        .await?;
+    }
+    desk.exits(4, &format!("{dora} list --from folder:nightly")).await?;
+    desk.follow(Block::Once, &[]).await?;
+    let before = points(desk, "sales").await?.len();
+    desk.run(&format!("{dora} schedule sales --name nightly --keep-chains 1")).await?;
+    let full = format!("{dora} now sales --schedule nightly --full");
+    desk.run(&full).await?;
+    ensure!(points(desk, "sales").await?.len() == before + 1, "retention ignored the policy");
+    desk.run("cert policy set --backup-keep-days-min 0").await?;
+    desk.run(&full).await?;
+    desk.run(&format!("{dora} unschedule sales --name nightly --yes")).await?;
+    let left = points(desk, "sales").await?;
+    ensure!(left.len() == 2, "the single backup and the newest chain must remain: {left:?}");
+    Ok(())
+}
+
+async fn a_schedule_for_all_databases_covers_new_ones(desk: &Desk) -> Result<()> {
+    desk.run(&format!("backup schedule --all-databases --name all --to folder:nightly {SCHEDULE}"))
+        .await?;
+    desk.run_all("db create later --nodes n2\nbackup now later --schedule all").await?;
+    ensure!(points(desk, "later").await?.len() == 1);
+    desk.exits(4, "--context-file dora.zip backup now sales --schedule all").await?;
+    desk.exits(4, "--context-file dora.zip task disable '*' all").await?;
+    // Only n2 has the database, so the first node sends the command there.
+    desk.run("backup now later --to folder:nightly --key-file backup.key").await?;
+    desk.run_all("backup unschedule --all-databases --name all --yes\ndb delete later --yes").await
+}
+
+async fn buckets_hold_backups_unless_the_login_is_wrong(desk: &Desk) -> Result<()> {
+    desk.run(r#"doc put sales b '{"step":"offsite"}'"#).await?;
+    let s3s = Server::s3s().await?;
+    fs::write(desk.0.join("s3.pem"), &s3s.ca)?;
+    fs::write(desk.0.join("s3.secret"), "wrong")?;
+    let put = allow(desk, &s3s, "--ca s3.pem").await?;
+    let revision = desk.json(&put).await?["revision"].clone();
+    desk.run(&format!("backup schedule sales --name offsite --to connstr:offsite {SCHEDULE}"))
+        .await?;
+    eventually("the task fails", START_LIMIT, async || {
+        // Each request starts the next attempt without its delay.
+        desk.fails(8, "The backup is failed", "backup now sales --schedule offsite").await
+    })
+    .await?;
+    let task = desk.json("task show sales offsite").await?;
+    ensure!(task["reason"] == "DESTINATION_REFUSED" && task["errors"][0]["count"] == 3, "{task}");
+    ensure!(files(&s3s.files().context("its folder")?, "")?.is_empty());
+    desk.fails(6, "USED_BY_TASKS", "connstr delete sales offsite --yes").await?;
+
+    fs::write(desk.0.join("s3.secret"), &s3s.secret)?;
+    let revision = desk.json(&format!("{put} --revision {revision}")).await?["revision"].clone();
+    follow_guide_for(desk, &s3s, "--ca s3.pem").await?;
+
+    let python = std::env::var_os("ROOKERY_PYTHON").context("`./dev test` sets ROOKERY_PYTHON")?;
+    let moto = Server::moto(Path::new(&python)).await?;
+    fs::write(desk.0.join("s3.secret"), &moto.secret)?;
+    desk.run(&format!("{} --revision {revision}", allow(desk, &moto, "--plaintext").await?))
+        .await?;
+    follow_guide_for(desk, &moto, "--plaintext").await?;
+    desk.run("backup unschedule sales --name offsite --yes").await.map(drop)
+}
+
+/// Allows a server, and returns the command that stores its connection string.
+async fn allow(desk: &Desk, server: &Server, trust: &str) -> Result<String> {
+    let Server { address, access_key_id: user, .. } = server;
+    desk.run(&format!("cluster outbound allow {address} --internal --plaintext")).await?;
+    Ok(format!(
+        "connstr put sales offsite --s3 {address}/{BUCKET}/rookery {trust} --user {user} --secret-file s3.secret --purpose backup"
+    ))
+}
+
+async fn follow_guide_for(desk: &Desk, server: &Server, trust: &str) -> Result<()> {
+    desk.follow(Block::BackUpToS3, &NO_RUNS).await?;
+    let address = server.address.to_string();
+    let real =
+        [("s3.example:443", &*address), ("KEY_ID", &server.access_key_id), ("--ca s3.pem", trust)];
+    desk.follow(Block::RestoreFromS3, &real).await?;
+    ensure!(desk.run("doc get sales3 b").await?.contains("offsite"));
+    let strings = desk.json("connstr list sales3").await?;
+    ensure!(strings[0]["secret_set"] == false, "{strings}");
+    desk.run("db delete sales3 --yes").await.map(drop)
+}
+
+async fn another_node_completes_the_backup_of_a_killed_runner(
+    cluster: &mut Cluster,
+    desk: &Desk,
+    folder: &Path,
+) -> Result<()> {
+    cluster.expect_in_logs("FAILPOINTS is set");
+    let before = files(folder, ".rkb")?.len();
+    let runner = &mut cluster.nodes[2];
+    runner.stop().await?;
+    runner
+        .environment
+        .push(("FAILPOINTS".to_owned(), "backup-marker-before=return(kill)".to_owned()));
+    runner.start()?;
+    cluster.ready().await?;
+    let schedule =
+        "backup schedule sales --name pinned --to folder:nightly --node n3 --failover 3s";
+    desk.run(&format!("{schedule} --only-there {SCHEDULE}")).await?;
+    desk.run("backup now sales --schedule pinned --no-wait").await?;
+    cluster.nodes[2].wait_exit(START_LIMIT).await?;
+    ensure!(files(folder, ".rkb")?.len() == before + 1, "the runner left no file");
+    let waiting = task_when(desk, |task| task["reason"] == "NO_RUNNER").await?;
+    ensure!(waiting["last_backup"].is_null(), "{waiting}");
+    desk.run(schedule).await?;
+    let done = task_when(desk, |task| !task["last_backup"].is_null()).await?;
+    ensure!(done["runner"] != "n3", "{done}");
+    ensure!(files(folder, ".rkb")?.len() == before + 1, "the file of the killed runner remains");
+    desk.run(&format!("backup verify {FROM} --database sales")).await?;
+    ensure!(desk.run("cluster observer log").await?.contains("task sales/pinned"));
+    cluster.nodes[2].environment.retain(|(name, _)| name != "FAILPOINTS");
+    cluster.nodes[2].start()?;
+    cluster.ready().await
+}
+
+async fn task_when(desk: &Desk, condition: impl Fn(&Value) -> bool) -> Result<Value> {
+    eventually("the task changes", START_LIMIT, async || {
+        let output = shell(&desk.0, "rookery task show sales pinned -o json").await?;
+        let task = serde_json::from_str(&output.stdout).context(output.stderr)?;
+        ensure!(condition(&task), "{task}");
+        Ok(task)
+    })
+    .await
+}
+
+/// Returns the restore points of a database, oldest first.
+async fn points(desk: &Desk, database: &str) -> Result<Vec<Value>> {
+    let listed = desk.json(&format!("backup list {FROM}")).await?;
+    let all = listed.as_array().context("a list")?.iter();
+    Ok(all.filter(|point| point["database"] == database).cloned().collect())
+}
+
+/// Returns the files below a folder whose names have this ending, in order.
+fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
+    let all = super::recovery::files(folder)?.into_keys();
+    Ok(all.filter(|path| path.to_string_lossy().ends_with(ending)).collect())
+}
