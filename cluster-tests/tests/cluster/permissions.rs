@@ -4,6 +4,7 @@
 //! contains the expected rule, and the observed decisions must match it. The golden file is meant for
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
 
+mod backups;
 mod cluster_settings;
 mod conflicts;
 mod connections;
@@ -133,6 +134,7 @@ fn rows() -> Vec<Row> {
     }
     conflicts::add_rows(&mut add);
     connections::add_rows(&mut add);
+    backups::add_rows(&mut add);
     for method in exchange::METHODS {
         add(exchange::SERVICE, method, "sales", Operator);
         add(exchange::SERVICE, method, "missing", Operator);
@@ -298,6 +300,9 @@ async fn message(row: &Row, admin: &Caller, etags: &BTreeMap<&str, String>) -> R
         return Ok(message);
     }
     if let Some(message) = connections::message(method, row.variant) {
+        return Ok(message);
+    }
+    if let Some(message) = backups::message(method, row.variant) {
         return Ok(message);
     }
     if let Some(message) = conflicts::message(method, row.variant) {

@@ -30,7 +30,7 @@ use rookery_state::{
     storage::StateHash,
 };
 
-use crate::{Cluster, Registry};
+use crate::{Cluster, Registry, SERVER_WIDE};
 use cluster_command::Command as C;
 pub use seeds::seeds;
 
@@ -321,6 +321,8 @@ fn judge(command: &Command, applied: &Applied, before: StateView<'_>, after: Sta
                     cluster.command,
                     Some(C::PutConnectionString(_) | C::DeleteConnectionString(_))
                 )
+                || matches!(cluster.command, Some(C::PutTask(_) | C::DeleteTask(_)))
+                || matches!(&cluster.command, Some(C::RunTask(run)) if !run.server_wide)
                 || matches!(&cluster.command, Some(C::SetClientConfiguration(set)) if set.database_id != 0);
             assert!(own, "a User did {:?}", kind(cluster));
         }
@@ -329,6 +331,12 @@ fn judge(command: &Command, applied: &Applied, before: StateView<'_>, after: Sta
         }
         Some(Clearance::ClusterAdmin | Clearance::ClusterNode) => {}
     }
+    assert!(
+        matches!(clearance, Some(Clearance::ClusterAdmin | Clearance::ClusterNode))
+            || was.tasks_of(SERVER_WIDE).eq(is.tasks_of(SERVER_WIDE)),
+        "{:?} changed a server-wide task without the clearance",
+        kind(cluster)
+    );
     let by_force = matches!(cluster.command, Some(C::Owner(_)));
     assert!(by_force || !was.has_cluster_admin(at) || is.has_cluster_admin(at), "locked out");
 }

@@ -11,8 +11,10 @@ mod observer;
 mod outbound;
 mod own_node;
 mod recovery;
+mod restores;
 mod second_factor;
 mod server_certificates;
+mod tasks;
 mod trust;
 mod versions;
 

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
     authenticator,
-    caller::{put_request, request_id},
+    caller::{Caller, put_request, reason, request_id},
     cluster::Cluster,
     identity::Identity,
     markers,
@@ -13,11 +13,21 @@ use cluster_tests::{
 };
 use prost::Message as _;
 use rookery_proto::{
+    backup::v1::{
+        BackupSource, ListRestorePointsRequest, S3Source,
+        backup_service_client::BackupServiceClient, backup_source,
+    },
     document::v1::QueryDocumentsRequest,
     monitoring::v1::{TrafficCall, WatchTrafficRequest},
     security::v1::{
         Clearance, ConfirmRequest, EnrolRequest, GenerateCertificateRequest,
         second_factor_service_client::SecondFactorServiceClient,
+    },
+    task::v1::{
+        BackupDestination, BackupSchedule, ConnectionTarget, Purpose, PutBackupScheduleRequest,
+        PutConnectionStringRequest, S3Target, TlsSettings, backup_destination,
+        connection_string_service_client::ConnectionStringServiceClient, connection_target::Kind,
+        task_service_client::TaskServiceClient, tls_settings::Trust,
     },
 };
 use serde_json::Value;
@@ -26,6 +36,9 @@ use tonic::{Code, Request};
 
 use super::{SOON, answered, level, run, set_level, traffic};
 
+/// A backup key has exactly 32 bytes.
+const BACKUP_KEY: &str = "backup-key-marker-3c5e81f0a94d27";
+const BUCKET_SECRET: &str = "bucket-marker-a61c09f4";
 const CONTENT: &str = "content-marker-7f3a9c1e";
 const DOCUMENT_ID: &str = "id-marker-51d08be2";
 const LITERAL: &str = "literal-marker-c94e17aa";
@@ -33,12 +46,15 @@ const PASSWORD: &str = "password-marker-0b6f42d9";
 const UNKNOWN_DATABASE: &str = "database-marker-e83a5c70";
 
 /// The calls of [`plant`]: node, certificate, RPC, database, code and reason.
-const CALLS: [&str; 5] = [
+const CALLS: [&str; 8] = [
     "n2 alice PutDocument sales OK ",
     "n2 alice QueryDocuments sales OK ",
     "n2 alice QueryDocuments sales INVALID_ARGUMENT INVALID_ARGUMENT",
     "n3 operator GenerateCertificate  OK ",
     "n3 operator GetDocument  NOT_FOUND NOT_FOUND",
+    "n3 operator PutConnectionString sales OK ",
+    "n3 operator PutBackupSchedule sales OK ",
+    "n3 operator ListRestorePoints  FAILED_PRECONDITION OUTBOUND_NOT_ALLOWED",
 ];
 
 pub(super) async fn planted_markers_appear_nowhere(
@@ -141,8 +157,73 @@ async fn plant(cluster: &Cluster, operator: &Identity, alice: &Identity) -> Resu
     };
     caller.security().generate_certificate(request).await?;
     ensure!(caller.get(UNKNOWN_DATABASE, DOCUMENT_ID).await.is_err());
-    let fixed = [CONTENT, DOCUMENT_ID, LITERAL, PASSWORD, UNKNOWN_DATABASE].map(str::to_owned);
-    Ok(fixed.into_iter().chain([secret, token]).collect())
+    plant_backup_secrets(&caller).await?;
+    let fixed =
+        [BACKUP_KEY, BUCKET_SECRET, CONTENT, DOCUMENT_ID, LITERAL, PASSWORD, UNKNOWN_DATABASE];
+    Ok(fixed.into_iter().map(str::to_owned).chain([secret, token]).collect())
+}
+
+/// Stores the secret of a bucket and a backup key, and sends both in a call that fails.
+async fn plant_backup_secrets(caller: &Caller) -> Result<()> {
+    let target = S3Target {
+        address: "s3.example:443".to_owned(),
+        bucket: "backups".to_owned(),
+        access_key_id: "KEY".to_owned(),
+        tls: Some(TlsSettings { trust: Some(Trust::PublicRoots(true)) }),
+        ..Default::default()
+    };
+    let request = PutConnectionStringRequest {
+        database: "sales".to_owned(),
+        name: "bucket".to_owned(),
+        purposes: vec![Purpose::Backup.into()],
+        target: Some(ConnectionTarget { kind: Some(Kind::S3(target.clone())) }),
+        secret: BUCKET_SECRET.to_owned(),
+        request_id: request_id(),
+        ..Default::default()
+    };
+    let mut strings = ConnectionStringServiceClient::new(caller.channel.clone());
+    eventually("the connection string is stored", SOON, async || {
+        Ok(strings.put_connection_string(request.clone()).await?)
+    })
+    .await?;
+
+    let place = Some(backup_destination::Place::ConnectionString("bucket".to_owned()));
+    let schedule = BackupSchedule {
+        full: "0 2 29 2 *".to_owned(), // A run would fail, and log a warning.
+        destination: Some(BackupDestination { place, ..Default::default() }),
+        keep_chains: 1,
+        ..Default::default()
+    };
+    let request = PutBackupScheduleRequest {
+        database: "sales".to_owned(),
+        name: "rare".to_owned(),
+        schedule: Some(schedule),
+        key: BACKUP_KEY.into(),
+        request_id: request_id(),
+        ..Default::default()
+    };
+    let mut tasks = TaskServiceClient::new(caller.channel.clone());
+    eventually("the schedule is stored", SOON, async || {
+        Ok(tasks.put_backup_schedule(request.clone()).await?)
+    })
+    .await?;
+
+    let s3 = S3Source { target: Some(target), secret: BUCKET_SECRET.to_owned() };
+    let request = ListRestorePointsRequest {
+        source: Some(BackupSource { place: Some(backup_source::Place::S3(s3)) }),
+        key: BACKUP_KEY.into(),
+        ..Default::default()
+    };
+    let mut backups = BackupServiceClient::new(caller.channel.clone());
+    eventually("the bucket is refused", SOON, async || {
+        let status = backups.list_restore_points(request.clone()).await.err();
+        ensure!(
+            status.as_ref().is_some_and(|it| reason(it) == "OUTBOUND_NOT_ALLOWED"),
+            "{status:?}"
+        );
+        Ok(())
+    })
+    .await
 }
 
 fn in_session<M>(message: M, token: &str) -> Result<Request<M>> {

@@ -128,6 +128,84 @@ pub fn seeds() -> Vec<Vec<u8>> {
         })),
         seed(&group_changes()),
         seed(&connections()),
+        seed(&tasks()),
+        seed(&restores()),
+    ]
+}
+
+fn task_definition() -> rookery_proto::log::v1::TaskDefinition {
+    use rookery_proto::{log::v1 as log, task::v1 as task};
+    let place = Some(task::backup_destination::Place::Folder("f".into()));
+    let backup = task::BackupSchedule {
+        full: "0 2 * * *".into(),
+        destination: Some(task::BackupDestination { place, connection_database: String::new() }),
+        keep_chains: 1,
+        ..task::BackupSchedule::default()
+    };
+    log::TaskDefinition { name: "t".into(), placement: None, backup: Some(backup) }
+}
+
+fn tasks() -> Vec<(u8, C)> {
+    use rookery_proto::{
+        log::v1::{self as log, report_task::Event},
+        task::v1::{TaskAction, TaskError},
+    };
+    let name = || "t".to_owned();
+    let sealed = vec![SealedFor { node_id: 1, sealed: vec![1; 90] }];
+    let grants = vec![GrantByName { access: 3, ..grant("sales") }];
+    let admin = EditCertificate { thumbprint: vec![5], set_grants: true, grants, ..<_>::default() };
+    let key = |byte: u8| {
+        let (sealed, key_id) = (vec![byte; 60], String::new());
+        Some(log::SealedBackupKey { cluster_secret_id: FIRST_REQUEST, sealed, key_id })
+    };
+    let put = |database_id| {
+        let definition = Some(task_definition());
+        C::PutTask(log::PutTask { database_id, definition, key: key(3), ..<_>::default() })
+    };
+    let instance = log::TaskInstance { database_id: 1, task_id: 1 };
+    let assign = log::AssignTasks { instances: vec![instance], silent_seconds: [(2, 9)].into() };
+    let report = |event| {
+        C::ReportTask(log::ReportTask { instance: Some(instance), epoch: 1, event: Some(event) })
+    };
+    let error = TaskError { reason: "DESTINATION_REFUSED".into(), ..TaskError::default() };
+    let run = log::RunTask { database_id: 1, name: name(), full: true, server_wide: false };
+    let reseal = log::ResealTask { database_id: 1, name: name(), old: key(3), new: key(4) };
+    let set =
+        log::SetTaskState { database_id: 1, name: name(), action: TaskAction::Disable.into() };
+    vec![
+        (0, C::PutClusterSecret(PutClusterSecret { replaces: 0, sealed })),
+        (0, C::DeclareFolders(log::DeclareFolders { node_id: 1, folders: vec!["f".into()] })),
+        (4, C::EditCertificate(admin)),
+        (5, put(1)),
+        (2, put(SERVER_WIDE)),
+        (1, C::AssignTasks(assign)),
+        (5, C::RunTask(run)),
+        (0, report(Event::Failed(error))),
+        (0, report(Event::Succeeded(log::TaskSucceeded::default()))),
+        (0, C::ResealTask(reseal)),
+        (4, C::SetTaskState(set)),
+        (5, C::DeleteTask(log::DeleteTask { database_id: 1, name: name() })),
+    ]
+}
+
+fn restores() -> Vec<(u8, C)> {
+    use rookery_proto::{log::v1 as log, operation::v1::OperationState};
+    let begin = |name: &str| {
+        let create = Some(CreateDatabase { name: name.to_owned(), ..<_>::default() });
+        let origin = Some(Default::default());
+        C::BeginRestore(log::BeginRestore { create, runner_id: 1, origin, ..<_>::default() })
+    };
+    let state = OperationState::Done.into();
+    let finish = log::ReportRestore {
+        id: FIRST_REQUEST,
+        progress: Some(log::OperationProgress { state, ..<_>::default() }),
+        settings: Some(log::RestoredSettings { tasks: vec![task_definition()], ..<_>::default() }),
+    };
+    vec![
+        (4, begin("copy")),
+        (0, C::ReportRestore(finish)),
+        (4, begin("other")),
+        (4, C::CancelRestore(log::CancelRestore { id: FIRST_REQUEST + 2 })),
     ]
 }
 

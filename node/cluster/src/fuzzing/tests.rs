@@ -18,12 +18,17 @@ fn seeds_cover_administrative_commands() {
     }
     println!("applied: {applied:?}\nrefused: {refused:?}");
     for kind in [
+        "AssignTasks",
+        "BeginRestore",
+        "CancelRestore",
         "ChangeDatabaseGroup",
         "ChangeOutboundRules",
         "CreateDatabase",
         "CreateJoinToken",
+        "DeclareFolders",
         "DeleteCertificate",
         "DeleteDatabase",
+        "DeleteTask",
         "DestroyDeletedDatabase",
         "EditCertificate",
         "EnrolSecondFactor",
@@ -34,14 +39,20 @@ fn seeds_cover_administrative_commands() {
         "PutCertificate",
         "PutClusterSecret",
         "PutConnectionString",
+        "PutTask",
         "RegisterSealingKey",
         "RemoveNode",
         "RemoveSecondFactor",
+        "ReportRestore",
+        "ReportTask",
+        "ResealTask",
         "RestoreDeletedDatabase",
+        "RunTask",
         "SetCertificateState",
         "SetClientConfiguration",
         "SetDatabaseLimit",
         "SetDatabaseState",
+        "SetTaskState",
     ] {
         assert!(applied.contains(kind), "no seed applies {kind}: {applied:?} {refused:?}");
     }
