@@ -19,6 +19,7 @@
 //! | [`watch`] | clients that record when writes succeed, which nodes serve requests, and their state hashes |
 //! | [`contract`] | checks the promises S5 and L1 to L3, based on these observations |
 //! | [`work`] | the workloads and their checkers, for the promises S1 to S4 |
+//! | [`backups`] | a workload that takes backups, restores them and checks the result |
 //! | [`report`] | results by kind of fault, and whether coverage is sufficient |
 //! | [`run`] | one run, from the first process to the report |
 //! | [`isolation`], [`hostile`] | a bystander beside a hostile tenant, on slow links and with long round trips |
@@ -29,6 +30,7 @@
 //! not the timing.
 
 pub mod arena;
+pub mod backups;
 pub mod clocks;
 pub mod contract;
 pub mod effects;

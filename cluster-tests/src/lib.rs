@@ -18,6 +18,7 @@
 //! | [`writes`] | builders for the writes of a batch |
 //! | [`indexes`] | calls that manage indexes and run queries |
 //! | [`queries`] | generated queries, compared with a reference evaluator and with PostgreSQL |
+//! | [`backup_schedule`] | a backup schedule in a folder that all nodes share |
 //! | [`s3`] | S3 servers with a bucket and a login |
 //! | [`contract`] | every RPC in the protobuf files, and calls with raw bytes |
 //! | [`workload`] | writers that record acknowledged writes and verify that none is lost |
@@ -40,6 +41,7 @@
 pub mod authenticator;
 #[cfg(feature = "faults")]
 pub mod authorization_history;
+pub mod backup_schedule;
 pub mod binary;
 #[cfg(feature = "browser")]
 pub mod browser;

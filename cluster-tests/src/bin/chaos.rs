@@ -62,7 +62,14 @@ fn main() -> ExitCode {
     };
     let has_scenarios = arguments.faults.is_empty();
     let kinds = if arguments.faults.is_empty() { Kind::ALL.to_vec() } else { arguments.faults };
-    let plan = Plan { seed, length, kinds, patience: 1, tell: |line| println!("{line}") };
+    let plan = Plan {
+        seed,
+        length,
+        kinds,
+        has_backups: true,
+        patience: 1,
+        tell: |line| println!("{line}"),
+    };
     let began = Instant::now();
     match execute(check(Some(&plan).filter(|_| !arguments.isolation), has_scenarios)) {
         Ok(end) => {

@@ -11,6 +11,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
     arena::{Arena, MEMBERS},
+    backups::Unfinished,
     contract::{self, Violation},
     effects::is_every_kind,
     fault::{Kind, actions},
@@ -56,6 +57,8 @@ pub struct Plan {
     pub length: Length,
     /// Kinds of fault to inject.
     pub kinds: Vec<Kind>,
+    /// Whether backups are taken and restored during the faults.
+    pub has_backups: bool,
     /// Multiplier for the time limits on write outages (L1) and recovery (L2). With 1, the promised limits apply. On
     /// shared machines, use a higher value and rely on the measured times in the report instead.
     pub patience: u32,
@@ -83,13 +86,14 @@ pub async fn run(plan: &Plan) -> Result<Report> {
     let mut arena = Arena::start().await.context("starting the cluster")?;
     arena.cluster.expect_in_logs(EXPECTED_IN_LOGS);
     let (kinds, not_run) = possible(plan, &arena);
-    let pace = match plan.length {
-        Length::Once => Pace::BRIEF,
-        Length::For(_) => Pace::FULL,
+    let (pace, unfinished) = match plan.length {
+        Length::Once => (Pace::BRIEF, Unfinished::Cancel),
+        Length::For(_) => (Pace::FULL, Unfinished::Await),
     };
     let watch = Watch::start(&arena, pace.watch_slowdown).await?;
     let clocks_jump = kinds.iter().any(|kind| kind.sets_clocks());
-    let work = Work::start(&arena, plan.seed, pace, clocks_jump).await?;
+    let backups = plan.has_backups.then_some(unfinished);
+    let work = Work::start(&arena, plan.seed, pace, clocks_jump, backups).await?;
     let mut run = Run {
         plan,
         began: Instant::now(),
@@ -379,7 +383,14 @@ mod tests {
     fn full_run_requires_more_coverage_than_a_short_or_partial_run() {
         let quarter = Duration::from_mins(15);
         let of = |length, kinds: &[Kind]| {
-            let plan = Plan { seed: 1, length, kinds: kinds.to_vec(), patience: 1, tell: |_| {} };
+            let plan = Plan {
+                seed: 1,
+                length,
+                kinds: kinds.to_vec(),
+                has_backups: true,
+                patience: 1,
+                tell: |_| {},
+            };
             let Gate { totals, operations_each, changes_each } = gate(&plan, quarter);
             (totals.documents, totals.refusals, operations_each, changes_each)
         };

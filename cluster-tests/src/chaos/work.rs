@@ -1,4 +1,4 @@
-//! The workloads and their checkers: documents (S1, S2, S4), authorization decisions (S3) and the change feed.
+//! The workloads and their checkers: documents (S1, S2, S4), authorization decisions (S3), the change feed and backups.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 
 use super::{
     arena::{Arena, DATABASE, MEMBERS},
+    backups::{Backups, Unfinished},
     report::Totals,
 };
 use crate::{
@@ -64,6 +65,7 @@ pub struct Work {
     load: Load,
     features: features::Load,
     administrators: Administrators,
+    backups: Option<Backups>,
     /// Number of writes with an unknown outcome that were resolved between faults.
     resolved: usize,
 }
@@ -83,11 +85,23 @@ pub struct Verdict {
 
 impl Work {
     /// Starts the workloads. If the run changes clocks (`clocks_jump`), they use no certificates that expire,
-    /// because expiry depends on the wall clock.
+    /// because expiry depends on the wall clock. Without `backups`, no backups are taken.
     ///
     /// # Errors
     /// The cluster refuses the workloads' setup requests.
-    pub async fn start(arena: &Arena, seed: u64, pace: Pace, clocks_jump: bool) -> Result<Self> {
+    pub async fn start(
+        arena: &Arena,
+        seed: u64,
+        pace: Pace,
+        clocks_jump: bool,
+        backups: Option<Unfinished>,
+    ) -> Result<Self> {
+        let backups = match backups {
+            Some(unfinished) => {
+                Some(Backups::start(arena, unfinished).await.context("the backups")?)
+            }
+            None => None,
+        };
         let recorder = Arc::new(Recorder::default());
         let nodes = Arc::new(Nodes::new(arena.admins()?));
         let doors = arena.cluster.nodes[..MEMBERS].iter().map(Door::of).collect();
@@ -108,7 +122,7 @@ impl Work {
         };
         let load = Load::start(&nodes, &recorder, plan, seed);
         let features = features::Load::start(&nodes, DATABASE, Some(pace.features), seed);
-        Ok(Self { recorder, nodes, load, features, administrators, resolved: 0 })
+        Ok(Self { recorder, nodes, load, features, administrators, backups, resolved: 0 })
     }
 
     /// Returns the progress so far.
@@ -132,13 +146,18 @@ impl Work {
     /// # Errors
     /// The final reads fail.
     pub async fn finish(self, arena: &Arena) -> Result<Verdict> {
-        let Self { recorder, nodes, load, features, administrators, mut resolved } = self;
+        let Self { recorder, nodes, load, features, administrators, backups, mut resolved } = self;
         let decisions = administrators.finish().await.context("the administrators")?;
         let answers = load.finish().await.context("the document clients")?;
         let mut verdict = Verdict::default();
         match features.finish().await {
             Ok(report) => verdict.coverage.push(format!("features: {report}")),
             Err(error) => verdict.violations.push(("features", format!("{error:#}"))),
+        }
+        if let Some(backups) = backups {
+            let (coverage, violations) = backups.finish().await.context("the backups")?;
+            verdict.coverage.push(coverage);
+            verdict.violations.extend(violations.into_iter().map(|what| ("backups", what)));
         }
         resolved += settle(&nodes, &arena.admins()?, &recorder, &answers).await?;
         let history = recorder.finish();

@@ -6,7 +6,7 @@
 //! docs/testing.md), because the machine may be busy.
 //!
 //! It has three shards, which run at the same time (`.config/nextest.toml`). Each has its own cluster and network, and
-//! injects a third of the kinds. `CHAOS_SEED` overrides the seed.
+//! injects a third of the kinds. One of them also takes and restores backups. `CHAOS_SEED` overrides the seed.
 
 use std::time::{Duration, Instant};
 
@@ -67,8 +67,15 @@ async fn check_shard(shard: usize) -> Result<()> {
         Err(_) => SEED,
     };
     eprintln!("CHAOS_SEED={seed}");
-    let plan =
-        Plan { seed, length: Length::Once, kinds, patience: 3, tell: |line| eprintln!("{line}") };
+    let has_backups = shard == shard_of(Kind::KillLeader);
+    let plan = Plan {
+        seed,
+        length: Length::Once,
+        kinds,
+        has_backups,
+        patience: 3,
+        tell: |line| eprintln!("{line}"),
+    };
     let report = run(&plan).await?;
     for (kind, why) in &report.not_run {
         not_run(&kind.name(), why);
