@@ -16,6 +16,7 @@
 //! | [`browser`] | headless Chromium with a client certificate, and the same pages over plain HTTPS |
 //! | [`caller`] | a gRPC client for one node and one identity, and the authorization decision that a status implies |
 //! | [`writes`] | builders for the writes of a batch |
+//! | [`orders`] | generated documents for benchmarks |
 //! | [`indexes`] | calls that manage indexes and run queries |
 //! | [`queries`] | generated queries, compared with a reference evaluator and with PostgreSQL |
 //! | [`backup_schedule`] | a backup schedule in a folder that all nodes share |
@@ -68,6 +69,7 @@ pub mod machine;
 pub mod markers;
 pub mod net;
 pub mod node;
+pub mod orders;
 pub mod pages;
 pub mod ports;
 pub mod probes;

@@ -63,6 +63,15 @@ pub fn missing_program(programs: &[&str]) -> Option<String> {
     programs.iter().find(absent).map(|program| format!("there is no program {program}"))
 }
 
+/// Returns a memory size from the status of a running process, such as `VmRSS` (resident) or `VmHWM` (its peak).
+#[must_use]
+pub fn memory_mib(pid: u32, field: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let (_, rest) = status.split_once(&format!("{field}:"))?;
+    let kib: u64 = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kib / 1024)
+}
+
 /// Runs a program that must succeed.
 ///
 /// # Errors

@@ -12,7 +12,14 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use cluster_tests::{binary, caller::put_request, cluster::Cluster, queries::postgres::Postgres};
+use cluster_tests::{
+    binary,
+    caller::put_request,
+    cluster::Cluster,
+    machine::memory_mib,
+    orders::{Orders, id},
+    queries::postgres::Postgres,
+};
 use futures::future::try_join_all;
 use rookery_proto::document::v1::PutDocumentRequest;
 
@@ -175,31 +182,6 @@ async fn create(cluster: &mut Cluster, database: &str) -> Result<usize> {
     cluster.leader(database).await
 }
 
-/// Generates documents of about this size.
-#[derive(Clone, Copy)]
-struct Orders {
-    bytes: usize,
-}
-
-impl Orders {
-    fn json(self, at: usize) -> String {
-        let mixed = at.wrapping_mul(2_654_435_761);
-        let (customer, freight) = (mixed % 49_999, mixed % 997);
-        let note = format!("{mixed:016x}").repeat((self.bytes - 72) / 16);
-        format!(
-            r#"{{"Number":{at},"Customer":"customers/{customer}","Freight":{freight}.20,"Note":"{note}"}}"#
-        )
-    }
-
-    fn line(self, at: usize) -> String {
-        format!(r#"{{"id":"{}","collection":"Orders","document":{}}}"#, id(at), self.json(at))
-    }
-}
-
-fn id(at: usize) -> String {
-    format!("orders/{at:010}")
-}
-
 fn write_lines(path: &Path, lines: impl Iterator<Item = String>) -> Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     for line in lines {
@@ -262,7 +244,5 @@ async fn measure(mut command: tokio::process::Command) -> Result<Run> {
 
 /// Returns the peak resident memory of a running process.
 fn peak_mib(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let kib: u64 = status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse().ok()?;
-    Some(kib / 1024)
+    memory_mib(pid, "VmHWM")
 }

@@ -1,0 +1,209 @@
+//! Measures a full backup and a restore: their rates, their memory, and the effect of a backup on puts.
+#![allow(clippy::print_stdout)] // Prints its results.
+
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use cluster_tests::{
+    backup_schedule::{Schedule, pinned_clients, share_folder},
+    cluster::Cluster,
+    machine::memory_mib,
+    orders::{Orders, id},
+    writes::put_in,
+};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use rookery_client::Client;
+use rookery_proto::{
+    backup::v1::{ListRestoresRequest, StartRestoreRequest},
+    database::v1::{CreateDatabaseRequest, GetDatabaseStatisticsRequest},
+    document::v1::{OnExisting, Write},
+    operation::v1::OperationState,
+    task::v1::TaskPlacement,
+};
+use tokio::time::{interval, sleep, timeout};
+use uuid::Uuid;
+
+const NODES: usize = 3;
+const DATABASE: &str = "orders";
+const RESTORED: &str = "restored";
+const COLLECTION: &str = "Orders";
+const ORDERS: Orders = Orders { bytes: 700 };
+const BATCH_DOCUMENTS: usize = 1_000;
+/// How long puts are measured without a backup.
+const BASELINE_DURATION: Duration = Duration::from_secs(10);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(3_600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Measure backup and restore on a local three-node cluster
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Arguments {
+    /// Number of documents
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    documents: u32,
+    /// Rate of the puts whose latency is measured
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    puts_per_second: u32,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let Arguments { documents, puts_per_second } = Arguments::parse();
+    let count = documents as usize;
+    let (cluster, leader) = start_cluster().await?;
+    let (node, client) = (&cluster.nodes[leader], pinned_clients(&cluster)?.swap_remove(leader));
+    let pid = node.pid().context("the leader is not running")?;
+    let placement =
+        TaskPlacement { pinned_node: node.name.clone(), pin_strict: true, ..Default::default() };
+    let schedule = Schedule::create(&client, DATABASE, NODES, placement).await?;
+    println!("{count} documents of about {} bytes, which compress well.", ORDERS.bytes);
+    println!("Three nodes. The database's leader gets all calls, and runs backup and restore.");
+    println!("\n| step | seconds | documents/s | resident MiB before | peak | growth |");
+    println!("| --- | --- | --- | --- | --- | --- |");
+
+    measure("bulk insert", pid, count, bulk_insert(&client, count)).await?;
+    let back_up = || schedule.run(&client, true, BACKUP_TIMEOUT);
+    let backup = measure("full backup", pid, count, back_up()).await?;
+    ensure!(backup.documents == count as u64, "the backup has {} documents", backup.documents);
+
+    let puts = Puts { client: &client, count, per_second: puts_per_second };
+    let baseline = async {
+        sleep(BASELINE_DURATION).await;
+        anyhow::Ok(())
+    };
+    let without = puts.during(baseline).await?;
+    let during = puts.during(back_up()).await?;
+
+    let request = schedule.restore_request(&backup, RESTORED);
+    measure("restore", pid, count, restore(&client, request)).await?;
+    let request = GetDatabaseStatisticsRequest { name: RESTORED.to_owned(), ..Default::default() };
+    let restored = client.get_database_statistics(request).await?.documents;
+    ensure!(restored == count as u64, "the restored database has {restored} documents");
+
+    println!("\n| {puts_per_second} puts/s | puts | median, ms | p99, ms |");
+    println!("| --- | --- | --- | --- |");
+    for (name, times) in [("without a backup", &without), ("during a full backup", &during)] {
+        let (median, p99) = (percentile_ms(times, 50), percentile_ms(times, 99));
+        println!("| {name} | {} | {median:.1} | {p99:.1} |", times.len());
+    }
+    let ratio = percentile_ms(&during, 99) / percentile_ms(&without, 99);
+    println!("\np99 during a backup / p99 without: {ratio:.2}");
+    println!("The backup file has {:.1} MB.", backup.bytes as f64 / 1e6);
+    cluster.finish().await
+}
+
+/// Returns a cluster with the folder and the empty database, and the leader of that database.
+async fn start_cluster() -> Result<(Cluster, usize)> {
+    let mut cluster = Cluster::prepare(NODES, &[]).await?;
+    share_folder(&mut cluster)?;
+    for node in &mut cluster.nodes {
+        node.start()?;
+    }
+    cluster.ready().await?;
+    let name = DATABASE.to_owned();
+    let request = CreateDatabaseRequest { name, size_bytes_max: Some(0), ..Default::default() };
+    pinned_clients(&cluster)?[0].create_database(request).await?;
+    let leader = cluster.leader(DATABASE).await?;
+    Ok((cluster, leader))
+}
+
+/// Runs a step for `count` documents, samples the memory of the process `pid`, and prints a row.
+async fn measure<T>(
+    name: &str,
+    pid: u32,
+    count: usize,
+    step: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let resident = || memory_mib(pid, "VmRSS").context("the node has exited");
+    let (before, start) = (resident()?, Instant::now());
+    let (mut step, mut peak) = (pin!(step), before);
+    let result = loop {
+        let attempt = timeout(POLL_INTERVAL, &mut step).await;
+        peak = peak.max(resident()?);
+        if let Ok(result) = attempt {
+            break result.with_context(|| name.to_owned())?;
+        }
+    };
+    let seconds = start.elapsed().as_secs_f64();
+    let (rate, growth) = (count as f64 / seconds, peak - before);
+    println!("| {name} | {seconds:.1} | {rate:.0} | {before} | {peak} | {growth} |");
+    Ok(result)
+}
+
+async fn bulk_insert(client: &Client, count: usize) -> Result<()> {
+    let batches = (0..count).step_by(BATCH_DOCUMENTS).map(move |first| {
+        let numbers = first..count.min(first + BATCH_DOCUMENTS);
+        let writes: Vec<Write> =
+            numbers.map(|at| put_in(&id(at), COLLECTION, &ORDERS.json(at))).collect();
+        (first as u64 + 1, writes)
+    });
+    let batches = futures::stream::iter(batches);
+    let insert = client.bulk_insert(DATABASE, Uuid::new_v4(), OnExisting::Overwrite, batches);
+    let mut insert = insert.with_split_batches();
+    while let Some(response) = insert.next().await? {
+        ensure!(response.reason.is_empty(), "a batch was refused: {}", response.message);
+    }
+    Ok(())
+}
+
+async fn restore(client: &Client, request: StartRestoreRequest) -> Result<()> {
+    let mut restore = client.start_restore(request).await?.restore;
+    loop {
+        let operation = restore.and_then(|it| it.operation).context("the restore is not listed")?;
+        if operation.ended_unix_ms != 0 {
+            ensure!(operation.state() == OperationState::Done, "{operation:?}");
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+        let request = ListRestoresRequest { id: operation.id };
+        restore = client.list_restores(request).await?.restores.pop();
+    }
+}
+
+/// Overwrites random documents at a fixed rate, whether earlier puts have completed or not (open loop).
+struct Puts<'a> {
+    client: &'a Client,
+    count: usize,
+    per_second: u32,
+}
+
+impl Puts<'_> {
+    /// Returns the sorted latencies of the puts that start during `step`.
+    async fn during<T>(&self, step: impl Future<Output = Result<T>>) -> Result<Vec<Duration>> {
+        let mut ticks = interval(Duration::from_secs(1) / self.per_second);
+        let (mut step, mut times) = (pin!(step), Vec::new());
+        let mut running = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => running.push(self.put()),
+                Some(time) = running.next() => times.push(time),
+                result = &mut step => {
+                    result?;
+                    break;
+                }
+            }
+        }
+        while let Some(time) = running.next().await {
+            times.push(time);
+        }
+        let mut times = times.into_iter().collect::<Result<Vec<Duration>>>()?;
+        ensure!(!times.is_empty(), "no put was started; use more documents");
+        times.sort_unstable();
+        Ok(times)
+    }
+
+    async fn put(&self) -> Result<Duration> {
+        let at = rand::random_range(0..self.count);
+        let (json, start) = (ORDERS.json(at).into_bytes(), Instant::now());
+        self.client.put(DATABASE, &id(at), COLLECTION, json).await?;
+        Ok(start.elapsed())
+    }
+}
+
+fn percentile_ms(sorted: &[Duration], percent: usize) -> f64 {
+    sorted[(sorted.len() * percent).div_ceil(100) - 1].as_secs_f64() * 1e3
+}
