@@ -1,8 +1,7 @@
 //! A backup schedule that writes to a folder which all nodes share, and runs on request.
 
 use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt as _,
+    fs,
     time::{Duration, Instant},
 };
 
@@ -24,21 +23,8 @@ use crate::{
 };
 
 /// Name of the folder, and of the schedule.
-const NAME: &str = "shared";
+pub const NAME: &str = "shared";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Creates the folder, and configures it on all nodes for their next start.
-///
-/// # Errors
-/// The folder cannot be created.
-pub fn share_folder(cluster: &mut Cluster) -> Result<()> {
-    let path = cluster.folder().join("shared-backups");
-    DirBuilder::new().mode(0o700).create(&path)?;
-    for node in &mut cluster.nodes {
-        node.set(&format!("tasks.folders.{NAME}.path"), &path.display().to_string());
-    }
-    Ok(())
-}
 
 /// Returns an administrator client for each node. Each one calls only its node.
 ///

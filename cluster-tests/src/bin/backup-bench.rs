@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use cluster_tests::{
-    backup_schedule::{Schedule, pinned_clients, share_folder},
+    backup_schedule::{self, Schedule, pinned_clients},
     cluster::Cluster,
     machine::memory_mib,
     orders::{Orders, id},
@@ -99,7 +99,7 @@ async fn main() -> Result<()> {
 /// Returns a cluster with the folder and the empty database, and the leader of that database.
 async fn start_cluster() -> Result<(Cluster, usize)> {
     let mut cluster = Cluster::prepare(NODES, &[]).await?;
-    share_folder(&mut cluster)?;
+    cluster.share_folder(backup_schedule::NAME)?;
     for node in &mut cluster.nodes {
         node.start()?;
     }

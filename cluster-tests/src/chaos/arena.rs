@@ -22,7 +22,7 @@ use super::{
     fault::{Action, Cast, Group},
 };
 use crate::{
-    backup_schedule::share_folder,
+    backup_schedule,
     caller::{Caller, request_id},
     cluster::{Cluster, HEAL_LIMIT},
     fault_proxy::Toxiproxy,
@@ -113,7 +113,7 @@ impl Arena {
         let members: Vec<_> =
             (0..MEMBERS).map(|at| (format!("n{}", at + 1), addresses(&network, at))).collect();
         let mut cluster = Cluster::prepare_at(&members, settings).await?;
-        share_folder(&mut cluster)?;
+        cluster.share_folder(backup_schedule::NAME)?;
         let (clocks, no_clocks) = match Clocks::new(&cluster.folder().join("clocks")) {
             Ok(clocks) => (Some(clocks), None),
             Err(why) => (None, Some(format!("{why:#}"))),

@@ -53,6 +53,13 @@ impl<'a> OpenFile<'a> {
         let mut file = Self { path, manifest, content: BufReader::new(decoder), buffer };
         let manifest = file.next::<BackupManifest>()?.filter(is_valid);
         file.manifest = manifest.ok_or_else(|| damaged(&file.path, "its manifest is malformed"))?;
+        // Anyone with a key can write a manifest, but only into the folder of their own database.
+        let BackupManifest { cluster_id, database_id, .. } = &file.manifest;
+        if (cluster_id.as_str(), *database_id)
+            != (chain.location.cluster_id(), chain.location.database_id)
+        {
+            return Err(damaged(&file.path, "it belongs to another cluster or database"));
+        }
         Ok(file)
     }
 

@@ -2,6 +2,8 @@
 
 /// Maximum number of backups in a chain. A restore opens all of them before its call returns.
 pub const CHAIN_BACKUPS_MAX: u64 = 500;
+/// Maximum number of chains of a database in one place. Far more would make a listing fail, and with it every restore.
+pub const CHAINS_MAX: usize = 10_000;
 /// Maximum number of entries in one folder of a store.
 pub const LISTING_ENTRIES_MAX: usize = 100_000;
 /// Maximum size of a marker, in bytes.

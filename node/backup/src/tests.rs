@@ -88,6 +88,7 @@ impl Fixture {
             manifest: self.manifest(day),
             key: &self.key,
             owner,
+            has_own_limits: false,
             epoch: 1,
             chain: after.map(|it| ChainName::parse(&it.chain).unwrap()),
         }
@@ -303,6 +304,16 @@ fn backup_that_exceeds_the_limit_of_its_database_leaves_no_file() {
     let error = fixture.backup(2, Owner::Task(1), None).write(&fixture.repository(), &|_| ());
     assert_eq!(error.unwrap_err().reason, Reason::DestinationFull);
     assert_eq!(fixture.chain_days(), [1]);
+    let protected = Backup { has_own_limits: true, ..fixture.backup(3, Owner::Task(2), None) };
+    protected.write(&fixture.repository(), &|_| ()).unwrap();
+}
+
+#[test]
+fn backup_cannot_claim_another_cluster() {
+    let mut fixture = Fixture::new();
+    fixture.chain(&[1]);
+    std::fs::rename(fixture.root.path().join("c"), fixture.root.path().join("other")).unwrap();
+    assert_error(&fixture.restore(|_| ()), Reason::BackupDamaged, "another cluster");
 }
 
 /// Stops the work at a given step.

@@ -41,6 +41,8 @@ pub struct Backup<'a> {
     pub key: &'a BackupKey,
     /// Names a new chain.
     pub owner: Owner,
+    /// Whether only the owner's chains count against the limits. A database Admin then cannot displace them.
+    pub has_own_limits: bool,
     /// Distinguishes the files of writers that overlap.
     pub epoch: u64,
     /// The chain to continue if that is possible. `None`: a full backup.
@@ -75,6 +77,13 @@ impl Backup<'_> {
         let (chain, predecessor) = match self.continuation(repository)? {
             Some((chain, predecessor)) => (chain, Some(predecessor)),
             None => {
+                if self.counted_chains(repository)?.len() >= limits::CHAINS_MAX {
+                    let why = format!(
+                        "the database already has {} chains there; delete old ones",
+                        limits::CHAINS_MAX
+                    );
+                    return Err(refusal(Reason::DestinationFull, why));
+                }
                 let name = ChainName { unix_ms: self.manifest.unix_ms, owner: self.owner };
                 (Chain::new(self.location()?, name), None)
             }
@@ -132,8 +141,7 @@ impl Backup<'_> {
             Err(error) => return Err(error),
         };
         let index = last.manifest.index;
-        let is_earlier =
-            index <= self.manifest.index && last.manifest.cluster_id == self.manifest.cluster_id;
+        let is_earlier = index <= self.manifest.index;
         let can_continue =
             can_continue(&*self.read, self.space, index).map_err(|e| unreadable(&e))?;
         let predecessor = Predecessor { index, whole: last.into_predecessor() };
@@ -199,11 +207,17 @@ impl Backup<'_> {
         file.flush().map(|()| (whole, documents))
     }
 
+    /// Returns the chains that count against the limits of this backup.
+    fn counted_chains(&self, repository: &Repository<'_>) -> Result<Vec<ChainName>> {
+        let all = repository.chain_names(&self.location()?)?.into_iter();
+        Ok(all.filter(|name| !self.has_own_limits || name.owner == self.owner).collect())
+    }
+
     /// Returns how many bytes the database may still add to the store, and the error beyond that.
     fn limit(&self, repository: &Repository<'_>) -> Result<Option<(u64, Refusal)>> {
         let Some(max) = repository.store.database_bytes_max() else { return Ok(None) };
         let (location, mut left) = (self.location()?, max);
-        for name in repository.chain_names(&location)? {
+        for name in self.counted_chains(repository)? {
             let chain = repository.chain(&location, name)?;
             left = chain.files.values().fold(left, |left, bytes| left.saturating_sub(*bytes));
         }

@@ -131,6 +131,7 @@ impl Command for PutConnectionString {
     fn apply(&self, state: &mut ApplyContext<'_, '_>) -> Outcome {
         let old = state.registry.connection_string(DatabaseId(self.database_id), &self.name);
         test_revision(self.expected_revision, old.map(|it| it.revision))?;
+        let is_redirected = old.is_some_and(|old| old.target != self.target);
         let mut record = record_of(self);
         if self.sealed.is_empty() {
             let old = old.filter(|old| {
@@ -148,7 +149,7 @@ impl Command for PutConnectionString {
         }
         let tasks = state.tasks_to_redirect(self.database_id, &self.name)?;
         state.store_connection_string(record)?;
-        state.restart_tasks(tasks)?;
+        state.restart_tasks(tasks, is_redirected)?;
         Ok(done())
     }
 }

@@ -116,6 +116,17 @@ impl Command for DeleteDatabase {
             state.cancel_restore(found.restore_id)?;
             return Ok(cluster_outcome::Outcome::Database(DatabaseRecord::clone(&found)));
         }
+        let user = state
+            .registry
+            .tasks_of(crate::SERVER_WIDE)
+            .find(|task| task.connection_database_id == found.id);
+        if let Some(task) = user {
+            let why = format!(
+                "the task {} uses a connection string of this database; change that task first",
+                state.registry.task_label(task)
+            );
+            return Err(refusal(Reason::UsedByTasks, why).into());
+        }
         if self.keep_seconds != 0 {
             return state.keep_deleted(&found, self.keep_seconds);
         }

@@ -8,6 +8,7 @@ use rookery_base::names::{DatabaseId, DatabaseName, NodeId, Thumbprint};
 use rookery_proto::log::v1::{
     ClusterCommand, Refusal, SecondFactorRecord, cluster_command, cluster_outcome,
 };
+use rookery_proto::task::v1::TaskAction;
 
 use super::{Registry, done, second_factor, takes_rights_away};
 
@@ -98,7 +99,15 @@ pub fn revokes(registry: &Registry, author: Option<&Thumbprint>, command: &Clust
         }
         Some(C::DeleteDatabase(delete)) => database(&delete.name).is_some(),
         Some(C::DestroyDeletedDatabase(destroy)) => registry.kept_database(destroy.id).is_ok(),
-        Some(C::PutConnectionString(_)) => false,
+        Some(C::PutConnectionString(_) | C::PutTask(_)) => false,
+        Some(C::DeleteTask(delete)) => registry.task(delete.database_id, &delete.name).is_some(),
+        Some(C::SetTaskState(set)) => {
+            set.action() == TaskAction::Disable
+                && registry.task(set.database_id, &set.name).is_some_and(|it| !it.disabled)
+        }
+        Some(C::CancelRestore(cancel)) => {
+            registry.restore(cancel.id).is_some_and(|it| it.is_active())
+        }
         Some(C::DeleteConnectionString(delete)) => {
             registry.connection_string(DatabaseId(delete.database_id), &delete.name).is_some()
         }

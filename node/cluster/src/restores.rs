@@ -109,7 +109,8 @@ impl Command for ReportRestore {
     }
 
     fn revokes(&self, _: &Registry) -> bool {
-        false // No client could use the database yet.
+        // The database is deleted with the grants that were made meanwhile.
+        self.progress.as_ref().is_some_and(|it| has_ended(it) && it.state() != OperationState::Done)
     }
 
     fn trace(&self) -> Trace {
@@ -178,7 +179,10 @@ impl ApplyContext<'_, '_> {
         self.store_database(DatabaseRecord {
             enabled: true,
             restore_id: 0,
-            size_bytes_max: settings.size_bytes_max,
+            // An Operator may have set a limit during the restore.
+            size_bytes_max: Some(database.size_bytes_max)
+                .filter(|max| *max != 0)
+                .unwrap_or(settings.size_bytes_max),
             client_configuration: settings.client_configuration.map(renewed),
             revision,
             ..database.clone()

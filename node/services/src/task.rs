@@ -5,7 +5,7 @@ pub(crate) mod scheduler;
 
 use std::sync::Arc;
 
-use rookery_authz::{Access, DatabaseOperation, DatabasePermit, ServerOperation};
+use rookery_authz::{Access, Clearance, DatabaseOperation, DatabasePermit, ServerOperation};
 use rookery_backup::Schedule;
 use rookery_base::{
     cpu,
@@ -50,17 +50,26 @@ impl Service {
     ) -> Result<ListTasksResponse, Status> {
         let (context, database) = (&call.context, call.permit.database());
         let record = context.registry.database_by_id(database).ok_or_else(unexpected_outcome)?;
-        let is_admin =
-            context.registration().and_then(|it| it.access(database)) == Some(Access::Admin);
+        let caller = context.registration();
+        let is_admin = caller.and_then(|it| it.access(database)) == Some(Access::Admin);
+        let is_operator = caller.is_some_and(|it| it.clearance != Clearance::User);
         cpu::heavy_step().await;
         let tasks = context.registry.instances_of(record).map(|instance| {
-            let task = shown(&context.registry, &instance, context.at);
-            // Errors can contain hosts and names of files.
-            let Task { database, name, kind, state, reason, server_wide, .. } = task.clone();
-            if is_admin {
-                task
-            } else {
-                Task { database, name, kind, state, reason, server_wide, ..Task::default() }
+            let server_wide = instance.task.database_id == SERVER_WIDE;
+            if is_operator || (is_admin && !server_wide) {
+                return shown(&context.registry, &instance, context.at);
+            }
+            // Destinations and errors can contain hosts, and the names of files and of other databases.
+            let (state, cause) = instance.state(context.at);
+            Task {
+                database: record.name.clone(),
+                name: instance.task.name().to_owned(),
+                kind: TaskKind::Backup.into(),
+                state: state.into(),
+                reason: cause.reason,
+                server_wide,
+                last_backup: instance.status().last_backup.clone().filter(|_| is_admin),
+                ..Task::default()
             }
         });
         Ok(ListTasksResponse { tasks: tasks.collect() })
@@ -326,8 +335,10 @@ fn definition(registry: &Registry, task: &TaskRecord) -> Task {
 fn shown(registry: &Registry, instance: &Instance<'_>, now: Timestamp) -> Task {
     let (status, (state, cause)) = (instance.status(), instance.state(now));
     let mut next_runs = Vec::new();
-    if let Some(schedule) = schedule(instance.task)
-        .filter(|_| !instance.task.disabled && !instance.task.author.is_empty())
+    // The expressions of a restored task have never been checked.
+    if !instance.task.disabled
+        && !instance.task.author.is_empty()
+        && let Some(schedule) = schedule(instance.task)
     {
         next_runs.extend(next_run(&schedule, instance, now));
         let after = next_runs.first().map_or(now.0, |run| run.unix_ms.max(now.0));

@@ -260,12 +260,21 @@ impl ApplyContext<'_, '_> {
         Ok(tasks)
     }
 
-    /// Stops the running attempts of these tasks, and forgets their failed ones.
-    pub(crate) fn restart_tasks(&mut self, tasks: Vec<Arc<TaskRecord>>) -> Result<(), Error> {
-        let revision = self.entry.index;
-        tasks
-            .into_iter()
-            .try_for_each(|it| self.store_task(TaskRecord { revision, ..Arc::unwrap_or_clone(it) }))
+    /// Stops the running attempts of these tasks, and forgets their failed ones. A caller who has redirected them becomes
+    /// their author, so that revoking that caller stops them.
+    pub(crate) fn restart_tasks(
+        &mut self,
+        tasks: Vec<Arc<TaskRecord>>,
+        is_redirected: bool,
+    ) -> Result<(), Stop> {
+        for task in tasks {
+            let mut task = TaskRecord { revision: self.entry.index, ..Arc::unwrap_or_clone(task) };
+            if is_redirected && !task.author.is_empty() {
+                task.author = self.registry.primary(&self.actor()?.thumbprint).as_bytes().to_vec();
+            }
+            self.store_task(task)?;
+        }
+        Ok(())
     }
 
     fn next_task_id(&mut self) -> Result<u64, Error> {

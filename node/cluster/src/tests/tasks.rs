@@ -471,7 +471,13 @@ fn connection_string_cannot_redirect_a_task_that_the_caller_may_not_define() {
             replica.no(Cert(author), remove.clone(), "USED_BY_TASKS", "");
         }
     }
+    let delete =
+        rookery_proto::log::v1::DeleteDatabase { name: "sales".into(), ..Default::default() };
+    replica.no(Cert("op"), C::DeleteDatabase(delete), "USED_BY_TASKS", "");
+    let author = |replica: &Replica| replica.registry.all_tasks().next().unwrap().author.clone();
+    let before = author(&replica);
     replica.ok(Cert("root2"), redirect);
+    assert_ne!(author(&replica), before, "whoever redirects a task becomes its author");
     replica.ok(Cert("root"), delete_task(SERVER_WIDE));
     replica.ok(Cert("bob"), remove);
 }

@@ -172,7 +172,7 @@ impl Fixture {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
-        close_revoked_connections(&edge, &site.config, &stop);
+        close_revoked_connections(&services, &site.config, &stop);
         let network = middleware::from_fn_with_state(faults.clone(), lose_response);
         let router = rookery_services::of_clients(&services).layer(network);
         let tcp = listener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
@@ -276,11 +276,12 @@ pub(super) fn deadline() -> Instant {
 }
 
 /// Starts the only background job that the tests depend on. The others would change the registry.
-fn close_revoked_connections(edge: &Arc<Edge>, config: &Config, stop: &CancellationToken) {
+fn close_revoked_connections(services: &Arc<Services>, config: &Config, stop: &CancellationToken) {
     let job = background::JOBS.iter().find(|job| job.name == "revoked connections").unwrap();
     let background = Background {
-        consensus: edge.consensus.clone(),
-        edge: edge.clone(),
+        services: services.clone(),
+        consensus: services.edge.consensus.clone(),
+        edge: services.edge.clone(),
         advertise: config.advertise.clone(),
         last_used_interval: Duration::MAX,
         well_known_admins: Vec::new(),

@@ -47,6 +47,15 @@ pub(super) async fn start(
     let find =
         |registry: &Registry| registry.restores().find(|it| it.request_id == id_text).cloned();
     if let Some(earlier) = find(&context.registry) {
+        let name = create.as_ref().map(|it| &it.name);
+        let is_same = match name {
+            Some(name) => earlier.database_id != 0 && (name.is_empty() || *name == earlier.name),
+            None => earlier.database_id == 0,
+        };
+        if !is_same {
+            let why = "this request ID was used for another restore or verification; use a new one";
+            return Err(convert::refusal(refusal_at(Reason::RequestIdReused, "request_id", why)));
+        }
         return Ok(shown(&earlier));
     }
     if let Some(create) = create.as_ref().filter(|it| !it.name.is_empty()) {

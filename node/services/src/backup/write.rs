@@ -136,6 +136,7 @@ impl Job {
                 manifest,
                 key: &key,
                 owner,
+                has_own_limits: matches!(right, TaskRight::Server(_)),
                 epoch,
                 chain,
             };

@@ -1,10 +1,6 @@
 //! Runs the tasks that are assigned to this node, and reports their results.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use rookery_backup::{ChainName, Owner, Schedule};
 use rookery_base::names::{DatabaseId, Thumbprint, Timestamp};
@@ -58,10 +54,13 @@ pub(crate) async fn run_regularly(node: Arc<Background>, stop: CancellationToken
 #[derive(Default)]
 struct Runner {
     attempts: JoinSet<()>,
-    running: HashMap<(u64, u64), tokio::task::Id>,
-    /// When each instance is due, with the revision and the last success from which that was computed.
-    due: HashMap<(u64, u64), ((u64, i64), Option<i64>)>,
+    running: BTreeMap<(u64, u64), tokio::task::Id>,
+    /// When each instance is due.
+    due: BTreeMap<(u64, u64), (Basis, Option<i64>)>,
 }
+
+/// The revision of a task and the time of its last success, from which its next run was computed.
+type Basis = (u64, i64);
 
 impl Runner {
     async fn start_due(&mut self, services: &Arc<Services>) {
