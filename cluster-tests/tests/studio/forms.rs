@@ -500,6 +500,18 @@ pub(crate) const FORMS: &[Form] = &[
     ),
     form("verify the audit log", "/studio/audit/verify", Server("verify-audit"), Plain(&[])),
     form("export the audit log", "/studio/audit/export", Server("export-audit"), Plain(&[])),
+    form(
+        "set a log level",
+        "/studio/logs/levels",
+        Server("configure-admin-logs"),
+        Plain(&[("level", "default"), ("duration", "10m")]),
+    ),
+    form(
+        "download the debug package",
+        "/studio/logs/package",
+        Server("cluster-debug-package"),
+        Plain(&[]),
+    ),
     form("purge", "/studio/certificates/purge", Server("purge-certificates"), Plain(&[])),
 ];
 

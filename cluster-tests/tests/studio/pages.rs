@@ -595,6 +595,30 @@ pub(crate) const PAGES: &[Page] = &[
             ("Clear", Nothing),
         ],
     ),
+    page(
+        "logs",
+        "/studio/logs?text=starting+database+group",
+        Server("watch-admin-logs"),
+        &[("Apply", Nothing), ("Clear", Nothing)],
+    ),
+    page(
+        "logs-levels",
+        "/studio/logs/levels",
+        Server("watch-admin-logs"),
+        &[("Set level", Server("configure-admin-logs"))],
+    ),
+    page(
+        "logs-package",
+        "/studio/logs/package",
+        Nothing,
+        &[("Download", Server("cluster-debug-package"))],
+    ),
+    page(
+        "traffic",
+        "/studio/traffic?rpc=PutDocument",
+        Server("watch-traffic"),
+        &[("Apply", Nothing), ("Clear", Nothing)],
+    ),
 ];
 
 /// Downloads and streams, with the permissions that they need. They are not pages, but they also provide access to
@@ -616,6 +640,8 @@ pub(crate) const FILES: &[(&str, Needs)] = &[
     ("/studio/query/fields?db=sales&collection=orders", Database("sales", "list-documents")),
     ("/studio/certificates/server/live", Server("view-server-certificate-replacement")),
     ("/studio/audit/live", Server("view-audit")),
+    ("/studio/logs/live", Server("watch-admin-logs")),
+    ("/studio/traffic/live", Server("watch-traffic")),
 ];
 
 /// Returns a function that replaces the placeholders in a path with thumbprints, an etag and IDs.

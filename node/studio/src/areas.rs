@@ -20,7 +20,7 @@ pub(crate) struct Area {
 }
 
 /// All areas. The overview must be first: its prefix matches every page, and [`of`] searches from the end.
-const AREAS: [Area; 8] = [
+const AREAS: &[Area] = &[
     Area {
         begins: HOME,
         label: "studio",
@@ -37,6 +37,8 @@ const AREAS: [Area; 8] = [
     Area { begins: "/studio/index", label: "studio/indexes", routes: indexes::routes },
     Area { begins: "/studio/cluster", label: "studio/cluster", routes: cluster::routes },
     Area { begins: "/studio/audit", label: "studio/audit", routes: audit::routes },
+    Area { begins: "/studio/logs", label: "studio/logs", routes: crate::logs::routes },
+    Area { begins: "/studio/traffic", label: "studio/traffic", routes: crate::traffic::routes },
 ];
 
 /// Returns the routes of all areas.

@@ -19,7 +19,11 @@ use rookery_proto::{
     },
     exchange::v1::exchange_service_client::ExchangeServiceClient,
     index::v1::index_service_client::IndexServiceClient,
-    monitoring::v1::monitoring_service_client::MonitoringServiceClient,
+    monitoring::v1::{
+        debug_service_client::DebugServiceClient, log_service_client::LogServiceClient,
+        monitoring_service_client::MonitoringServiceClient,
+        traffic_service_client::TrafficServiceClient,
+    },
     operation::v1::operation_service_client::OperationServiceClient,
     security::v1::{
         second_factor_service_client::SecondFactorServiceClient,
@@ -141,6 +145,12 @@ clients! {
     cluster: ClusterServiceClient;
     /// Returns the client for connections, rates and latencies.
     monitoring: MonitoringServiceClient;
+    /// Returns the client for log events and levels.
+    logs: LogServiceClient;
+    /// Returns the client for the calls that the nodes serve.
+    traffic: TrafficServiceClient;
+    /// Returns the client for the debug package.
+    debug: DebugServiceClient;
     /// Returns the client for the audit log.
     audit: AuditServiceClient;
 }

@@ -23,6 +23,7 @@
 //! | [`invisible_characters`] | document text, with invisible characters made visible |
 //! | [`rights`] | the user's permissions on the server or on one database |
 //! | [`schema`] | collections and fields, as suggestions |
+//! | [`feed`] | the live table of the Logs and Traffic pages |
 //! | [`form_body`] | forms with a size limit |
 //! | [`upload`], [`download`], [`slots`] | streamed files, and limits on concurrent transfers |
 //! | [`areas`] | the routes and their metrics labels |
@@ -49,6 +50,7 @@ mod cookie;
 mod databases;
 mod documents;
 mod download;
+mod feed;
 mod form;
 mod form_body;
 mod guard;
@@ -57,6 +59,7 @@ mod indexes;
 mod invisible_characters;
 pub mod limits;
 mod log_in;
+mod logs;
 mod members;
 mod membership;
 mod menu;
@@ -71,6 +74,7 @@ mod second_factor;
 mod selection;
 mod slots;
 mod time_fields;
+mod traffic;
 mod upload;
 mod visible;
 mod visit;

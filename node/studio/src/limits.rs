@@ -32,6 +32,12 @@ pub const STUDIO_DIFF_CHARS_MAX: usize = 100_000;
 pub const STUDIO_SWITCHER_DATABASES_MAX: u32 = 20;
 /// Maximum number of databases that the search of the switcher shows.
 pub const STUDIO_FOUND_DATABASES_MAX: usize = 200;
+/// Maximum number of log events or calls on a page, and in one live update. The script keeps the same number of rows.
+pub const STUDIO_LIVE_ROWS_MAX: usize = 500;
+/// Number of log events of each node that the Logs page starts with.
+pub const STUDIO_LOG_EVENTS_PER_NODE: u32 = 100;
+/// Maximum number of certificates that are compared with the name in a traffic filter.
+pub const STUDIO_NAMED_CERTIFICATES_MAX: u32 = 1_000;
 
 /// Number of rows on a page of query results.
 pub const STUDIO_QUERY_PAGE_ROWS: u32 = 25;

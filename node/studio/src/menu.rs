@@ -47,6 +47,8 @@ static CLUSTER: &[Entry] = &[
     entry("Nodes", "/studio/cluster", "", &["/studio/cluster/"]),
     entry("Certificates", "/studio/certificates", "list-certificates", &["/studio/certificate"]),
     entry("Audit", "/studio/audit", "view-audit", &["/studio/audit/"]),
+    entry("Logs", "/studio/logs", "watch-admin-logs", &["/studio/logs/"]),
+    entry("Traffic", "/studio/traffic", "watch-traffic", &["/studio/traffic/"]),
 ];
 
 impl Entry {

@@ -97,6 +97,8 @@ notices! {
     IndexReset "Index “{}” reset.";
     IndexDeleted "Index “{}” deleted.";
     IndexUnchanged "Nothing was changed, because the action no longer applies. The current state is shown below.";
+    LogLevelSet "Log level changed.";
+    LogLevelUnconfirmed "The change was sent, but these nodes did not confirm it: {}.";
     NodePromoted "Node “{}” promoted. It becomes a voter when it has caught up.";
     NodeDemoted "Node “{}” demoted to learner.";
     LeaderChanged "Node “{}” is now the leader.";

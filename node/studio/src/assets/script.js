@@ -35,8 +35,7 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-// Prepends new audit records until paused, keeping at most 500 rows. There are no gaps: each stream begins after the last record
-// that is shown.
+// Prepends new rows until paused, keeping at most 500. Each stream begins after the last row that is shown.
 const live = document.querySelector("#live[data-live]");
 if (live) {
   const told = document.querySelector("#live-told");
@@ -74,6 +73,7 @@ if (live) {
   };
   live.hidden = false;
   live.addEventListener("click", () => (source ? stop("Paused") : follow()));
+  if ("start" in live.dataset) follow();
 }
 
 // Shows progress updates from the server, and reloads the page when the stream ends.
