@@ -512,6 +512,61 @@ pub(crate) const FORMS: &[Form] = &[
         Server("cluster-debug-package"),
         Plain(&[]),
     ),
+    form(
+        "suspend the observer",
+        "/studio/observer/suspend",
+        Server("suspend-observer"),
+        Plain(&[]),
+    ),
+    form("resume the observer", "/studio/observer/resume", Server("resume-observer"), Plain(&[])),
+    form(
+        "force an election",
+        "/studio/observer/elections",
+        Server("force-election"),
+        ByRight { may: &[("group", "missing")], may_not: &[("group", "cluster")] },
+    ),
+    form(
+        "set the election timeout",
+        "/studio/observer/election-timeout",
+        Server("set-election-timeout"),
+        Plain(&[("min_ms", "0"), ("max_ms", "0")]),
+    ),
+    form(
+        "add an outbound rule",
+        "/studio/settings/outbound",
+        Server("set-security-policy"),
+        Plain(&[("destination", "{new}.example.com:443")]),
+    ),
+    form(
+        "remove an outbound rule",
+        "/studio/settings/outbound/remove",
+        Server("set-security-policy"),
+        Plain(&[("destination", "logs.example.com:443")]),
+    ),
+    form(
+        "set the minimum backup retention",
+        "/studio/settings/backup-retention",
+        Server("set-security-policy"),
+        Plain(&[("days", "6")]),
+    ),
+    form(
+        "activate a support contract",
+        "/studio/settings/licence",
+        Server("activate-licence"),
+        Plain(&[("holder", "{new}"), ("valid_until", "2099-12-31")]),
+    ),
+    form(
+        "remove the support contract",
+        "/studio/settings/licence/remove",
+        Server("activate-licence"),
+        Plain(&[]),
+    ),
+    form(
+        "set the licence limits",
+        "/studio/settings/limits",
+        Server("set-licence-limits"),
+        Plain(&[("databases", "0"), ("tasks", "0")]),
+    ),
     form("purge", "/studio/certificates/purge", Server("purge-certificates"), Plain(&[])),
 ];
 

@@ -12,6 +12,7 @@
 //! | `queries` | the query editor, paging, export and indexes, with and without JavaScript |
 //! | `databases` | attachments, import and export, operations, subscriptions, node changes, delete and restore |
 //! | `live` | live updates: audit records, certificate replacement progress, sessions, nodes that change roles |
+//! | `operators` | live logs and traffic, the observer, outbound rules |
 //! | `screens` | screenshots, contrast, labels, keyboard, layout and console messages of every page |
 //! | `bad_input` | markup, huge values, other sites, forged fields, outdated versions |
 //! | `figures` | response time with 100 and 100,000 certificates, size of a first visit |
@@ -26,6 +27,7 @@ mod forms;
 mod journey;
 mod live;
 mod navigation;
+mod operators;
 mod pages;
 mod queries;
 mod screens;

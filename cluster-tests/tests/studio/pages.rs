@@ -619,6 +619,34 @@ pub(crate) const PAGES: &[Page] = &[
         Server("watch-traffic"),
         &[("Apply", Nothing), ("Clear", Nothing)],
     ),
+    page(
+        "observer",
+        "/studio/observer",
+        Server("view-observer-decisions"),
+        &[("Suspend", Server("suspend-observer"))],
+    ),
+    page(
+        "observer-elections",
+        "/studio/observer/elections",
+        Server("view-cluster-status"),
+        &[
+            ("Force election", Server("force-election")),
+            ("Save timeout", Server("set-election-timeout")),
+        ],
+    ),
+    page(
+        "settings",
+        "/studio/settings",
+        Nothing,
+        &[
+            ("Remove", Server("set-security-policy")),
+            ("Add rule", Server("set-security-policy")),
+            ("Save minimum", Server("set-security-policy")),
+            ("Activate contract", Server("activate-licence")),
+            ("Remove contract", Server("activate-licence")),
+            ("Save limits", Server("set-licence-limits")),
+        ],
+    ),
 ];
 
 /// Downloads and streams, with the permissions that they need. They are not pages, but they also provide access to

@@ -74,7 +74,8 @@ impl World {
     }
 
     /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation and
-    /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`.
+    /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`, an outbound rule and a support
+    /// contract.
     pub(crate) async fn with_history(self) -> Result<Self> {
         let mut site = self.site("cluster-admin")?;
         let mut post = async |path: &str, fields: &[(&str, &str)]| {
@@ -87,6 +88,9 @@ impl World {
         post("/studio/database/revisions", &rule).await?;
         let lifetime = [("collection", "sessions"), ("duration", "30m")];
         post("/studio/database/expiration", &lifetime).await?;
+        post("/studio/settings/outbound", &[("destination", "logs.example.com:443")]).await?;
+        let contract = [("holder", "Heron & Sons"), ("valid_until", "2099-12-31")];
+        post("/studio/settings/licence", &contract).await?;
         let counter = [("id", "orders/1"), ("name", "views"), ("amount", "42")];
         post("/studio/document/counters", &counter).await?;
         for (user, count) in [("read-write", "4"), ("cluster-admin", "5")] {

@@ -39,6 +39,8 @@ const AREAS: &[Area] = &[
     Area { begins: "/studio/audit", label: "studio/audit", routes: audit::routes },
     Area { begins: "/studio/logs", label: "studio/logs", routes: crate::logs::routes },
     Area { begins: "/studio/traffic", label: "studio/traffic", routes: crate::traffic::routes },
+    Area { begins: "/studio/observer", label: "studio/observer", routes: crate::observer::routes },
+    Area { begins: "/studio/settings", label: "studio/settings", routes: crate::settings::routes },
 ];
 
 /// Returns the routes of all areas.

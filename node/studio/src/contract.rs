@@ -9,7 +9,11 @@ use axum::{Router, routing::future::RouteFuture};
 use http::{Extensions, HeaderMap, HeaderValue};
 use rookery_proto::{
     audit::v1::audit_service_client::AuditServiceClient,
-    cluster::v1::cluster_service_client::ClusterServiceClient,
+    cluster::v1::{
+        cluster_service_client::ClusterServiceClient,
+        observer_service_client::ObserverServiceClient,
+    },
+    config::v1::licence_service_client::LicenceServiceClient,
     database::v1::database_service_client::DatabaseServiceClient,
     document::v1::{
         attachment_service_client::AttachmentServiceClient,
@@ -143,6 +147,10 @@ clients! {
     indexes: IndexServiceClient;
     /// Returns the client for nodes and groups.
     cluster: ClusterServiceClient;
+    /// Returns the client for the observer.
+    observer: ObserverServiceClient;
+    /// Returns the client for the support contract and the limits.
+    licence: LicenceServiceClient;
     /// Returns the client for connections, rates and latencies.
     monitoring: MonitoringServiceClient;
     /// Returns the client for log events and levels.

@@ -14,7 +14,7 @@
 //! | [`visible`] | the escaper for every `{{ … }}`: reveals characters that are hidden or change the text direction |
 //! | [`log_in`], [`second_factor`] | sessions for certificates with a second factor; creating and removing one |
 //! | [`answer`], [`outcome`] | pages and errors as HTTP responses; what a page says if a request failed |
-//! | [`confirm`], [`notice`] | the confirmation page before a change, and the notice after it |
+//! | [`confirm`], [`prompt`], [`notice`] | the confirmation page before a change, and the notice after it |
 //! | [`cookie`] | host-only cookies: the session, the notice and the selected database |
 //! | [`assets`] | stylesheet, scripts and icon, embedded in the binary |
 //! | [`words`] | formatting of dates, names and numbers |
@@ -64,14 +64,17 @@ mod members;
 mod membership;
 mod menu;
 mod notice;
+mod observer;
 mod outcome;
 mod overview;
+mod prompt;
 mod query;
 mod refusal_page;
 mod rights;
 mod schema;
 mod second_factor;
 mod selection;
+mod settings;
 mod slots;
 mod time_fields;
 mod traffic;

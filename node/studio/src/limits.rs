@@ -38,6 +38,8 @@ pub const STUDIO_LIVE_ROWS_MAX: usize = 500;
 pub const STUDIO_LOG_EVENTS_PER_NODE: u32 = 100;
 /// Maximum number of certificates that are compared with the name in a traffic filter.
 pub const STUDIO_NAMED_CERTIFICATES_MAX: u32 = 1_000;
+/// Number of observer decisions on a page.
+pub const STUDIO_DECISION_ROWS: u32 = 100;
 
 /// Number of rows on a page of query results.
 pub const STUDIO_QUERY_PAGE_ROWS: u32 = 25;

@@ -49,6 +49,8 @@ static CLUSTER: &[Entry] = &[
     entry("Audit", "/studio/audit", "view-audit", &["/studio/audit/"]),
     entry("Logs", "/studio/logs", "watch-admin-logs", &["/studio/logs/"]),
     entry("Traffic", "/studio/traffic", "watch-traffic", &["/studio/traffic/"]),
+    entry("Observer", "/studio/observer", "view-observer-decisions", &["/studio/observer/"]),
+    entry("Settings", "/studio/settings", "", &["/studio/settings/"]),
 ];
 
 impl Entry {

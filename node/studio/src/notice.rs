@@ -99,6 +99,15 @@ notices! {
     IndexUnchanged "Nothing was changed, because the action no longer applies. The current state is shown below.";
     LogLevelSet "Log level changed.";
     LogLevelUnconfirmed "The change was sent, but these nodes did not confirm it: {}.";
+    ObserverSuspended "Observer suspended.";
+    ObserverResumed "Observer resumed.";
+    ElectionTimeoutSaved "Election timeout saved. Restart the nodes, one at a time, to apply it.";
+    OutboundRuleSaved "Outbound rule for “{}” saved.";
+    OutboundRuleRemoved "Outbound rule for “{}” removed.";
+    BackupRetentionSaved "Backups are now kept for at least {}.";
+    ContractSaved "Support contract activated.";
+    ContractRemoved "Support contract removed.";
+    LimitsSaved "Limits saved.";
     NodePromoted "Node “{}” promoted. It becomes a voter when it has caught up.";
     NodeDemoted "Node “{}” demoted to learner.";
     LeaderChanged "Node “{}” is now the leader.";
