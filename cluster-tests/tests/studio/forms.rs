@@ -323,6 +323,24 @@ pub(crate) const FORMS: &[Form] = &[
         Database("sales", "manage-subscription"),
         Plain(&[("db", "sales"), ("name", "billing"), ("action", "Disable")]),
     ),
+    form(
+        "save a connection string",
+        "/studio/database/connection-string",
+        Database("sales", "put-connection-string"),
+        OtherFile(&[("db", "sales"), ("name", "{new}")]),
+    ),
+    form(
+        "test a connection string",
+        "/studio/database/connection-string/test",
+        Server("test-connection"),
+        Plain(&[("db", "sales"), ("name", "missing")]),
+    ),
+    form(
+        "delete a connection string",
+        "/studio/database/connection-string/delete",
+        Database("sales", "delete-connection-string"),
+        Plain(&[("db", "sales"), ("name", "missing")]),
+    ),
     form("import", "/studio/database/import?db=sales", Server("import-database"), OtherFile(&[])),
     form(
         "export",

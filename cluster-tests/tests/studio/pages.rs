@@ -347,6 +347,35 @@ pub(crate) const PAGES: &[Page] = &[
         &[("Delete this subscription", Database("sales", "manage-subscription")), CANCEL],
     ),
     page(
+        "connection-strings",
+        "/studio/database/connection-strings?db=sales",
+        Database("sales", "view-connection-strings"),
+        &[
+            ("New connection string", Database("sales", "put-connection-string")),
+            ("Test vault", Server("test-connection")),
+            ("Edit vault", Database("sales", "put-connection-string")),
+            ("Delete vault", Database("sales", "delete-connection-string")),
+        ],
+    ),
+    page(
+        "connection-string-create",
+        "/studio/database/connection-string?db=sales",
+        Nothing,
+        &[("Save", Database("sales", "put-connection-string")), CANCEL],
+    ),
+    page(
+        "connection-string-edit",
+        "/studio/database/connection-string?db=sales&name=vault",
+        Database("sales", "view-connection-strings"),
+        &[("Save", Database("sales", "put-connection-string")), CANCEL],
+    ),
+    page(
+        "connection-string-delete",
+        "/studio/database/connection-string/delete?db=sales&name=vault",
+        Database("sales", "view-connection-strings"),
+        &[("Delete this connection string", Database("sales", "delete-connection-string")), CANCEL],
+    ),
+    page(
         "database-storage",
         "/studio/database/storage?db=sales",
         Database("sales", "view-statistics"),

@@ -76,6 +76,8 @@ impl World {
     /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation and
     /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`, an outbound rule and a support
     /// contract.
+    /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation, a
+    /// connection string and the deleted `orders/9` to `sales`. Also adds the deleted database `archive`.
     pub(crate) async fn with_history(self) -> Result<Self> {
         let mut site = self.site("cluster-admin")?;
         let mut post = async |path: &str, fields: &[(&str, &str)]| {
@@ -109,6 +111,7 @@ impl World {
         self.cluster.admin(0)?.create_database("archive", 3).await?;
         let deletion = [("db", "archive"), ("typed", "archive"), ("keep_days", "7")];
         assert_eq!(site.post("/studio/database/delete", &deletion).await?.status, 303);
+        add_connection_string(&mut site).await?;
         self.run_failing_patch(&mut site).await?;
         eventually("the index is ready", HEAL_LIMIT, async || {
             let page = site.get("/studio/indexes?db=sales").await?.text();
@@ -236,6 +239,30 @@ impl World {
         })
         .await
     }
+}
+
+/// Adds the connection string `vault` to `sales`, and checks that no page shows its secret.
+async fn add_connection_string(site: &mut Site) -> Result<()> {
+    const PATH: &str = "/studio/database/connection-string";
+    const SECRET: &str = "write-only-secret";
+    let fields = [
+        ("db", "sales"),
+        ("name", "vault"),
+        ("backup", "true"),
+        ("address", "s3.example.com:443"),
+        ("bucket", "sales-backups"),
+        ("access_key_id", "EXAMPLEKEY"),
+        ("secret", SECRET),
+        ("trust", "public"),
+    ];
+    let saved = site.post_file(PATH, b"", &fields).await?;
+    anyhow::ensure!(saved.status == 303, "{}", saved.text());
+    let duplicate = site.post_file(PATH, b"", &fields).await?;
+    let editor = site.get(&format!("{PATH}?db=sales&name=vault")).await?;
+    for page in [duplicate.text(), editor.text()] {
+        anyhow::ensure!(page.contains("sales-backups") && !page.contains(SECRET), "{page}");
+    }
+    Ok(())
 }
 
 /// Makes the first node the leader. The cluster page has no transfer button for the current leader, so the leader must

@@ -35,6 +35,7 @@ use rookery_proto::{
         server_certificate_service_client::ServerCertificateServiceClient,
         trust_service_client::TrustServiceClient,
     },
+    task::v1::connection_string_service_client::ConnectionStringServiceClient,
 };
 use tower::Service;
 
@@ -143,6 +144,8 @@ clients! {
     operations: OperationServiceClient;
     /// Returns the client for import and export.
     exchange: ExchangeServiceClient;
+    /// Returns the client for connection strings.
+    connection_strings: ConnectionStringServiceClient;
     /// Returns the client for indexes.
     indexes: IndexServiceClient;
     /// Returns the client for nodes and groups.

@@ -12,6 +12,7 @@
 //! | [`group`] | its nodes, replica count and preferred leader |
 //! | [`operations`] | progress and cancellation of long-running work |
 //! | [`subscriptions`] | subscriptions and their workers |
+//! | [`connection_strings`] | addresses and logins of S3 buckets |
 //! | [`exchange`] | import and export |
 //! | [`storage`] | storage statistics, compaction, sample data |
 //! | [`settings`] | revisions, expiration, tombstone retention |
@@ -21,6 +22,7 @@
 
 pub(crate) mod access;
 pub(crate) mod change;
+pub(crate) mod connection_strings;
 pub(crate) mod create;
 mod deleted;
 mod exchange;
@@ -90,6 +92,7 @@ pub(crate) fn routes() -> Router<Contract> {
         .route("/studio/database/storage", get(storage::page))
         .route("/studio/database/compact", post(storage::compact))
         .route("/studio/database/sample-data", post(storage::sample_data))
+        .merge(connection_strings::routes())
         .merge(settings::routes())
 }
 

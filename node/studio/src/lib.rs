@@ -25,6 +25,7 @@
 //! | [`schema`] | collections and fields, as suggestions |
 //! | [`feed`] | the live table of the Logs and Traffic pages |
 //! | [`form_body`] | forms with a size limit |
+//! | [`fields`] | the text fields of long forms |
 //! | [`upload`], [`download`], [`slots`] | streamed files, and limits on concurrent transfers |
 //! | [`areas`] | the routes and their metrics labels |
 //! | [`menu`], [`selection`] | the entries of the menu; the selected database |
@@ -51,6 +52,7 @@ mod databases;
 mod documents;
 mod download;
 mod feed;
+mod fields;
 mod form;
 mod form_body;
 mod guard;

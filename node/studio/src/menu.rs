@@ -34,6 +34,7 @@ static DATABASE: &[Entry] = &[
     entry("Subscriptions", "/studio/database/subscriptions", "consume-subscription", &["/studio/database/subscription"]),
     entry("Operations", "/studio/database/operations", "view-operations", &["/studio/database/operation"]),
     entry("Import and export", "/studio/database/import", "view-database", &["/studio/database/export"]),
+    entry("Connection strings", "/studio/database/connection-strings", "view-connection-strings", &["/studio/database/connection-string"]),
     entry("Storage", "/studio/database/storage", "view-statistics", &["/studio/database/compact"]),
     entry("Nodes", "/studio/database/nodes", "view-database-record", &["/studio/database/nodes/"]),
     entry("Settings", "/studio/database/revisions", "configure-revisions", &["/studio/database/expiration", "/studio/database/change-feed"]),

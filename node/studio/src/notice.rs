@@ -77,6 +77,9 @@ notices! {
     SubscriptionEnabled "Subscription “{}” enabled.";
     SubscriptionDisabled "Subscription “{}” disabled.";
     SubscriptionDeleted "Subscription “{}” deleted.";
+    ConnectionStringSaved "Connection string “{}” saved.";
+    ConnectionStringDeleted "Connection string “{}” deleted.";
+    ConnectionTested "This node connected and logged in with “{}”.";
     AccessSaved "Access for “{}” saved.";
     DocumentSaved "Document “{}” saved.";
     DocumentDeleted "Document “{}” deleted.";

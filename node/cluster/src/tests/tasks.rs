@@ -474,7 +474,7 @@ fn connection_string_cannot_redirect_a_task_that_the_caller_may_not_define() {
     let delete =
         rookery_proto::log::v1::DeleteDatabase { name: "sales".into(), ..Default::default() };
     replica.no(Cert("op"), C::DeleteDatabase(delete), "USED_BY_TASKS", "");
-    let author = |replica: &Replica| replica.registry.all_tasks().next().unwrap().author.clone();
+    let author = |replica: &Replica| replica.registry().all_tasks().next().unwrap().author.clone();
     let before = author(&replica);
     replica.ok(Cert("root2"), redirect);
     assert_ne!(author(&replica), before, "whoever redirects a task becomes its author");
