@@ -11,6 +11,7 @@
 //! | `editor` | the document editor, its notice about changes by others, and restoring, with and without JavaScript |
 //! | `queries` | the query editor, paging, export and indexes, with and without JavaScript |
 //! | `databases` | attachments, import and export, operations, subscriptions, node changes, delete and restore |
+//! | `backups` | a schedule is created and run, and its backup is verified and restored |
 //! | `live` | live updates: audit records, certificate replacement progress, sessions, nodes that change roles |
 //! | `operators` | live logs and traffic, the observer, outbound rules |
 //! | `screens` | screenshots, contrast, labels, keyboard, layout and console messages of every page |
@@ -19,6 +20,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
+mod backups;
 mod bad_input;
 mod databases;
 mod editor;

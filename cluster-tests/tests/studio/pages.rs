@@ -47,6 +47,8 @@ const USER: (&str, Needs) = ("(user)", Nothing);
 const OPERATOR: (&str, Needs) = ("(operator)", Nothing);
 const ADMIN: (&str, Needs) = ("(cluster-admin)", Server("generate-admin-certificate"));
 const DOCUMENTS: (&str, Needs) = ("Documents", Nothing);
+const CONFIGURE_BACKUP: Needs = Database("sales", "configure-backup");
+const SERVER_WIDE: Needs = Server("configure-server-wide-tasks");
 const CANCEL: (&str, Needs) = ("Cancel", Nothing);
 
 /// Every page that is opened with GET.
@@ -345,6 +347,108 @@ pub(crate) const PAGES: &[Page] = &[
         "/studio/database/subscription?db=sales&action=Delete&name=billing",
         Database("sales", "consume-subscription"),
         &[("Delete this subscription", Database("sales", "manage-subscription")), CANCEL],
+    ),
+    page(
+        "backups",
+        "/studio/database/backups?db=sales",
+        Database("sales", "list-tasks"),
+        &[
+            ("New schedule", CONFIGURE_BACKUP),
+            ("Back up now nightly", Database("sales", "back-up")),
+            ("Edit nightly", CONFIGURE_BACKUP),
+            ("Delete nightly", CONFIGURE_BACKUP),
+            ("Back up now global", SERVER_WIDE),
+            ("Edit global", SERVER_WIDE),
+            ("Delete global", SERVER_WIDE),
+        ],
+    ),
+    page(
+        "schedule-create",
+        "/studio/database/backups/schedule?db=sales",
+        Nothing,
+        &[("Save", CONFIGURE_BACKUP), CANCEL],
+    ),
+    page(
+        "schedule-edit",
+        "/studio/database/backups/schedule?db=sales&name=nightly",
+        Database("sales", "list-tasks"),
+        &[("Save", CONFIGURE_BACKUP), CANCEL],
+    ),
+    page(
+        "schedule-run",
+        "/studio/database/tasks/action?db=sales&action=Run&name=nightly",
+        Nothing,
+        &[("Run this task", Database("sales", "back-up")), CANCEL],
+    ),
+    page(
+        "schedule-delete",
+        "/studio/database/tasks/action?db=sales&action=Delete&name=nightly",
+        Nothing,
+        &[("Delete this task", CONFIGURE_BACKUP), CANCEL],
+    ),
+    page(
+        "tasks",
+        "/studio/database/tasks?db=sales",
+        Database("sales", "list-tasks"),
+        &[("Disable nightly", Server("set-task-state")), ("Disable global", SERVER_WIDE)],
+    ),
+    page(
+        "task-disable",
+        "/studio/database/tasks/action?db=sales&action=Disable&name=nightly",
+        Nothing,
+        &[("Disable this task", Server("set-task-state")), CANCEL],
+    ),
+    page(
+        "cluster-tasks",
+        "/studio/tasks",
+        Server("list-cluster-tasks"),
+        &[("Disable nightly", Server("set-task-state")), ("Disable global", SERVER_WIDE)],
+    ),
+    page(
+        "cluster-task-disable",
+        "/studio/tasks/action?action=Disable&name=global",
+        Nothing,
+        &[("Disable this task", SERVER_WIDE), CANCEL],
+    ),
+    page(
+        "cluster-backups",
+        "/studio/backups",
+        Server("list-cluster-tasks"),
+        &[
+            ("New schedule", SERVER_WIDE),
+            ("Edit global", SERVER_WIDE),
+            ("Delete global", SERVER_WIDE),
+        ],
+    ),
+    page(
+        "cluster-schedule-edit",
+        "/studio/backups/schedule?db=sales&name=global",
+        Server("list-cluster-tasks"),
+        &[("Save", SERVER_WIDE), CANCEL],
+    ),
+    page(
+        "restores",
+        "/studio/backups/restore",
+        Server("list-restore-points"),
+        &[("List backups", Nothing)],
+    ),
+    page(
+        "restore-points",
+        "/studio/backups/restore/points?folder=nas",
+        Server("list-restore-points"),
+        &[],
+    ),
+    page(
+        "restore-start",
+        "/studio/backups/restore/start?folder=nas&database_id=1",
+        Nothing,
+        &[("Start restore", Server("restore-database")), CANCEL],
+    ),
+    page(
+        "restore-cancel",
+        "/studio/backups/restore/cancel?id=1",
+        Nothing,
+        &[("Cancel this restore", Server("restore-database")), ("Back", Nothing)],
     ),
     page(
         "connection-strings",

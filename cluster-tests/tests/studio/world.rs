@@ -22,6 +22,8 @@ use rookery_proto::{
     },
 };
 
+use crate::backups::cluster_with_folder;
+
 /// All users, from least to most privileged. Forms submitted by privileged users may change what others see, so
 /// privileged users come last.
 pub(crate) const PEOPLE: [&str; 11] = [
@@ -51,7 +53,7 @@ impl World {
     /// Starts three nodes with two databases: `sales`, to which three Users have access, and `other`, to which no User
     /// has access.
     pub(crate) async fn start() -> Result<Self> {
-        let mut cluster = Cluster::start(3).await?;
+        let mut cluster = cluster_with_folder(3).await?;
         let admin = cluster.admin(0)?;
         first_node_leads(&mut cluster).await?;
         for database in ["sales", "other"] {
@@ -77,7 +79,8 @@ impl World {
     /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`, an outbound rule and a support
     /// contract.
     /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation, a
-    /// connection string and the deleted `orders/9` to `sales`. Also adds the deleted database `archive`.
+    /// connection string, a backup schedule and the deleted `orders/9` to `sales`. Also adds a server-wide schedule and
+    /// the deleted database `archive`.
     pub(crate) async fn with_history(self) -> Result<Self> {
         let mut site = self.site("cluster-admin")?;
         let mut post = async |path: &str, fields: &[(&str, &str)]| {
@@ -112,6 +115,7 @@ impl World {
         let deletion = [("db", "archive"), ("typed", "archive"), ("keep_days", "7")];
         assert_eq!(site.post("/studio/database/delete", &deletion).await?.status, 303);
         add_connection_string(&mut site).await?;
+        add_schedules(&mut site).await?;
         self.run_failing_patch(&mut site).await?;
         eventually("the index is ready", HEAL_LIMIT, async || {
             let page = site.get("/studio/indexes?db=sales").await?.text();
@@ -261,6 +265,24 @@ async fn add_connection_string(site: &mut Site) -> Result<()> {
     let editor = site.get(&format!("{PATH}?db=sales&name=vault")).await?;
     for page in [duplicate.text(), editor.text()] {
         anyhow::ensure!(page.contains("sales-backups") && !page.contains(SECRET), "{page}");
+    }
+    Ok(())
+}
+
+/// Adds the schedule `nightly` to `sales`, and the server-wide schedule `global`. Neither is due during a test.
+async fn add_schedules(site: &mut Site) -> Result<()> {
+    for (path, name) in
+        [("/studio/database/backups/schedule", "nightly"), ("/studio/backups/schedule", "global")]
+    {
+        let fields = [
+            ("db", "sales"),
+            ("name", name),
+            ("destination", "nas"),
+            ("full", "0 2 29 2 *"),
+            ("keep_chains", "1"),
+        ];
+        let saved = site.post_file(path, &rand::random::<[u8; 32]>(), &fields).await?;
+        anyhow::ensure!(saved.status == 303, "{path}: {}", saved.text());
     }
     Ok(())
 }

@@ -2,10 +2,7 @@
 
 use axum::{Router, routing::get};
 
-use super::{
-    audit, certificates, cluster, contract::Contract, databases, documents, indexes, overview,
-    query,
-};
+use super::{audit, backups, certificates, cluster, contract::Contract, databases, documents, indexes, overview, query, tasks};
 
 /// The home page path.
 pub(crate) const HOME: &str = "/studio";
@@ -21,6 +18,7 @@ pub(crate) struct Area {
 
 /// All areas. The overview must be first: its prefix matches every page, and [`of`] searches from the end.
 const AREAS: &[Area] = &[
+const AREAS: [Area; 10] = [
     Area {
         begins: HOME,
         label: "studio",
@@ -35,6 +33,8 @@ const AREAS: &[Area] = &[
     Area { begins: "/studio/document", label: "studio/documents", routes: documents::routes },
     Area { begins: "/studio/query", label: "studio/query", routes: query::routes },
     Area { begins: "/studio/index", label: "studio/indexes", routes: indexes::routes },
+    Area { begins: "/studio/backups", label: "studio/backups", routes: backups::routes },
+    Area { begins: "/studio/tasks", label: "studio/tasks", routes: tasks::routes },
     Area { begins: "/studio/cluster", label: "studio/cluster", routes: cluster::routes },
     Area { begins: "/studio/audit", label: "studio/audit", routes: audit::routes },
     Area { begins: "/studio/logs", label: "studio/logs", routes: crate::logs::routes },

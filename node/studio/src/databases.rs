@@ -28,7 +28,7 @@ mod deleted;
 mod exchange;
 mod group;
 pub(crate) mod list;
-mod operations;
+pub(crate) mod operations;
 mod search;
 mod settings;
 pub(crate) mod show;

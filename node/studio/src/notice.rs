@@ -80,6 +80,15 @@ notices! {
     ConnectionStringSaved "Connection string “{}” saved.";
     ConnectionStringDeleted "Connection string “{}” deleted.";
     ConnectionTested "This node connected and logged in with “{}”.";
+    ScheduleSaved "Schedule “{}” saved.";
+    ScheduleDeleted "Schedule “{}” deleted.";
+    BackupRequested "Backup requested from schedule “{}”.";
+    TaskEnabled "Task “{}” enabled.";
+    TaskDisabled "Task “{}” disabled.";
+    TaskRetried "Task “{}” is being retried.";
+    RestoreStarted "Restore started.";
+    VerificationStarted "Verification started.";
+    RestoreCancelled "The restore was cancelled, unless it had already ended.";
     AccessSaved "Access for “{}” saved.";
     DocumentSaved "Document “{}” saved.";
     DocumentDeleted "Document “{}” deleted.";

@@ -113,18 +113,8 @@ impl Row {
         self.operation.ended_unix_ms == 0
     }
 
-    /// Returns the label of the state and its CSS class.
     fn state(&self) -> (&'static str, &'static str) {
-        match self.operation.state() {
-            OperationState::Running => ("running", ""),
-            OperationState::Waiting => ("waiting", "warn"),
-            OperationState::Done if self.operation.failed > 0 => ("done with failures", "warn"),
-            OperationState::Done => ("done", "good"),
-            OperationState::Cancelled => ("cancelled", ""),
-            OperationState::Failed => ("failed", "bad"),
-            OperationState::Interrupted => ("interrupted", "bad"),
-            OperationState::Unspecified => ("unknown", ""),
-        }
+        state(&self.operation)
     }
 
     fn progress(&self) -> String {
@@ -146,6 +136,20 @@ impl Row {
 
     fn has_more_failures(&self) -> bool {
         self.operation.failed > self.operation.failures.len() as u64
+    }
+}
+
+/// Returns the label of an operation's state and its CSS class.
+pub(crate) fn state(operation: &Operation) -> (&'static str, &'static str) {
+    match operation.state() {
+        OperationState::Running => ("running", ""),
+        OperationState::Waiting => ("waiting", "warn"),
+        OperationState::Done if operation.failed > 0 => ("done with failures", "warn"),
+        OperationState::Done => ("done", "good"),
+        OperationState::Cancelled => ("cancelled", ""),
+        OperationState::Failed => ("failed", "bad"),
+        OperationState::Interrupted => ("interrupted", "bad"),
+        OperationState::Unspecified => ("unknown", ""),
     }
 }
 
