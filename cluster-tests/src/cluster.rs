@@ -140,10 +140,30 @@ impl Cluster {
     /// Same as for [`Cluster::start`].
     pub async fn start_with_folder(count: usize, name: &str) -> Result<(Self, PathBuf)> {
         let mut cluster = Self::prepare(count, &[]).await?;
-        let path = cluster.share_folder(name)?;
-        cluster.nodes.iter_mut().try_for_each(Node::start)?;
-        cluster.ready().await?;
+        let path = cluster.start_sharing(name).await?;
         Ok((cluster, path))
+    }
+
+    /// Starts the prepared nodes with a shared folder, and waits until each knows that all have it.
+    ///
+    /// # Errors
+    /// Same as for [`Cluster::start`].
+    pub async fn start_sharing(&mut self, name: &str) -> Result<PathBuf> {
+        let path = self.share_folder(name)?;
+        self.nodes.iter_mut().try_for_each(Node::start)?;
+        self.ready().await?;
+        for at in 0..self.nodes.len() {
+            eventually("all nodes have the folder", START_LIMIT, async || {
+                let listed = self.run(at, "backup folders").await?.stdout;
+                anyhow::ensure!(
+                    self.nodes.iter().all(|node| listed.contains(&node.name)),
+                    "{listed}"
+                );
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(path)
     }
 
     /// Returns the temporary folder of this cluster. Tests may create files in it.

@@ -667,7 +667,12 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
                 } else {
                     vec![message(&row, &admins[at], &etags).await?]
                 };
-                let outcome = contract::call(&caller.channel, &row.path, messages).await.map(drop);
+                let call = || contract::call(&caller.channel, &row.path, messages.clone());
+                let mut outcome = call().await.map(drop);
+                // Nodes close the connections of expired certificates at intervals, and a call may coincide with that.
+                if name == "expired" && matches!(Decision::of(&outcome), Decision::None(_)) {
+                    outcome = call().await.map(drop);
+                }
                 if let Some(problem) = judge(&row, name, &outcome) {
                     problems
                         .push(format!("{label} by {name} on n{}: {problem}: {outcome:?}", at + 1));

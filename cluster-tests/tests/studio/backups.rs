@@ -1,47 +1,22 @@
 //! A backup in a real browser: create a schedule, run it, verify the backup and restore it.
 
-use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt as _,
-};
+use std::fs;
 
 use anyhow::Result;
 use cluster_tests::{
-    browser::{self, Browser, Profile, Site},
+    browser::{self, Browser, Profile},
     cluster::{Cluster, HEAL_LIMIT},
     wait::eventually,
 };
 
 use crate::screens::Album;
 
-/// Starts nodes that share the backup folder `nas`, and waits until the first one can use it.
-pub(crate) async fn cluster_with_folder(count: usize) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(count, &[]).await?;
-    let folder = cluster.folder().join("nas");
-    DirBuilder::new().mode(0o700).create(&folder)?;
-    let section = format!("\n[tasks.folders.nas]\npath = \"{}\"\n", folder.display());
-    for node in &mut cluster.nodes {
-        let path = node.configuration();
-        fs::write(&path, fs::read_to_string(&path)? + &section)?;
-        node.start()?;
-    }
-    cluster.ready().await?;
-    let mut site = Site::new(&cluster.nodes[0], Some(&cluster.administrator))?;
-    eventually("the folder is known", HEAL_LIMIT, async || {
-        let page = site.get("/studio/backups/restore/points?folder=nas").await?;
-        anyhow::ensure!(page.status == 200, "{}", page.text());
-        Ok(())
-    })
-    .await?;
-    Ok(cluster)
-}
-
 #[tokio::test]
 async fn a_schedule_is_created_run_and_restored() -> Result<()> {
     if !browser::prepare("the backup pages") {
         return Ok(());
     }
-    let cluster = cluster_with_folder(1).await?;
+    let (cluster, _) = Cluster::start_with_folder(1, "nas").await?;
     let admin = cluster.admin(0)?;
     admin.create_database("shop", 1).await?;
     admin.put("shop", "a", r#"{"n":1}"#).await?;

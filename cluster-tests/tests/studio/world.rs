@@ -22,8 +22,6 @@ use rookery_proto::{
     },
 };
 
-use crate::backups::cluster_with_folder;
-
 /// All users, from least to most privileged. Forms submitted by privileged users may change what others see, so
 /// privileged users come last.
 pub(crate) const PEOPLE: [&str; 11] = [
@@ -53,7 +51,7 @@ impl World {
     /// Starts three nodes with two databases: `sales`, to which three Users have access, and `other`, to which no User
     /// has access.
     pub(crate) async fn start() -> Result<Self> {
-        let mut cluster = cluster_with_folder(3).await?;
+        let (mut cluster, _) = Cluster::start_with_folder(3, "nas").await?;
         let admin = cluster.admin(0)?;
         first_node_leads(&mut cluster).await?;
         for database in ["sales", "other"] {
@@ -75,12 +73,9 @@ impl World {
         Ok(this)
     }
 
-    /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation and
-    /// the deleted `orders/9` to `sales`. Also adds the deleted database `archive`, an outbound rule and a support
-    /// contract.
     /// Adds settings, old versions of `orders/2`, a counter, an attachment, an index, a subscription, an operation, a
-    /// connection string, a backup schedule and the deleted `orders/9` to `sales`. Also adds a server-wide schedule and
-    /// the deleted database `archive`.
+    /// connection string, a backup schedule and the deleted `orders/9` to `sales`. Also adds a server-wide schedule, the
+    /// deleted database `archive`, an outbound rule and a support contract.
     pub(crate) async fn with_history(self) -> Result<Self> {
         let mut site = self.site("cluster-admin")?;
         let mut post = async |path: &str, fields: &[(&str, &str)]| {

@@ -130,7 +130,8 @@ mod tests {
             ("generate-admin-certificate", true),
             ("view-studio", true),
             ("query-documents", true),
-            ("back-up", false),
+            ("back-up", true),
+            ("run-admin-script", false),
             ("put-index", true),
             ("", false),
         ] {

@@ -2,7 +2,10 @@
 
 use axum::{Router, routing::get};
 
-use super::{audit, backups, certificates, cluster, contract::Contract, databases, documents, indexes, overview, query, tasks};
+use super::{
+    audit, backups, certificates, cluster, contract::Contract, databases, documents, indexes,
+    overview, query, tasks,
+};
 
 /// The home page path.
 pub(crate) const HOME: &str = "/studio";
@@ -18,7 +21,6 @@ pub(crate) struct Area {
 
 /// All areas. The overview must be first: its prefix matches every page, and [`of`] searches from the end.
 const AREAS: &[Area] = &[
-const AREAS: [Area; 10] = [
     Area {
         begins: HOME,
         label: "studio",

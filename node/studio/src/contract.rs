@@ -9,18 +9,40 @@ use axum::{Router, routing::future::RouteFuture};
 use http::{Extensions, HeaderMap, HeaderValue};
 use rookery_proto::{
     audit::v1::audit_service_client::AuditServiceClient,
-    cluster::v1::{cluster_service_client::ClusterServiceClient, observer_service_client::ObserverServiceClient},
+    backup::v1::{
+        backup_service_client::BackupServiceClient,
+        cluster_backup_service_client::ClusterBackupServiceClient,
+    },
+    cluster::v1::{
+        cluster_service_client::ClusterServiceClient,
+        observer_service_client::ObserverServiceClient,
+    },
     config::v1::licence_service_client::LicenceServiceClient,
-    backup::v1::{backup_service_client::BackupServiceClient, cluster_backup_service_client::ClusterBackupServiceClient},
-    cluster::v1::cluster_service_client::ClusterServiceClient,
     database::v1::database_service_client::DatabaseServiceClient,
-    document::v1::{attachment_service_client::AttachmentServiceClient, document_service_client::DocumentServiceClient, revision_service_client::RevisionServiceClient, subscription_service_client::SubscriptionServiceClient},
+    document::v1::{
+        attachment_service_client::AttachmentServiceClient,
+        document_service_client::DocumentServiceClient,
+        revision_service_client::RevisionServiceClient,
+        subscription_service_client::SubscriptionServiceClient,
+    },
     exchange::v1::exchange_service_client::ExchangeServiceClient,
     index::v1::index_service_client::IndexServiceClient,
-    monitoring::v1::{debug_service_client::DebugServiceClient, log_service_client::LogServiceClient, monitoring_service_client::MonitoringServiceClient, traffic_service_client::TrafficServiceClient},
+    monitoring::v1::{
+        debug_service_client::DebugServiceClient, log_service_client::LogServiceClient,
+        monitoring_service_client::MonitoringServiceClient,
+        traffic_service_client::TrafficServiceClient,
+    },
     operation::v1::operation_service_client::OperationServiceClient,
-    security::v1::{second_factor_service_client::SecondFactorServiceClient, security_service_client::SecurityServiceClient, server_certificate_service_client::ServerCertificateServiceClient, trust_service_client::TrustServiceClient},
-    task::v1::{connection_string_service_client::ConnectionStringServiceClient, task_service_client::TaskServiceClient},
+    security::v1::{
+        second_factor_service_client::SecondFactorServiceClient,
+        security_service_client::SecurityServiceClient,
+        server_certificate_service_client::ServerCertificateServiceClient,
+        trust_service_client::TrustServiceClient,
+    },
+    task::v1::{
+        connection_string_service_client::ConnectionStringServiceClient,
+        task_service_client::TaskServiceClient,
+    },
 };
 use tower::Service;
 

@@ -213,7 +213,7 @@ async fn cluster_is_rebuilt_from_backups_alone_and_old_packages_work() -> Result
     desk.run("db create sales").await?;
     desk.run_all(FILL).await?;
     desk.run("cert generate alice --clearance operator").await?;
-    desk.run("cert generate bob --clearance user --db sales:rw").await?;
+    desk.run("cert generate bob --clearance user --db sales:admin").await?;
     desk.run("cert generate carol --clearance operator").await?;
     desk.run("cert delete carol --yes").await?;
     let secret = desk.set_up_second_factor(&mut cluster, "alice").await?;
@@ -300,7 +300,5 @@ async fn rebuild(cluster: &mut Cluster, desk: &Desk) -> Result<()> {
         let folder = desk.0.join("rebuilt").join(&node.name);
         *node = Node::prepared(&node.name, &folder, node.addresses)?;
     }
-    cluster.share_folder("nightly")?;
-    cluster.nodes.iter_mut().try_for_each(Node::start)?;
-    cluster.ready().await
+    cluster.start_sharing("nightly").await.map(drop)
 }

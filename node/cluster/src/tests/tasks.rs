@@ -477,7 +477,7 @@ fn connection_string_cannot_redirect_a_task_that_the_caller_may_not_define() {
     let author = |replica: &Replica| replica.registry().all_tasks().next().unwrap().author.clone();
     let before = author(&replica);
     replica.ok(Cert("root2"), redirect);
-    assert_ne!(author(&replica), before, "whoever redirects a task becomes its author");
+    assert_ne!(author(&replica), before, "the caller who redirects a task becomes its author");
     replica.ok(Cert("root"), delete_task(SERVER_WIDE));
     replica.ok(Cert("bob"), remove);
 }

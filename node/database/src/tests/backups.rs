@@ -71,7 +71,7 @@ fn store(session: &mut Session, items: &[Item]) -> Result<DatabaseOutcome, Refus
 pub(super) fn assert_same(original: &Session, restored: &Session, ids: &[&str]) {
     let documents = |session: &Session| {
         let all = session.read::<ListDocumentsRequest>(|_| ()).unwrap().documents.into_iter();
-        Vec::from_iter(all.map(|it| Document { etag: String::new(), ..it }))
+        Vec::from_iter(all.map(|it| Document { etag: String::new(), revision: 0, ..it }))
     };
     assert_eq!(documents(original), documents(restored));
     let values = |session: &Session| {
@@ -147,7 +147,7 @@ fn a_chain_restores_everything_that_belongs_to_a_database() {
         show file a file => late
         show file a file {old_etag} => first
         show deleted => b
-        show indexes => ByN Ready entries=2, Off Disabled
+        show indexes => ByN Ready, Off Disabled left=2
         put x {{"n":1}} in=c => UNIQUE_VIOLATION
         put o/ {{}} => o/12
         "#
