@@ -20,7 +20,7 @@ use super::{
     output::{column, period, printable, time, wide},
 };
 
-/// The database name that stands for all databases.
+/// The database name that selects all databases.
 pub(crate) const ALL_DATABASES: &str = "*";
 
 #[derive(Debug, Subcommand)]

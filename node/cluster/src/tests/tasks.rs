@@ -195,7 +195,7 @@ fn status(replica: &Replica) -> Arc<TaskStatusRecord> {
     replica.registry().instance(FIRST).unwrap().status()
 }
 
-/// Returns the runner, which is 0 if there is no runner, and the epoch.
+/// Returns the ID of the runner (0 if unassigned) and the epoch.
 fn assignment(replica: &Replica) -> (u64, u64) {
     let status = status(replica);
     (status.runner_id, status.epoch)
