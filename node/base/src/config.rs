@@ -10,6 +10,7 @@
 //! | [`load`] | reads and merges the layers, validates the values | unknown keys, wrong types, values out of range |
 //! | [`Config::check_files`] | checks the configured files | missing files, keys that others can read |
 
+mod acme;
 mod folders;
 mod formation;
 
@@ -24,6 +25,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use acme::check_acme_names;
 pub use folders::{Folder, Tasks};
 pub use formation::{Administrator, Formation, FormationBackup, FormationError, Member};
 
@@ -104,6 +106,9 @@ pub struct Listen {
     pub peer: SocketAddr,
     /// Listen address for `/livez`, `/readyz` and `/metrics` (plain HTTP).
     pub ops: SocketAddr,
+    /// Listen address for the ACME challenge http-01 (plain HTTP).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme: Option<SocketAddr>,
 }
 
 impl Default for Listen {
@@ -112,6 +117,7 @@ impl Default for Listen {
             client: SocketAddr::from(([0, 0, 0, 0], 7443)),
             peer: SocketAddr::from(([0, 0, 0, 0], 7444)),
             ops: SocketAddr::from(([127, 0, 0, 1], 7445)),
+            acme: None,
         }
     }
 }
@@ -145,6 +151,11 @@ pub struct Tls {
     pub ca: Option<PathBuf>,
     /// Also accept TLS 1.2 on the client listener.
     pub tls12: bool,
+    /// The DNS names for which this node orders its certificate if ACME is enabled.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub acme_names: Vec<String>,
+    /// A command (with arguments) that creates and deletes the TXT records for the ACME challenge dns-01.
+    pub acme_dns_exec: Option<Vec<String>>,
 }
 
 /// Section `[encryption]`. Exactly one of the `master_*` settings must be set.
@@ -813,6 +824,7 @@ impl Config {
         self.node_problems(&mut refuse);
         self.address_problems(&mut refuse);
         self.tls_problems(&mut refuse);
+        self.acme_problems(&mut refuse);
         self.encryption.problems(&mut refuse);
         self.storage_problems(&mut refuse);
         self.time_problems(&mut refuse);

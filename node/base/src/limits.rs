@@ -353,3 +353,6 @@ mod tests {
         assert_eq!(peer_connections_max(OPEN_FILES_WANTED), PEER_CONNECTIONS_MAX);
     }
 }
+
+/// Maximum number of names in a certificate from an ACME authority.
+pub const ACME_NAMES_MAX: usize = 16;

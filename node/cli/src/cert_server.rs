@@ -45,6 +45,9 @@ pub(super) enum Verb {
     /// Manage the CAs with which clients verify the nodes
     #[command(subcommand)]
     Ca(CaVerb),
+    /// Obtain and renew the certificates with ACME, for example from Let's Encrypt
+    #[command(subcommand)]
+    Acme(super::acme::Verb),
 }
 
 #[derive(Debug, Subcommand)]
@@ -131,6 +134,7 @@ impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
             Self::Ca(verb) => verb.run(session).await,
+            Self::Acme(verb) => verb.run(session).await,
             Self::Revoke { thumbprint } => {
                 session.confirm(
                     Action::Delete,

@@ -33,6 +33,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acme;
 mod admin;
 mod attachment;
 mod audit;

@@ -93,6 +93,7 @@ fn commands_in_the_documents_exist() {
     const FILES: &[&str] = &[
         "README.md",
         "SECURITY.md",
+        "docs/acme.md",
         "docs/backup.md",
         "docs/connections.md",
         "docs/cluster-settings.md",

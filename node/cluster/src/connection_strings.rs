@@ -97,10 +97,11 @@ impl Registry {
             && self.all_nodes().any(|node| node.removed && node.revision > record.secret_revision)
     }
 
-    /// Returns whether a cluster secret seals a second factor, a connection string or a backup key.
+    /// Returns whether a cluster secret seals a second factor, a connection string, a backup key or the ACME key.
     #[must_use]
     pub fn is_cluster_secret_used(&self, key_id: u64) -> bool {
         self.second_factors().any(|factor| factor.key_id == key_id)
+            || self.acme().is_some_and(|record| record.key_id == key_id)
             || self.all_connection_strings().any(|record| record.key_id == key_id)
             || self.all_tasks().flat_map(|task| &task.key).any(|it| it.cluster_secret_id == key_id)
     }
@@ -352,7 +353,13 @@ pub fn check_s3_target(path: &str, target: &S3Target) -> Result<(), Refusal> {
     address.parse::<Endpoint>().map_err(|why| invalid(at("address"), why))?;
     destination::s3::check(region, bucket, prefix, access_key_id)
         .map_err(|(field, why)| invalid(at(field), why))?;
-    match tls.as_ref().and_then(|tls| tls.trust.as_ref()) {
+    check_tls(path, tls.as_ref().and_then(|tls| tls.trust.as_ref()))
+}
+
+/// Validates the field `tls` of the message at `path`.
+pub(super) fn check_tls(path: &str, trust: Option<&Trust>) -> Result<(), Refusal> {
+    let at = |field: &str| format!("{path}.{field}");
+    match trust {
         Some(Trust::Ca(content)) if content.len() > limits::TARGET_CA_BYTES_MAX => {
             Err(too_many(at("tls.ca"), limits::TARGET_CA_BYTES_MAX))
         }

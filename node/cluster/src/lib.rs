@@ -28,6 +28,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acme;
 mod audit;
 pub mod audit_view;
 mod backup;
@@ -299,6 +300,7 @@ fn load(read: &dyn Read, space: Space) -> Result<Registry, Error> {
         Ok(())
     })?;
     trust::load(&mut registry, read, space)?;
+    registry.acme = acme::Acme::load(read, space)?;
     observer::load(&mut registry, read, space)?;
     licence::load(&mut registry, read, space)?;
     registry.election_timeout = stored_election_timeout(read, space)?;
@@ -512,6 +514,7 @@ impl ApplyContext<'_, '_> {
         self.changed = true;
         if record.removed {
             self.forget_declaration(NodeId(record.id))?;
+            self.forget_acme_node(record.id)?;
             self.take_secrets_from(record.id, true)?;
         } else if self.has_another_sealing_key(&record) {
             self.take_secrets_from(record.id, false)?; // The node can no longer open secrets sealed to its old key.

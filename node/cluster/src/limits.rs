@@ -134,3 +134,12 @@ pub const RESTORES_ACTIVE_MAX: usize = 32;
 pub const RESTORES_ENDED_MAX: usize = 100;
 /// Default for the number of days for which retention keeps every backup.
 pub const BACKUP_KEEP_DAYS_MIN_DEFAULT: u32 = 7;
+
+// Limits on ACME.
+
+/// Maximum number of email addresses of the account.
+pub const ACME_CONTACTS_MAX: usize = 8;
+/// Maximum size of a URL, an answer, an error message or the sealed account key, in bytes.
+pub const ACME_TEXT_BYTES_MAX: usize = 512;
+/// How long an order reserves its names and its answers are served, in milliseconds.
+pub const ACME_ORDER_MS: i64 = 30 * 60 * 1000;

@@ -27,6 +27,8 @@
 //! | `38` | `ElectionTimeoutRecord` |
 //! | `39` | `LicenceRecord` |
 //! | `3a` database ID (8 bytes big endian) | `LostDatabaseRecord` |
+//! | `52` | `AcmeRecord` |
+//! | `53` node ID (8 bytes big endian) | `AcmeNodeRecord` |
 //!
 //! Every component has a fixed length or comes last. `00` to `0f` are reserved for the layer above (applied position,
 //! membership), `70` and `71` for [`rookery_state::results`].
@@ -35,11 +37,12 @@ use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
 use rookery_proto::log::v1::{
-    AuditCheckpoint, AuditHead, AuditRecord, AuditSigner, CertificateRecord,
-    CertificateReplacement, ClusterSecretRecord, ClusterSettings, ConnectionStringRecord,
-    DatabaseRecord, DecisionRecord, ElectionTimeoutRecord, JoinTokenRecord, LicenceRecord,
-    LostDatabaseRecord, NodeRecord, ObserverRecord, RestoreRecord, SecondFactorRecord, TaskRecord,
-    TaskStatusRecord, TombstoneRecord, TrustRecord, UseRecord, trust_record,
+    AcmeNodeRecord, AcmeRecord, AuditCheckpoint, AuditHead, AuditRecord, AuditSigner,
+    CertificateRecord, CertificateReplacement, ClusterSecretRecord, ClusterSettings,
+    ConnectionStringRecord, DatabaseRecord, DecisionRecord, ElectionTimeoutRecord, JoinTokenRecord,
+    LicenceRecord, LostDatabaseRecord, NodeRecord, ObserverRecord, RestoreRecord,
+    SecondFactorRecord, TaskRecord, TaskStatusRecord, TombstoneRecord, TrustRecord, UseRecord,
+    trust_record,
 };
 use rookery_state::{
     results::Error,
@@ -87,6 +90,8 @@ records! {
         None => Vec::new(), // No valid record has this key, so reading it fails.
     };
     CertificateReplacement 0x19 "server certificates" _this => Vec::new();
+    AcmeRecord 0x52 "ACME settings" _this => Vec::new();
+    AcmeNodeRecord 0x53 "ACME state of node" this => this.node_id.to_be_bytes().to_vec();
     ConnectionStringRecord 0x34 "connection string" this => connection_string_id(this.database_id, &this.name);
     DecisionRecord 0x36 "observer decision" this => decision_id(this.sequence).to_vec();
     ObserverRecord 0x37 "observer" _this => Vec::new();

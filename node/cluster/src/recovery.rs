@@ -123,6 +123,7 @@ fn forget_unreadable_secrets(state: &mut ApplyContext<'_, '_>) -> Result<(), Sto
     for task in Vec::from_iter(tasks.cloned()) {
         state.store_task(without_author(Arc::unwrap_or_clone(task), state.entry.index))?;
     }
+    state.forget_acme_key(&unreadable)?;
     for key_id in unreadable {
         state.forget_cluster_secret(key_id)?;
     }

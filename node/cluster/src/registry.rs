@@ -52,6 +52,7 @@ pub struct Registry {
     pub(super) connection_strings: ConnectionStrings,
     replacement: Option<Arc<CertificateReplacement>>,
     pub(super) trust: Trust,
+    pub(super) acme: crate::acme::Acme,
     pub(super) observer_suspended: bool,
     pub(super) licence: Arc<LicenceRecord>,
     /// The election timeout that replaces the one in the nodes' configuration.

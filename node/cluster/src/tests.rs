@@ -1,6 +1,7 @@
 //! Tests for the state machine: authorization at a log position, and agreement between replicas.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod acme;
 mod backup;
 mod client_configuration;
 mod connection_strings;

@@ -31,6 +31,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod acme;
 pub mod admin_socket;
 pub mod admission;
 pub mod allowance;

@@ -262,6 +262,9 @@ async fn connection(shared: Arc<Shared>, slot: Slot, stream: TcpStream, remote: 
         Ok(Err(failed)) => return shared.refuse(failed.name()),
         Err(_elapsed) => return shared.refuse("handshake-timeout"),
     };
+    if stream.get_ref().1.alpn_protocol() == Some(tls::acme::PROTOCOL) {
+        return; // The handshake was the whole answer to the challenge.
+    }
     let certificate = PeerCertificate::of(stream.get_ref().1);
     if shared.admission.as_ref().is_some_and(|admits| !admits(certificate.as_ref())) {
         return shared.refuse_whom("not-admitted", certificate.as_ref(), remote);

@@ -109,6 +109,8 @@ pub struct OwnCertificate {
     clock: Arc<dyn Clock>,
     /// The certificate read from the configured source, if this node does not present it yet.
     candidate: Mutex<Option<Arc<TlsIdentity>>>,
+    /// The certificate from an ACME authority, while [`OwnCertificate::adopt`] waits for it.
+    issued: Mutex<Option<Arc<TlsIdentity>>>,
     /// Locked while the configured certificate source is read and checked.
     looking: tokio::sync::Mutex<()>,
     /// The certificate that the cluster refused, the registry revision at that time, and the reason. Retrying at the
@@ -123,6 +125,10 @@ pub struct OwnCertificate {
 
 /// How often to check for pending certificate updates if nothing wakes the loop earlier.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long [`OwnCertificate::adopt`] waits for the switch.
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often [`OwnCertificate::adopt`] checks whether the switch is done.
+const ADOPT_INTERVAL: Duration = Duration::from_millis(50);
 
 impl OwnCertificate {
     /// Creates the handle for this node's certificate. Call [`OwnCertificate::run`] to keep the certificate up to date.
@@ -143,6 +149,7 @@ impl OwnCertificate {
             sealing,
             clock,
             candidate: Mutex::default(),
+            issued: Mutex::default(),
             looking: tokio::sync::Mutex::default(),
             refused: Mutex::default(),
             last_error: Mutex::default(),
@@ -182,6 +189,26 @@ impl OwnCertificate {
     /// The source cannot be read, or its certificate cannot be used for this node. The old certificate stays in use.
     pub async fn reload(&self, _permit: &Permit) -> Result<(Thumbprint, PollResult), Error> {
         self.poll_source().await
+    }
+
+    /// Switches to a certificate from an ACME authority, with the same checks and steps as for a changed source. It stays
+    /// in use until the configured source contains a new certificate.
+    ///
+    /// # Errors
+    /// The certificate cannot be used for this node, or the cluster has not registered it in time.
+    pub async fn adopt(&self, identity: Arc<TlsIdentity>) -> Result<(), Error> {
+        self.fit(&identity)?;
+        let thumbprint = identity.thumbprint();
+        *self.issued.lock() = Some(identity);
+        self.wake.notify_one();
+        let switched = async {
+            while self.current.load().thumbprint() != thumbprint {
+                tokio::time::sleep(ADOPT_INTERVAL).await;
+            }
+        };
+        let switched = tokio::time::timeout(ADOPT_TIMEOUT, switched).await;
+        *self.issued.lock() = None;
+        switched.map_err(|_| self.last_error.lock().clone().map_or(Error::Waits, Error::Unfit))
     }
 
     async fn poll_source(&self) -> Result<(Thumbprint, PollResult), Error> {

@@ -21,7 +21,8 @@ const MESSAGE: &str = "This node's certificate has expired, so the node refuses 
 
 /// Calls that are still served after the node's certificate expires: those that replace it, and their prerequisites,
 /// such as opening a second-factor session.
-const ANSWERED: [&str; 10] = [
+const ANSWERED: [&str; 11] = [
+    "/rookery.security.v1.AcmeService/",
     "/rookery.security.v1.ServerCertificateService/",
     "/rookery.security.v1.SecurityService/WhoAmI",
     "/rookery.cluster.v1.ClusterService/GetTopology",

@@ -15,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod acme;
 mod client;
 mod connector;
 pub mod limits;

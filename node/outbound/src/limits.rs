@@ -43,3 +43,12 @@ pub const COMPLETION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 pub const BYTES_PER_SECOND_MIN: u32 = 128 * 1024;
 /// Maximum number of retries of an idempotent request, or of a download that was cut.
 pub const RETRIES_MAX: usize = 3;
+
+// Limits on ACME.
+
+/// Maximum size of a response of the authority, in bytes.
+pub const ACME_RESPONSE_BYTES_MAX: usize = 128 * 1024;
+/// How long a node waits for the authority to validate an order, or to issue its certificate.
+pub const ACME_POLL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// Maximum delay that the authority can request, in seconds.
+pub const ACME_DELAY_SECONDS_MAX: u64 = 24 * 60 * 60;

@@ -15,6 +15,7 @@
 //!
 //! Not supported: certificate authorities, host names, key logs, session tickets.
 
+pub mod acme;
 mod command;
 mod identity;
 mod signature;

@@ -29,7 +29,7 @@ use rookery_base::{
 };
 use rookery_consensus::{Consensus, Denial, PeerCalls};
 use rookery_edge::{
-    admin_socket, grpc,
+    acme, admin_socket, grpc,
     listener::{self, Admission, Listener, Refusals, RegistrationCheck, Surface},
     ops,
     own_certificate::{self, Source},
@@ -163,6 +163,7 @@ struct Sockets {
     client: TcpListener,
     peer: TcpListener,
     ops: TcpListener,
+    acme: Option<TcpListener>,
 }
 
 impl Sockets {
@@ -174,6 +175,7 @@ impl Sockets {
             client: bind("listen.client", config.listen.client)?,
             peer: bind("listen.peer", config.listen.peer)?,
             ops: bind("listen.ops", config.listen.ops)?,
+            acme: config.listen.acme.map(|address| bind("listen.acme", address)).transpose()?,
         })
     }
 }
@@ -234,10 +236,11 @@ impl RunningNode {
     ) -> anyhow::Result<()> {
         let edge = &services.edge;
         let identity = &edge.node.identity;
+        let client_tls = tls::client_port_config(identity, config.tls.tls12)?;
         let client = Listener {
             surface: Surface::Client,
             tcp: sockets.client,
-            tls: tls::client_port_config(identity, config.tls.tls12)?,
+            tls: acme::with_challenges(&client_tls, edge.clone()),
             router: router::of_clients(services)?,
             connections: edge.live.client.clone(),
             metrics: edge.metrics.clone(),
@@ -270,6 +273,10 @@ impl RunningNode {
         self.client_tasks.push(tokio::spawn(listener::serve(client, self.clients.clone())));
         let pages = ops::router(edge.clone());
         self.client_tasks.push(tokio::spawn(ops::serve(sockets.ops, pages, self.clients.clone())));
+        if let Some(tcp) = sockets.acme {
+            let answers = acme::router(edge.clone());
+            self.client_tasks.push(tokio::spawn(ops::serve(tcp, answers, self.clients.clone())));
+        }
         let (router, stop) = (rookery_services::of_admin_socket(services), self.clients.clone());
         let refusals = note_refused_users(self.consensus.clone());
         self.client_tasks.push(tokio::spawn(async move {

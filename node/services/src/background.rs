@@ -60,6 +60,7 @@ jobs! {
     "well-known admins" "once" Drop well_known_admins::declare;
     "expiry notices" "every minute, on the cluster leader" Drop expiry_notices::tell_regularly;
     "CA expiry notices" "every hour" Drop expiry_notices::warn_of_cas;
+    "ACME certificate" "every 500 ms" Drop crate::acme::job::renew_regularly;
     "deleted databases" "every second, on the cluster leader" Drop deleted_databases::destroy_regularly;
     "task scheduler" "every 250 ms, on the cluster leader" Drop task::scheduler::assign_regularly;
     "task runner" "every 250 ms, and at shutdown" Finish task::runner::run_regularly;

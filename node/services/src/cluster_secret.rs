@@ -24,10 +24,10 @@ use rookery_edge::convert;
 use rookery_proto::{
     Reason,
     log::v1::{
-        ClusterCommand, ClusterSecretRecord, ConnectionStringRecord, ForgetClusterSecret,
-        NodeRecord, PutClusterSecret, ResealConnectionString, ResealSecondFactor, ResealTask,
-        SealClusterSecret, SealedBackupKey, SealedFor, SecondFactorRecord, TaskRecord,
-        cluster_command::Command,
+        AcmeRecord, ClusterCommand, ClusterSecretRecord, ConnectionStringRecord,
+        ForgetClusterSecret, NodeRecord, PutAcmeAccountKey, PutClusterSecret,
+        ResealConnectionString, ResealSecondFactor, ResealTask, SealClusterSecret, SealedBackupKey,
+        SealedFor, SecondFactorRecord, TaskRecord, cluster_command::Command,
     },
 };
 use tokio::time::Instant;
@@ -44,6 +44,8 @@ const SECOND_FACTOR: &str = "second factor";
 const LOGIN: &str = "connection string";
 /// The purpose label used to encrypt the backup keys of tasks.
 const BACKUP_KEY: &str = "backup key";
+/// The purpose label used to encrypt the key of the ACME account.
+const ACME_KEY: &str = "ACME account key";
 /// Maximum number of secrets of each kind that are re-encrypted in one round.
 const RESEALED_AT_ONCE: usize = 64;
 
@@ -191,6 +193,39 @@ impl<'a> Secrets<'a> {
         Ok(SealedBackupKey { cluster_secret_id: secret.id(), sealed, key_id })
     }
 
+    /// Decrypts the key of the ACME account.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if this node does not have the cluster secret, or if the record was changed.
+    pub(crate) fn open_acme_key(
+        &self,
+        registry: &Registry,
+        record: &AcmeRecord,
+    ) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let secret = registry.cluster_secret(record.key_id);
+        let secret = self.open(registry, secret.ok_or(Error::NotSealedHere(record.key_id))?)?;
+        Ok(secret.open(ACME_KEY, &acme_owner(record), &record.sealed)?)
+    }
+
+    /// Encrypts the key of the ACME account with the current secret, and stores it unless `record` has changed.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if this node does not have the cluster secret, or if the proposal failed.
+    pub(crate) async fn put_acme_key(
+        &self,
+        record: &AcmeRecord,
+        key: &[u8],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let secret = self.current(deadline).await?;
+        let put = PutAcmeAccountKey {
+            expected_revision: record.revision,
+            key_id: secret.id(),
+            sealed: secret.seal(ACME_KEY, &acme_owner(record), key)?,
+        };
+        self.put(Command::PutAcmeAccountKey(put), deadline).await
+    }
+
     fn open(
         &self,
         registry: &Registry,
@@ -323,6 +358,11 @@ impl<'a> Secrets<'a> {
             };
             self.put(Command::ResealSecondFactor(reseal), deadline).await?;
         }
+        let acme = registry.acme().filter(|it| !it.sealed.is_empty());
+        if let Some(record) = acme.filter(|it| it.key_id != current.key_id) {
+            let key = self.open_acme_key(registry, record)?;
+            self.put_acme_key(record, &key, deadline).await?;
+        }
         for record in outdated_logins(registry, current.key_id) {
             let content = self.open_login(registry, record)?;
             let secret = self.open(registry, current)?;
@@ -389,6 +429,11 @@ fn login_owner(record: &ConnectionStringRecord) -> Thumbprint {
         ..ConnectionStringRecord::default()
     };
     Thumbprint::of(&bound.encode_to_vec())
+}
+
+/// Returns the digest to which the key of the ACME account is bound: its directory.
+fn acme_owner(record: &AcmeRecord) -> Thumbprint {
+    Thumbprint::of(record.settings.as_ref().map_or("", |it| it.directory.as_str()).as_bytes())
 }
 
 fn owner(record: &SecondFactorRecord) -> Result<Thumbprint, Error> {

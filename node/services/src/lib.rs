@@ -32,6 +32,7 @@ macro_rules! service {
     };
 }
 
+mod acme;
 pub mod admin;
 mod attachment;
 mod audit;

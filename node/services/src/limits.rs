@@ -155,3 +155,20 @@ pub const SKIPPED_RUNS_MAX: usize = 10_000;
 pub const BLOCKED_TASKS_LISTED_MAX: usize = 100;
 /// A page of restore points ends after this many files.
 pub const RESTORE_POINTS_PER_PAGE: usize = 500;
+
+// Limits on ACME.
+
+/// Timeout for each of the two halves of an order: validation and issuance. Both fit into the reservation of its names.
+pub const ACME_STEP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Timeout for one run of `tls.acme_dns_exec`.
+pub const ACME_DNS_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Maximum size of the output of `tls.acme_dns_exec`, in bytes. The output is ignored.
+pub const ACME_DNS_OUTPUT_BYTES_MAX: usize = 64 * 1024;
+/// Delay after the first failed order, and minimum time between two scheduled orders, in milliseconds.
+pub const ACME_PAUSE_MS_MIN: i64 = 60 * 60 * 1000;
+/// Maximum delay after a failed order, in milliseconds.
+pub const ACME_PAUSE_MS_MAX: i64 = 24 * ACME_PAUSE_MS_MIN;
+/// Minimum time between two requests for renewal information.
+pub const ACME_WINDOW_PAUSE_MIN: Duration = Duration::from_secs(10 * 60);
+/// Maximum time between two requests for renewal information.
+pub const ACME_WINDOW_PAUSE_MAX: Duration = Duration::from_secs(6 * 60 * 60);

@@ -151,6 +151,10 @@ const ROWS: &str = r#"
 5 rookery cert server abort
 0 rookery cert server reload
 6 rookery cert server revoke $(rookery cert server show -o name | head -1) --yes
+0 rookery cert server acme set https://ca.example/directory --challenge dns-01 --contact ops@example.com --agree-to-terms
+0 rookery cert server acme renew n1
+0 rookery cert server acme status
+0 rookery cert server acme disable
 0 rookery cert server ca list
 0 rookery cert server ca add pki/ca/ca.crt
 0 rookery cert server ca remove $(rookery cert server ca list -o name | tail -1)

@@ -8,6 +8,7 @@ use super::{
     bytes,
 };
 
+const ACME: &str = "/rookery.security.v1.AcmeService/";
 const LICENCE: &str = "/rookery.config.v1.LicenceService/";
 const OBSERVER: &str = "/rookery.cluster.v1.ObserverService/";
 
@@ -20,6 +21,9 @@ pub(super) const ROWS: &[(&str, &str, Rule)] = &[
     (LICENCE, "GetLicence", Registered),
     (LICENCE, "ActivateLicence", ClusterAdmin),
     (LICENCE, "SetLicenceLimits", ClusterAdmin),
+    (ACME, "SetAcmeSettings", ClusterAdmin),
+    (ACME, "RenewAcmeCertificate", ClusterAdmin),
+    (ACME, "GetAcmeStatus", ClusterAdmin),
 ];
 
 /// Returns a request, or `None` if the method has no row here. Empty requests leave the default settings in force.

@@ -390,3 +390,21 @@ fn cache_gets_an_eighth_of_the_memory_unless_it_is_configured() {
         assert_eq!(storage.cache_bytes(memory_mib << 20), expected_mib << 20);
     }
 }
+
+#[test]
+fn acme_names_are_dns_names_that_cover_the_advertised_host() {
+    for (names, words) in [
+        (r#"["*.example"]"#, "needs the challenge dns-01"),
+        (r#"["n2.example"]"#, "lacks the host of advertise.client"),
+        (r#"["n1.example", "n1.example"]"#, "at position 2"),
+        (r#"["n1.example", "10.0.0.1"]"#, "at position 2"),
+        (r#"["n1.example", "a.*.example"]"#, "at position 2"),
+        (r#"["N1.example"]"#, "at position 1"),
+    ] {
+        let set = format!("tls.acme_names={names}");
+        check_refused(GOOD, &[], &[&set], &["tls.acme_names", words]);
+    }
+    check_refused(GOOD, &[], &["tls.acme_dns_exec=[]"], &["tls.acme_dns_exec is empty"]);
+    let set = [r#"tls.acme_names=["*.example"]"#, r#"tls.acme_dns_exec=["dns"]"#];
+    parse(GOOD, path(), &overrides(&[], &set)).unwrap();
+}

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use rookery_base::names::{NodeId, Thumbprint};
 use rookery_cluster::Registry;
 use rookery_crypto::SealingPublicKey;
@@ -58,6 +59,8 @@ enum From {
     Source,
     /// The cluster is replacing this node's certificate.
     Replacement,
+    /// An ACME authority has issued a new certificate.
+    Authority,
 }
 
 impl OwnCertificate {
@@ -77,7 +80,8 @@ impl OwnCertificate {
                 return self.follow(running, node).await;
             }
         }
-        self.follow_source(&registry, me).await?;
+        self.follow_candidate(&registry, me, &self.candidate, From::Source).await?;
+        self.follow_candidate(&registry, me, &self.issued, From::Authority).await?;
         self.retire(&registry, me).await?;
         self.forget(&registry, me)
     }
@@ -195,9 +199,15 @@ impl OwnCertificate {
 
     // ---- configured certificate source ----
 
-    /// Switches to the configured certificate once the other nodes have applied its registration.
-    async fn follow_source(&self, registry: &Registry, me: NodeId) -> Result<(), Error> {
-        let Some(found) = self.candidate.lock().clone() else { return Ok(()) };
+    /// Switches to the certificate in `slot` once the other nodes have applied its registration.
+    async fn follow_candidate(
+        &self,
+        registry: &Registry,
+        me: NodeId,
+        slot: &Mutex<Option<Arc<TlsIdentity>>>,
+        from: From,
+    ) -> Result<(), Error> {
+        let Some(found) = slot.lock().clone() else { return Ok(()) };
         let thumbprint = found.thumbprint();
         if !registry.is_certificate_of(me, &thumbprint) {
             let certificate = found.certificate_der().to_vec();
@@ -211,8 +221,8 @@ impl OwnCertificate {
         // stored.
         let index = self.consensus.local.registry().revision;
         let _all = self.consensus.peers.known_to_all(index).await;
-        self.present(&found, From::Source)?;
-        let mut candidate = self.candidate.lock();
+        self.present(&found, from)?;
+        let mut candidate = slot.lock();
         if candidate.as_ref().is_some_and(|it| it.thumbprint() == thumbprint) {
             *candidate = None;
         }
@@ -315,7 +325,7 @@ impl OwnCertificate {
     fn present(&self, identity: &Arc<TlsIdentity>, from: From) -> Result<(), Error> {
         let thumbprint = identity.thumbprint();
         let mut kept = self.kept.lock();
-        let noted = from == From::Replacement || kept.source() == Some(thumbprint);
+        let noted = from != From::Source || kept.source() == Some(thumbprint);
         if noted
             && self.current.load().thumbprint() == thumbprint
             && kept.current().is_some_and(|current| current.thumbprint() == thumbprint)
@@ -325,7 +335,7 @@ impl OwnCertificate {
         kept.add(identity.clone())?;
         match from {
             From::Source => kept.present_from_source(thumbprint)?,
-            From::Replacement => kept.present(thumbprint)?,
+            From::Replacement | From::Authority => kept.present(thumbprint)?,
         }
         self.current.replace(TlsIdentity::clone(identity));
         self.current.set_others(kept.others());
