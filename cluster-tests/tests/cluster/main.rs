@@ -1,6 +1,7 @@
 //! Tests of whole clusters, one module per guarantee. The modules form one test binary to reduce link time.
 #![allow(clippy::unwrap_used, clippy::panic)] // Tests report failures by panicking.
 
+mod acme;
 mod addresses;
 mod at_rest;
 mod audit;
