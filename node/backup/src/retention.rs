@@ -1,11 +1,13 @@
 //! Deletes old chains, and what interrupted backups have left.
 
+use std::collections::BTreeSet;
+
 use crate::{Chain, Location, Owner, Repository, Result, write::is_about_files};
 
 /// Which chains of a schedule are kept. A chain is deleted only if both rules allow it.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention {
-    /// This many of the newest complete chains are kept, and at least one.
+    /// This many of the newest complete chains are kept, and at least one for each key.
     pub chains: u32,
     /// Chains with a backup from this time or later are kept.
     pub since_unix_ms: i64,
@@ -23,24 +25,22 @@ impl Repository<'_> {
         retention: Retention,
     ) -> Result<usize> {
         let names = self.chain_names(location)?.into_iter().rev();
-        let (mut newer, mut deleted) = (0, 0);
+        let (mut newer, mut deleted, mut kept_keys) = (0, 0, BTreeSet::new());
         for name in names.filter(|name| name.owner == Owner::Task(task)) {
-            let is_surplus = newer >= retention.chains.max(1);
-            if is_surplus && name.unix_ms >= retention.since_unix_ms {
-                continue;
-            }
             let chain = self.chain(location, name)?;
-            if !is_surplus {
-                newer += u32::from(chain.complete_count() > 0 && !chain.has_gap());
-                continue;
-            }
-            let newest = match chain.marked.last().map(|last| self.marker(&chain, *last)) {
-                Some(Ok(marker)) => marker.unix_ms,
+            let (newest, key_id) = match chain.marked.last().map(|last| self.marker(&chain, *last))
+            {
+                Some(Ok(marker)) => (marker.unix_ms, marker.key_id),
                 Some(Err(error)) if is_about_files(&error) => continue, // Its age is unknown.
                 Some(Err(error)) => return Err(error),
-                None => name.unix_ms,
+                None => (name.unix_ms, String::new()),
             };
-            if newest < retention.since_unix_ms {
+            let is_complete = chain.complete_count() > 0 && !chain.has_gap();
+            // Otherwise a caller could change the key, and wait until only unreadable backups are left.
+            let is_last_of_key = is_complete && kept_keys.insert(key_id);
+            let is_surplus = newer >= retention.chains.max(1) && !is_last_of_key;
+            newer += u32::from(is_complete);
+            if is_surplus && newest < retention.since_unix_ms {
                 self.delete_chain(&chain)?;
                 deleted += 1;
             }

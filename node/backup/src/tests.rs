@@ -280,6 +280,19 @@ fn retention_keeps_young_chains_and_those_of_others() {
 }
 
 #[test]
+fn retention_keeps_the_newest_chain_of_each_key() {
+    let mut fixture = Fixture::new();
+    for (day, byte) in [(1, 1), (2, 1), (3, 2), (4, 2)] {
+        fixture.key = key(byte);
+        fixture.chain(&[day]);
+    }
+    let retention = Retention { chains: 1, since_unix_ms: 100 * DAY_MS };
+    let location = Location::new("c", DATABASE).unwrap();
+    fixture.repository().apply_retention(&location, 1, retention).unwrap();
+    assert_eq!(fixture.chain_days(), [2, 4]);
+}
+
+#[test]
 fn incomplete_chain_displaces_no_complete_one_and_is_cleaned_up() {
     let mut fixture = Fixture::new();
     fixture.chain(&[1]);

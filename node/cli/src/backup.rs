@@ -21,7 +21,7 @@ use super::{
 };
 
 /// The interval between requests for the state of a backup or a restore.
-const POLL: Duration = Duration::from_millis(200);
+pub(crate) const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {

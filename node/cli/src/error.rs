@@ -274,7 +274,10 @@ fn remedy(error: &rookery_client::Error) -> Option<String> {
             "rookery second-factor enrol, then rookery second-factor confirm"
         }
         Reason::SecondFactorLost => "rookery second-factor remove CERTIFICATE, as an administrator",
-        Reason::BackupIncomplete => "rookery backup list; --accept-older restores what is there",
+        Reason::BackupIncomplete => {
+            "rookery backup list. If files are missing, --accept-older restores the backups before them"
+        }
+        Reason::BackupKeyWrong => "rookery backup list -o wide for the key IDs, then --chain",
         Reason::UsedByTasks => "rookery backup unschedule, or rookery backup schedule --to",
         Reason::NodeInUse if metadata("databases").is_some() => "rookery db group",
         Reason::DatabaseFull if metadata("deletions_max").is_some() => {

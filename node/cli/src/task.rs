@@ -1,10 +1,13 @@
 //! `rookery task`: the states of tasks, and what can be done with every kind of them.
 
-use std::path::PathBuf;
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Subcommand};
 use rookery_client::{
-    Client,
+    Client, Reason,
     proto::task::v1::{
         ListClusterTasksRequest, ListTasksRequest, PutBackupScheduleRequest,
         PutServerWideBackupRequest, SetTaskStateRequest, Task, TaskAction, TaskError,
@@ -14,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{
     CommandError, Format, Out, Result, Row, Session,
-    backup::{Destination, key_bytes},
+    backup::{Destination, POLL, key_bytes},
     listing::{Limit, Listing},
     message,
     output::{column, period, printable, time, wide},
@@ -22,6 +25,8 @@ use super::{
 
 /// The database name that selects all databases.
 pub(crate) const ALL_DATABASES: &str = "*";
+/// How long a command waits until a changed task has a runner.
+const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
@@ -154,7 +159,17 @@ impl TaskName {
             };
             client.put_backup_schedule(request).await?.task
         };
-        Ok(saved.unwrap_or_default())
+        self.when_assigned(client, saved.unwrap_or_default()).await
+    }
+
+    /// Gives the cluster a moment to assign a changed task, which would otherwise always be shown as waiting.
+    async fn when_assigned(&self, client: &Client, mut task: Task) -> Result<Task> {
+        let start = Instant::now();
+        while task.reason == Reason::NoRunner && start.elapsed() < ASSIGNMENT_WAIT {
+            tokio::time::sleep(POLL).await;
+            task = self.find(client).await?.unwrap_or(task);
+        }
+        Ok(task)
     }
 
     async fn get(&self, client: &Client) -> Result<Task> {
@@ -170,7 +185,7 @@ impl TaskName {
             request_id: String::new(),
         };
         client.set_task_state(request).await?;
-        self.get(client).await
+        self.when_assigned(client, self.get(client).await?).await
     }
 }
 
@@ -238,7 +253,7 @@ fn row(task: &Task) -> Row {
         .with("skipped_runs", task.skipped_runs)
         .with("full", schedule.full)
         .with("incremental", schedule.incremental)
-        .with("time_zone", schedule.time_zone)
+        .with("time_zone", if schedule.time_zone.is_empty() { "UTC" } else { &schedule.time_zone })
         .with("destination", Destination(schedule.destination.unwrap_or_default()).to_string())
         .with("keep_chains", schedule.keep_chains)
         .with("keep_days", schedule.keep_days)

@@ -67,7 +67,7 @@ impl Command for ForgetLostDatabase {
 
 impl ApplyContext<'_, '_> {
     /// Gives a restored database the grants, size limit and client configuration of the lost database from which its
-    /// backup was made. Returns the number of grants; 0 and no change if that database is not listed as lost.
+    /// backup was made. Returns the number of grants; 0 and no change unless that database is lost and had this name.
     ///
     /// The backup may be from any former cluster, because a database keeps its ID when it survives a recovery.
     pub(crate) fn reclaim_lost_database(
@@ -82,6 +82,10 @@ impl ApplyContext<'_, '_> {
         let Some(record) = self.registry.database_by_id(database) else {
             return Err(refusal(Reason::NotFound, "the database was deleted").into());
         };
+        // A trial restore under another name must not become the database of its Users.
+        if !record.name.eq_ignore_ascii_case(&lost.name) {
+            return Ok(0);
+        }
         let revision = self.entry.index;
         let configuration =
             lost.client_configuration.map(|it| ClientConfiguration { revision, ..it });

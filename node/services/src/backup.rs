@@ -39,7 +39,7 @@ use zeroize::Zeroizing;
 pub(crate) use self::{
     place::Place,
     worker::{Supervision, refusal_of},
-    write::{DatabaseLocks, Job},
+    write::{BackupQueue, Job},
 };
 use crate::{
     Services, limits, operation::LocalOperation, page_size, page_start, propose, request_id,

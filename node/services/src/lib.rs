@@ -123,7 +123,7 @@ pub struct Services {
     /// Free slots for heavy operations.
     heavy_operations: Arc<tokio::sync::Semaphore>,
     /// Lets one backup of each database run at a time.
-    backup_locks: backup::DatabaseLocks,
+    backup_queue: backup::BackupQueue,
     /// Running uploads of attachments.
     upload_slots: uploads::UploadSlots,
 }
@@ -147,7 +147,7 @@ impl Services {
             heavy_operations: Arc::new(tokio::sync::Semaphore::new(
                 crate::limits::HEAVY_OPERATIONS_MAX,
             )),
-            backup_locks: backup::DatabaseLocks::default(),
+            backup_queue: backup::BackupQueue::default(),
             upload_slots: uploads::UploadSlots::default(),
         });
         diagnostics::install(&services);

@@ -281,7 +281,7 @@ async fn notices(calls: &Calls) -> Result<(Vec<Notification>, bool), Status> {
     loop {
         let request = ListNotificationsRequest { page_size: PAGE_SIZE, page_token };
         let found = calls.trust().list_notifications(request).await?.into_inner();
-        // The page lists only certificates. The notice about the support contract has no thumbprint.
+        // The page lists only certificates. Other notices have no thumbprint.
         all.extend(found.notifications.into_iter().filter(|it| !it.thumbprint.is_empty()));
         page_token = found.next_page_token;
         if page_token.is_empty() || all.len() >= NOTICES_MAX {

@@ -2,10 +2,12 @@
 
 use std::{
     fs,
+    net::TcpListener,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use cluster_tests::{
     cluster::{Cluster, START_LIMIT},
     markers,
@@ -16,11 +18,10 @@ use cluster_tests::{
 };
 use serde_json::Value;
 
-use super::{
-    guide::{Block, Desk, NO_RUNS},
-    shell,
-};
+use super::guide::{Block, Desk, NO_RUNS};
 
+/// Includes the wait for the next full minute.
+const CHANGE_LIMIT: Duration = Duration::from_secs(120);
 const SCHEDULE: &str = "--full '0 0 29 2 *' --key-file backup.key";
 const FROM: &str = "--from folder:nightly --key-file backup.key";
 
@@ -51,6 +52,70 @@ cert generate rita --clearance user --db sales:r",
     );
     runner.finish()?;
     cluster.same_state().await?;
+    cluster.finish().await
+}
+
+/// Waits for the next full minute, and meanwhile interrupts restores that wait for a slot on n3.
+#[tokio::test]
+async fn schedules_follow_the_clock_and_unfinished_restores_leave_no_database() -> Result<()> {
+    let (mut cluster, _) = Cluster::start_with_folder(3, "nightly").await?;
+    let desk = Desk::open(&cluster, cluster.folder()).await?;
+    // Accepts connections, and never responds.
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let (bucket, n3) = (silent.local_addr()?, cluster.nodes[2].addresses.client);
+    desk.run_all(&format!(
+        "backup key --out backup.key
+db create clock --nodes n1
+backup schedule clock --name often --full '* * * * *' --to folder:nightly --key-file backup.key
+cluster outbound allow {bucket} --internal --plaintext
+cert generate olga --clearance operator"
+    ))
+    .await?;
+    for name in ["a", "b", "c"] {
+        desk.run(&format!("db create {name} --nodes n3")).await?;
+        desk.run(&format!("connstr put {name} silent --s3 {bucket}/silent --plaintext --user u --secret-file pki/admin/password.txt --purpose backup")).await?;
+    }
+    desk.run("cert generate mallory --clearance user --db a:admin,b:admin").await?;
+    desk.run("backup now a --to folder:nightly --key-file backup.key").await?;
+    cluster.same_state().await?;
+    let stall = async |who: &str, database: &str, state: &str| {
+        let start = format!(
+            "{who} --address {n3} backup now {database} --to connstr:silent --key-file backup.key --no-wait"
+        );
+        let show = format!("operation show {database} {}", desk.text(&start, "id").await?);
+        shows(&desk, &show, |operation| operation["state"] == state).await.map(drop)
+    };
+    let restore = format!("--address {n3} backup restore {FROM} --database a --nodes n1 --as");
+
+    stall("--context-file mallory.zip", "a", "running").await?;
+    stall("--context-file mallory.zip", "b", "waiting").await?;
+    desk.run(&format!("{restore} beside-one-author")).await?;
+
+    stall("", "c", "running").await?;
+    let start = async |who: &str, name: &str| {
+        let id = desk.text(&format!("{who} {restore} {name} --no-wait"), "id").await?;
+        shows(&desk, "backup restores", |all| all[0]["reason"] == "NODE_BUSY").await?;
+        anyhow::Ok(id)
+    };
+    let ends = async |name: &str, state: &str| {
+        shows(&desk, "backup restores", |all| all[0]["state"] == state).await?;
+        let listed = desk.run("db list -o name").await?;
+        ensure!(!listed.contains(name), "{listed}");
+        Ok(())
+    };
+    let id = start("", "cancelled").await?;
+    desk.exits(4, &format!("--context-file mallory.zip backup cancel {id}")).await?;
+    desk.run(&format!("backup cancel {id}")).await?;
+    ends("cancelled", "cancelled").await?;
+    start("--context-file olga.zip", "revoked").await?;
+    desk.run("cert disable olga --yes").await?;
+    ends("revoked", "failed").await?;
+    start("", "killed").await?;
+    cluster.nodes[2].kill()?;
+    ends("killed", "interrupted").await?;
+
+    shows(&desk, "task show clock often", |task| !task["last_backup"].is_null()).await?;
+    drop(silent);
     cluster.finish().await
 }
 
@@ -127,6 +192,8 @@ async fn a_task_stops_with_its_author(desk: &Desk) -> Result<()> {
     desk.run("--context-file dora.zip task take-over sales nightly").await?;
     let disabled = desk.exits(0, "cert disable dora --yes").await?;
     ensure!(disabled.stderr.contains("blocked: sales/nightly"), "{disabled:?}");
+    ensure!(desk.run("cert notifications").await?.contains("sales/nightly"));
+    ensure!(!desk.run("--context-file rita.zip cert notifications").await?.contains("nightly"));
     let before = points(desk, "sales").await?.len();
     desk.run("task disable sales nightly").await?;
     desk.run("task enable sales nightly").await?;
@@ -252,10 +319,11 @@ async fn another_node_completes_the_backup_of_a_killed_runner(
     desk.run("backup now sales --schedule pinned --no-wait").await?;
     cluster.nodes[2].wait_exit(START_LIMIT).await?;
     ensure!(files(folder, ".rkb")?.len() == before + 1, "the runner left no file");
-    let waiting = task_when(desk, |task| task["reason"] == "NO_RUNNER").await?;
+    let waiting =
+        shows(desk, "task show sales pinned", |task| task["reason"] == "NO_RUNNER").await?;
     ensure!(waiting["last_backup"].is_null(), "{waiting}");
     desk.run(schedule).await?;
-    let done = task_when(desk, |task| !task["last_backup"].is_null()).await?;
+    let done = shows(desk, "task show sales pinned", |task| !task["last_backup"].is_null()).await?;
     ensure!(done["runner"] != "n3", "{done}");
     ensure!(files(folder, ".rkb")?.len() == before + 1, "the file of the killed runner remains");
     desk.run(&format!("backup verify {FROM} --database sales")).await?;
@@ -265,12 +333,16 @@ async fn another_node_completes_the_backup_of_a_killed_runner(
     cluster.ready().await
 }
 
-async fn task_when(desk: &Desk, condition: impl Fn(&Value) -> bool) -> Result<Value> {
-    eventually("the task changes", START_LIMIT, async || {
-        let output = shell(&desk.0, "rookery task show sales pinned -o json").await?;
-        let task = serde_json::from_str(&output.stdout).context(output.stderr)?;
-        ensure!(condition(&task), "{task}");
-        Ok(task)
+/// Waits until the result of a command meets a condition, and returns it.
+async fn shows(desk: &Desk, command: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
+    eventually(command, CHANGE_LIMIT, async || {
+        let result = desk.json(command).await?;
+        if !condition(&result) {
+            // Each attempt starts a process.
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            bail!("{result}");
+        }
+        Ok(result)
     })
     .await
 }

@@ -1,6 +1,6 @@
 //! The commands that read backups of databases: list, verify and restore.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Instant};
+use std::{collections::BTreeMap, path::PathBuf, time::Instant};
 
 use clap::{ArgGroup, Args};
 use rookery_client::{
@@ -151,14 +151,14 @@ pub(crate) struct Selection {
 impl Selection {
     pub(super) async fn verify(self, session: &mut Session) -> Result<()> {
         let client = session.client()?;
-        let selection = Some(self.resolve(&client).await?);
+        let selection = Some(self.resolve(&client, false).await?);
         let request = VerifyBackupRequest { selection, request_id: String::new() };
         let start = async |client: &Client| client.verify_backup(request.clone()).await;
         let started = on_suitable_node(&client, start).await?.restore;
         follow(session, &client, started.unwrap_or_default(), self.follow).await
     }
 
-    async fn resolve(&self, client: &Client) -> Result<BackupSelection> {
+    async fn resolve(&self, client: &Client, must_be_unique: bool) -> Result<BackupSelection> {
         let mut selection = BackupSelection {
             source: Some(self.source.read()?),
             cluster_id: self.cluster_id.clone().unwrap_or_default(),
@@ -170,14 +170,22 @@ impl Selection {
             key: key_bytes(Some(&self.key_file))?,
         };
         if let Some(name) = &self.database {
-            (selection.cluster_id, selection.database_id) = find(client, &selection, name).await?;
+            (selection.cluster_id, selection.database_id) =
+                find(client, &selection, name, must_be_unique).await?;
         }
         Ok(selection)
     }
 }
 
-/// Returns the cluster ID and the database ID of the only database with this name that has backups in the source.
-async fn find(client: &Client, selection: &BackupSelection, name: &str) -> Result<(String, u64)> {
+/// Returns the cluster ID and the database ID of the newest backup of the database with this name.
+///
+/// A database keeps its ID when its cluster is recovered. Several IDs therefore mean that the name was reused.
+async fn find(
+    client: &Client,
+    selection: &BackupSelection,
+    name: &str,
+    must_be_unique: bool,
+) -> Result<(String, u64)> {
     let request = ListRestorePointsRequest {
         source: selection.source.clone(),
         cluster_id: selection.cluster_id.clone(),
@@ -187,16 +195,28 @@ async fn find(client: &Client, selection: &BackupSelection, name: &str) -> Resul
     let mut chains = chains(client, request).await?;
     chains.retain(|it| it.database_name.eq_ignore_ascii_case(name));
     chains.retain(|it| selection.chain.is_empty() || it.chain == selection.chain);
-    let mut found =
-        BTreeSet::from_iter(chains.into_iter().map(|it| (it.cluster_id, it.database_id)));
-    if found.len() > 1 {
-        let text = format!("{} databases with the name {name} have backups there", found.len());
-        return Err(found.iter().fold(CommandError::usage(text), |error, (cluster, database)| {
-            error
-                .hint(&format!("Use: --cluster-id {} --database-id {database}", printable(cluster)))
-        }));
+    let until = Some(selection.until_unix_ms).filter(|it| *it != 0).unwrap_or(i64::MAX);
+    let newest = |chain: &BackupChain| {
+        chain.points.iter().map(|it| it.unix_ms).filter(|it| *it <= until).max()
+    };
+    chains.sort_by_key(newest);
+    let candidates = BTreeMap::from_iter(
+        chains.iter().filter_map(|it| Some((it.database_id, (&it.cluster_id, newest(it)?)))),
+    );
+    if must_be_unique && candidates.len() > 1 {
+        let text =
+            format!("{} databases with the name {name} have backups there", candidates.len());
+        return Err(candidates.iter().fold(
+            CommandError::usage(text),
+            |error, (id, (cluster, unix_ms))| {
+                let (cluster, time) = (printable(cluster), time(*unix_ms));
+                error.hint(&format!(
+                    "For the backup from {time}, use: --cluster-id {cluster} --database-id {id}"
+                ))
+            },
+        ));
     }
-    found.pop_first().ok_or_else(|| {
+    chains.pop().map(|it| (it.cluster_id, it.database_id)).ok_or_else(|| {
         CommandError::not_found(format!("no backup of {name} with this key was found there"))
             .hint("Use: rookery backup list, and --database-id")
     })
@@ -222,7 +242,7 @@ impl Restore {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         let client = session.client()?;
         let request = StartRestoreRequest {
-            selection: Some(self.selection.resolve(&client).await?),
+            selection: Some(self.selection.resolve(&client, true).await?),
             new_name: self.new_name.unwrap_or_default(),
             nodes: self.nodes,
             replicas: self.replicas.unwrap_or_default(),
@@ -243,9 +263,9 @@ async fn follow(
     if follow.no_wait {
         return session.out.one("id", &row(&started));
     }
-    let ended = wait(session, client, started).await.map_err(|error| {
-        error.hint("The restore continues on the server. See: rookery backup restores")
-    })?;
+    let ended = wait(session, client, started)
+        .await
+        .map_err(|error| error.hint("To see whether it continues: rookery backup restores"))?;
     session.out.one("id", &row(&ended))?;
     let operation = ended.operation.unwrap_or_default();
     operation::outcome(&operation)?;

@@ -227,7 +227,7 @@ fn session_is_needed_to_start_a_restore_but_not_to_finish_it() {
 }
 
 #[test]
-fn only_the_first_finished_restore_of_a_lost_database_gets_its_grants() {
+fn only_the_finished_restore_under_the_lost_name_gets_the_grants() {
     const STOCK: u64 = 2;
     let mut replica = Replica::populated();
     replica.ok(Node, recover(1));
@@ -238,8 +238,9 @@ fn only_the_first_finished_restore_of_a_lost_database_gets_its_grants() {
         ("current", (NEW_ID, STOCK), OperationState::Done, STOCK),
         ("stock", (CLUSTER_ID, STOCK), OperationState::Failed, STOCK),
         ("", (CLUSTER_ID, STOCK), OperationState::Done, STOCK),
-        ("stock", (CLUSTER_ID, STOCK), OperationState::Done, 107),
-        ("again", (CLUSTER_ID, STOCK), OperationState::Done, 107),
+        ("trial", (CLUSTER_ID, STOCK), OperationState::Done, STOCK),
+        ("stock", (CLUSTER_ID, STOCK), OperationState::Done, 108),
+        ("again", (CLUSTER_ID, STOCK), OperationState::Done, 108),
     ] {
         let before = replica.grants("alice");
         let id = begin(&mut replica, name, origin);
@@ -251,7 +252,7 @@ fn only_the_first_finished_restore_of_a_lost_database_gets_its_grants() {
         assert_eq!(is_lost, holder == STOCK, "{name} {end:?}");
     }
     let registry = replica.registry();
-    let stock = registry.database_by_id(DatabaseId(107)).unwrap();
+    let stock = registry.database_by_id(DatabaseId(108)).unwrap();
     assert_eq!((stock.enabled, stock.restore_id), (true, 0));
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use rookery_authz::TaskRight;
 use rookery_backup::{Backup, ChainName, Owner, Repository, Retention};
-use rookery_base::names::DatabaseId;
+use rookery_base::names::{DatabaseId, Thumbprint};
 use rookery_crypto::BackupKey;
 use rookery_edge::convert;
 use rookery_proto::{
@@ -26,20 +26,50 @@ use crate::{limits, operation::LocalOperation};
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
-/// One lock for each database with a backup that runs or waits. A database with many schedules therefore takes only one
-/// place in the queue for heavy operations.
+/// The queue of backups on a node.
+///
+/// A database has one backup at a time. So has an author, except for server-wide schedules. A destination that does not
+/// respond can therefore occupy only one of the slots for heavy operations.
 #[derive(Default)]
-pub(crate) struct DatabaseLocks(parking_lot::Mutex<BTreeMap<DatabaseId, Weak<Mutex<()>>>>);
+pub(crate) struct BackupQueue {
+    authors: Locks<Thumbprint>,
+    databases: Locks<DatabaseId>,
+}
 
-impl DatabaseLocks {
-    pub(crate) async fn lock(&self, database: DatabaseId) -> OwnedMutexGuard<()> {
+impl BackupQueue {
+    /// Waits for the turn of a backup, which lasts until the result is dropped.
+    pub(crate) async fn turn(
+        &self,
+        author: Thumbprint,
+        right: TaskRight,
+        database: DatabaseId,
+    ) -> impl Send + use<> {
+        let author = match right {
+            TaskRight::Server(_) => None,
+            TaskRight::Database(_) => Some(self.authors.lock(author).await),
+        };
+        (author, self.databases.lock(database).await)
+    }
+}
+
+/// A lock for each key that is in use.
+struct Locks<K>(parking_lot::Mutex<BTreeMap<K, Weak<Mutex<()>>>>);
+
+impl<K> Default for Locks<K> {
+    fn default() -> Self {
+        Self(parking_lot::Mutex::default())
+    }
+}
+
+impl<K: Ord> Locks<K> {
+    async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.0.lock();
-            let lock = locks.get(&database).and_then(Weak::upgrade).unwrap_or_default();
+            let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
             if locks.len().is_power_of_two() {
                 locks.retain(|_, other| other.strong_count() > 0);
             }
-            locks.insert(database, Arc::downgrade(&lock));
+            locks.insert(key, Arc::downgrade(&lock));
             lock
         };
         lock.lock_owned().await
@@ -73,7 +103,11 @@ impl Job {
     pub(super) async fn run_once(self, operation: LocalOperation) {
         let (services, progress) = (self.supervision.services.clone(), operation.progress());
         let work = async {
-            let _lock = services.backup_locks.lock(self.database).await;
+            operation.show_waiting();
+            let _turn = services
+                .backup_queue
+                .turn(self.supervision.author, self.right, self.database)
+                .await;
             operation.wait_for_slot().await?;
             let on_documents = move |done, total| {
                 let mut progress = progress.lock();
@@ -95,7 +129,7 @@ impl Job {
         operation.finish(result.map(drop)).await;
     }
 
-    /// Makes the backup. The caller holds the lock of the database and a slot for heavy operations. `on_documents` receives
+    /// Makes the backup. The caller has its turn in the [`BackupQueue`] and a slot for heavy operations. `on_documents` receives
     /// the number of documents so far, and an estimate of their total.
     pub(crate) async fn run(
         self,

@@ -89,13 +89,18 @@ impl LocalOperation {
         self.shared.id.to_string()
     }
 
-    /// Waits until this node can run another heavy operation. Call it at most once.
-    pub(crate) async fn wait_for_slot(&self) -> Result<(), Status> {
+    /// Reports that the operation waits for others.
+    pub(crate) fn show_waiting(&self) {
         let why =
             "the node is running other heavy operations; this one starts when one of them ends";
         self.update(|it| {
             operations::set_state(it, OperationState::Waiting, Reason::NodeBusy.as_str(), why)
         });
+    }
+
+    /// Waits until this node can run another heavy operation. Call it at most once.
+    pub(crate) async fn wait_for_slot(&self) -> Result<(), Status> {
+        self.show_waiting();
         tokio::select! {
             Ok(slot) = self.shared.services.heavy_operations.clone().acquire_owned() => drop(self.slot.set(slot)),
             cause = self.stopped() => return Err(cause),

@@ -137,8 +137,10 @@ impl Attempt {
     async fn run(self) {
         let services = &self.supervision.services;
         let queue = async {
-            let lock = services.backup_locks.lock(DatabaseId(self.id.database_id)).await;
-            (lock, services.heavy_operations.acquire().await)
+            let (right, database) =
+                (task_right(self.task.database_id), DatabaseId(self.id.database_id));
+            let turn = services.backup_queue.turn(self.supervision.author, right, database).await;
+            (turn, services.heavy_operations.acquire().await)
         };
         // The permission is checked once the wait is over. Thousands of instances may be waiting.
         let turn = queue.await;

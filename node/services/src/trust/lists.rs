@@ -1,7 +1,7 @@
 //! Lists derived from the registry: unused certificates, well-known admins, notifications.
 
-use rookery_authz::{Clearance, Registration};
-use rookery_base::names::{NodeId, Thumbprint, Timestamp};
+use rookery_authz::{Access, Clearance, Registration};
+use rookery_base::names::{DatabaseId, NodeId, Thumbprint, Timestamp};
 use rookery_cluster::expiry_threshold;
 use rookery_database::page_token::Binding;
 use rookery_edge::{convert, decision::CallContext, expiry::days_left};
@@ -9,6 +9,7 @@ use rookery_proto::security::v1::{
     ListNotificationsRequest, ListNotificationsResponse, ListUnusedRequest, ListUnusedResponse,
     ListWellKnownAdminsResponse, Notification, WellKnownAdmin,
 };
+use rookery_proto::task::v1::TaskState;
 use tonic::Status;
 
 use crate::{certificate_view, licence, page_size, page_start};
@@ -93,7 +94,7 @@ pub(super) fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
 }
 
 /// Lists enabled certificates that have expired or expire within 30 days. Users see only their own. For Cluster
-/// Admins, the end of the support contract comes first.
+/// Admins, the end of the support contract comes first. Stopped tasks follow it.
 pub(super) fn notifications(
     request: &ListNotificationsRequest,
     context: &CallContext,
@@ -112,10 +113,34 @@ pub(super) fn notifications(
     let sees_contract = page.after.is_none() && context.clearance().covers(Clearance::ClusterAdmin);
     let contract = context.registry.licence().contract.as_ref().filter(|_| sees_contract);
     let ending = contract.and_then(|contract| licence::notification(contract, context.at));
-    // The position of this notice sorts before all certificates.
+    // The positions of these two notices sort before all certificates.
     let ending = Thumbprint::from_bytes(&[0; 32]).ok().zip(ending);
-    let (notifications, next_page_token) = page.cut(ending.into_iter().chain(found));
+    let second =
+        Thumbprint::from_bytes(&std::array::from_fn::<u8, 32, _>(|at| u8::from(at == 31))).ok();
+    let stopped = second
+        .filter(|it| page.after < Some(*it))
+        .and_then(|it| Some((it, stopped_tasks(context)?)));
+    let (notifications, next_page_token) = page.cut(ending.into_iter().chain(stopped).chain(found));
     Ok(ListNotificationsResponse { notifications, next_page_token })
+}
+
+/// Returns one notice for all blocked and failed tasks that the caller administers.
+fn stopped_tasks(context: &CallContext) -> Option<Notification> {
+    let (registry, caller) = (&context.registry, context.registration()?);
+    let databases = registry.databases().filter(|it| {
+        it.deletion.is_none() && caller.access(DatabaseId(it.id)) == Some(Access::Admin)
+    });
+    let mut stopped = databases.flat_map(|it| registry.instances_of(it)).filter(|instance| {
+        matches!(instance.state(context.at).0, TaskState::Blocked | TaskState::Failed)
+    });
+    let first = stopped.next()?;
+    let name = format!("{}/{}", first.database.name, first.task.name());
+    let message = match stopped.count() {
+        0 => format!("The task “{name}” is blocked or has failed."),
+        more => format!("The task “{name}” and {more} more are blocked or have failed."),
+    };
+    let (kind, severity) = ("TASKS_STOPPED".to_owned(), "error".to_owned());
+    Some(Notification { kind, severity, message, name, ..Notification::default() })
 }
 
 fn notification(who: &Registration, threshold: u32, at: Timestamp) -> Notification {
