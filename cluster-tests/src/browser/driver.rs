@@ -271,7 +271,7 @@ impl Browser {
         bounded(command, self.driver.cdp().send_raw(command, parameters)).await
     }
 
-    /// Waits for a completed download whose name ends in `ending`, and returns its path.
+    /// Waits for a completed download that is not empty and whose name ends in `ending`, and returns its path.
     ///
     /// # Errors
     /// No such download completes in time.
@@ -280,7 +280,11 @@ impl Browser {
         eventually(&format!("a download *{ending}"), STEP_LIMIT, async || {
             let files: Vec<_> =
                 fs::read_dir(&folder)?.filter_map(|it| Some(it.ok()?.path())).collect();
-            let whole = |file: &&std::path::PathBuf| file.display().to_string().ends_with(ending);
+            // Chromium reserves the final name with an empty file, and then renames the download to it.
+            let whole = |file: &&std::path::PathBuf| {
+                file.display().to_string().ends_with(ending)
+                    && fs::metadata(file).is_ok_and(|it| it.len() > 0)
+            };
             files.iter().find(whole).cloned().with_context(|| format!("there are {files:?}"))
         })
         .await
