@@ -184,8 +184,10 @@ impl Repository<'_> {
         }
     }
 
-    /// Returns the chain with the newest backup up to a time. The chains of one schedule do not overlap, and a single
-    /// backup is no newer than its chain, so only the last one of each can have it.
+    /// Returns the chain that contains the newest backup at or before `until`.
+    ///
+    /// The chains of one schedule do not overlap in time, so only its latest chain is read. Single backups have no
+    /// increments, so only the latest of them is read.
     fn newest_chain(&self, location: &Location, until: i64) -> Result<Chain> {
         let (mut seen, mut earliest) = (BTreeSet::new(), None);
         let mut newest: Option<(i64, Chain)> = None;

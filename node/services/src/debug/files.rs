@@ -88,13 +88,13 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Describes the package: its kind, the nodes that were asked, and what it leaves out.
-pub(super) fn manifest(source: &Source<'_>, asked: &[NodeAnswer]) -> String {
+/// Describes the package: its kind, which nodes responded, and what it leaves out.
+pub(super) fn manifest(source: &Source<'_>, responses: &[NodeAnswer]) -> String {
     let mut left_out = vec!["documents", "keys, passwords and tokens", "paths and commands"];
     if !source.with_names {
         left_out.extend(["names", "addresses", "error texts", "the text of log events"]);
     }
-    let asked = asked.iter().map(|node| {
+    let nodes = responses.iter().map(|node| {
         json!({
             "id": node.node_id,
             "name": source.named(&node.node),
@@ -108,7 +108,7 @@ pub(super) fn manifest(source: &Source<'_>, asked: &[NodeAnswer]) -> String {
         "created_by_node": source.services.consensus.local.node_id().0,
         "with_names": source.with_names,
         "left_out": left_out,
-        "nodes": Value::from_iter(asked),
+        "nodes": Value::from_iter(nodes),
     }))
 }
 
