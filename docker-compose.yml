@@ -6,6 +6,8 @@
 #
 #   docker cp "$(docker-compose ps -q ready)":/client/admin.zip . && rookery context import admin.zip
 #
+# All nodes share the volume `backups`. Commands name it as `folder:backups`.
+#
 # This file works with both Compose 1.29 and v2.
 version: "3.8"
 
@@ -22,6 +24,8 @@ x-node: &node
   depends_on:
     setup:
       condition: service_completed_successfully
+  environment:
+    ROOKERY_TASKS__FOLDERS__BACKUPS__PATH: /var/backups/rookery
   pids_limit: 512
   mem_limit: 2g
   ulimits:
@@ -53,19 +57,19 @@ services:
     <<: *node
     hostname: n1
     ports: ["127.0.0.1:7441:7441"]
-    volumes: ["n1-config:/etc/rookery:ro", "n1-data:/var/lib/rookery"]
+    volumes: ["n1-config:/etc/rookery:ro", "n1-data:/var/lib/rookery", "backups:/var/backups/rookery"]
 
   n2:
     <<: *node
     hostname: n2
     ports: ["127.0.0.1:7442:7442"]
-    volumes: ["n2-config:/etc/rookery:ro", "n2-data:/var/lib/rookery"]
+    volumes: ["n2-config:/etc/rookery:ro", "n2-data:/var/lib/rookery", "backups:/var/backups/rookery"]
 
   n3:
     <<: *node
     hostname: n3
     ports: ["127.0.0.1:7443:7443"]
-    volumes: ["n3-config:/etc/rookery:ro", "n3-data:/var/lib/rookery"]
+    volumes: ["n3-config:/etc/rookery:ro", "n3-data:/var/lib/rookery", "backups:/var/backups/rookery"]
 
   # Every node is healthy, reaches the others, and answers an administrator.
   ready:
@@ -85,6 +89,7 @@ services:
 volumes:
   ca:
   admin:
+  backups:
   n1-config:
   n2-config:
   n3-config:

@@ -12,7 +12,7 @@ RUN mkdir /libstdc++ && cp "$(g++ -print-file-name=libstdc++.a)" /libstdc++/ \
     cargo build --locked --release -p rookery --target "$target" \
  && mkdir -p /image && cp "target/$target/release/rookery" /image/
 # Only folders below the copied one keep their mode.
-RUN for folder in etc/rookery var/lib/rookery setup/ca setup/admin setup/n1 setup/n2 setup/n3; do \
+RUN for folder in etc/rookery var/lib/rookery var/backups/rookery setup/ca setup/admin setup/n1 setup/n2 setup/n3; do \
       mkdir -p "/rootfs/$folder" && chmod 0700 "/rootfs/$folder"; done
 
 FROM scratch

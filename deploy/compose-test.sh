@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Tests docker-compose.yml: the cluster becomes ready, documents written through n1 are readable through n2 and n3, and
-# the cluster survives the loss of n1. Requires Docker and the image rookery:dev. Exits with 0 only if all checks pass.
+# Tests docker-compose.yml: the cluster becomes ready, documents written through n1 are readable through n2 and n3, a backup
+# can be restored, and the cluster survives the loss of n1.
+# Requires Docker and the image rookery:dev. Exits with 0 only if all checks pass.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -27,6 +28,12 @@ for node in n2 n3; do
     [ "$stored" = "{ \"number\" : $number.0 }" ] || fail "$node returned $stored for orders/$number"
   done
 done
+
+step "back up on n1, restore on n2"
+"$rookery" backup key --out "$folder/backup.key" >/dev/null
+through n1 backup now sales --to folder:backups --key-file "$folder/backup.key" >/dev/null
+through n2 backup restore --from folder:backups --database sales --as copy --key-file "$folder/backup.key" >/dev/null
+[ "$(through n3 doc get copy orders/20)" = '{ "number" : 20.0 }' ] || fail "the restored database lacks orders/20"
 
 step "kill n1; n2 and n3 stay available"
 "${compose[@]}" kill n1 >/dev/null 2>&1

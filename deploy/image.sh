@@ -21,7 +21,7 @@ context=$image_target/context
 rm -rf "$context"
 mkdir -p "$context"
 # Mount points. Only folders below the copied one keep their mode.
-for folder in etc/rookery var/lib/rookery setup/ca setup/admin setup/n1 setup/n2 setup/n3; do
+for folder in etc/rookery var/lib/rookery var/backups/rookery setup/ca setup/admin setup/n1 setup/n2 setup/n3; do
   mkdir -p "$context/rootfs/$folder"
   chmod 0700 "$context/rootfs/$folder"
 done
