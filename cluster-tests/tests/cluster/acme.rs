@@ -23,9 +23,10 @@ use rookery_proto::{
     cluster::v1::{RemoveNodeRequest, cluster_service_client::ClusterServiceClient},
     security::v1::{
         AcmeChallenge, AcmeNodeStatus, AcmeSettings, ChangeServerCasRequest, GetAcmeStatusRequest,
-        RenewAcmeCertificateRequest, SetAcmeSettingsRequest,
+        ListNotificationsRequest, RenewAcmeCertificateRequest, SetAcmeSettingsRequest,
         acme_service_client::AcmeServiceClient,
         server_certificate_service_client::ServerCertificateServiceClient,
+        trust_service_client::TrustServiceClient,
     },
     task::v1::{TlsSettings, tls_settings::Trust},
 };
@@ -98,10 +99,12 @@ async fn certificate_is_not_used_before_its_ca_is_added(site: &mut Site) -> Resu
 async fn refused_name_affects_only_its_node(site: &mut Site) -> Result<()> {
     site.expect(2, |it| it.error.contains(REFUSED)).await?;
     ensure!(site.issued_certificate(2).await.is_err());
+    site.expect_notice(2, true).await?;
     site.cluster.nodes[2].stop().await?;
     site.cluster.nodes[2].set("tls.acme_names", &json!([name(2)]).to_string());
     site.cluster.nodes[2].start()?;
-    site.expect_new_certificate(2, "").await
+    site.expect_new_certificate(2, "").await?;
+    site.expect_notice(2, false).await
 }
 
 /// The authority connects only to n2.
@@ -272,6 +275,21 @@ impl Site {
                 self.request(node).await?;
             }
             anyhow::bail!("{status:?}")
+        })
+        .await
+    }
+
+    /// Waits until the notifications report a failed order of a node, or no longer do.
+    async fn expect_notice(&mut self, node: usize, is_reported: bool) -> Result<()> {
+        let name = self.cluster.nodes[node].name.clone();
+        eventually("the notifications match the last order", LIMIT, async || {
+            let mut client = TrustServiceClient::new(self.channel(node).await?);
+            let response = client.list_notifications(ListNotificationsRequest::default()).await?;
+            let all = response.into_inner().notifications;
+            let found =
+                all.iter().any(|it| it.kind == "ACME_ORDER_FAILED" && it.name.contains(&name));
+            ensure!(found == is_reported, "{all:?}");
+            Ok(())
         })
         .await
     }

@@ -94,7 +94,7 @@ pub(super) fn well_known(context: &CallContext) -> ListWellKnownAdminsResponse {
 }
 
 /// Lists enabled certificates that have expired or expire within 30 days. Users see only their own. For Cluster
-/// Admins, the end of the support contract comes first. Stopped tasks follow it.
+/// Admins, the end of the support contract comes first. Stopped tasks and failed ACME orders follow it.
 pub(super) fn notifications(
     request: &ListNotificationsRequest,
     context: &CallContext,
@@ -110,17 +110,18 @@ pub(super) fn notifications(
         (visible && !who.disabled)
             .then(|| (who.thumbprint, notification(who, threshold, context.at)))
     });
-    let sees_contract = page.after.is_none() && context.clearance().covers(Clearance::ClusterAdmin);
-    let contract = context.registry.licence().contract.as_ref().filter(|_| sees_contract);
+    let is_cluster_admin = context.clearance().covers(Clearance::ClusterAdmin);
+    let contract = context.registry.licence().contract.as_ref().filter(|_| is_cluster_admin);
     let ending = contract.and_then(|contract| licence::notification(contract, context.at));
-    // The positions of these two notices sort before all certificates.
-    let ending = Thumbprint::from_bytes(&[0; 32]).ok().zip(ending);
-    let second =
-        Thumbprint::from_bytes(&std::array::from_fn::<u8, 32, _>(|at| u8::from(at == 31))).ok();
-    let stopped = second
-        .filter(|it| page.after < Some(*it))
-        .and_then(|it| Some((it, stopped_tasks(context)?)));
-    let (notifications, next_page_token) = page.cut(ending.into_iter().chain(stopped).chain(found));
+    let orders = failed_orders(context).filter(|_| is_cluster_admin);
+    let general =
+        (0u8..).zip([ending, stopped_tasks(context), orders]).filter_map(|(number, notice)| {
+            // These positions sort before all certificates.
+            let mut bytes = [0u8; 32];
+            bytes[31] = number;
+            Thumbprint::from_bytes(&bytes).ok().filter(|it| page.after < Some(*it)).zip(notice)
+        });
+    let (notifications, next_page_token) = page.cut(general.chain(found));
     Ok(ListNotificationsResponse { notifications, next_page_token })
 }
 
@@ -140,6 +141,21 @@ fn stopped_tasks(context: &CallContext) -> Option<Notification> {
         more => format!("The task “{name}” and {more} more are blocked or have failed."),
     };
     let (kind, severity) = ("TASKS_STOPPED".to_owned(), "error".to_owned());
+    Some(Notification { kind, severity, message, name, ..Notification::default() })
+}
+
+/// Returns one notice for all nodes whose last ACME order has failed.
+fn failed_orders(context: &CallContext) -> Option<Notification> {
+    let registry = &context.registry;
+    let failed = registry.nodes().filter(|node| {
+        registry.acme_node(NodeId(node.id)).result.is_some_and(|result| result.failures > 0)
+    });
+    let name = Vec::from_iter(failed.map(|node| node.name.as_str())).join(", ");
+    if name.is_empty() {
+        return None;
+    }
+    let message = format!("The last ACME order has failed on {name}. The ACME status shows why.");
+    let (kind, severity) = ("ACME_ORDER_FAILED".to_owned(), "warning".to_owned());
     Some(Notification { kind, severity, message, name, ..Notification::default() })
 }
 
