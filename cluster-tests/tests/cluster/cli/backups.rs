@@ -23,6 +23,10 @@ use super::guide::{Block, Desk, NO_RUNS};
 /// Includes the wait for the next full minute.
 const CHANGE_LIMIT: Duration = Duration::from_secs(120);
 const SCHEDULE: &str = "--full '0 0 29 2 *' --key-file backup.key";
+/// Changes the schedule that the last scenarios share.
+const PINNED: &str =
+    "backup schedule sales --name pinned --to folder:nightly --node n3 --failover 3s";
+const RUN_PINNED: &str = "backup now sales --schedule pinned";
 const FROM: &str = "--from folder:nightly --key-file backup.key";
 
 #[tokio::test]
@@ -48,6 +52,8 @@ cert generate rita --clearance user --db sales:r",
             a_schedule_for_all_databases_covers_new_ones(&desk),
             buckets_hold_backups_unless_the_login_is_wrong(&desk),
             another_node_completes_the_backup_of_a_killed_runner(&mut cluster, &desk, &folder),
+            a_paused_runner_is_replaced_and_leaves_the_chain_intact(&mut cluster, &desk, &folder),
+            a_full_folder_delays_the_backup_and_keeps_no_partial_file(&desk, &folder),
         ]
     );
     runner.finish()?;
@@ -313,16 +319,14 @@ async fn another_node_completes_the_backup_of_a_killed_runner(
         .push(("FAILPOINTS".to_owned(), "backup-marker-before=return(kill)".to_owned()));
     runner.start()?;
     cluster.ready().await?;
-    let schedule =
-        "backup schedule sales --name pinned --to folder:nightly --node n3 --failover 3s";
-    desk.run(&format!("{schedule} --only-there {SCHEDULE}")).await?;
-    desk.run("backup now sales --schedule pinned --no-wait").await?;
+    desk.run(&format!("{PINNED} --only-there {SCHEDULE}")).await?;
+    desk.run(&format!("{RUN_PINNED} --no-wait")).await?;
     cluster.nodes[2].wait_exit(START_LIMIT).await?;
     ensure!(files(folder, ".rkb")?.len() == before + 1, "the runner left no file");
     let waiting =
         shows(desk, "task show sales pinned", |task| task["reason"] == "NO_RUNNER").await?;
     ensure!(waiting["last_backup"].is_null(), "{waiting}");
-    desk.run(schedule).await?;
+    desk.run(PINNED).await?;
     let done = shows(desk, "task show sales pinned", |task| !task["last_backup"].is_null()).await?;
     ensure!(done["runner"] != "n3", "{done}");
     ensure!(files(folder, ".rkb")?.len() == before + 1, "the file of the killed runner remains");
@@ -331,6 +335,92 @@ async fn another_node_completes_the_backup_of_a_killed_runner(
     cluster.nodes[2].environment.retain(|(name, _)| name != "FAILPOINTS");
     cluster.nodes[2].start()?;
     cluster.ready().await
+}
+
+/// Pauses n3 between the file and the marker of an increment. When it continues, its successor has written that marker.
+async fn a_paused_runner_is_replaced_and_leaves_the_chain_intact(
+    cluster: &mut Cluster,
+    desk: &Desk,
+    folder: &Path,
+) -> Result<()> {
+    let runner = &mut cluster.nodes[2];
+    runner.stop().await?;
+    runner
+        .environment
+        .push(("FAILPOINTS".to_owned(), "backup-marker-before=1*sleep(4000)".to_owned()));
+    runner.set("tasks.folders.nightly.database_gib_max", "1"); // For the next scenario.
+    runner.start()?;
+    cluster.ready().await?;
+    let nodes =
+        Vec::from_iter(cluster.nodes.iter().map(|it| format!("--address {}", it.addresses.client)));
+    let n1 = &nodes[0];
+    shows(desk, PINNED, |task| task["runner"] == "n3").await?;
+    let before = files(folder, ".rkb")?;
+    desk.run(&format!("{n1} {RUN_PINNED} --no-wait")).await?;
+    eventually("the runner creates its file", CHANGE_LIMIT, async || {
+        ensure!(files(folder, ".rkb")? != before, "there is no new file");
+        Ok(())
+    })
+    .await?;
+    // Lets the runner reach the fault point. The checks below also hold if it is paused earlier or later.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    cluster.nodes[2].pause()?;
+    let replaced = async {
+        let show = format!("{n1} task show sales pinned");
+        shows(desk, &show, |task| task["runner"] == "n1" || task["runner"] == "n2").await?;
+        shows(desk, &format!("{n1} {RUN_PINNED}"), |_| true).await
+    }
+    .await;
+    cluster.nodes[2].resume()?;
+    let replaced = replaced?;
+    eventually("all nodes name the same runner", CHANGE_LIMIT, async || {
+        let mut runners = Vec::new();
+        for node in &nodes {
+            let listed = desk.json(&format!("{node} task list sales")).await?;
+            let task =
+                listed.as_array().context("a list")?.iter().find(|it| it["name"] == "pinned");
+            runners.push(task.context("the task")?["runner"].clone());
+        }
+        ensure!(runners.iter().all(|it| *it != "" && *it == runners[0]), "{runners:?}");
+        Ok(())
+    })
+    .await?;
+
+    // n3 begins this backup only after its old attempt has ended. After any damage, it would start a new chain.
+    shows(desk, &format!("{PINNED} --only-there"), |_| true).await?;
+    let last = shows(desk, RUN_PINNED, |backup| backup["node"] == "n3").await?;
+    ensure!(last["chain"] == replaced["chain"], "{last} does not continue {replaced}");
+    let verified = desk.json(&format!("backup verify {FROM} --database sales")).await?;
+    ensure!(verified["files"].as_u64() > last["sequence"].as_u64(), "{verified} lacks {last}");
+    Ok(())
+}
+
+/// The task runs only on n3, which allows 1 GiB for each database. A sparse file uses that up.
+async fn a_full_folder_delays_the_backup_and_keeps_no_partial_file(
+    desk: &Desk,
+    folder: &Path,
+) -> Result<()> {
+    let before = files(folder, "")?;
+    let filler = files(folder, ".json")?
+        .into_iter()
+        .find(|path| path.ends_with("1.json"))
+        .context("an increment of sales")?
+        .with_file_name("filler");
+    fs::File::create(&filler)?.set_len(1 << 30)?;
+    desk.run(&format!("{RUN_PINNED} --no-wait")).await?;
+    let is_full =
+        |task: &Value| task["state"] == "retrying" && task["reason"] == "DESTINATION_FULL";
+    shows(desk, "task show sales pinned", is_full).await?;
+    eventually("the partial file is removed", START_LIMIT, async || {
+        let mut added = files(folder, "")?;
+        added.retain(|path| *path != filler && !before.contains(path));
+        ensure!(added.is_empty(), "{added:?}");
+        Ok(())
+    })
+    .await?;
+    fs::remove_file(&filler)?;
+    shows(desk, RUN_PINNED, |_| true).await?;
+    desk.run(&format!("backup verify {FROM} --database sales")).await.map(drop)
 }
 
 /// Waits until the result of a command meets a condition, and returns it.
