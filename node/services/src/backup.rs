@@ -324,3 +324,18 @@ pub(crate) fn parse_key(field: &str, bytes: &[u8]) -> Result<BackupKey, Refusal>
         .map_err(|_| refusal_at(Reason::InvalidArgument, field, why()))?;
     Ok(BackupKey::given(SecretKey::take(&mut Zeroizing::new(key))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_must_have_32_bytes() {
+        assert!(parse_key("key", &[7; 32]).is_ok());
+        for length in [0, 31, 33] {
+            let error = parse_key("key", &vec![7; length]).err().unwrap();
+            assert_eq!(error.reason, Reason::InvalidArgument, "{length} bytes");
+            assert_eq!(error.field, "key", "{length} bytes");
+        }
+    }
+}
