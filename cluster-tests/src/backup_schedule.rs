@@ -124,6 +124,7 @@ impl Schedule {
         let place = Some(backup_source::Place::Folder(NAME.to_owned()));
         let selection = BackupSelection {
             source: Some(BackupSource { place }),
+            cluster_id: backup.cluster_id.clone(),
             database_id: backup.database_id,
             key: self.key.to_vec(),
             ..Default::default()

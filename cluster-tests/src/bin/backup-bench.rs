@@ -2,6 +2,8 @@
 #![allow(clippy::print_stdout)] // Prints its results.
 
 use std::{
+    fs,
+    path::PathBuf,
     pin::pin,
     time::{Duration, Instant},
 };
@@ -28,6 +30,8 @@ use tokio::time::{interval, sleep, timeout};
 use uuid::Uuid;
 
 const NODES: usize = 3;
+/// Much smaller than the database, so that a growing cache does not look like memory of the backup.
+const CACHE_MIB: &str = "64";
 const DATABASE: &str = "orders";
 const RESTORED: &str = "restored";
 const COLLECTION: &str = "Orders";
@@ -54,14 +58,18 @@ struct Arguments {
 async fn main() -> Result<()> {
     let Arguments { documents, puts_per_second } = Arguments::parse();
     let count = documents as usize;
-    let (cluster, leader) = start_cluster().await?;
+    let (mut cluster, folder) = start_cluster().await?;
+    let name = DATABASE.to_owned();
+    let request = CreateDatabaseRequest { name, size_bytes_max: Some(0), ..Default::default() };
+    pinned_clients(&cluster)?[0].create_database(request).await?;
+    let leader = cluster.leader(DATABASE).await?;
     let (node, client) = (&cluster.nodes[leader], pinned_clients(&cluster)?.swap_remove(leader));
     let pid = node.pid().context("the leader is not running")?;
     let placement =
         TaskPlacement { pinned_node: node.name.clone(), pin_strict: true, ..Default::default() };
     let schedule = Schedule::create(&client, DATABASE, NODES, placement).await?;
     println!("{count} documents of about {} bytes, which compress well.", ORDERS.bytes);
-    println!("Three nodes. The database's leader gets all calls, and runs backup and restore.");
+    println!("Three nodes with a cache of {CACHE_MIB} MiB each. One of them gets all calls.");
     println!("\n| step | seconds | documents/s | resident MiB before | peak | growth |");
     println!("| --- | --- | --- | --- | --- | --- |");
 
@@ -78,6 +86,12 @@ async fn main() -> Result<()> {
     let without = puts.during(baseline).await?;
     let during = puts.during(back_up()).await?;
 
+    // Like the bulk insert, the restore writes to empty stores.
+    let (second, second_folder) = start_cluster().await?;
+    fs::rename(folder.join(&backup.cluster_id), second_folder.join(&backup.cluster_id))?;
+    cluster.finish().await?;
+    let pid = second.nodes[0].pid().context("the node is not running")?;
+    let client = pinned_clients(&second)?.swap_remove(0);
     let request = schedule.restore_request(&backup, RESTORED);
     measure("restore", pid, count, restore(&client, request)).await?;
     let request = GetDatabaseStatisticsRequest { name: RESTORED.to_owned(), ..Default::default() };
@@ -93,22 +107,15 @@ async fn main() -> Result<()> {
     let ratio = percentile_ms(&during, 99) / percentile_ms(&without, 99);
     println!("\np99 during a backup / p99 without: {ratio:.2}");
     println!("The backup file has {:.1} MB.", backup.bytes as f64 / 1e6);
-    cluster.finish().await
+    second.finish().await
 }
 
-/// Returns a cluster with the folder and the empty database, and the leader of that database.
-async fn start_cluster() -> Result<(Cluster, usize)> {
-    let mut cluster = Cluster::prepare(NODES, &[]).await?;
-    cluster.share_folder(backup_schedule::NAME)?;
-    for node in &mut cluster.nodes {
-        node.start()?;
-    }
-    cluster.ready().await?;
-    let name = DATABASE.to_owned();
-    let request = CreateDatabaseRequest { name, size_bytes_max: Some(0), ..Default::default() };
-    pinned_clients(&cluster)?[0].create_database(request).await?;
-    let leader = cluster.leader(DATABASE).await?;
-    Ok((cluster, leader))
+/// Returns an empty cluster and its folder for backups.
+async fn start_cluster() -> Result<(Cluster, PathBuf)> {
+    let mut cluster = Cluster::prepare(NODES, &[("storage.cache_mib", CACHE_MIB)]).await?;
+    cluster.expect_in_logs("Stalling writes");
+    let folder = cluster.start_sharing(backup_schedule::NAME).await?;
+    Ok((cluster, folder))
 }
 
 /// Runs a step for `count` documents, samples the memory of the process `pid`, and prints a row.
