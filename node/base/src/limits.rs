@@ -336,6 +336,9 @@ pub const RECENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum length of the message and of each field of a log event in memory, in bytes.
 pub const LOG_TEXT_BYTES_MAX: usize = 2 * 1024;
 
+/// Maximum number of names in a certificate from an ACME authority.
+pub const ACME_NAMES_MAX: usize = 16;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -353,6 +356,3 @@ mod tests {
         assert_eq!(peer_connections_max(OPEN_FILES_WANTED), PEER_CONNECTIONS_MAX);
     }
 }
-
-/// Maximum number of names in a certificate from an ACME authority.
-pub const ACME_NAMES_MAX: usize = 16;
