@@ -146,7 +146,7 @@ impl DiskSpace {
             );
         }
         let full: Vec<NodeId> = self.full_nodes().intersection(&voters).copied().collect();
-        let majority_has_room = voters.len() - full.len() > voters.len() / 2;
+        let majority_has_room = majority_has_room(voters.len(), full.len());
         if level == Level::Low && majority_has_room {
             // This node is about to transfer leadership because its disk is full. The caller retries until the new
             // leader takes over.
@@ -205,7 +205,7 @@ impl DiskSpace {
         let Some(group) = self.groups.find(group) else { return true };
         let voters: BTreeSet<NodeId> = group.raft.voter_ids().map(NodeId).collect();
         let full = self.full_nodes().intersection(&voters).count();
-        voters.len() - full > voters.len() / 2
+        majority_has_room(voters.len(), full)
     }
 
     /// If this node's disk is full, transfers leadership of all its groups to other nodes.
@@ -256,7 +256,7 @@ impl DiskSpace {
 /// Refuses a revocation unless a majority of the voters still have reserved disk space.
 fn check_reserves(voters: &BTreeSet<NodeId>, exhausted: &BTreeSet<NodeId>) -> Result<(), Error> {
     let exhausted: Vec<NodeId> = exhausted.intersection(voters).copied().collect();
-    if voters.len() - exhausted.len() > voters.len() / 2 {
+    if majority_has_room(voters.len(), exhausted.len()) {
         return Ok(());
     }
     Err(disk_full(&format!(
@@ -264,6 +264,11 @@ fn check_reserves(voters: &BTreeSet<NodeId>, exhausted: &BTreeSet<NodeId>) -> Re
          form a quorum, so no changes can be saved",
         names_of(&exhausted)
     )))
+}
+
+/// A new group has no voters until openraft publishes its first membership.
+fn majority_has_room(voters: usize, full: usize) -> bool {
+    full == 0 || voters - full > voters / 2
 }
 
 fn names_of(nodes: &[NodeId]) -> String {
@@ -292,6 +297,12 @@ mod tests {
         assert!(reported(Level::None, at(12)).eq([3]), "revocations can use the reserve");
         assert!(reported(Level::Low, at(10) + limits::FULL_DISK_REMEMBERED).eq([3]));
     }
+
+    #[test]
+    fn new_group_without_voters_is_not_taken_for_full() {
+        assert!(check_reserves(&BTreeSet::new(), &BTreeSet::from([NodeId(1)])).is_ok());
+    }
+
     #[test]
     fn revocations_are_refused_at_once_if_a_majority_has_no_reserve_left() {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
