@@ -2,6 +2,8 @@
 
 /// Maximum number of backups in a chain. A restore opens all of them before its call returns.
 pub const CHAIN_BACKUPS_MAX: u64 = 500;
+/// How far the time of a backup may be moved ahead of the clock to follow an earlier backup, in milliseconds.
+pub const TIME_LEAD_MS_MAX: i64 = 24 * 3_600_000;
 /// Maximum number of chains of a database in one place. Far more would make a listing fail, and with it every restore.
 pub const CHAINS_MAX: usize = 10_000;
 /// Maximum number of entries in one folder of a store.

@@ -76,7 +76,7 @@ impl Repository<'_> {
         let location = self.locate(selection)?;
         let chain = match selection.chain {
             Some(name) => self.chain(&location, name)?,
-            None => self.newest_chain(&location, until)?,
+            None => self.newest_chain(&location, until)?.1,
         };
         let mut plan = Plan { chain, files: Vec::new(), manifest: BackupManifest::default() };
         for sequence in 0..=plan.chain.marked.last().copied().unwrap_or(0) {
@@ -184,11 +184,11 @@ impl Repository<'_> {
         }
     }
 
-    /// Returns the chain that contains the newest backup at or before `until`.
+    /// Returns the time and the chain of the newest backup at or before `until`.
     ///
     /// The chains of one schedule do not overlap in time, so only its latest chain is read. Single backups have no
     /// increments, so only the latest of them is read.
-    fn newest_chain(&self, location: &Location, until: i64) -> Result<Chain> {
+    pub(crate) fn newest_chain(&self, location: &Location, until: i64) -> Result<(i64, Chain)> {
         let (mut seen, mut earliest) = (BTreeSet::new(), None);
         let mut newest: Option<(i64, Chain)> = None;
         for name in self.chain_names(location)?.into_iter().rev() {
@@ -208,7 +208,7 @@ impl Repository<'_> {
             }
         }
         let missing = || earliest.map_or_else(|| no_backup(location.database_id), too_early);
-        newest.map(|(_, chain)| chain).ok_or_else(missing)
+        newest.ok_or_else(missing)
     }
 
     fn newest_time(&self, chain: &Chain, until: i64) -> Result<i64> {

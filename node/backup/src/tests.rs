@@ -173,6 +173,21 @@ fn restore_uses_the_newest_backup_up_to_its_time() {
 }
 
 #[test]
+fn later_backup_is_the_newest_even_if_its_writer_has_a_slower_clock() {
+    let mut fixture = Fixture::new();
+    let mut last = fixture.back_up(2, None);
+    for (id, owner, is_full) in
+        [("a", Owner::Task(1), true), ("b", Owner::Task(1), false), ("c", Owner::Once(9), true)]
+    {
+        fixture.put(id, 10);
+        let mut backup = fixture.backup(2, owner, Some(&last).filter(|_| !is_full));
+        backup.manifest.unix_ms -= 500;
+        last = backup.write(&fixture.repository(), &|_| ()).unwrap();
+        assert!(fixture.restore(|_| ()).ends_with(id), "{id}");
+    }
+}
+
+#[test]
 fn every_damage_names_its_file() {
     let mut fixture = Fixture::new();
     let other = fixture.chain(&[1, 2]);

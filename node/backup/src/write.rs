@@ -70,10 +70,11 @@ impl Backup<'_> {
     /// # Errors
     /// The store cannot be used or has no room, the database cannot be read, or the work must stop.
     pub fn write(
-        self,
+        mut self,
         repository: &Repository<'_>,
         on_documents: &dyn Fn(u64),
     ) -> Result<BackupSummary> {
+        self.manifest.unix_ms = self.time_after_earlier_backups(repository)?;
         let (chain, predecessor) = match self.continuation(repository)? {
             Some((chain, predecessor)) => (chain, Some(predecessor)),
             None => {
@@ -120,6 +121,17 @@ impl Backup<'_> {
             cluster_id,
             database_id,
         })
+    }
+
+    /// Restores select the newest backup by its time, but the clock of this node may be behind that of the last writer.
+    fn time_after_earlier_backups(&self, repository: &Repository<'_>) -> Result<i64> {
+        let now = self.manifest.unix_ms;
+        let until = now.saturating_add(limits::TIME_LEAD_MS_MAX);
+        match repository.newest_chain(&self.location()?, until) {
+            Ok((newest, _)) => Ok(now.max(newest.saturating_add(1))),
+            Err(error) if is_about_files(&error) => Ok(now),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the chain to continue, as the store has it. Another node may have written it, or may have another folder
