@@ -5,7 +5,7 @@ mod lag;
 pub(super) mod lost_leaders;
 pub(super) mod machines;
 mod read_index;
-mod routing;
+pub(crate) mod routing;
 mod scrub;
 #[cfg(feature = "testing")]
 mod testing;

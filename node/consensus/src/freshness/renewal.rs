@@ -10,7 +10,10 @@ use rookery_proto::peer::v1::{
 use rookery_storage::Level;
 use tokio::time::Instant;
 
-use crate::{Error, Freshness, State, freshness::cluster_time::Moment, limits};
+use crate::{
+    Error, Freshness, State, freshness::cluster_time::Moment, groups::routing::unless_replaced,
+    limits,
+};
 
 const NO_MAJORITY: &str = "this node cannot reach a majority of its cluster and refuses all calls; start the other \
     nodes. If most nodes are lost for good, see `rookery recover new-cluster` in docs/backup.md";
@@ -74,7 +77,10 @@ impl Freshness {
                 unanswered_ms: u32::try_from(self.local.lease.unanswered_for(t0).as_millis())
                     .unwrap_or(u32::MAX),
             });
-            let answer = self.peers.ask_peer(leader, body, limits::PEER_ANSWER_TIMEOUT).await;
+            // The node serves nothing while it waits, so it must not wait for a leader that has been replaced.
+            let answer = self.peers.ask_peer(leader, body, limits::PEER_ANSWER_TIMEOUT);
+            let answer = unless_replaced(leader, || group.leader(), answer).await;
+            let answer = answer.unwrap_or(Err(Error::NoLeader));
             // An error from the leader counts as a response, for example when the leader is waiting for more clock
             // readings. A timeout or a broken connection does not.
             if !matches!(answer, Err(Error::Timeout | Error::NoLeader)) {

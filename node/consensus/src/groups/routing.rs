@@ -111,7 +111,7 @@ impl Groups {
 }
 
 /// Waits for a response from `leader`. Returns `None` if the leader changes first.
-async fn unless_replaced<T>(
+pub(crate) async fn unless_replaced<T>(
     leader: NodeId,
     leader_now: impl Fn() -> Option<NodeId>,
     answer: impl Future<Output = T>,
