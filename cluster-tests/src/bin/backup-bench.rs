@@ -21,6 +21,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use rookery_client::Client;
 use rookery_proto::{
     backup::v1::{ListRestoresRequest, StartRestoreRequest},
+    cluster::v1::TransferLeaderRequest,
     database::v1::{CreateDatabaseRequest, GetDatabaseStatisticsRequest},
     document::v1::{OnExisting, Write},
     operation::v1::OperationState,
@@ -69,7 +70,7 @@ async fn main() -> Result<()> {
         TaskPlacement { pinned_node: node.name.clone(), pin_strict: true, ..Default::default() };
     let schedule = Schedule::create(&client, DATABASE, NODES, placement).await?;
     println!("{count} documents of about {} bytes, which compress well.", ORDERS.bytes);
-    println!("Three nodes with a cache of {CACHE_MIB} MiB each. One of them gets all calls.");
+    println!("Three nodes with a cache of {CACHE_MIB} MiB each. The leader gets all calls.");
     println!("\n| step | seconds | documents/s | resident MiB before | peak | growth |");
     println!("| --- | --- | --- | --- | --- | --- |");
 
@@ -87,13 +88,13 @@ async fn main() -> Result<()> {
     let during = puts.during(back_up()).await?;
 
     // Like the bulk insert, the restore writes to empty stores.
-    let (second, second_folder) = start_cluster().await?;
+    let (mut second, second_folder) = start_cluster().await?;
     fs::rename(folder.join(&backup.cluster_id), second_folder.join(&backup.cluster_id))?;
     cluster.finish().await?;
     let pid = second.nodes[0].pid().context("the node is not running")?;
     let client = pinned_clients(&second)?.swap_remove(0);
     let request = schedule.restore_request(&backup, RESTORED);
-    measure("restore", pid, count, restore(&client, request)).await?;
+    measure("restore", pid, count, restore(&mut second, &client, request)).await?;
     let request = GetDatabaseStatisticsRequest { name: RESTORED.to_owned(), ..Default::default() };
     let restored = client.get_database_statistics(request).await?.documents;
     ensure!(restored == count as u64, "the restored database has {restored} documents");
@@ -157,8 +158,19 @@ async fn bulk_insert(client: &Client, count: usize) -> Result<()> {
     Ok(())
 }
 
-async fn restore(client: &Client, request: StartRestoreRequest) -> Result<()> {
+/// Restores through the first node, and makes it the leader. The bulk insert also went to the leader.
+async fn restore(
+    cluster: &mut Cluster,
+    client: &Client,
+    request: StartRestoreRequest,
+) -> Result<()> {
     let mut restore = client.start_restore(request).await?.restore;
+    if cluster.leader(RESTORED).await? != 0 {
+        let node_id = cluster.status(0).await?.node.context("a status without a node")?.id;
+        client
+            .transfer_leader(TransferLeaderRequest { group: RESTORED.to_owned(), node_id })
+            .await?;
+    }
     loop {
         let operation = restore.and_then(|it| it.operation).context("the restore is not listed")?;
         if operation.ended_unix_ms != 0 {
