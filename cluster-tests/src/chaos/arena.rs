@@ -51,7 +51,10 @@ pub const DATABASE: &str = "ledger";
 pub const BRIEF: &str = "brief";
 /// Name of the spare node.
 const SPARE_NAME: &str = "n4";
-/// Maximum time to retry a join or removal while other faults are active.
+/// Maximum time for the start of the spare node and its join, while other faults are active. A join that is cut off can
+/// leave a member that never answers, so this is generous.
+const JOIN_LIMIT: Duration = Duration::from_secs(12);
+/// Maximum time to retry another change while other faults are active.
 const CHANGE_LIMIT: Duration = Duration::from_secs(6);
 
 /// A proxy process in a node's namespace.
@@ -377,7 +380,7 @@ impl Arena {
         prepare(&mut self.cluster, at, &self.network, self.clocks.as_ref())?;
         self.cluster.nodes[at].set("raft.snapshot_after_entries", SNAPSHOT_AFTER);
         self.cluster.nodes[at].start()?;
-        let outcome = tokio::time::timeout(CHANGE_LIMIT, self.join_through_anybody(at)).await;
+        let outcome = tokio::time::timeout(JOIN_LIMIT, self.join_through_anybody(at)).await;
         let joined = matches!(outcome, Ok(true));
         self.effects.joins.note(joined);
         self.spare_is_member |= joined;
