@@ -90,7 +90,7 @@ impl Schedule {
     /// Requests a backup, and waits until it is written.
     ///
     /// # Errors
-    /// A call fails, or there is no such backup within `limit`.
+    /// Fails if a call fails, or if the backup is not written within `limit`.
     pub async fn run(&self, client: &Client, full: bool, limit: Duration) -> Result<BackupSummary> {
         let request = RunBackupScheduleRequest {
             database: self.database.clone(),
