@@ -13,9 +13,9 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
-use http::{HeaderMap, Request, header};
+use http::{HeaderMap, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
-use hyper::client::conn::http2;
+use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use rookery_base::{
@@ -60,6 +60,23 @@ struct Connection {
     /// A second handle to the socket. The tasks of hyper could otherwise continue to send a request.
     socket: std::net::TcpStream,
     _driver: AbortOnDropHandle<Result<(), hyper::Error>>,
+}
+
+impl Connection {
+    async fn send(
+        &mut self,
+        endpoint: &Endpoint,
+        rpc: &str,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, Error> {
+        let request = Request::post(format!("https://{endpoint}/{rpc}"))
+            .header(header::CONTENT_TYPE, "application/grpc")
+            .header(header::TE, "trailers")
+            .body(Full::new(body))
+            .map_err(|_| MALFORMED)?;
+        self.sender.ready().await.map_err(|_| Error::Unreachable)?;
+        self.sender.send_request(request).await.map_err(|_| Error::Unreachable)
+    }
 }
 
 impl Drop for Connection {
@@ -133,14 +150,7 @@ impl Cluster {
         };
         let allowed = policy.check_address(&endpoint, connection.address, false);
         allowed.map_err(|denial| Error::NotAllowed(endpoint.clone(), denial))?;
-        let request = Request::post(format!("https://{endpoint}/{rpc}"))
-            .header(header::CONTENT_TYPE, "application/grpc")
-            .header(header::TE, "trailers")
-            .body(Full::new(body))
-            .map_err(|_| MALFORMED)?;
-        connection.sender.ready().await.map_err(|_| Error::Unreachable)?;
-        let response = connection.sender.send_request(request).await;
-        let (head, mut incoming) = response.map_err(|_| Error::Unreachable)?.into_parts();
+        let (head, mut incoming) = connection.send(&endpoint, rpc, body).await?.into_parts();
         // The status is in the trailers, unless an error precedes all messages.
         let (mut content, mut status) = (Vec::<u8>::new(), head.headers);
         while let Some(part) = incoming.frame().await {

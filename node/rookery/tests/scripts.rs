@@ -215,7 +215,7 @@ async fn a_worker_is_confined_and_is_replaced_after_a_kill() {
     let limits = fs::read_to_string(format!("/proc/{id}/limits")).unwrap();
     let memory = limits.lines().find(|line| line.starts_with("Max address space")).unwrap();
     assert!(!memory.contains("unlimited"), "{memory}");
-    // Only root may look into the process.
+    // Only root can read these files of the worker.
     if let Ok(environment) = fs::read(format!("/proc/{id}/environ")) {
         assert_eq!(environment, b"");
         assert_eq!(fs::read_dir(format!("/proc/{id}/fd")).unwrap().count(), 4);

@@ -20,7 +20,7 @@ use rookery_outbound::{Cluster, Connector, Denial, Error, Policy, s3::Bucket};
 use rookery_proto::{
     Reason,
     cluster::v1::{GetRemoteBuildRequest, GetRemoteBuildResponse},
-    log::v1::Refusal,
+    log::v1::{ConnectionStringRecord, Refusal},
     refusal::{refusal, refusal_at, with},
     security::v1::OutboundRule,
     task::v1::{ClusterTarget, Purpose, S3Target, connection_target::Kind},
@@ -51,12 +51,22 @@ pub fn open_bucket(
     };
     let secrets = Secrets::new(&edge.consensus, &edge.node.sealing);
     let secret = secrets.open_login(&registry, record).map_err(unopened)?;
+    let connector = connector_for(edge, database, record, purpose);
+    Bucket::open(connector, target, &String::from_utf8_lossy(&secret)).map_err(refusal_of)
+}
+
+/// Returns a connector that works only while the connection string is usable and has the target of `record`.
+fn connector_for(
+    edge: &Edge,
+    database: DatabaseId,
+    record: &Arc<ConnectionStringRecord>,
+    purpose: Purpose,
+) -> Connector {
     let opened = Arc::clone(record);
-    let connector = connector(&edge.consensus, move |registry| {
+    connector(&edge.consensus, move |registry| {
         let current = registry.usable_connection_string(database, &opened.name, purpose);
         current.is_ok_and(|current| current.target == opened.target)
-    });
-    Bucket::open(connector, target, &String::from_utf8_lossy(&secret)).map_err(refusal_of)
+    })
 }
 
 /// Opens a bucket with a login from a request. `path` is the field of the request that holds the target. Each request

@@ -3,8 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, header};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use prost::Message;
 use rookery_base::{destination::Endpoint, limits::MESSAGE_BYTES_MAX};
@@ -66,14 +65,7 @@ impl Cluster {
     ) -> Result<Result<Responses, Refusal>, Error> {
         let endpoint = self.endpoints.first().cloned().ok_or(MALFORMED)?;
         let mut connection = connect(&self.connector, &self.tls, &endpoint).await?;
-        let request = Request::post(format!("https://{endpoint}/{rpc}"))
-            .header(header::CONTENT_TYPE, "application/grpc")
-            .header(header::TE, "trailers")
-            .body(Full::new(body))
-            .map_err(|_| MALFORMED)?;
-        connection.sender.ready().await.map_err(|_| Error::Unreachable)?;
-        let response = connection.sender.send_request(request).await;
-        let (head, body) = response.map_err(|_| Error::Unreachable)?.into_parts();
+        let (head, body) = connection.send(&endpoint, rpc, body).await?.into_parts();
         // An error that precedes all messages is sent in the headers.
         if head.headers.contains_key("grpc-status") {
             return refusal_in(&head.headers)?.map(Err).ok_or(Error::Unreachable);

@@ -1,6 +1,6 @@
 //! The database of another cluster that a connection string names, and the key pair with which a node logs in there.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use prost::Message;
 use rookery_base::names::{DatabaseId, Timestamp};
@@ -15,7 +15,7 @@ use rookery_proto::{
     task::v1::{Purpose, connection_target::Kind},
 };
 
-use super::{connector, refusal_of, unopened};
+use super::{connector_for, refusal_of, unopened};
 use crate::{cluster_secret::Secrets, limits};
 
 /// A database of another cluster. Each call checks the outbound rules and the connection string again.
@@ -46,11 +46,7 @@ impl RemoteDatabase {
             let why = "the target of the connection string must be a cluster";
             return Err(refusal(Reason::InvalidArgument, why));
         };
-        let opened = Arc::clone(record);
-        let connector = connector(&edge.consensus, move |registry| {
-            let current = registry.usable_connection_string(database, &opened.name, purpose);
-            current.is_ok_and(|current| current.target == opened.target)
-        });
+        let connector = connector_for(edge, database, record, purpose);
         let key = Secrets::new(&edge.consensus, &edge.node.sealing).open_login(&registry, record);
         let cluster =
             Cluster::new(connector, target, &key.map_err(unopened)?).map_err(refusal_of)?;

@@ -1,7 +1,5 @@
 //! Opens the SQL servers of connection strings.
 
-use std::sync::Arc;
-
 use rookery_base::names::DatabaseId;
 use rookery_edge::Edge;
 use rookery_outbound::sql::{Error, Server};
@@ -12,7 +10,7 @@ use rookery_proto::{
     task::v1::{Purpose, connection_target::Kind},
 };
 
-use super::{connector, unopened};
+use super::{connector_for, unopened};
 use crate::cluster_secret::Secrets;
 
 /// The metadata key for the SQLSTATE of a refused statement.
@@ -33,11 +31,7 @@ pub(crate) fn open(
     };
     let secrets = Secrets::new(&edge.consensus, &edge.node.sealing);
     let secret = secrets.open_login(&registry, record).map_err(unopened)?;
-    let opened = Arc::clone(record);
-    let connector = connector(&edge.consensus, move |registry| {
-        let current = registry.usable_connection_string(database, &opened.name, purpose);
-        current.is_ok_and(|current| current.target == opened.target)
-    });
+    let connector = connector_for(edge, database, record, purpose);
     Server::open(connector, target, &secret).map_err(super::refusal_of)
 }
 
