@@ -15,6 +15,8 @@ const NUMBERS: &str = "0 -0 0.0 1 -1 2 3 10 18 18.0 1.8e1 99 100 101 1E+2 0.1 0.
     32.38 0.01 1e-7 1e-30 9007199254740992 9007199254740993 -9007199254740993 1e21 1e60 \
     123456789012345678901234567890.5";
 const STRINGS: &str = r#"|a|A|ab|aB|\u0061b|abc|a\u0000|a\u0000b|b|Z|18|null|$p0|it's|\"q\"|a\\b|a\nb|é|e\u0301|\uffff|\ud83d\ude00|😀|// x"#;
+const TIMES: &str = "1997-01-30T23:59:59Z|1997-01-31|1997-01-31 00:00:00.000|1997-01-31T12:00:00+09:00|\
+    1997-02-01T00:00:00|1997-01-311|1997-01";
 const WORDS: &str =
     "red Red reddish green tea team Kelly's kelly café CAFÉ cafe Århus ﬁne fine 42 x-ray 東京 京都";
 
@@ -55,7 +57,7 @@ pub(super) fn generate(rng: &mut StdRng) -> Result<Vec<Document>> {
                     rng,
                     &[
                         "Kind", "Amount", "Name", "Scalar", "Anything", "Long", "Text", "Link",
-                        "Tags", "Lines", "Grid", "order",
+                        "Tags", "Lines", "Grid", "order", "SentAt",
                     ],
                 ),
             };
@@ -122,6 +124,7 @@ fn member(rng: &mut StdRng, name: &str) -> String {
             format!("\"{prefix}{}\"", one_of(rng, r"|a|y|é|\u0000", '|'))
         }
         "Text" => format!("\"{}\"", join(0..3, ", ", |_| one_of(rng, WORDS, ' '))),
+        "SentAt" => format!("\"{}\"", one_of(rng, TIMES, '|')),
         "Link" => format!("\"mixed/{}\"", rng.random_range(0..100)),
         "Tags" => array(rng, scalar),
         "Grid" => array(rng, |rng| member(rng, "Tags")),

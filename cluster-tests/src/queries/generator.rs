@@ -9,7 +9,7 @@ use rookery_proto::index::v1::{IndexDefinition, IndexField};
 use super::{
     data::{self, Document, LARGE, MIXED, pick},
     json::{Json, Value},
-    reference::{lower, walk},
+    reference::{convert, walk},
     text,
     tree::*,
 };
@@ -306,8 +306,19 @@ impl<'a> Generator<'a> {
     }
 
     fn field_where(&mut self, test: impl Fn(&[Step]) -> bool) -> Field {
-        let path = self.path(|path, _| test(path));
-        if self.chance(0.1) { Field::Lower(path) } else { Field::Plain(path) }
+        let mut path = self.path(|path, _| test(path));
+        let is_time = matches!(path.last(), Some(Step::Member(name)) if name.ends_with("At"));
+        let array = path.iter().rposition(|step| *step == Step::Elements);
+        match (self.rng.random_range(0..10), array) {
+            (0, _) => Field::Lower(path),
+            (1, Some(end)) if test(&path[..end]) => Field::Length(path[..end].to_vec()),
+            (2 | 3, Some(step)) => {
+                path[step] = Step::Position(self.rng.random_range(0..3));
+                Field::Plain(path)
+            }
+            (4..9, _) if is_time => Field::Date(path),
+            _ => Field::Plain(path),
+        }
     }
 
     fn field(&mut self) -> Field {
@@ -420,13 +431,16 @@ impl<'a> Generator<'a> {
     /// Returns a constant that is taken from the document's field 90% of the time.
     fn constant_from(&mut self, document: &Document, field: &Field) -> Json {
         let found = walk(&document.json, &[self.scope.as_slice(), field.path()].concat());
-        let found = found.into_iter().map(|value| value.cloned().unwrap_or_else(Json::null));
-        let found = found.filter(Json::is_scalar);
+        let found = found.into_iter().map(|value| convert(field, value?));
+        let found = found.map(|value| value.unwrap_or_else(Json::null)).filter(Json::is_scalar);
         let candidates: Vec<Json> = match field {
             Field::Id => vec![Json::string(&document.id)],
             Field::Count => (1..5).map(Json::count).collect(),
-            Field::Lower(_) => found.map(|value| lower(&value)).collect(),
-            Field::Plain(_) | Field::Aggregate(..) => found.collect(),
+            Field::Plain(_)
+            | Field::Lower(_)
+            | Field::Length(_)
+            | Field::Date(_)
+            | Field::Aggregate(..) => found.collect(),
         };
         let uses_spare = candidates.is_empty() || self.chance(0.1);
         pick(self.rng, if uses_spare { self.spare } else { &candidates })

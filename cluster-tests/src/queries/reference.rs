@@ -8,7 +8,11 @@ use std::{
 use num_bigint::BigInt;
 use unicode_normalization::UnicodeNormalization as _;
 
-use super::{data::Document, json::Json, tree::*};
+use super::{
+    data::Document,
+    json::{Json, Value},
+    tree::*,
+};
 
 const TERM_CHARS_MAX: usize = 50;
 
@@ -129,13 +133,15 @@ pub(super) fn walk<'a>(root: &'a Json, path: &[Step]) -> Vec<Option<&'a Json>> {
     path.iter().fold(vec![Some(root)], |values, step| match step {
         Step::Member(name) => values.into_iter().map(|value| value?.member(name)).collect(),
         Step::Elements => values.into_iter().flatten().flat_map(Json::elements).map(Some).collect(),
+        Step::Position(at) => values.into_iter().map(|value| value?.elements().get(*at)).collect(),
     })
 }
 
 fn resolve(field: &Field, row: &[Item<'_>]) -> Vec<Option<Json>> {
     match field {
-        Field::Plain(path) => row[0].at(path).into_iter().map(|value| value.cloned()).collect(),
-        Field::Lower(path) => row[0].at(path).into_iter().map(|value| value.map(lower)).collect(),
+        Field::Plain(path) | Field::Lower(path) | Field::Length(path) | Field::Date(path) => {
+            row[0].at(path).into_iter().map(|value| convert(field, value?)).collect()
+        }
         Field::Id => vec![Some(Json::string(row[0].id))],
         Field::Count => vec![Some(Json::count(row.len()))],
         Field::Aggregate(function, path) => {
@@ -156,6 +162,23 @@ fn resolve(field: &Field, row: &[Item<'_>]) -> Vec<Option<Json>> {
 /// Same as [`resolve`], with null for missing values.
 fn values(field: &Field, row: &[Item<'_>]) -> Vec<Json> {
     resolve(field, row).into_iter().map(|value| value.unwrap_or_else(Json::null)).collect()
+}
+
+/// Applies the function of a field to one value of its path.
+pub(super) fn convert(field: &Field, value: &Json) -> Option<Json> {
+    match field {
+        Field::Lower(_) => Some(lower(value)),
+        Field::Length(_) => {
+            matches!(value.value(), Value::Array(_)).then(|| Json::count(value.elements().len()))
+        }
+        Field::Date(_) => {
+            let date = value.as_str()?.split(['T', ' ']).next()?;
+            let has_only_digits = date.chars().all(|c| c == '-' || c.is_ascii_digit());
+            (has_only_digits && date.split('-').map(str::len).eq([4, 2, 2]))
+                .then(|| Json::string(date))
+        }
+        Field::Plain(_) | Field::Id | Field::Count | Field::Aggregate(..) => Some(value.clone()),
+    }
 }
 
 pub(super) fn lower(value: &Json) -> Json {

@@ -23,7 +23,11 @@ const SCHEMA: &str = "
     create or replace function as_text(v jsonb) returns text
         return case jsonb_typeof(v) when 'string' then v #>> '{}' end;
     create or replace function lower_json(v jsonb) returns jsonb
-        return coalesce(to_jsonb(lower(as_text(v))), v);";
+        return coalesce(to_jsonb(lower(as_text(v))), v);
+    create or replace function length_json(v jsonb) returns jsonb
+        return case jsonb_typeof(v) when 'array' then to_jsonb(jsonb_array_length(as_array(v))) end;
+    create or replace function date_json(v jsonb) returns jsonb
+        return to_jsonb(substring(as_text(v), '^([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]|$)'));";
 
 /// Replaces the documents in PostgreSQL.
 pub(super) async fn load(postgres: &mut Connection, documents: &[Document]) -> Result<()> {
@@ -237,6 +241,7 @@ impl Translator<'_> {
         for step in steps {
             expression = match step {
                 Step::Member(name) => format!("({expression} -> {})", quote(name)),
+                Step::Position(position) => format!("(as_array({expression}) -> {position})"),
                 Step::Elements => {
                     self.aliases += 1;
                     arrays.push((format!("e{}", self.aliases), expression));
@@ -255,17 +260,20 @@ impl Translator<'_> {
                 self.require(path, |it| {
                     it.as_str().map(str::to_ascii_lowercase).as_deref() == lower(it).as_str()
                 })?;
-                let values = self.path(path);
-                return Some(Values {
-                    expression: format!("lower_json({})", values.expression),
-                    ..values
-                });
+                return Some(self.call("lower_json", path));
             }
+            Field::Length(path) => return Some(self.call("length_json", path)),
+            Field::Date(path) => return Some(self.call("date_json", path)),
             Field::Id => "to_jsonb(id)".into(),
             Field::Count => "to_jsonb(count(*))".into(),
             Field::Aggregate(function, path) => self.aggregate(*function, path)?,
         };
         Some(Values { expression, ..Values::default() })
+    }
+
+    fn call(&mut self, function: &str, path: &[Step]) -> Values {
+        let values = self.path(path);
+        Values { expression: format!("{function}({})", values.expression), ..values }
     }
 
     /// Aggregates the values of each row in a subquery, then aggregates across rows.

@@ -14,6 +14,7 @@ pub(super) fn print(query: &Query, rng: &mut StdRng) -> (String, String) {
 pub(super) fn path(steps: &[Step]) -> String {
     let text = join(steps, "", |step| match step {
         Step::Elements => "[]".into(),
+        Step::Position(position) => format!("[{position}]"),
         Step::Member(name) if name == "order" || name.contains(' ') => format!(".`{name}`"),
         Step::Member(name) => format!(".{name}"),
     });
@@ -24,6 +25,8 @@ pub(super) fn field(field: &Field) -> String {
     match field {
         Field::Plain(steps) => path(steps),
         Field::Lower(steps) => format!("lower({})", path(steps)),
+        Field::Length(steps) => format!("length({})", path(steps)),
+        Field::Date(steps) => format!("date({})", path(steps)),
         Field::Id => "id()".into(),
         Field::Count => "count()".into(),
         Field::Aggregate(function, steps) => format!("{function:?}({})", path(steps)),

@@ -37,12 +37,15 @@ pub(super) type Path = Vec<Step>;
 pub(super) enum Step {
     Member(String),
     Elements,
+    Position(usize),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Field {
     Plain(Path),
     Lower(Path),
+    Length(Path),
+    Date(Path),
     Id,
     Count,
     Aggregate(Function, Path),
@@ -51,7 +54,11 @@ pub(super) enum Field {
 impl Field {
     pub(super) fn path(&self) -> &[Step] {
         match self {
-            Self::Plain(path) | Self::Lower(path) | Self::Aggregate(_, path) => path,
+            Self::Plain(path)
+            | Self::Lower(path)
+            | Self::Length(path)
+            | Self::Date(path)
+            | Self::Aggregate(_, path) => path,
             Self::Id | Self::Count => &[],
         }
     }

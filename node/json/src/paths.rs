@@ -23,6 +23,8 @@ pub enum Step {
     Member(String),
     /// `[]`: each element of an array.
     Elements,
+    /// `[2]`: the element at this position, counted from 0. It may be missing.
+    Position(u32),
 }
 
 /// A path such as `Lines[].Product`. `Display` writes it as in a query.
@@ -89,6 +91,9 @@ fn any<'a>(steps: &[Step], mut value: Value<'a>, test: &mut dyn FnMut(Value<'a>)
         match step {
             Step::Member(_) if value.is_missing() => {}
             Step::Member(name) => value = value.member(name),
+            Step::Position(position) => {
+                value = value.elements().nth(*position as usize).unwrap_or(Value::MISSING);
+            }
             Step::Elements => {
                 return value.elements().any(|element| any(&steps[index + 1..], element, test));
             }
@@ -97,36 +102,86 @@ fn any<'a>(steps: &[Step], mut value: Value<'a>, test: &mut dyn FnMut(Value<'a>)
     test(value)
 }
 
-/// A path, or `lower(path)`. `Display` writes it as in a query.
+/// A function that converts each value of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Conversion {
+    /// Converts a string to lower case. Other values, including arrays of strings, stay as they are.
+    Lower,
+    /// Counts the elements of an array. Other values become missing.
+    Length,
+    /// Keeps the part of a string that [`date_of`] returns. Other values become missing.
+    Date,
+}
+
+impl Conversion {
+    /// Returns the function with this case-insensitive name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        let mut all = [Self::Lower, Self::Length, Self::Date].into_iter();
+        all.find(|conversion| conversion.name().eq_ignore_ascii_case(name))
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Lower => "lower",
+            Self::Length => "length",
+            Self::Date => "date",
+        }
+    }
+}
+
+/// Returns the date `YYYY-MM-DD` at the start of a text, if the text ends there or continues with `T` or a space.
+#[must_use]
+pub fn date_of(text: &[u8]) -> Option<&[u8]> {
+    const PATTERN: &[u8] = b"0000-00-00";
+    let (date, time) = text.split_at_checked(PATTERN.len())?;
+    let shape = date.iter().map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
+    (shape.eq(PATTERN.iter().copied()) && matches!(time, [] | [b'T' | b' ', ..])).then_some(date)
+}
+
+/// A path, or a function of it such as `lower(path)`. `Display` writes it as in a query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Field {
     /// The path.
     pub path: Path,
-    /// Whether strings are converted to lower case. Other values, including arrays of strings, stay as they are.
-    pub lower: bool,
+    /// The function that is applied to its values.
+    pub conversion: Option<Conversion>,
 }
 
 impl Field {
-    /// Like [`Path::any`], but applies `lower`.
+    /// Like [`Path::any`], but applies the conversion.
     pub fn any(&self, root: Value<'_>, mut test: impl FnMut(Value<'_>) -> bool) -> bool {
         self.path.any(root, |value| self.convert(value, &mut test))
     }
 
-    /// Passes the first value to `read`, after applying `lower`.
+    /// Passes the first value to `read`, after applying the conversion.
     pub fn with_first<T>(&self, root: Value<'_>, read: impl FnOnce(Value<'_>) -> T) -> T {
         self.convert(self.path.first(root), read)
     }
 
-    /// Passes a value of the path to `read`, after applying `lower`.
+    /// Passes a value of the path to `read`, after applying the conversion.
     pub fn convert<T>(&self, value: Value<'_>, read: impl FnOnce(Value<'_>) -> T) -> T {
-        if self.lower
-            && let Some(text) = value.as_str()
-        {
-            let mut json = Vec::with_capacity(text.len() + 2);
-            write_string(&mut json, characters::lower(&text).as_bytes());
-            return read(Value::new(&json));
+        // Empty JSON is a missing value.
+        let mut json = Vec::new();
+        match self.conversion {
+            None => return read(value),
+            Some(Conversion::Lower) => {
+                let Some(text) = value.as_str() else { return read(value) };
+                json.reserve(text.len() + 2);
+                write_string(&mut json, characters::lower(&text).as_bytes());
+            }
+            Some(Conversion::Length) => {
+                if value.kind() == Kind::Array {
+                    json = value.elements().count().to_string().into_bytes();
+                }
+            }
+            Some(Conversion::Date) => {
+                if let Some(date) = value.as_bytes().as_deref().and_then(date_of) {
+                    write_string(&mut json, date);
+                }
+            }
         }
-        read(value)
+        read(Value::new(&json))
     }
 }
 

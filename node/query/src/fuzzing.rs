@@ -50,6 +50,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "from C where any(L[], p all in ('x') and q between 1 and 7) and a in (1, $list) and b < a",
         "from C where search(s, 'green te*', and) and startsWith(lower(s), \"g\") and id() >= '1'",
         "from C group by a, L[].p where count() > 0 order by avg(b) select key(), sum(L[].q) offset 1",
+        "from C where length(L) > 1 or date(s) = '1997-01-31' order by L[0].q select r[1]",
         "from C where endsWith(s, $text) or true select min(a), max(b)",
     ]
     .map(|query| query.as_bytes().to_vec())

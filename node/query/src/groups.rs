@@ -248,9 +248,8 @@ impl Inputs {
             if of_element { relative } else { relative.is_none().then(|| path.clone()) }
         };
         let key = |operand: &Operand| match operand.field() {
-            Some(field) => {
-                select(&field.path).map(|path| Operand::Field(Field { path, lower: field.lower }))
-            }
+            Some(field) => select(&field.path)
+                .map(|path| Operand::Field(Field { path, conversion: field.conversion })),
             None => (!of_element).then(|| operand.clone()),
         };
         let extremes = grouping.extremes.iter().enumerate();

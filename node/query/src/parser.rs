@@ -9,7 +9,7 @@ mod values;
 use std::{borrow::Cow, collections::BTreeMap};
 
 use rookery_base::names::CollectionName;
-use rookery_json::paths::{Value, is_reserved};
+use rookery_json::paths::{Value, is_name_part, is_reserved};
 use rookery_proto::{
     Reason,
     log::v1::Refusal,
@@ -339,6 +339,18 @@ impl<'a> Parser<'a> {
     /// Returns the error for a next token that the grammar does not allow.
     fn unexpected(&self, expected: &str) -> Refusal {
         let token = self.peek(0);
+        let previous = self.tokens.iter().take(self.next).next_back();
+        // The lexer reads the hyphen as the start of a number.
+        if let Some(word) = previous.filter(|it| it.kind == TokenKind::Word)
+            && word.offset + word.text.len() == token.offset
+            && self.text[token.offset..].starts_with('-')
+        {
+            let rest = self.text[token.offset..]
+                .trim_start_matches(|it: char| it == '-' || is_name_part(it));
+            let name = quote(&self.text[word.offset..self.text.len() - rest.len()]);
+            let why = format!("a name with a hyphen needs backticks; write {name}");
+            return self.error(word.offset, why);
+        }
         if let TokenKind::Invalid(why) = token.kind {
             return self.error(token.offset, why);
         }
@@ -347,8 +359,7 @@ impl<'a> Parser<'a> {
         } else {
             quote(token.text)
         };
-        let previous =
-            self.tokens.iter().take(self.next).next_back().map_or("", |token| token.text);
+        let previous = previous.map_or("", |token| token.text);
         let hint = hints::for_token(previous, token.text, self.peek(1).text);
         let hint = hint.map_or_else(String::new, |hint| format!("; {hint}"));
         self.error(token.offset, format!("expected {expected}, found {found}{hint}"))

@@ -48,14 +48,14 @@ impl Operand {
 
 impl From<Path> for Operand {
     fn from(path: Path) -> Self {
-        Self::Field(Field { path, lower: false })
+        Self::Field(Field { path, conversion: None })
     }
 }
 
 pub(super) fn last_name(path: &Path) -> &str {
     let name = path.steps.iter().rev().find_map(|step| match step {
         Step::Member(name) => Some(name.as_str()),
-        Step::Elements => None,
+        Step::Elements | Step::Position(_) => None,
     });
     name.unwrap_or_default()
 }

@@ -131,6 +131,43 @@ fn rows_are_the_same_with_any_index_and_page_size() {
 }
 
 #[test]
+fn lengths_positions_and_dates_are_the_same_with_any_index() {
+    let mut database = Database::with(&[
+        r#"{"p":[13.4,52.5],"t":"1997-01-31 00:00:00.000","L":[{"x":[1,2]},{"x":[]}]}"#,
+        r#"{"p":[-70.6,-33.4,520],"t":"1997-01-31T23:59:59Z","L":[{"x":[3]}]}"#,
+        r#"{"p":[],"t":"1997-02-01"}"#,
+        r#"{"p":"ab","t":"31.01.1997"}"#,
+    ]);
+    let indexes = ["length(p)", "p[1]", "date(t)", "length(L[].x)", "=date(t) +p[1]"];
+    indexes.iter().for_each(|name| database.put_index(name));
+    database.build_indexes();
+    let cases = [
+        ("where length(p) >= 2", "1 2"),
+        ("where length(p) = 0", "3"),
+        ("where length(p) = null", "4"),
+        ("order by length(p) desc", "2 1 3 4"),
+        ("where any(L[], length(x) = 1)", "2"),
+        ("where p[1] between 50 and 55", "1"),
+        ("where not exists(p[1])", "3 4"),
+        ("where L[0].x[] = 2 and p[0] < p[1]", "1"),
+        ("order by p[1]", "3 4 2 1"),
+        ("where date(t) = '1997-01-31'", "1 2"),
+        ("where date(t) between '1997-01-01' and '1997-01-31'", "1 2"),
+        ("where date(t) > '1997-01-31'", "3"),
+        ("select length(p) as n, p[2] limit 2", r#"{"n":2} {"n":3,"p":520}"#),
+        (
+            "group by date(t) select date(t), sum(p[1])",
+            r#"{"t":null,"p":0} {"t":"1997-01-31","p":19.1} {"t":"1997-02-01","p":0}"#,
+        ),
+    ];
+    check(&database, &indexes, &cases);
+    for (condition, index) in [("length(p) > 2", 0), ("p[1] > 0", 1), ("date(t) > '1998'", 2)] {
+        let request = message(&format!("from C where {condition}"));
+        assert_eq!(summary(&database, request).index, indexes[index]);
+    }
+}
+
+#[test]
 fn large_documents_are_found_and_aggregated() {
     let large = format!(r#"{{"x":{:?}}}"#, (0..1_001).collect::<Vec<_>>());
     let mut database = Database::with(&[r#"{"x":[1,2,3,4]}"#, &large]);

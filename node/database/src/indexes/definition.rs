@@ -1,6 +1,6 @@
 //! Validates and parses index definitions.
 
-use rookery_json::paths::{Field, Path};
+use rookery_json::paths::{Conversion, Field, Path};
 use rookery_proto::{index::v1::IndexDefinition, log::v1::Refusal};
 
 use crate::{
@@ -25,7 +25,7 @@ pub enum Layout {
 /// A field of an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexedField {
-    /// The source of the values. `lower` is never set for a text field, whose terms are in lower case anyway.
+    /// The source of the values. A text field has no conversion, and its terms are in lower case anyway.
     pub field: Field,
     /// Whether this is a full-text field, which indexes terms instead of whole values.
     pub text: bool,
@@ -101,7 +101,10 @@ fn parse_fields(definition: &IndexDefinition) -> Result<Layout, Refusal> {
     let parsed = parse_list("fields", ".path", paths, limits::INDEX_FIELDS_MAX)?;
     let mut fields: Vec<IndexedField> = Vec::with_capacity(parsed.len());
     for (index, (mut field, source)) in parsed.into_iter().zip(&definition.fields).enumerate() {
-        field.lower &= !source.text;
+        if source.text && field.conversion.take().is_some_and(|it| it != Conversion::Lower) {
+            let why = "a text field indexes the words of a path; remove the function";
+            return Err(invalid(&format!("fields[{index}].path"), why));
+        }
         let field = IndexedField { field, text: source.text };
         if field.is_multivalued() && definition.unique {
             return Err(invalid(
@@ -133,8 +136,11 @@ fn parse_grouping(definition: &IndexDefinition) -> Result<Grouping, Refusal> {
         return Err(invalid(&format!("group_by[{index}]"), why));
     }
     let sums = parse_list("sum", "", definition.sum.iter(), limits::INDEX_SUMS_MAX)?;
-    if let Some(index) = sums.iter().position(|sum| sum.lower) {
-        return Err(invalid(&format!("sum[{index}]"), "only numbers are added up; remove `lower`"));
+    if let Some(index) = sums.iter().position(|sum| sum.conversion.is_some()) {
+        return Err(invalid(
+            &format!("sum[{index}]"),
+            "only stored numbers are added up; remove the function",
+        ));
     }
     Ok(Grouping { keys, sums: sums.into_iter().map(|sum| sum.path).collect(), array })
 }

@@ -135,7 +135,7 @@ impl Origins {
         for field in &grouping.keys {
             if let Some(path) = relative(&field.path) {
                 source.start(&field.path, budget)?;
-                origins.keys.push(Origin::Element(Field { path, lower: field.lower }));
+                origins.keys.push(Origin::Element(Field { path, conversion: field.conversion }));
             } else {
                 // A key outside the array has exactly one value.
                 source.each(&field.path, budget, |value, budget| {

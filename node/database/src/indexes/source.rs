@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use rookery_json::{
     cost::spend,
-    paths::{Extent, Field, Kind, Path, Step, Value},
+    paths::{Conversion, Extent, Field, Kind, Path, Step, Value},
 };
 
 use crate::limits;
@@ -56,7 +56,9 @@ impl<'a> Source<'a> {
 pub(super) fn component_cost(field: &Field, kind: Kind, extent: Extent) -> usize {
     let conversion = match kind {
         Kind::Array | Kind::Object => rookery_json::cost::of_tree(extent),
-        Kind::String if field.lower => extent.bytes * limits::COST_LOWER_BYTE,
+        Kind::String if field.conversion == Some(Conversion::Lower) => {
+            extent.bytes * limits::COST_LOWER_BYTE
+        }
         Kind::Null | Kind::String | Kind::Number | Kind::False | Kind::True => 0,
     };
     limits::COST_INDEX_VALUE + extent.bytes * limits::COST_INDEX_BYTE + conversion

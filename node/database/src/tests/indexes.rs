@@ -110,6 +110,8 @@ fn invalid_definitions_and_too_many_indexes_are_refused() {
         index i in=c group=a unique => INVALID_ARGUMENT definition.unique
         index i in=c group=a[].x,a[].y,b[] => INVALID_ARGUMENT definition.group_by[2]
         index i in=c group=a sum=lower(b) => INVALID_ARGUMENT definition.sum[0]
+        index i in=c group=a sum=length(b) => INVALID_ARGUMENT definition.sum[0]
+        index i in=c fields=~date(a) => INVALID_ARGUMENT definition.fields[0].path
         index-state disable => INVALID_ARGUMENT name
         index-state pause i => INVALID_ARGUMENT action
         ",

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use super::{Field, Path, Step};
+use super::{Conversion, Field, Path, Step};
 
 const RESERVED: [&str; 22] = [
     "from",
@@ -60,15 +60,15 @@ pub struct InvalidPath {
 }
 
 impl Field {
-    /// Parses a path or `lower(path)`. Inside backticks, a doubled backtick represents a literal backtick.
+    /// Parses a path, or a function of it. Inside backticks, a doubled backtick represents a literal backtick.
     ///
     /// # Errors
     /// Returns the first syntax error.
     pub fn parse(text: &str) -> Result<Self, InvalidPath> {
-        let argument = text
+        let (conversion, argument) = text
             .split_once('(')
-            .filter(|(function, _)| function.trim_ascii().eq_ignore_ascii_case("lower"))
-            .map(|(_, argument)| argument);
+            .and_then(|(name, argument)| Some((Conversion::named(name.trim_ascii())?, argument)))
+            .unzip();
         let mut parser = Parser { length: text.len(), rest: "" };
         parser.advance_to(argument.unwrap_or(text));
         let path = parser.path()?;
@@ -80,7 +80,7 @@ impl Field {
                 parser.error("the end of the path; put names with special characters in backticks")
             );
         }
-        Ok(Self { path, lower: argument.is_some() })
+        Ok(Self { path, conversion })
     }
 }
 
@@ -99,15 +99,22 @@ impl<'a> Parser<'a> {
         loop {
             steps.push(Step::Member(self.name()?));
             while self.accept('[') {
+                steps.push(self.position().map_or(Step::Elements, Step::Position));
                 if !self.accept(']') {
                     return Err(self.error("`]`"));
                 }
-                steps.push(Step::Elements);
             }
             if !self.accept('.') {
                 return Ok(Path { steps });
             }
         }
+    }
+
+    fn position(&mut self) -> Option<u32> {
+        let rest = self.rest.trim_start_matches(|character: char| character.is_ascii_digit());
+        let position = self.rest[..self.rest.len() - rest.len()].parse().ok()?;
+        self.advance_to(rest);
+        Some(position)
     }
 
     fn name(&mut self) -> Result<String, InvalidPath> {
@@ -157,15 +164,17 @@ fn plain_name(text: &str) -> &str {
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.steps.iter().enumerate() {
-            let Step::Member(name) = step else {
-                f.write_str("[]")?;
-                continue;
-            };
             let dot = if index == 0 { "" } else { "." };
-            if name.is_empty() || plain_name(name) != name || (index == 0 && is_reserved(name)) {
-                write!(f, "{dot}`{}`", name.replace('`', "``"))?;
-            } else {
-                write!(f, "{dot}{name}")?;
+            let needs_backticks = |name: &str| {
+                name.is_empty() || plain_name(name) != name || (index == 0 && is_reserved(name))
+            };
+            match step {
+                Step::Member(name) if needs_backticks(name) => {
+                    write!(f, "{dot}`{}`", name.replace('`', "``"))?;
+                }
+                Step::Member(name) => write!(f, "{dot}{name}")?,
+                Step::Elements => f.write_str("[]")?,
+                Step::Position(position) => write!(f, "[{position}]")?,
             }
         }
         Ok(())
@@ -174,6 +183,9 @@ impl fmt::Display for Path {
 
 impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.lower { write!(f, "lower({})", self.path) } else { write!(f, "{}", self.path) }
+        match self.conversion {
+            Some(conversion) => write!(f, "{}({})", conversion.name(), self.path),
+            None => write!(f, "{}", self.path),
+        }
     }
 }

@@ -26,6 +26,15 @@ fn paths_yield_values_byte_for_byte() {
         ("l[].p[]", r#""X]"|true"#),
         ("m[][]", "1|2|4"),
         ("`x y`", "false"),
+        ("m[0][1]", "2"),
+        ("m[][0]", "1|missing|missing|4"),
+        ("l[2].p[]", r#""X]"|true"#),
+        ("m[4]", "missing"),
+        ("a[0]", "missing"),
+        ("length(l)", "3"),
+        ("length(m[])", "2|missing|0|1"),
+        ("length(s)", "missing"),
+        ("date(s)", "missing"),
     ] {
         let mut found = Vec::new();
         Field::parse(path).unwrap().any(Value::new(document.as_bytes()), |value| {
@@ -46,7 +55,10 @@ fn paths_are_parsed_and_printed_as_in_queries() {
         ("", Err(0)),
         ("Order", Err(0)),
         ("a..b", Err(2)),
-        ("a[0]", Err(2)),
+        ("Length(a[ 10 ][].b[0])", Ok("length(a[10][].b[0])")),
+        ("date(date)", Ok("date(date)")),
+        ("a[-1]", Err(2)),
+        ("a[4294967296]", Err(2)),
         ("a b", Err(2)),
         ("a.`b", Err(2)),
         ("id()", Err(2)),
@@ -55,6 +67,16 @@ fn paths_are_parsed_and_printed_as_in_queries() {
         let printed =
             Field::parse(path).map(|field| field.to_string()).map_err(|error| error.offset);
         assert_eq!(printed, expected.map(str::to_owned), "{path}");
+    }
+}
+
+#[test]
+fn dates_are_recognised_only_in_iso_8601() {
+    for text in ["1997-01-31", "1997-01-31 00:00:00.000", "1997-01-31T23:59:59-08:00"] {
+        assert_eq!(date_of(text.as_bytes()), Some("1997-01-31".as_bytes()), "{text}");
+    }
+    for text in ["", "1997-01", "1997-01-311", "1997/01/31", "31-01-1997", "1997-01-3é"] {
+        assert_eq!(date_of(text.as_bytes()), None, "{text}");
     }
 }
 

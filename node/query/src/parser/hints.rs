@@ -37,7 +37,12 @@ pub(super) fn for_token(previous: &str, found: &str, next: &str) -> Option<&'sta
         (_, "is", _) => "write `= null` or `!= null`",
         (_, "not", "in" | "between") => "put `not` before the field",
         (_, "&&" | "||" | "!", _) => "write `and`, `or` and `not` as words",
-        ("[", ..) => "`[]` means all elements; array indexing is not supported",
+        ("[", ..) => "write `[]` for all elements, or a position from 0 such as `[2]`",
+        (".", name, _)
+            if name.starts_with(|first: char| first == '$' || first.is_ascii_digit()) =>
+        {
+            "put this name in backticks, or write a position in an array as `[2]`"
+        }
         _ => return None,
     })
 }
@@ -52,11 +57,12 @@ pub(super) fn for_function(name: &str) -> &'static str {
         "regex" | "lucene" | "fuzzy" | "proximity" => {
             "it is not supported; use `startsWith`, `endsWith` or `search`"
         }
+        "size" | "len" | "array_length" => "use `length` to count the elements of an array",
         "boost" | "score" => "results are not ranked; sort them by a field",
         "facet" => "facets are not supported; use `group by` with `count()`",
         "spatial" => NO_SPATIAL,
         _ => {
-            "the functions are id, lower, count, key, sum, avg, min, max, exists, startsWith, endsWith, search and any"
+            "the functions are id, lower, length, date, count, key, sum, avg, min, max, exists, startsWith, endsWith, search and any"
         }
     }
 }

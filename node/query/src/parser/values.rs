@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use rookery_json::paths::{Field, Kind, Number, Path, Step, Value, is_reserved};
+use rookery_json::paths::{Conversion, Field, Kind, Number, Path, Step, Value, is_reserved};
 
 use super::{Parser, Result, hints, index_of, quote};
 use crate::{
@@ -50,9 +50,13 @@ impl<'a> Parser<'a> {
             return Ok(Located { offset, expression: Expression::Plain(self.path()?.into()) });
         };
         self.next += 2;
+        if let Some(conversion) = Conversion::named(&function) {
+            let field = Field { path: self.path()?, conversion: Some(conversion) };
+            self.expect(")")?;
+            return Ok(Located { offset, expression: Expression::Plain(Operand::Field(field)) });
+        }
         let expression = match function.as_str() {
             "id" => Expression::Plain(Operand::Id),
-            "lower" => Expression::Plain(Operand::Field(Field { path: self.path()?, lower: true })),
             "count" => Expression::Count,
             "key" => Expression::Key,
             "sum" => Expression::Sum(self.path()?),
@@ -67,7 +71,7 @@ impl<'a> Parser<'a> {
                 ));
             }
         };
-        if self.is_in_any && function != "lower" {
+        if self.is_in_any {
             let why = format!(
                 "`{function}` cannot be used inside `any`, which tests one element; move it outside"
             );
@@ -127,8 +131,10 @@ impl<'a> Parser<'a> {
         loop {
             path.steps.push(Step::Member(self.name("a field")?));
             while self.accept("[") {
+                let position = self.peek(0).text.parse::<u32>().ok();
+                self.next += usize::from(position.is_some());
                 self.expect("]")?;
-                path.steps.push(Step::Elements);
+                path.steps.push(position.map_or(Step::Elements, Step::Position));
             }
             self.check_limit(
                 offset,

@@ -90,10 +90,11 @@ impl<'q> Bounds<'q> {
     }
 
     fn add(&mut self, base: &Path, operand: &Operand, subject: usize, bound: Bound<'q>) {
-        let Some(Field { path, lower }) = operand.field() else { return self.ids.push(bound) };
+        let Some(Field { path, conversion }) = operand.field() else { return self.ids.push(bound) };
         let text = matches!(bound, Bound::Terms(_));
         let subject = if text || path.has_array() { self.new_subject() } else { subject };
-        let field = IndexedField { field: Field { path: join(base, path), lower: *lower }, text };
+        let field =
+            IndexedField { field: Field { path: join(base, path), conversion: *conversion }, text };
         self.fields.push(FieldBound { field, subject, bound });
     }
 

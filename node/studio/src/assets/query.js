@@ -14,7 +14,7 @@ const queryForm = document.querySelector("#query-form");
 const KEYWORDS = new Set([...(queryForm?.dataset.reserved.split(" ") ?? []), "by", "nulls"]);
 const CLAUSES = ["where", "group by", "order by", "select", "include", "limit", "offset"];
 const OPERATORS = ["and", "or", "in", "all in", "between", "as", "asc", "desc", "nulls first", "nulls last"];
-const FUNCTIONS = "id() count() key() sum( avg( min( max( lower( exists( startsWith( endsWith( search( any(".split(" ");
+const FUNCTIONS = "id() count() key() sum( avg( min( max( lower( length( date( exists( startsWith( endsWith( search( any(".split(" ");
 // Unlike the server's lexer, this accepts any text, and reads a whole path as one token.
 const TOKEN = new RegExp([
   /(?<comment>\/\/.*|\/\*[^]*?(?:\*\/|$))/,
