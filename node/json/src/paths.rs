@@ -78,6 +78,12 @@ impl Path {
         Some(Self { steps: self.steps[..=last].to_vec() })
     }
 
+    /// Returns this path followed by `rest`.
+    #[must_use]
+    pub fn join(&self, rest: &Self) -> Self {
+        Self { steps: [self.steps.as_slice(), rest.steps.as_slice()].concat() }
+    }
+
     /// Returns the rest of the path if it starts with `prefix`.
     #[must_use]
     pub fn strip_prefix(&self, prefix: &Self) -> Option<Self> {

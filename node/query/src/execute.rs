@@ -11,7 +11,6 @@ use super::{
     groups::Aggregator,
     meter::{Host, Meter, QueryBudget},
     output::Output,
-    parser::quote,
     plan::{Access, IndexChoice, Plan},
     request::Bookmark,
     sorting::Sorter,
@@ -73,21 +72,20 @@ impl Execution {
             has_abandoned_index: source.has_abandoned_index.get(),
         });
         let next = filled.map_err(|error| self.add_suggestion(error))?;
+        let finding = source.diagnose()?;
+        let is_misspelt = finding.as_ref().is_some_and(|finding| finding.is_missing);
+        let suggestion = plan.suggestion.clone().filter(|_| !is_misspelt);
         let mut notes = [plan.notes.clone(), source.notes()?].concat();
-        let mut suggestion = plan.suggestion.clone();
-        if let Some(path) = source.unknown_path()? {
-            let path = quote(&path.to_string());
-            notes.push(format!("no document has the field {path}; names are case-sensitive"));
-            suggestion = None;
-        }
+        notes.extend(finding.map(|finding| finding.note));
         Ok(page.output.finish(QuerySummary {
             next_page_token: next
                 .map_or_else(String::new, |bookmark| request.encode_token(&bookmark)),
             position: Some(snapshot.position),
             index: self.access().index().map_or_else(String::new, |index| index.name.clone()),
             plan: self.describe_plan(),
-            entries_read: meter.entries_read.get(),
-            documents_read: meter.documents_read.get(),
+            // These describe the plan, so they leave out the sample of the diagnosis.
+            entries_read: work.get().entries_read,
+            documents_read: work.get().documents_read,
             memory_bytes: meter.peak_memory_bytes.get() as u64,
             suggested_index: suggestion.unwrap_or_default(),
             notes,
@@ -166,9 +164,7 @@ impl<'a> Page<'a> {
         let (mut last, mut has_more) = (None, false);
         source.candidates(|document| {
             has_more = self.is_paged && last.is_some() && self.meter.is_page_due();
-            if !has_more
-                && Scope::document(self.meter, &document).passes(self.query.filter.as_ref())?
-            {
+            if !has_more && source.is_match(&document)? {
                 has_more = self.is_full();
                 if !has_more {
                     self.add(&document)?;

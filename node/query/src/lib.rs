@@ -7,6 +7,7 @@
 //! | `filter` | queries with only `from` and `where`, for operations and subscriptions |
 //! | `plan` | the choice of an index, its bounds, and the suggestion of a better one |
 //! | `source` | reads the candidate documents of a plan |
+//! | `diagnosis` | notes on fields that are missing or have another type |
 //! | `evaluate`, `sorting`, `groups` | conditions and columns, `order by`, `group by` |
 //! | `execute`, `output` | runs a plan, and turns rows into pages and messages |
 //! | `meter`, `scheduler` | the limits of one query, and of all queries on a node |
@@ -19,6 +20,7 @@
 
 #![forbid(unsafe_code)]
 
+mod diagnosis;
 mod evaluate;
 mod execute;
 mod filter;

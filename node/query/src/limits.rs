@@ -22,10 +22,12 @@ pub const QUERY_KEYS_MAX: usize = 4;
 pub const QUERY_INCLUDES_MAX: usize = 8;
 /// Maximum `offset`.
 pub const QUERY_OFFSET_MAX: usize = 10_000;
-/// Maximum number of paths, and of documents, that are checked for a forgotten `[]`.
+/// Maximum number of paths, and of documents, that are sampled for hints such as a forgotten `[]`.
 pub const QUERY_HINT_SAMPLES_MAX: usize = 32;
-/// Maximum number of paths in a condition that are checked for a spelling mistake.
-pub const QUERY_HINT_PATHS_MAX: usize = 4;
+/// A query that finds nothing in an index stops sampling the collection after this many bytes.
+pub const QUERY_HINT_BYTES_MAX: usize = 128 * 1024;
+/// Maximum number of paths in a query that are checked for a spelling mistake or a wrong type.
+pub const QUERY_HINT_PATHS_MAX: usize = 6;
 /// Once a page has this many included documents, it ends after the current row.
 pub const QUERY_PAGE_INCLUDED_MAX: usize = 1_000;
 /// Percentage of the call's timeout after which a streaming query ends its page early.

@@ -9,7 +9,7 @@ mod values;
 use std::{borrow::Cow, collections::BTreeMap};
 
 use rookery_base::names::CollectionName;
-use rookery_json::paths::{Value, is_name_part, is_reserved};
+use rookery_json::paths::{Kind, Value, is_name_part, is_reserved};
 use rookery_proto::{
     Reason,
     log::v1::Refusal,
@@ -60,6 +60,18 @@ pub(super) fn quote(text: &str) -> String {
         text.chars().map(|it| if it.is_control() { char::REPLACEMENT_CHARACTER } else { it });
     let start: String = characters.by_ref().take(limits::QUERY_QUOTE_CHARS_MAX).collect();
     format!("`{start}{}`", if characters.next().is_some() { "…" } else { "" })
+}
+
+/// Names a type for a message.
+pub(super) fn describe(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Null => "null",
+        Kind::String => "a string",
+        Kind::Number => "a number",
+        Kind::False | Kind::True => "a boolean",
+        Kind::Array => "an array",
+        Kind::Object => "an object",
+    }
 }
 
 struct Parser<'a> {

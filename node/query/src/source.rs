@@ -10,20 +10,18 @@ use rookery_database::{
     Size,
     indexes::{self, Group, Index, keys},
 };
-use rookery_json::{
-    characters,
-    paths::{Kind, Path},
-};
+use rookery_json::{characters, paths::Kind};
 use rookery_proto::document::v1::Document;
 
 use super::{
     Request, Result, Snapshot,
+    diagnosis::{Diagnosis, Finding},
     evaluate::Scope,
     meter::{ALLOCATION_BYTES, Meter},
     parser::quote,
     plan::{Access, IndexScan, Ranges, intersect, under, with_prefix},
     request::Bookmark,
-    syntax::{Condition, Query},
+    syntax::Query,
 };
 use crate::limits;
 
@@ -48,10 +46,9 @@ pub(super) struct Source<'a> {
     /// Whether the index yielded too many IDs, so that the collection was scanned instead.
     pub has_abandoned_index: Cell<bool>,
     array_note: OnceCell<String>,
-    /// The paths of the condition that no document has had so far. Tracked only in a scan of the whole collection.
-    unseen_paths: RefCell<Vec<&'a Path>>,
-    /// The number of documents that were searched for these paths.
-    examined: Cell<u64>,
+    /// Empty after the first page.
+    diagnosis: RefCell<Diagnosis>,
+    has_match: Cell<bool>,
 }
 
 impl<'a> Source<'a> {
@@ -63,10 +60,8 @@ impl<'a> Source<'a> {
     ) -> Self {
         let query = &request.query;
         let streams = access.streams(query);
-        let mut paths = Vec::new();
-        if let (Access::Scan(None), Some(filter), None) = (access, &query.filter, &request.resume) {
-            compared_paths(filter, &mut paths);
-        }
+        let is_diagnosed = request.resume.is_none() && !request.message.plan_only;
+        let diagnosis = if is_diagnosed { Diagnosis::of(query) } else { Diagnosis::default() };
         Self {
             snapshot,
             meter,
@@ -76,8 +71,8 @@ impl<'a> Source<'a> {
             descending: streams && query.order.ties_descending,
             has_abandoned_index: Cell::new(false),
             array_note: OnceCell::new(),
-            unseen_paths: RefCell::new(paths),
-            examined: Cell::new(0),
+            diagnosis: RefCell::new(diagnosis),
+            has_match: Cell::new(false),
         }
     }
 
@@ -85,8 +80,13 @@ impl<'a> Source<'a> {
     /// previous page.
     pub(crate) fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
         let visit: &mut Visitor<'_> = &mut |document: Document| {
-            self.check_for_arrays(&document)?;
-            self.note_paths(&document)?;
+            let scope = Scope::document(self.meter, &document);
+            if self.meter.documents_read.get() <= limits::QUERY_HINT_SAMPLES_MAX as u64 {
+                self.check_sample(scope)?;
+            }
+            if matches!(self.access, Access::Scan(None)) {
+                self.diagnosis.borrow_mut().examine(scope)?;
+            }
             visit(document)
         };
         match self.access {
@@ -109,11 +109,18 @@ impl<'a> Source<'a> {
         }
         self.candidates(|document| {
             self.meter.check_reads()?;
-            if Scope::document(self.meter, &document).passes(self.query.filter.as_ref())? {
+            if self.is_match(&document)? {
                 visit(document)?;
             }
             CONTINUE
         })
+    }
+
+    /// Tests the condition of the query on a candidate.
+    pub(crate) fn is_match(&self, document: &Document) -> Result<bool> {
+        let is_match = Scope::document(self.meter, document).passes(self.query.filter.as_ref())?;
+        self.has_match.update(|has_match| has_match || is_match);
+        Ok(is_match)
     }
 
     /// Visits the groups of an aggregate index in key order.
@@ -144,6 +151,7 @@ impl<'a> Source<'a> {
     /// Returns the hints for the user that were gathered while reading.
     pub(crate) fn notes(&self) -> Result<Vec<String>> {
         let mut notes = Vec::from_iter(self.array_note.get().cloned());
+        notes.extend(self.diagnosis.borrow().day_note());
         if let Some(index) = self.access.index().filter(|_| self.has_abandoned_index.get()) {
             let name = quote(&index.name);
             notes.push(format!(
@@ -167,14 +175,40 @@ impl<'a> Source<'a> {
         Ok(notes)
     }
 
-    /// Returns a path of the condition that no document has, if this page has examined all of them.
-    pub(crate) fn unknown_path(&self) -> Result<Option<&'a Path>> {
-        let Some(path) = self.unseen_paths.borrow().first().copied() else { return Ok(None) };
-        let examined = self.examined.get();
+    /// Looks for a field that the documents lack, or have with another type. A scan must have examined all documents.
+    /// An index does not show why it has no match, so the first documents of the collection are read instead.
+    pub(crate) fn diagnose(&self) -> Result<Option<Finding>> {
+        let is_sampled = matches!(self.access, Access::Index(_))
+            && !self.has_match.get()
+            && self.query.limit != Some(0);
+        if is_sampled && !self.diagnosis.borrow().is_satisfied() {
+            self.read_sample()?;
+        }
+        let diagnosis = self.diagnosis.borrow();
         // A forgotten `[]` has a more helpful note.
-        let is_unknown =
-            examined > 0 && self.array_note.get().is_none() && examined == self.size()?.documents;
-        Ok(is_unknown.then_some(path))
+        if diagnosis.examined == 0 || diagnosis.is_satisfied() || self.array_note.get().is_some() {
+            return Ok(None);
+        }
+        if diagnosis.examined == self.size()?.documents {
+            return Ok(diagnosis.finding("no document"));
+        }
+        let subject = format!("no document in a sample of {}", diagnosis.examined);
+        Ok(diagnosis.finding(&subject).filter(|_| is_sampled))
+    }
+
+    /// Usually ends at the first document, because it meets all needs of the query.
+    fn read_sample(&self) -> Result<()> {
+        let mut bytes = 0;
+        self.by_scan(None, &mut |document: Document| {
+            let scope = Scope::document(self.meter, &document);
+            self.check_sample(scope)?;
+            let mut diagnosis = self.diagnosis.borrow_mut();
+            diagnosis.examine(scope)?;
+            bytes += document.json.len();
+            let is_enough = diagnosis.examined >= limits::QUERY_HINT_SAMPLES_MAX as u64
+                || bytes >= limits::QUERY_HINT_BYTES_MAX;
+            if is_enough || diagnosis.is_satisfied() { BREAK } else { CONTINUE }
+        })
     }
 
     /// Looks for a collection whose name differs only in case. It reads at most one page of names.
@@ -353,54 +387,21 @@ impl<'a> Source<'a> {
         Ok(rookery_database::decode_document(self.snapshot.space, id, record)?)
     }
 
-    /// Forgets the unseen paths that the document has.
-    fn note_paths(&self, document: &Document) -> Result<()> {
-        let (scope, mut unseen) =
-            (Scope::document(self.meter, document), self.unseen_paths.borrow_mut());
-        for index in (0..unseen.len()).rev() {
-            if scope.any_at(unseen[index], |value| Ok(!value.is_missing()))? {
-                unseen.remove(index);
-            }
-        }
-        self.examined.update(|count| count + 1);
-        Ok(())
-    }
-
-    /// Checks the first documents for an array where the query expects an object.
-    fn check_for_arrays(&self, document: &Document) -> Result<()> {
-        if self.meter.documents_read.get() > limits::QUERY_HINT_SAMPLES_MAX as u64 {
-            return Ok(());
-        }
-        for path in &self.query.objects {
-            if Scope::document(self.meter, document)
-                .any_at(path, |value| Ok(value.kind() == Kind::Array))?
-            {
+    /// Checks one of the first documents for an array where the query expects an object, and for a time where it
+    /// expects a date.
+    fn check_sample(&self, document: Scope<'_>) -> Result<()> {
+        for (path, is_length) in &self.query.objects {
+            if document.any_at(path, |value| Ok(value.kind() == Kind::Array))? {
                 self.array_note.get_or_init(|| {
                     let (array, elements) = (quote(&path.to_string()), quote(&format!("{path}[]")));
-                    format!("{array} is an array; write {elements} to read its elements")
+                    let length = is_length.then(|| {
+                        format!(", or {} to count them", quote(&format!("length({path})")))
+                    });
+                    let length = length.unwrap_or_default();
+                    format!("{array} is an array; write {elements} to read its elements{length}")
                 });
             }
         }
-        Ok(())
-    }
-}
-
-/// Collects the first paths whose values must pass a test.
-fn compared_paths<'q>(condition: &'q Condition, paths: &mut Vec<&'q Path>) {
-    let path = match condition {
-        Condition::And(parts) | Condition::Or(parts) => {
-            return parts.iter().for_each(|part| compared_paths(part, paths));
-        }
-        Condition::Test(operand, _)
-        | Condition::AllIn(operand, _)
-        | Condition::Pair(operand, ..) => operand.field().map(|field| &field.path),
-        Condition::Any(path, _) => Some(path),
-        Condition::Search(search) => Some(&search.path),
-        Condition::Not(_) => None,
-    };
-    if let Some(path) = path.filter(|path| !paths.contains(path))
-        && paths.len() < limits::QUERY_HINT_PATHS_MAX
-    {
-        paths.push(path);
+        self.diagnosis.borrow_mut().check_for_times(document)
     }
 }

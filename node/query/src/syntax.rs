@@ -1,6 +1,6 @@
 //! A parsed and validated query. Its parameters have been replaced by their values.
 
-use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet};
+use std::{borrow::Cow, cmp::Ordering, collections::BTreeMap};
 
 use rookery_database::indexes::terms::SearchTerm;
 use rookery_json::paths::{Field, Kind, Number, Path, Step, Value, write_string};
@@ -19,7 +19,8 @@ pub(super) struct Query {
     pub limit: Option<usize>,
     pub offset: usize,
     /// Paths whose members the query reads. If one of them holds an array, the user has probably forgotten `[]`.
-    pub objects: BTreeSet<Path>,
+    /// The value is true if a member is `Count` or `Length`, which in RQL is the length of an array.
+    pub objects: BTreeMap<Path, bool>,
 }
 
 /// A source of values.

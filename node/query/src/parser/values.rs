@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use rookery_json::paths::{Conversion, Field, Kind, Number, Path, Step, Value, is_reserved};
 
-use super::{Parser, Result, hints, index_of, quote};
+use super::{Parser, Result, describe, hints, index_of, quote};
 use crate::{
     lexer::{Token, TokenKind},
     limits,
@@ -146,7 +146,8 @@ impl<'a> Parser<'a> {
                 return Ok(path);
             }
             if !self.is_in_any && self.query.objects.len() < limits::QUERY_HINT_SAMPLES_MAX {
-                self.query.objects.insert(path.clone());
+                let is_length = self.is_at("count") || self.is_at("length");
+                *self.query.objects.entry(path.clone()).or_default() |= is_length;
             }
         }
     }
@@ -279,16 +280,5 @@ impl<'a> Parser<'a> {
     fn count_constant(&mut self, offset: usize) -> Result<()> {
         self.usage.constants += 1;
         self.check_limit(offset, self.usage.constants, limits::QUERY_CONSTANTS_MAX, "constants")
-    }
-}
-
-fn describe(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Null => "null",
-        Kind::String => "a string",
-        Kind::Number => "a number",
-        Kind::False | Kind::True => "a boolean",
-        Kind::Array => "an array",
-        Kind::Object => "an object",
     }
 }

@@ -53,7 +53,7 @@ impl<'q> Bounds<'q> {
                 parts.iter().for_each(|part| self.collect(part, base, subject))
             }
             Condition::Any(path, inner) => {
-                let (array, element) = (join(base, path), self.new_subject());
+                let (array, element) = (base.join(path), self.new_subject());
                 // Skip paths that are too long to be indexed, because copying them for each predicate would be
                 // expensive.
                 if array.to_string().len() <= limits::INDEX_PATH_BYTES_MAX {
@@ -94,7 +94,7 @@ impl<'q> Bounds<'q> {
         let text = matches!(bound, Bound::Terms(_));
         let subject = if text || path.has_array() { self.new_subject() } else { subject };
         let field =
-            IndexedField { field: Field { path: join(base, path), conversion: *conversion }, text };
+            IndexedField { field: Field { path: base.join(path), conversion: *conversion }, text };
         self.fields.push(FieldBound { field, subject, bound });
     }
 
@@ -202,10 +202,6 @@ impl Bound<'_> {
             Self::Missing | Self::In(_) | Self::Terms(_) => None,
         }
     }
-}
-
-fn join(base: &Path, path: &Path) -> Path {
-    Path { steps: [base.steps.as_slice(), path.steps.as_slice()].concat() }
 }
 
 fn term_range(term: &SearchTerm) -> Range<Vec<u8>> {

@@ -116,15 +116,68 @@ fn notes_explain_surprises() {
         ("from c select count()", "did you mean `C`?"),
         ("from C where L.p = 'x'", "write `L[]`"),
         ("from C where y = 1", "no index fits"),
-        ("from C where o.a = 1 or A > 1", "no document has the field `A`"),
+        ("from C where o.a = true or A > 1", "no document has the field `A`"),
         ("from C where x = 1", "the index `x` would fit, but it is not ready"),
     ] {
         let notes = summary(&database, message(query)).notes;
         assert!(notes.iter().any(|note| note.contains(expected)), "{query}: {notes:?}");
     }
-    for query in ["from C where o.a = 1", "from C where b = -1 or o.a = 1 limit 1"] {
+    for query in ["from C where o.a = false", "from C where b = -1 or o.a = 1 limit 1"] {
         let notes = summary(&database, message(query)).notes;
         assert!(!notes.iter().any(|note| note.contains("no document")), "{query}: {notes:?}");
     }
     assert!(summary(&database, message("from C where a = 1 select o.a, L[].p")).notes.is_empty());
+}
+
+#[test]
+fn notes_explain_empty_results_with_and_without_an_index() {
+    let json = r#"{"n":{"$numberInt":"10"},"s":"7","b":true,"tags":["x"],"L":[{"q":1}],"t":"1997-01-31T09:00"}"#;
+    let mut database = Database::with(&[json, r#"{"s":null}"#]);
+    for name in
+        ["Name", "n", "s", "s[]", "b", "tags", "~tags", "L[].q", "L.Count", "length(s)", "t"]
+    {
+        database.put_index(name);
+    }
+    database.build_indexes();
+    for (clauses, expected) in [
+        ("where Name = 1", "no document has the field `Name`"),
+        ("where n > 9", "no document has a number in the field `n`, only an object"),
+        ("where s = 7 select count()", "a number in the field `s`, only null or a string"),
+        ("where s[] = '7'", "no document has an array in the field `s`"),
+        ("where length(s) = 1", "no document has an array in the field `s`"),
+        ("where tags = 'x'", "only an array; write `tags[]`"),
+        ("where search(tags, 'x')", "only an array; write `tags[]`"),
+        ("where any(L[], q = '1')", "a string in the field `L[].q`, only a number"),
+        ("where L.Count > 0", "or `length(L)` to count them"),
+        ("select sum(s)", "no document has a number in the field `s`"),
+        ("where t = '1997-01-31'", "write `date(t)`"),
+        ("where t between '1997-01-01' and '1997-01-31'", "write `date(t)`"),
+        ("where t > '1997-01-31'", "write `date(t)`"),
+        ("where t >= '1997-01-01' and t < '1997-01-31'", ""),
+        ("where b = false and s in (8, '8') and n = null", ""),
+    ] {
+        for index in ["", "-"] {
+            let request = QueryDocumentsRequest {
+                index: index.into(),
+                ..message(&format!("from C {clauses}"))
+            };
+            let mut notes = summary(&database, request).notes;
+            notes.retain(|note| !note.starts_with("no index fits"));
+            assert_eq!(notes.len(), usize::from(!expected.is_empty()), "{clauses}: {notes:?}");
+            assert!(notes.iter().all(|note| note.contains(expected)), "{clauses}: {notes:?}");
+        }
+    }
+}
+
+#[test]
+fn an_index_without_a_match_reads_only_a_sample() {
+    let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(70_000));
+    for (json, size) in [(r#"{"a":"x"}"#, 32), (large.as_str(), 2)] {
+        let mut database = Database::with(&vec![json; size + 1]);
+        database.put_index("a");
+        database.build_indexes();
+        let notes = summary(&database, message("from C where a = 1")).notes;
+        let expected = format!("no document in a sample of {size} has a number");
+        assert!(notes.iter().any(|note| note.starts_with(&expected)), "{notes:?}");
+    }
 }
