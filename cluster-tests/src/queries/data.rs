@@ -17,8 +17,8 @@ const NUMBERS: &str = "0 -0 0.0 1 -1 2 3 10 18 18.0 1.8e1 99 100 101 1E+2 0.1 0.
 const STRINGS: &str = r#"|a|A|ab|aB|\u0061b|abc|a\u0000|a\u0000b|b|Z|18|null|$p0|it's|\"q\"|a\\b|a\nb|é|e\u0301|\uffff|\ud83d\ude00|😀|// x"#;
 const TIMES: &str = "1997-01-30T23:59:59Z|1997-01-31|1997-01-31 00:00:00.000|1997-01-31T12:00:00+09:00|\
     1997-02-01T00:00:00|1997-01-311|1997-01";
-const WORDS: &str =
-    "red Red reddish green tea team Kelly's kelly café CAFÉ cafe Århus ﬁne fine 42 x-ray 東京 京都";
+const WORDS: &str = "red Red reddish green tea team Kelly's kelly café CAFÉ cafe Århus ﬁne fine 42 x-ray \
+    Straße strasse Łódź lodz søster ΟΔΟΣ οδός 東京 京都 東京都 京都と東北 京 a東京";
 
 pub(super) struct Document {
     pub id: String,

@@ -2,14 +2,26 @@
 //!
 //! Changing them requires a new command version.
 
-/// Converts each character to lower case, independent of language and context.
+/// Converts a text to lower case, independent of language. A `Σ` that ends a word becomes `ς`.
 #[must_use]
 pub fn lower(text: &str) -> String {
     if text.is_ascii() {
-        text.to_ascii_lowercase()
-    } else {
-        text.chars().flat_map(lower_char).collect()
+        return text.to_ascii_lowercase();
     }
+    // `str::to_lowercase` finds the end of a word with properties that can change with the version of Unicode.
+    let is_letter = |character: char| is_word(character) && !character.is_ascii_digit();
+    let mut lower = String::with_capacity(text.len());
+    for (offset, character) in text.char_indices() {
+        if character == 'Σ'
+            && text[..offset].ends_with(is_letter)
+            && !text[offset + character.len_utf8()..].starts_with(is_letter)
+        {
+            lower.push('ς');
+        } else {
+            lower.extend(lower_char(character));
+        }
+    }
+    lower
 }
 
 /// Converts one character to lower case.

@@ -86,23 +86,25 @@ impl<'a> Scope<'a> {
     }
 
     fn search(self, search: &Search) -> Result<bool> {
-        self.meter.spend(search.terms.len())?;
-        let mut missing: Vec<_> = search.terms.iter().collect();
-        let missing_max = if search.needs_all { 0 } else { missing.len() - 1 };
+        let words = search.words.iter().enumerate();
+        let mut missing: Vec<_> =
+            words.flat_map(|(word, terms)| terms.iter().map(move |term| (word, term))).collect();
+        self.meter.spend(missing.len())?;
+        let mut terms_left: Vec<usize> = search.words.iter().map(Vec::len).collect();
+        let mut has_word = false;
         self.any_at(&search.path, |value| {
             let mut outcome = Ok(false);
             terms::any(&value.as_str().unwrap_or_default(), |term| {
-                missing.retain(|wanted| {
-                    if wanted.is_prefix {
-                        !term.starts_with(&wanted.text)
-                    } else {
-                        term != wanted.text
+                missing.retain(|(word, wanted)| {
+                    let is_found = wanted.matches(term);
+                    if is_found {
+                        terms_left[*word] -= 1;
+                        has_word |= terms_left[*word] == 0;
                     }
+                    !is_found
                 });
-                outcome = self
-                    .meter
-                    .spend(missing.len() * term.len())
-                    .map(|()| missing.len() <= missing_max);
+                let is_match = if search.needs_all { missing.is_empty() } else { has_word };
+                outcome = self.meter.spend(missing.len() * term.len()).map(|()| is_match);
                 !matches!(outcome, Ok(false))
             });
             outcome

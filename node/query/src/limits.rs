@@ -12,7 +12,7 @@ pub const QUERY_DEPTH_MAX: usize = 32;
 pub const QUERY_TESTS_MAX: usize = 256;
 /// Maximum number of constants in a query, including the elements of arrays.
 pub const QUERY_CONSTANTS_MAX: usize = 1_000;
-/// Maximum number of words in all search texts of a query.
+/// Maximum number of words in all search texts of a query. In scripts without spaces, each bigram counts.
 pub const QUERY_WORDS_MAX: usize = 1_000;
 /// Maximum number of names and `[]` in a path. No document is nested this deeply.
 pub const QUERY_PATH_STEPS_MAX: usize = 128;

@@ -110,8 +110,8 @@ pub(super) enum Comparison {
 #[derive(Debug)]
 pub(super) struct Search {
     pub path: Path,
-    /// Never empty.
-    pub terms: Vec<SearchTerm>,
+    /// The terms of each word. Neither the list nor a word is empty.
+    pub words: Vec<Vec<SearchTerm>>,
     pub needs_all: bool,
 }
 

@@ -168,6 +168,30 @@ fn lengths_positions_and_dates_are_the_same_with_any_index() {
 }
 
 #[test]
+fn search_folds_letters_and_matches_bigrams_with_any_index() {
+    let texts = ["ΟΔΟΣ", "οδός", "Straße Łódź søster", "京都と東北", "東京都", "北京"];
+    let documents = texts.map(|text| format!(r#"{{"s":"{text}"}}"#));
+    let mut database = Database::with(&documents.each_ref().map(String::as_str));
+    let indexes = ["~s", "lower(s)"];
+    indexes.iter().for_each(|name| database.put_index(name));
+    database.build_indexes();
+    let cases = [
+        ("where search(s, 'οδος')", "1 2"),
+        ("where search(s, 'ΟΔΟΣ')", "1 2"),
+        ("where lower(s) = 'οδος'", "1"),
+        ("where search(s, 'strasse lodz soster', and)", "3"),
+        ("where search(s, '東京')", "5"),
+        ("where search(s, '東京', and)", "5"),
+        ("where search(s, '東京都')", "5"),
+        ("where search(s, '東京都 北京')", "5 6"),
+        ("where search(s, '京都')", "4 5"),
+        ("where search(s, '京都 東北', and)", "4"),
+        ("where search(s, '京')", "4 5 6"),
+    ];
+    check(&database, &indexes, &cases);
+}
+
+#[test]
 fn large_documents_are_found_and_aggregated() {
     let large = format!(r#"{{"x":{:?}}}"#, (0..1_001).collect::<Vec<_>>());
     let mut database = Database::with(&[r#"{"x":[1,2,3,4]}"#, &large]);

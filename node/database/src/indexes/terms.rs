@@ -1,14 +1,18 @@
 //! Full-text analysis. Queries use the same code whether or not they use an index.
 //!
-//! Text is decomposed (NFKD), stripped of accents, composed (NFC) and converted to lower case. A term is then a run of
-//! letters, marks and digits. In scripts without spaces, each character is a term.
+//! Text is decomposed (NFKD), stripped of accents, composed (NFC) and folded. A term is then a run of letters, marks
+//! and digits. In scripts without spaces, each character starts a term, which includes the next character of the run
+//! if there is one. `東京都` thus has the terms `東京`, `京都` and `都`.
 //!
 //! **Invariant:** the output never changes, because index entries are replicated state. Only the characters of a fixed
-//! table reach the Unicode libraries, and Unicode keeps their normal forms and case pairs stable.
+//! table reach the Unicode libraries, and Unicode keeps their normal forms and case pairs stable. All other rules are
+//! listed in `folding`.
 
-use rookery_json::characters::{is_unspaced, is_word, lower_char};
-use unicode_normalization::{UnicodeNormalization as _, char::decompose_compatible};
+mod folding;
 
+use rookery_json::characters::{is_unspaced, is_word};
+
+pub(super) use self::folding::normalised_characters;
 use crate::limits;
 
 /// A term of a search text.
@@ -16,8 +20,16 @@ use crate::limits;
 pub struct SearchTerm {
     /// The analysed term.
     pub text: String,
-    /// Whether the term has a trailing `*`, which makes it a prefix search.
+    /// Whether it matches all terms that start with it.
     pub is_prefix: bool,
+}
+
+impl SearchTerm {
+    /// Returns whether a term of a document matches.
+    #[must_use]
+    pub fn matches(&self, term: &str) -> bool {
+        if self.is_prefix { term.starts_with(&self.text) } else { term == self.text }
+    }
 }
 
 /// Returns whether `test` holds for some term of a text, and stops at the first such term.
@@ -25,28 +37,38 @@ pub fn any(text: &str, mut test: impl FnMut(&str) -> bool) -> bool {
     analyse(text, &mut |term, _| test(term))
 }
 
-/// Returns how many characters the analysis of a text has to normalise. One character can decompose into 18.
-pub(super) fn normalised_characters(text: &str) -> usize {
-    let mut count = 0;
-    for character in text.chars().filter(|character| !character.is_ascii()) {
-        decompose_compatible(known(character), |_| count += 1);
-    }
-    count
-}
-
-/// Returns the terms of a search text in their order, including repeated ones.
+/// Returns the words of a search text in their order, including repeated ones. A document has a word if it has all of
+/// its terms. Only a word in a script without spaces has more than one.
 #[must_use]
-pub fn search_terms(text: &str) -> Vec<SearchTerm> {
-    let mut terms = Vec::new();
-    analyse(text, &mut |term, is_prefix| {
-        terms.push(SearchTerm { text: term.to_owned(), is_prefix });
+pub fn search_words(text: &str) -> Vec<Vec<SearchTerm>> {
+    let (mut words, mut word) = (Vec::new(), Vec::new());
+    analyse(text, &mut |term, kind| {
+        // The last character of a run is already part of a bigram, unless it is the only one.
+        if kind != TermKind::EndOfRun || word.is_empty() {
+            let is_prefix = matches!(kind, TermKind::BeforeAsterisk | TermKind::EndOfRun);
+            word.push(SearchTerm { text: term.to_owned(), is_prefix });
+        }
+        if kind != TermKind::Bigram {
+            words.push(std::mem::take(&mut word));
+        }
         false
     });
-    terms
+    words
 }
 
-/// Receives a term and whether `*` follows it. Returns true to stop.
-type Visitor<'a> = dyn FnMut(&str, bool) -> bool + 'a;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TermKind {
+    Word,
+    /// A word that is followed by `*`.
+    BeforeAsterisk,
+    /// Two adjacent characters of a script without spaces.
+    Bigram,
+    /// The last character of a run in such a script.
+    EndOfRun,
+}
+
+/// Receives a term. Returns true to stop.
+type Visitor<'a> = dyn FnMut(&str, TermKind) -> bool + 'a;
 
 /// Normalises only the runs of characters that are not ASCII. Without accents, ASCII never combines with its neighbours.
 fn analyse(text: &str, visit: &mut Visitor<'_>) -> bool {
@@ -57,7 +79,7 @@ fn analyse(text: &str, visit: &mut Visitor<'_>) -> bool {
         let (ascii, other) = split_where(rest, |byte| !byte.is_ascii());
         let (other, following) = split_where(other, |byte| byte.is_ascii());
         if ascii.bytes().any(|byte| splitter.push(char::from(byte.to_ascii_lowercase())))
-            || (!other.is_empty() && normalise(other).any(|character| splitter.push(character)))
+            || (!other.is_empty() && folding::fold(other).any(|character| splitter.push(character)))
         {
             return true;
         }
@@ -68,21 +90,6 @@ fn analyse(text: &str, visit: &mut Visitor<'_>) -> bool {
 
 fn split_where(text: &str, is_end: impl Fn(u8) -> bool) -> (&str, &str) {
     text.split_at(text.bytes().position(is_end).unwrap_or(text.len()))
-}
-
-fn normalise(text: &str) -> impl Iterator<Item = char> {
-    let decomposed = text.chars().map(known).nfkd();
-    let unaccented = decomposed.filter(|character| !('\u{300}'..='\u{36f}').contains(character));
-    unaccented.nfc().flat_map(lower_char)
-}
-
-/// Replaces a character that is not ASCII with a separator, unless it is in the fixed table.
-fn known(character: char) -> char {
-    match character {
-        '\u{2019}' => '\'',
-        _ if is_word(character) => character,
-        _ => ' ',
-    }
 }
 
 /// Collects normalised characters into terms.
@@ -102,7 +109,14 @@ impl Splitter<'_, '_> {
             && (!is_in_term || is_unspaced(character) || is_unspaced(self.previous))
         {
             let is_possessive = self.before_term == '\'' && self.term == "s";
-            if !is_possessive && (self.visit)(&self.term, character == '*') {
+            let kind = match (is_unspaced(self.previous), is_in_term && is_unspaced(character)) {
+                (true, true) => TermKind::Bigram,
+                (true, false) => TermKind::EndOfRun,
+                (false, _) if character == '*' => TermKind::BeforeAsterisk,
+                (false, _) => TermKind::Word,
+            };
+            self.term.extend((kind == TermKind::Bigram).then_some(character));
+            if !is_possessive && (self.visit)(&self.term, kind) {
                 return true;
             }
             self.term.clear();

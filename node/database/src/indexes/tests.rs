@@ -79,13 +79,16 @@ proptest! {
     }
 }
 
-/// Prints each term after a space.
+/// Prints each word of a search text after a space, with `+` between its terms.
 fn analyse(text: &str) -> String {
-    let terms = terms::search_terms(text);
-    terms
-        .iter()
-        .flat_map(|term| [" ", term.text.as_str(), if term.is_prefix { "*" } else { "" }])
-        .collect()
+    let mut printed = String::new();
+    for word in terms::search_words(text) {
+        for (index, term) in word.iter().enumerate() {
+            let separator = if index == 0 { " " } else { "+" };
+            printed.extend([separator, term.text.as_str(), if term.is_prefix { "*" } else { "" }]);
+        }
+    }
+    printed
 }
 
 #[test]
@@ -93,15 +96,51 @@ fn text_is_split_into_normalised_terms() {
     for (text, expected) in [
         ("Kelly's O'Shea, s_1", " kelly o shea s 1"),
         ("KELLY’S Comércio Come\u{301}rcio", " kelly comercio comercio"),
-        ("ﬁn Ａ² İ Straße Acme™", " fin a2 i straße acme"),
-        ("a東京ｶﾞb 한국어", " a 東 京 ガ b 한국어"),
+        ("ﬁn Ａ² İ Straße Acme™", " fin a2 i strasse acme"),
+        ("a東京ｶﾞb 한국어", " a 東京+京ガ b 한국어"),
         ("choc* *a b * 京*", " choc* a b 京*"),
-        ("*, 😀", ""),
+        ("京 東京* ไทย", " 京* 東京 ไท+ทย"),
+        ("*, 😀 ❤\u{fe0f}", ""),
+        ("co\u{ad}op 葛\u{e0100}城", " coop 葛城"),
     ] {
         assert_eq!(analyse(text), expected);
     }
     assert_eq!(analyse(&format!("{}* b", "Ж".repeat(60))), format!(" {}* b", "ж".repeat(50)));
-    assert_eq!(characters::lower("ΟΔΟΣ Ⓐ"), "οδοσ Ⓐ");
+    assert_eq!(characters::lower("ΟΔΟΣ, ΣΟΣ ΟΣΟ Σ Ⓐ ẞ"), "οδος, σος οσο σ Ⓐ ß");
+    let mut stored = Vec::new();
+    terms::any("東京都 a", |term| {
+        stored.push(term.to_owned());
+        false
+    });
+    assert_eq!(stored, ["東京", "京都", "都", "a"]);
+}
+
+#[test]
+fn each_script_is_folded_by_its_own_rules() {
+    for (left, right, is_same) in [
+        ("ΟΔΟΣ", "οδός", true),
+        ("ᾠδή", "ΩΙΔΗ", true),
+        ("STRAẞE", "strasse", true),
+        ("Łódź Søster Æsir Œuvre Þór Đà ılık", "lodz soster aesir oeuvre thor da ilik", true),
+        ("Ёлка за\u{301}мок", "елка замок", true),
+        ("МОЙ", "мои\u{306}", true),
+        ("мой", "мои", false),
+        ("їх", "іх", false),
+        ("мʼята", "м’ята", true),
+        ("أَحْمَد", "احمد", true),
+        ("مدرسـة", "مدرسه", true),
+        ("کتابی", "كتابي", true),
+        ("می\u{200c}روم", "می روم", true),
+        ("שָׁלוֹם", "שלום", true),
+        ("हिन्दी", "हिंदी", true),
+        ("क्\u{200c}ष ज़रा", "क्ष जरा", true),
+        ("काम", "कम", false),
+        ("٤٢ ۴۲ ४२ ๔๒", "42 42 42 42", true),
+        ("ｶﾞｽ", "ガス", true),
+        ("ガス", "カス", false),
+    ] {
+        assert_eq!(analyse(left) == analyse(right), is_same, "{left} {right}");
+    }
 }
 
 /// If this test fails, a new toolchain or library has changed the index entries, and replicas would diverge. The hash was
@@ -113,7 +152,7 @@ fn analyser_output_is_fixed_for_all_characters() {
         let text = format!("a{character}");
         hash.update(characters::lower(&text[1..]) + &analyse(&text) + "\n");
     }
-    let expected = "5a3b00a2a1dcbfb945820a7e7f7b453ceedf212846cc220ae031b31d40f63328";
+    let expected = "2da9bd887488e7df1d51c5a111a1faf8d5918b5b20f118d4bff7244001cc721d";
     assert_eq!(hex::encode(hash.finalize()), expected);
 }
 

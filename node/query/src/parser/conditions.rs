@@ -163,19 +163,19 @@ impl Parser<'_> {
             limits::QUERY_BYTES_MAX,
             "bytes of search text",
         )?;
-        let mut terms = terms::search_terms(&String::from_utf8_lossy(&text));
-        if terms.is_empty() {
+        let mut words = terms::search_words(&String::from_utf8_lossy(&text));
+        if words.is_empty() {
             return Err(self.error(
                 offset,
                 "the search text has no words; it needs at least one letter or digit",
             ));
         }
-        terms.sort();
-        terms.dedup();
-        self.usage.words += terms.len();
+        words.sort();
+        words.dedup();
+        self.usage.words += words.iter().map(Vec::len).sum::<usize>();
         self.check_limit(offset, self.usage.words, limits::QUERY_WORDS_MAX, "search words")?;
         let needs_all = self.accept(",") && self.either("and", "or")? == "and";
-        Ok(Condition::Search(Search { path, terms, needs_all }))
+        Ok(Condition::Search(Search { path, words, needs_all }))
     }
 
     fn any(&mut self) -> Result<Condition> {

@@ -176,10 +176,11 @@ impl Bound<'_> {
             }
             Self::Prefix(prefix) => one(keys::string_prefix(prefix)),
             Self::Terms(search) if search.needs_all => {
-                let longest = search.terms.iter().max_by_key(|term| term.text.chars().count());
-                longest.map(term_range).into_iter().collect()
+                longest_range(search.words.iter().flatten()).into_iter().collect()
             }
-            Self::Terms(search) => union(search.terms.iter().map(term_range).collect()),
+            Self::Terms(search) => {
+                union(search.words.iter().filter_map(|word| longest_range(word.iter())).collect())
+            }
         }
     }
 
@@ -204,9 +205,11 @@ impl Bound<'_> {
     }
 }
 
-fn term_range(term: &SearchTerm) -> Range<Vec<u8>> {
+/// Returns the range to scan for documents that have all these terms. The longest term is probably the rarest.
+fn longest_range<'t>(terms: impl Iterator<Item = &'t SearchTerm>) -> Option<Range<Vec<u8>>> {
+    let term = terms.max_by_key(|term| term.text.chars().count())?;
     let text = term.text.as_bytes();
-    if term.is_prefix { keys::string_prefix(text) } else { under(keys::string(text)) }
+    Some(if term.is_prefix { keys::string_prefix(text) } else { under(keys::string(text)) })
 }
 
 /// Returns the range of keys that consist of `start` followed by components or UTF-8 text.
