@@ -66,11 +66,11 @@ pub fn decide_task(
 pub fn decide_import_write(
     caller: Caller<'_>,
     kind: TaskRight,
+    write: DatabaseOperation,
     database: DatabaseId,
     at: Timestamp,
     revision: u64,
 ) -> Result<DatabasePermit, Denied> {
-    let write = DatabaseOperation::BatchWrite;
     decide_task(caller, kind, database, at, revision)?;
     decide_task(caller, TaskRight::Database(write), database, at, revision)?;
     let author = caller.thumbprint().map_or(Author::Anonymous, Author::Certificate);
@@ -138,8 +138,9 @@ mod tests {
         ] {
             let user = Registration { grants: [(DatabaseId(1), access)].into(), ..writer() };
             let (caller, right) = (Caller::Unproven(&user, Gap::Token), TaskRight::named(kind));
+            let write = DatabaseOperation::BatchWrite;
             let decision =
-                decide_import_write(caller, right.unwrap(), DatabaseId(1), Timestamp(5), 1);
+                decide_import_write(caller, right.unwrap(), write, DatabaseId(1), Timestamp(5), 1);
             let decision = decision.map(|permit| permit.import().map(TaskRight::name));
             assert_eq!(decision.map_err(|it| it.reason.code()), expected, "{kind}");
         }

@@ -248,11 +248,12 @@ impl Registry {
         &self,
         author: Thumbprint,
         kind: TaskRight,
+        write: DatabaseOperation,
         database: DatabaseId,
         at: Timestamp,
     ) -> Result<DatabasePermit, Denied> {
         self.decide_as(author, |caller| {
-            rookery_authz::decide_import_write(caller, kind, database, at, self.revision)
+            rookery_authz::decide_import_write(caller, kind, write, database, at, self.revision)
         })
     }
 

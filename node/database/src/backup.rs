@@ -55,6 +55,7 @@ pub fn is_in_every_backup(item: &Item) -> bool {
         | Item::ReplacedHistory(_)
         | Item::Version(_)
         | Item::Document(_)
+        | Item::Imported(_)
         | Item::Deletion(_) => false,
         Item::Loser(_)
         | Item::Write(_)

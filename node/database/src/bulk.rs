@@ -7,7 +7,7 @@ use rookery_authz::DatabaseOperation;
 use rookery_proto::{
     document::v1::{CheckWrite, OnExisting},
     log::v1::{
-        BulkBatch, DatabaseOutcome, DocumentWrite, Refusal,
+        BulkBatch, DatabaseOutcome, DocumentWrite, PutWithAttachments, Refusal,
         document_write::{Condition, Operation},
     },
 };
@@ -48,13 +48,32 @@ impl Command for BulkBatch {
         let mut outcome = DatabaseOutcome::default();
         for (index, result) in applied.results.iter().enumerate() {
             if result.unchanged {
-                outcome.skipped_bits.resize(index / 8 + 1, 0);
-                outcome.skipped_bits[index / 8] |= 1 << (index % 8);
+                set_bit(&mut outcome.skipped_bits, index);
+            } else if self.writes.get(index).is_some_and(|write| has_expired(context, write)) {
+                set_bit(&mut outcome.expired_bits, index);
             }
             outcome.skipped += u32::from(result.unchanged);
             outcome.written += u32::from(!result.unchanged);
         }
         Ok(outcome)
+    }
+}
+
+/// Sets a bit. Indexes must arrive in ascending order.
+pub(super) fn set_bit(bits: &mut Vec<u8>, index: usize) {
+    bits.resize(index / 8 + 1, 0);
+    bits[index / 8] |= 1 << (index % 8);
+}
+
+/// Returns whether a write stores something that the due list deletes at once.
+fn has_expired(context: &Context<'_, '_>, write: &DocumentWrite) -> bool {
+    match &write.operation {
+        Some(
+            Operation::Put(put)
+            | Operation::PutWithAttachments(PutWithAttachments { put: Some(put), .. }),
+        ) => documents::has_expired(context, put.expires_unix_ms),
+        Some(Operation::PutValue(put)) => context.has_passed(put.expires_unix_ms),
+        Some(_) | None => false,
     }
 }
 

@@ -56,6 +56,7 @@ pub(super) fn typed(command: &DatabaseCommand) -> &dyn Command {
         Some(Kind::StoreChunk(command)) => command,
         Some(Kind::DiscardUpload(command)) => command,
         Some(Kind::BulkBatch(command)) => command,
+        Some(Kind::ImportBatch(command)) => command,
         Some(Kind::RestoreBatch(command)) => command,
         Some(Kind::ReportFailedDocuments(command)) => command,
     }

@@ -254,6 +254,23 @@ pub(super) fn restore_deletion(
     Ok(counters::delete_all(context, id)?)
 }
 
+/// Records that an imported document has had this content since `unix_ms`, so that a revert to a later time keeps it.
+/// Returns false if the document is missing or has other content.
+pub(super) fn backdate(
+    context: &mut Context<'_, '_>,
+    id: &str,
+    json: &[u8],
+    unix_ms: i64,
+) -> Result<bool, Error> {
+    let Some(old) = load(context, id)?.filter(|it| it.record.json == json) else {
+        return Ok(false);
+    };
+    let stored_unix_ms = Some(unix_ms).filter(|it| *it != old.record.modified_unix_ms);
+    let new = DocumentRecord { stored_unix_ms, ..old.record }.encode_to_vec();
+    context.state.replace(&records::document_key(id), Some(old.bytes.as_slice()), Some(new));
+    Ok(true)
+}
+
 /// Processes a document from the due list: deletes it if it has expired, and refreshes it otherwise. Returns the cost
 /// in bytes.
 pub(super) fn expire_or_refresh(context: &mut Context<'_, '_>, id: &str) -> Result<usize, Stop> {

@@ -14,8 +14,8 @@ use rookery_authz::DatabaseOperation;
 use rookery_proto::{
     Reason,
     log::v1::{
-        BackupVersion, DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord, Refusal,
-        VersionRecord,
+        BackupVersion, DatabaseOutcome, DeleteRevisions, DocumentRecord, HistoryRecord,
+        ImportedVersion, Refusal, VersionRecord,
     },
     refusal::refusal,
 };
@@ -25,6 +25,7 @@ use super::{
     Size, attachments, changes, check,
     commands::Command,
     context::Context,
+    documents,
     due::{self, ItemBudget},
     position::Position,
     records::{self, Prefix, Records},
@@ -174,6 +175,56 @@ pub(super) fn restore(context: &mut Context<'_, '_>, version: &BackupVersion) ->
         history.push_with_json(context, entry, version.json.clone())?;
     }
     Ok(history.trim_and_save(context)?)
+}
+
+/// Appends an entry from an imported file. Returns false if it is left out, or displaces an older one.
+///
+/// A file has its histories after its documents. Imported entries have the log index 0, so that their positions still
+/// precede that of the document. They can therefore follow only other imported entries.
+pub(super) fn import(
+    context: &mut Context<'_, '_>,
+    version: &ImportedVersion,
+) -> Result<bool, Stop> {
+    let id = version.id.as_str();
+    let mut history = History::load(context, id)?;
+    let mut stored_unix_ms = version.modified_unix_ms.min(context.now);
+    if history.head.first_stored < history.head.next {
+        let newest = entry(context.state, id, history.head.next - 1)?;
+        if newest.revision != 0 || newest.ordinal >= version.number {
+            return Ok(false);
+        }
+        // A revert searches the history by time.
+        stored_unix_ms = stored_unix_ms.max(newest.stored_unix_ms);
+    }
+    if version.current && documents::backdate(context, id, &version.json, stored_unix_ms)? {
+        return Ok(true);
+    }
+    let links = version.attachments.iter().map(|link| attachments::resolve(context, link));
+    let mut attachments = links.collect::<Result<Vec<_>, _>>()?;
+    attachments.sort_by(|a, b| a.name.cmp(&b.name));
+    let record = VersionRecord {
+        collection: version.collection.clone(),
+        ordinal: version.number,
+        stored_unix_ms,
+        // The age of an imported version counts from now.
+        replaced_unix_ms: context.now,
+        author: context.author.clone(),
+        deleted: version.json.is_empty(),
+        bytes: version.json.len() as u64,
+        attachments,
+        ..VersionRecord::default()
+    };
+    let exists = context.state.get(&records::document_key(id))?.is_some();
+    history.head.deleted_unix_ms = (!exists).then_some(stored_unix_ms);
+    if record.deleted {
+        history.push(context, record);
+    } else {
+        history.push_with_json(context, record, version.json.clone())?;
+    }
+    let rule = context.settings.revision_rule(&version.collection);
+    let has_room = rule.is_none_or(|rule| history.head.versions <= rule.versions_max);
+    history.trim_and_save(context)?;
+    Ok(has_room)
 }
 
 /// A history that is being changed.

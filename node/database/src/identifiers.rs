@@ -49,6 +49,12 @@ pub(super) fn restore(context: &mut Context<'_, '_>, prefix: &str, last: u64) ->
     Ok(context.state.put(&key, last.encode_to_vec())?)
 }
 
+/// Advances a sequence to `last`, which must not be 0, unless it is already further.
+pub(super) fn advance(context: &mut Context<'_, '_>, prefix: &str, last: u64) -> Result<(), Error> {
+    let previous: u64 = context.state.record(&Prefix::LastNumber.key(prefix))?.unwrap_or_default();
+    if previous < last { restore(context, prefix, last) } else { Ok(()) }
+}
+
 fn is_taken(context: &Context<'_, '_>, id: &str) -> Result<bool, Error> {
     if context.batch_ids.contains(id) {
         return Ok(true);

@@ -38,6 +38,7 @@ pub mod fuzzing;
 mod gaps;
 mod history;
 mod identifiers;
+mod import;
 pub mod indexes;
 pub mod limits;
 pub mod operations;

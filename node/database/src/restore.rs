@@ -27,7 +27,7 @@ use super::{
     commands::Command,
     conflicts::{self, Stamp, losers, vector},
     context::Context,
-    documents, history, identifiers, indexes,
+    documents, history, identifiers, import, indexes,
     records::{self, Prefix},
     settings, writes,
 };
@@ -90,6 +90,7 @@ fn json_of(item: &Item) -> &[u8] {
     match item {
         Item::Document(BackupDocument { record: Some(record), .. }) => &record.json,
         Item::Version(version) => &version.json,
+        Item::Imported(item) => import::json_of(item),
         Item::Loser(BackupLoser { record: Some(record), .. }) => {
             record.version.as_ref().map_or(&[], |version| &version.json)
         }
@@ -143,6 +144,7 @@ fn check_item(item: &Item, local_source: &str) -> Result<(), Refusal> {
             subscription_commands(subscription).iter().try_for_each(Command::check)
         }
         Item::Index(index) => put_index(index).check(),
+        Item::Imported(item) => import::check_item(item, local_source),
     }
 }
 
@@ -258,6 +260,7 @@ fn apply_item(
             }
         }
         Item::Index(index) => restore_index(context, index)?,
+        Item::Imported(item) => drop(import::apply_item(context, item, local_source)?),
     }
     Ok(())
 }

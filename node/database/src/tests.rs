@@ -11,6 +11,7 @@ mod expiration;
 mod failed_documents;
 mod feed;
 mod formats;
+mod imports;
 mod index_sizes;
 mod indexes;
 mod model;

@@ -70,7 +70,7 @@ impl Authorizer {
     }
 
     /// Creates an authorizer for an import that the node reads itself, and that the holder of `permit` has started with
-    /// the permission `kind`. It has no connection, so only [`Self::write_permit`] succeeds.
+    /// the permission `kind`. It has no connection, so it can authorize only writes.
     pub fn without_session(edge: &Arc<Edge>, kind: TaskRight, permit: &DatabasePermit) -> Self {
         Self {
             edge: edge.clone(),
@@ -86,12 +86,27 @@ impl Authorizer {
     /// # Errors
     /// See [`Self::authorize`].
     pub async fn write_permit(&self, database: &str) -> Result<DatabasePermit, Status> {
+        let write =
+            if self.import.is_some() { DatabaseOperation::BatchWrite } else { self.operation };
+        self.write_permit_as(write, database).await
+    }
+
+    /// Same as [`Self::write_permit`], for a write that needs another database operation.
+    ///
+    /// # Errors
+    /// See [`Self::authorize`].
+    pub async fn write_permit_as(
+        &self,
+        write: DatabaseOperation,
+        database: &str,
+    ) -> Result<DatabasePermit, Status> {
         let Some((author, kind)) = self.import else {
-            return Ok(self.authorize(NameOnly(database.to_owned())).await?.permit);
+            return Ok(self.authorize_as(write, NameOnly(database.to_owned())).await?.permit);
         };
         let deadline = Instant::now() + limits::STREAM_STEP_TIMEOUT;
         let fresh = self.edge.consensus.freshness.fresh(deadline).await.map_err(convert::status)?;
-        let decision = fresh.registry.decide_import_write(author, kind, self.database, fresh.at);
+        let decision =
+            fresh.registry.decide_import_write(author, kind, write, self.database, fresh.at);
         let permit = decision.map_err(|denied| convert::status(denied.into()))?;
         match fresh.registry.database_by_id(self.database) {
             Some(record) if record.enabled => Ok(permit),

@@ -309,7 +309,10 @@ pub fn is_kept(read: &dyn Read, space: Space, id: RequestId) -> Result<bool, Err
 
 /// Returns whether a command is a batch of a bulk insert or an import.
 pub fn is_bulk(command: &DatabaseCommand) -> bool {
-    matches!(command.command, Some(database_command::Command::BulkBatch(_)))
+    matches!(
+        command.command,
+        Some(database_command::Command::BulkBatch(_) | database_command::Command::ImportBatch(_))
+    )
 }
 
 /// Returns whether a refused bulk batch must be sent in parts. Such a refusal is kept, so that a retry can never apply

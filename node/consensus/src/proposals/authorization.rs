@@ -97,11 +97,15 @@ fn decide_import(
         TaskRight::Server(ServerOperation::ImportFromElsewhere),
         TaskRight::Database(DatabaseOperation::MigrateSql),
     ];
-    let is_write = matches!(command.command, Some(Command::BulkBatch(_) | Command::StoreChunk(_)));
+    let has_items = matches!(command.command, Some(Command::ImportBatch(_)))
+        && kind == ServerOperation::ImportFromElsewhere.name();
+    let is_write = has_items
+        || matches!(command.command, Some(Command::BulkBatch(_) | Command::StoreChunk(_)));
     let Some(kind) = KINDS.into_iter().find(|it| is_write && it.name() == kind) else {
         return Err(Error::refused(Reason::InvalidArgument, "no import proposes this command"));
     };
-    let _permit = fresh.registry.decide_import_write(*author, kind, database, fresh.at)?;
+    let write = if has_items { client_operation(command)? } else { DatabaseOperation::BatchWrite };
+    let _permit = fresh.registry.decide_import_write(*author, kind, write, database, fresh.at)?;
     Ok(())
 }
 
@@ -163,6 +167,8 @@ mod tests {
             ("batch-write", Some(batch), false),
             ("migrate-sql", Some(Command::StartOperation(StartOperation::default())), false),
             ("migrate-sql", None, false),
+            ("migrate-sql", Some(Command::ImportBatch(<_>::default())), false),
+            ("import-from-elsewhere", Some(Command::ImportBatch(<_>::default())), true),
         ] {
             let command = DatabaseCommand { writes: Vec::new(), command };
             let command = Some(proposal::Command::Database(command));

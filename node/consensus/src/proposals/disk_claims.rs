@@ -94,6 +94,9 @@ impl Proposals {
         } else if let Some(Command::BulkBatch(batch)) = &command.command {
             let bytes = 2 * prost::Message::encoded_len(batch) as u64;
             shares_of(bytes, spare_bytes).max(of_writes(&batch.writes))
+        } else if let Some(Command::ImportBatch(batch)) = &command.command {
+            let bytes = 2 * prost::Message::encoded_len(batch) as u64;
+            shares_of(bytes + limits::REWRITE_DISK_BYTES_MAX, spare_bytes)
         } else if let Some(Command::RestoreBatch(batch)) = &command.command {
             shares_of(2 * prost::Message::encoded_len(batch) as u64, spare_bytes)
         } else if let Some(Command::MergeDocuments(merge)) = &command.command {

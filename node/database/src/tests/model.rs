@@ -66,6 +66,7 @@ impl Model {
                 | Command::StoreChunk(_)
                 | Command::DiscardUpload(_)
                 | Command::BulkBatch(_)
+                | Command::ImportBatch(_)
                 | Command::RestoreBatch(_)
                 | Command::ReportFailedDocuments(_)
                 | Command::MergeDocuments(_)
