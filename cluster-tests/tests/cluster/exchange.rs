@@ -1,5 +1,6 @@
 //! Export and import: formats, bad input, and imports that are interrupted. All scenarios share one cluster.
 
+mod completeness;
 mod formats;
 mod interruptions;
 
@@ -28,6 +29,9 @@ async fn databases_are_exported_and_imported() -> Result<()> {
             formats::existing_documents_follow_the_option(&cluster),
             formats::generated_dump_is_imported(&cluster),
             formats::real_dump_is_imported(&cluster),
+            completeness::dumps_keep_their_meaning(&cluster),
+            completeness::losses_are_reported(&cluster),
+            completeness::rookery_format_carries_definitions(&cluster),
             formats::missing_content_is_uploaded_again(&cluster),
             interruptions::split_batch_is_applied_once(&cluster),
             formats::bad_files_are_refused(&cluster),

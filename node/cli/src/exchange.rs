@@ -1,5 +1,7 @@
 //! `rookery db export` and `rookery db import`.
 
+mod report;
+
 use std::{
     fs::File,
     io::{self, Write as _},
@@ -46,7 +48,7 @@ pub(super) struct Export {
 pub(super) enum FileFormat {
     /// One document per line
     Jsonl,
-    /// Exact bytes, with attachments, counters and compare-exchange values
+    /// Exact bytes, with attachments, counters, values, sequences, settings and indexes
     Rookery,
 }
 
@@ -194,7 +196,8 @@ impl Import {
         for problem in &totals.problems {
             message(&format!("skipped: {problem}"));
         }
-        let row = with_counts(Row::new().with("database", self.name), totals.imported)
+        report::print(&totals, is_for_humans);
+        let row = report::add_to(Row::new().with("database", self.name), &totals, is_for_humans)
             .with("skipped", totals.skipped.into_iter().collect::<Value>())
             .with("operation", totals.operation_id)
             .with("request_id", request_id);
@@ -258,4 +261,7 @@ pub(super) fn with_counts(row: Row, counts: Option<proto::ItemCounts>) -> Row {
         .with("attachments", counts.attachments)
         .with("counters", counts.counters)
         .with("values", counts.values)
+        .with("sequences", counts.sequences)
+        .with("settings", counts.settings)
+        .with("indexes", counts.indexes)
 }

@@ -99,6 +99,7 @@ fn commands_in_the_documents_exist() {
         "docs/cluster-settings.md",
         "docs/documents.md",
         "docs/etl.md",
+        "docs/migrating.md",
         "docs/monitoring.md",
         "docs/operations.md",
         "docs/performance.md",

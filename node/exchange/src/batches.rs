@@ -1,5 +1,7 @@
 //! Validates the items of a file and groups them into batches.
 
+pub(super) mod extras;
+
 use std::{collections::BTreeSet, mem};
 
 use prost::Message as _;
@@ -17,6 +19,7 @@ pub(super) struct Batcher<'a> {
     pub options: Options,
     sink: &'a mut dyn Sink,
     batch: Batch,
+    extras: extras::Extras,
     report: Report,
 }
 
@@ -32,7 +35,13 @@ struct Batch {
 
 impl<'a> Batcher<'a> {
     pub(super) fn new(options: Options, sink: &'a mut dyn Sink) -> Self {
-        Self { options, sink, batch: Batch::default(), report: Report::default() }
+        Self {
+            options,
+            sink,
+            batch: Batch::default(),
+            extras: <_>::default(),
+            report: Report::default(),
+        }
     }
 
     /// Adds the item that starts at `position`. Its writes stay in one batch. `id` is empty if it is unknown.
@@ -76,7 +85,7 @@ impl<'a> Batcher<'a> {
         bytes: u64,
     ) -> Result<(), Error> {
         if check_attachment_size(bytes).is_err() {
-            // The document that refers to it is reported as invalid.
+            // It is reported with the document that refers to it.
             return input.raw(bytes, |_| Ok(()));
         }
         self.batch.content_bytes += bytes;
@@ -107,6 +116,7 @@ impl<'a> Batcher<'a> {
 
     pub(super) fn finish(mut self) -> Result<Report, Error> {
         self.flush()?;
+        self.flush_extras()?;
         Ok(self.report)
     }
 
@@ -120,6 +130,8 @@ impl<'a> Batcher<'a> {
         *self.report.skipped.entry("invalid".to_owned()).or_default() += 1;
         if self.report.problems.len() < limits::IMPORT_PROBLEMS_MAX {
             self.report.problems.push(problem);
+        } else {
+            extras::list_omission(&mut self.report.omissions, "invalid", id, why);
         }
         Ok(())
     }

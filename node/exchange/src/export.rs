@@ -10,7 +10,7 @@ use rookery_proto::{
 use rookery_state::storage::{Read, Space};
 use serde_json::{Value, json};
 
-use super::{FORMAT_VERSION, time::Time};
+use super::{FORMAT_VERSION, definitions, time::Time};
 use crate::limits;
 
 /// Produces the messages of an export.
@@ -25,11 +25,15 @@ pub struct Exporter {
 }
 
 enum Part {
+    EarlySettings,
     RemainingDocuments,
     /// The content of an attachment, starting at this chunk.
     Content(AttachmentRecord, u32),
     Document(String, Box<DocumentRecord>),
     RemainingValues,
+    RemainingSequences,
+    /// The lifetimes, the indexes and the closing line.
+    End,
 }
 
 impl Exporter {
@@ -42,7 +46,7 @@ impl Exporter {
             contents: Contents::new(read, space),
             index,
             is_jsonl,
-            parts: [Part::RemainingDocuments].into(),
+            parts: [Part::EarlySettings, Part::RemainingDocuments].into(),
             output: format!("{header}\n").into_bytes(),
             counts: ItemCounts::default(),
         }
@@ -55,10 +59,13 @@ impl Exporter {
     pub fn next_message(&mut self) -> Result<ExportDatabaseResponse, Error> {
         while self.output.len() < limits::EXPORT_MESSAGE_BYTES_MAX {
             match self.parts.pop_front() {
+                Some(Part::EarlySettings) => self.write_early_settings()?,
                 Some(Part::RemainingDocuments) => self.load_documents()?,
                 Some(Part::Content(attachment, chunk)) => self.write_chunk(attachment, chunk)?,
                 Some(Part::Document(id, document)) => self.write_document(&id, *document)?,
                 Some(Part::RemainingValues) => self.write_values()?,
+                Some(Part::RemainingSequences) => self.write_sequences()?,
+                Some(Part::End) => self.write_end()?,
                 None => break,
             }
         }
@@ -141,7 +148,7 @@ impl Exporter {
     fn write_values(&mut self) -> Result<(), Error> {
         let values = self.contents.next_values()?;
         if values.is_empty() {
-            self.write_line(json!({"@end": true, "documents": self.counts.documents}).to_string());
+            self.parts.push_back(if self.is_jsonl { Part::End } else { Part::RemainingSequences });
             return Ok(());
         }
         self.counts.values += values.len() as u64;
@@ -155,6 +162,54 @@ impl Exporter {
             }
         }
         Ok(())
+    }
+
+    fn write_early_settings(&mut self) -> Result<(), Error> {
+        if !self.is_jsonl {
+            for (name, json) in definitions::early_settings(&self.contents.settings()?) {
+                self.counts.settings += 1;
+                self.write_record("setting", name, &json);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_sequences(&mut self) -> Result<(), Error> {
+        let sequences = self.contents.next_sequences()?;
+        self.parts.push_back(if sequences.is_empty() {
+            Part::End
+        } else {
+            Part::RemainingSequences
+        });
+        for (prefix, last) in sequences {
+            self.counts.sequences += 1;
+            self.write_record("sequence", &prefix, &Value::from(last));
+        }
+        Ok(())
+    }
+
+    /// Indexes come last, so that an import builds them in the background and they cannot refuse a document.
+    fn write_end(&mut self) -> Result<(), Error> {
+        if !self.is_jsonl {
+            if let Some(json) = definitions::lifetimes(&self.contents.settings()?) {
+                self.counts.settings += 1;
+                self.write_record("setting", "expiration", &json);
+            }
+            for (name, json) in
+                self.contents.indexes()?.into_iter().map(definitions::describe_index)
+            {
+                self.counts.indexes += 1;
+                self.write_record("index", &name, &json);
+            }
+        }
+        self.write_line(json!({"@end": true, "documents": self.counts.documents}).to_string());
+        Ok(())
+    }
+
+    fn write_record(&mut self, kind: &str, id: &str, json: &Value) {
+        let json = json.to_string();
+        self.write_line(json!({"kind": kind, "id": id, "bytes": json.len()}).to_string());
+        self.write_line(json);
     }
 
     fn write_line(&mut self, bytes: impl AsRef<[u8]>) {

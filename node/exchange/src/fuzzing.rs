@@ -33,6 +33,43 @@ pub(crate) const RAVENDB: &str = r#"{"BuildVersion":54,"DatabaseRecord":{"RavenE
 "CounterGroups":[{"DocId":"a","Values":{"@vals":{"likes":[2,70,3,80],"gone":"A:1"},"@names":{"likes":"Likes"}}}],
 "TimeSeries":[{"@raven-data":{"DocId":"a"},"@raven-blob-size":2}{"]}"#;
 
+pub(crate) const RAVENDB_3: &str = r#"{
+"Indexes": [{ "name": "ByName", "definition": {} }],
+"Docs": [
+{ "N": 2, "@metadata": { "@id": "Users/1", "Raven-Entity-Name": "Users", "Raven-Document-Revision": 2, "Raven-Expiration-Date": "2030-01-01T00:00:00.0000000" } },
+{ "N": 1, "@metadata": { "@id": "users/1/revisions/1", "Raven-Document-Revision-Status": "Historical" } },
+{ "N": 2, "@metadata": { "@id": "users/1/revisions/2", "Raven-Document-Revision-Status": "Historical" } },
+{ "ApiKey": "secret", "@metadata": { "@id": "Raven/Replication/Destinations" } },
+{ "Max": 32, "@metadata": { "@id": "Raven/Hilo/users" } }],
+"Attachments": [{ "Data": "YWJj", "Metadata": { "Content-Type": "image/png" }, "Key": "logo" }],
+"Identities": [{ "Key": "Raven/Etag", "Value": 9 }, { "Key": "orders/", "Value": 7 }]
+}"#;
+
+/// Has the raw control characters and the counters of version 4.1, and a trailing comma of version 7.2.
+pub(crate) const RAVENDB_4: &str = concat!(
+    r#"{"BuildVersion":41,"DatabaseRecord":{"Expiration":{"Disabled":false},"Revisions":{
+"Default":{"MinimumRevisionsToKeep":5},"Collections":{"orders":{"MinimumRevisionAgeToKeep":"1.01:02:03"},
+"Both":{"MinimumRevisionsToKeep":5,"MinimumRevisionAgeToKeep":"00:05:00"}}}},
+"Docs":[{"T":"a"#,
+    '\u{19}',
+    r#"b","@metadata":{"@id":"A/1","@collection":"Orders","@flags":"HasRevisions","@change-vector":"A:2"}}],
+"RevisionDocuments":[{"T":"","@metadata":{"@id":"a/1","@change-vector":"A:1","@last-modified":"1970-01-01T00:00:01Z"}},
+{"T":"a\u0019b","@metadata":{"@id":"A/1","@change-vector":"A:2"}},
+{"@metadata":{"@id":"gone","@flags":"HasRevisions, DeleteRevision"}}],
+"Indexes":[{"Type":"Map","IndexDefinition":{"Name":"Orders/Totals",}}],
+"CompareExchange":[{"Key":"lock","Value":"{\"Object\":[1.0]}"}],
+"Counters":[{"DocId":"a/1","Name":"Likes","Value":2},{"DocId":"a/1","Name":"Likes","Value":3.0}]}"#
+);
+
+const DEFINITIONS: &str = r#"{"@export":"rookery","version":1}
+{"kind":"setting","id":"conflicts","bytes":13}
+{"":"manual"}
+{"kind":"sequence","id":"a/","bytes":1}
+7
+{"kind":"index","id":"i","bytes":110}
+{"collection":"C","fields":[{"path":"a","text":false}],"group_by":[],"sum":[],"unique":false,"disabled":false}
+{"@end":true,"documents":0}"#;
+
 impl Sink for Vec<Step> {
     fn content_id(&self, hash: &str) -> Vec<u8> {
         Sha256::digest(hash)[..16].to_vec()
@@ -82,5 +119,7 @@ pub fn file(bytes: &[u8]) -> bool {
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let plain = "{\"id\":\"x/\",\"document\":{}}\n".repeat(3);
-    [JSONL, ROOKERY, RAVENDB, &plain].map(|file| file.as_bytes().to_vec()).to_vec()
+    [JSONL, ROOKERY, DEFINITIONS, RAVENDB, RAVENDB_3, RAVENDB_4, &plain]
+        .map(|file| file.as_bytes().to_vec())
+        .to_vec()
 }

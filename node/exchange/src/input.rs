@@ -17,6 +17,9 @@ pub(super) struct Input<'a> {
     start: usize,
     end: usize,
     position: u64,
+    is_zstd: bool,
+    /// True once the compressed stream has ended too early.
+    is_cut: bool,
 }
 
 impl<'a> Input<'a> {
@@ -26,16 +29,26 @@ impl<'a> Input<'a> {
         let mut magic = Vec::new();
         file.by_ref().take(4).read_to_end(&mut magic).map_err(failed)?;
         let file = Cursor::new(magic.clone()).chain(file);
+        let mut is_zstd = false;
         let source: Box<dyn Read + 'a> = match magic.as_slice() {
             [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(file)),
             [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
                 let mut decoder = zstd::Decoder::new(file).map_err(failed)?;
                 decoder.window_log_max(limits::IMPORT_ZSTD_WINDOW_LOG_MAX).map_err(failed)?;
+                is_zstd = true;
                 Box::new(decoder)
             }
             _ => Box::new(file),
         };
-        Ok(Self { source, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, position: 0 })
+        Ok(Self {
+            source,
+            buffer: vec![0; BUFFER_BYTES],
+            start: 0,
+            end: 0,
+            position: 0,
+            is_zstd,
+            is_cut: false,
+        })
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -90,6 +103,14 @@ impl<'a> Input<'a> {
         match self.skip_whitespace()? {
             None => Ok(()),
             Some(_) => Err(self.malformed("there is data after the end of the export")),
+        }
+    }
+
+    /// Like [`Self::require_end`], but accepts a zstd frame that lacks its end, as RavenDB 5.4 and 6.2 wrote them.
+    pub(super) fn require_end_of_content(&mut self) -> Result<(), Error> {
+        match self.require_end() {
+            Err(Error::Truncated(_)) if self.is_zstd => Ok(()),
+            result => result,
         }
     }
 
@@ -170,9 +191,18 @@ impl<'a> Input<'a> {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
             while self.end < count {
-                match self.source.read(&mut self.buffer[self.end..]) {
+                let read = if self.is_cut {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                } else {
+                    self.source.read(&mut self.buffer[self.end..])
+                };
+                self.is_cut =
+                    read.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::UnexpectedEof);
+                match read {
                     Ok(0) => break,
                     Ok(length) => self.end += length,
+                    // The buffer may hold a whole dump. The error comes again once it is consumed.
+                    Err(_) if self.is_cut && self.buffer[..self.end].ends_with(b"}") => break,
                     Err(error) => return Err(read_error(self.position + self.end as u64, &error)),
                 }
             }

@@ -6,6 +6,7 @@ use rookery_base::names::Thumbprint;
 use rookery_proto::log::v1::{
     AttachmentRecord, BackupDocument, BackupItem, DocumentRecord, DocumentWrite, LinkAttachment,
     PutWithAttachments, StoreChunk, backup_item::Item, document_write::Operation,
+    import_item::Kind,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -72,6 +73,14 @@ impl ItemBuilder {
                 Ok(vec![vec![item(Item::Chunk(last))]])
             }
             Step::Batch(writes) => self.convert(writes),
+            Step::BeginSettings => Ok(Vec::new()),
+            Step::Items(items) => {
+                // The database looks up the sizes of their attachments itself.
+                if items.iter().any(|it| matches!(it.kind, Some(Kind::Version(_)))) {
+                    self.sizes.clear();
+                }
+                Ok(vec![items.into_iter().map(|it| item(Item::Imported(it))).collect()])
+            }
         }
     }
 

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod batches;
+mod definitions;
 mod export;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
@@ -22,12 +23,19 @@ mod time;
 
 use std::{collections::BTreeMap, fmt::Display, io::Read};
 
-use rookery_proto::log::v1::DocumentWrite;
+use rookery_proto::{
+    exchange::v1::Omission,
+    log::v1::{DocumentWrite, ImportItem},
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use self::{batches::Batcher, input::Input};
-pub use self::{export::Exporter, items::ItemBuilder};
+pub use self::{
+    batches::extras::{list_omission, name_of, plural_of},
+    export::Exporter,
+    items::ItemBuilder,
+};
 
 /// The version in the header line of an export.
 const FORMAT_VERSION: u32 = 1;
@@ -58,6 +66,10 @@ pub enum Step {
     EndContent,
     /// Valid writes, to be committed atomically.
     Batch(Vec<DocumentWrite>),
+    /// Announces that the file has settings. They apply only if the database has no documents at this point.
+    BeginSettings,
+    /// Valid settings, sequences, indexes or old versions, all of one kind.
+    Items(Vec<ImportItem>),
 }
 
 /// The receiver of a file's content.
@@ -79,6 +91,12 @@ pub struct Report {
     pub skipped: BTreeMap<String, u64>,
     /// Descriptions of the first invalid documents.
     pub problems: Vec<String>,
+    /// The first other things that were left out.
+    pub omissions: Vec<Omission>,
+    /// What else differs from the file.
+    pub warnings: Vec<String>,
+    /// Whether the file was accepted only because of [`Options::partial`].
+    pub is_truncated: bool,
 }
 
 /// Why a file cannot be imported. Byte positions refer to the decompressed file.
@@ -128,7 +146,9 @@ impl Error {
 pub fn read(file: impl Read, options: Options, sink: &mut dyn Sink) -> Result<Report, Error> {
     let mut batcher = Batcher::new(options, sink);
     match read_items(&mut Input::decompressing(file)?, &mut batcher) {
-        Err(Error::Truncated(_)) if options.partial => {}
+        Err(Error::Truncated(position)) if options.partial => batcher.report_truncation(format!(
+            "the file is truncated at byte {position}; whatever followed is missing"
+        )),
         result => result?,
     }
     batcher.finish()
@@ -143,7 +163,7 @@ fn read_items(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> Result<(), Er
         return Err(input.malformed("the file is empty"));
     }
     match first_member(input.peek(DETECTION_BYTES)?) {
-        Some(b"BuildVersion" | b"DatabaseRecord" | b"Docs") => ravendb::read(input, batcher),
+        Some(b"BuildVersion" | b"DatabaseRecord" | b"Docs" | b"Indexes") => ravendb::read(input, batcher),
         Some(b"@export") => lines::read_export(input, batcher),
         Some(_) => lines::read_plain(input, batcher),
         None => Err(input.malformed(

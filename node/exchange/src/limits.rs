@@ -16,7 +16,15 @@ pub const IMPORT_BATCH_ATTACHMENTS_MAX: usize = 5_000;
 pub const IMPORT_VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of a document's metadata in an imported file, in bytes.
 pub const IMPORT_METADATA_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum memory for the mixed-case IDs of documents with counters in a RavenDB dump, in bytes.
+/// The same for a RavenDB dump, in which a document can have many more attachments.
+pub const IMPORT_DUMP_METADATA_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum memory for the spellings of collections in a RavenDB dump, and for those of ID prefixes, in bytes.
+pub const IMPORT_SPELLINGS_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of documents in a RavenDB dump whose newest revision is recognized as the document itself.
+pub const IMPORT_CURRENT_VERSIONS_MAX: usize = 2_000_000;
+/// Maximum length of a list of things that were not imported.
+pub const IMPORT_OMISSIONS_MAX: usize = 1_000;
+/// Maximum memory for the mixed-case IDs in a RavenDB dump, and for the counters of version 4.1, in bytes.
 pub const IMPORT_ORIGINAL_IDS_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Base-2 logarithm of the largest zstd window, which the decoder keeps in memory.
 pub const IMPORT_ZSTD_WINDOW_LOG_MAX: u32 = 26;

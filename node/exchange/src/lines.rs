@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use rookery_base::jsonl::Line;
 use rookery_proto::{
     document::v1::PutValue,
-    log::v1::{LinkAttachment, PutDocument, PutWithAttachments, document_write::Operation},
+    log::v1::{
+        BackupSequence, LinkAttachment, PutDocument, PutWithAttachments, document_write::Operation,
+        import_item,
+    },
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -13,7 +16,7 @@ use serde_json::value::RawValue;
 use super::{
     Error, FORMAT_VERSION,
     batches::{Batcher, Item, check_attachment_size},
-    first_member,
+    definitions, first_member,
     input::Input,
     parse, parse_metadata,
     time::Time,
@@ -37,7 +40,7 @@ struct ClosingLine {
 #[serde(deny_unknown_fields)]
 struct Record<'a> {
     kind: Kind,
-    /// The ID of a document, the key of a value, or the SHA-256 of content.
+    /// The ID of a document, the key of a value, the SHA-256 of content, a prefix of IDs, or a name.
     id: String,
     bytes: u64,
     #[serde(default)]
@@ -58,6 +61,9 @@ enum Kind {
     Document,
     Content,
     Value,
+    Setting,
+    Sequence,
+    Index,
 }
 
 #[derive(Deserialize)]
@@ -90,8 +96,13 @@ pub(super) fn read_export(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> R
         let malformed = |why| Error::Malformed(position, why);
         if matches!(first_member(&line), Some(b"@end")) {
             let expected = parse::<ClosingLine>(&line).map_err(malformed)?.documents;
-            if expected != documents && !batcher.options.partial {
-                return Err(Error::Miscounted { position, expected, found: documents });
+            if expected != documents {
+                if !batcher.options.partial {
+                    return Err(Error::Miscounted { position, expected, found: documents });
+                }
+                batcher.report_truncation(format!(
+                    "the closing line counts {expected} documents, but the file has {documents}"
+                ));
             }
             return input.require_end();
         }
@@ -133,8 +144,35 @@ fn add_record(
             let json = read_json(input, record.bytes)?;
             Ok(vec![Operation::PutValue(PutValue { json, expires_unix_ms: record.expires.0 })])
         }
+        Kind::Setting => {
+            batcher.begin_settings()?;
+            let setting = definitions::parse_setting(&record.id, &read_json(input, record.bytes)?);
+            return add_extra(batcher, position, record, setting);
+        }
+        Kind::Sequence => {
+            let sequence = parse::<u64>(&read_json(input, record.bytes)?).map(|last| {
+                import_item::Kind::Sequence(BackupSequence { prefix: record.id.clone(), last })
+            });
+            return add_extra(batcher, position, record, sequence);
+        }
+        Kind::Index => {
+            let index = definitions::parse_index(&record.id, &read_json(input, record.bytes)?);
+            return add_extra(batcher, position, record, index);
+        }
     };
     batcher.add(position, &record.id, item)
+}
+
+fn add_extra(
+    batcher: &mut Batcher<'_>,
+    position: u64,
+    record: &Record<'_>,
+    parsed: Result<import_item::Kind, String>,
+) -> Result<(), Error> {
+    match parsed {
+        Ok(kind) => batcher.add_extra(kind),
+        Err(why) => batcher.add(position, &record.id, Err(why)),
+    }
 }
 
 fn read_json(input: &mut Input<'_>, bytes: u64) -> Result<Vec<u8>, Error> {

@@ -1,22 +1,29 @@
-//! Reads the `.ravendbdump` files of RavenDB 4 and later.
+//! Reads the `.ravendbdump` files of RavenDB 3 to 7.
 //!
 //! A dump is one JSON object with a member for each section. It is not valid JSON, because raw bytes follow the headers
 //! of attachments and time series segments. Each distinct attachment appears once, before the first document that has
-//! it. Only documents, attachments and counters are imported: other sections could define tasks or grant access.
+//! it. Sections that could define tasks or grant access are listed, but never imported.
 
-use std::collections::BTreeMap;
+mod counters;
+mod documents;
+mod settings;
+mod text;
 
-use rookery_proto::log::v1::{
-    LinkAttachment, PutDocument, PutWithAttachments, document_write::Operation,
+use std::{borrow::Cow, collections::BTreeSet};
+
+use rookery_proto::{
+    document::v1::{PutValue, RevisionRule},
+    log::v1::{BackupSequence, document_write::Operation, import_item::Kind},
 };
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use self::text::{Spellings, escape_control_characters, find_string};
 use super::{
     Error,
-    batches::{Batcher, Item, check_attachment_size},
+    batches::{Batcher, extras::check_operation},
     input::Input,
-    parse, parse_metadata,
+    parse,
     time::Time,
 };
 use crate::limits;
@@ -34,31 +41,6 @@ struct Identity {
     id: String,
     #[serde(rename = "@export-type")]
     export_type: String,
-    #[serde(rename = "@counters")]
-    counters: Option<IgnoredAny>,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(default)]
-struct Metadata {
-    #[serde(rename = "@collection")]
-    collection: Option<String>,
-    #[serde(rename = "@expires")]
-    expires: Time,
-    #[serde(rename = "@refresh")]
-    refresh: Time,
-    #[serde(rename = "@attachments")]
-    attachments: Vec<Attachment>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Attachment {
-    name: String,
-    hash: String,
-    content_type: Option<String>,
-    #[serde(default)]
-    size: u64,
 }
 
 #[derive(Deserialize)]
@@ -74,72 +56,85 @@ struct SegmentHeader {
     size: u64,
 }
 
+/// An identity or a compare-exchange value.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct CounterGroup<'a> {
-    doc_id: String,
+struct KeyValue<'a> {
+    key: String,
     #[serde(borrow)]
-    values: &'a RawValue,
+    value: &'a RawValue,
 }
 
-#[derive(Deserialize, Default)]
-struct Counters {
-    /// For each counter, an array with a value and an etag per node. A deleted counter has a string instead.
-    #[serde(rename = "@vals")]
-    values: BTreeMap<String, Box<RawValue>>,
-    /// The original spelling of each lower-case name.
-    #[serde(default, rename = "@names")]
-    names: BTreeMap<String, String>,
-}
-
-/// The IDs of documents that have counters, by their lower-case form, which is all that the counter section contains.
-#[derive(Default)]
-struct OriginalIds {
-    ids: BTreeMap<String, String>,
-    bytes: usize,
-}
-
-impl OriginalIds {
-    const ENTRY_OVERHEAD_BYTES: usize = 96;
-
-    fn insert(&mut self, id: &str) {
-        let lower = lower_case(id);
-        let bytes = self.bytes + id.len() + lower.len() + Self::ENTRY_OVERHEAD_BYTES;
-        if lower != id && bytes <= limits::IMPORT_ORIGINAL_IDS_BYTES_MAX {
-            self.ids.insert(lower, id.to_owned());
-            self.bytes = bytes;
-        }
-    }
-
-    fn restore<'a>(&'a self, id: &'a str) -> &'a str {
-        self.ids.get(&lower_case(id)).map_or(id, String::as_str)
+impl KeyValue<'_> {
+    /// Returns the JSON of the value. Most versions wrap it in a string.
+    fn json(&self) -> Cow<'_, str> {
+        let json = self.value.get();
+        serde_json::from_str::<String>(json).map_or(Cow::Borrowed(json), Cow::Owned)
     }
 }
 
-/// Converts each character by itself, as RavenDB does. `str::to_lowercase` treats a final sigma differently.
-fn lower_case(id: &str) -> String {
-    id.chars().flat_map(char::to_lowercase).collect()
+#[derive(Deserialize)]
+struct StoredValue<'a> {
+    #[serde(borrow, rename = "Object")]
+    object: Option<&'a RawValue>,
+    #[serde(rename = "@metadata")]
+    metadata: Option<ValueMetadata>,
+}
+
+#[derive(Deserialize)]
+struct ValueMetadata {
+    #[serde(default, rename = "@expires")]
+    expires: Time,
+}
+
+/// What later parts of a dump need to know about earlier ones.
+struct Dump<'a, 's> {
+    batcher: &'a mut Batcher<'s>,
+    /// The mixed-case IDs of documents that have counters or revisions.
+    ids: Spellings,
+    /// The mixed-case prefixes of IDs that end in a number.
+    prefixes: Spellings,
+    collections: Spellings,
+    /// Identifies the revisions that equal their document. RavenDB keeps the current version as a revision too.
+    current_versions: BTreeSet<u128>,
+    revisions: u32,
+    /// They wait for the documents, which tell how their collections are spelled.
+    revision_rules: Vec<RevisionRule>,
+    counter_totals: counters::Totals,
+    /// The number of documents that lose members of their metadata, and one of these members.
+    dropped_metadata: Option<(u64, String)>,
 }
 
 pub(super) fn read(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> Result<(), Error> {
-    let mut ids = OriginalIds::default();
+    let mut dump = Dump {
+        batcher,
+        ids: Spellings::new(limits::IMPORT_ORIGINAL_IDS_BYTES_MAX),
+        prefixes: Spellings::new(limits::IMPORT_SPELLINGS_BYTES_MAX),
+        collections: Spellings::new(limits::IMPORT_SPELLINGS_BYTES_MAX),
+        current_versions: BTreeSet::new(),
+        revisions: 0,
+        revision_rules: Vec::new(),
+        counter_totals: counters::Totals::default(),
+        dropped_metadata: None,
+    };
     input.require(b'{')?;
+    let result = read_members(input, |input, section| dump.read_section(input, section));
+    dump.warn_of_dropped_metadata();
+    result?;
+    dump.end_section()?;
+    input.require_end_of_content()
+}
+
+/// Reads the members of an object and its closing bracket. `read_value` gets the name of each.
+fn read_members(
+    input: &mut Input<'_>,
+    mut read_value: impl FnMut(&mut Input<'_>, &str) -> Result<(), Error>,
+) -> Result<(), Error> {
     read_list(input, b'}', |input| {
-        let section: String = parse(&input.value()?).map_err(|why| input.malformed(why))?;
+        let name: String = parse(&input.value()?).map_err(|why| input.malformed(why))?;
         input.require(b':')?;
-        if input.accept(b'[')? {
-            return read_list(input, b']', |input| {
-                read_element(input, batcher, &mut ids, &section)
-            });
-        }
-        match section.as_str() {
-            "Docs" => return Err(input.malformed("expected `[`")),
-            "BuildVersion" => {}
-            _ => batcher.skip(&section),
-        }
-        input.value().map(drop)
-    })?;
-    input.require_end()
+        read_value(input, &name)
+    })
 }
 
 /// Reads comma-separated items and the closing bracket.
@@ -159,45 +154,120 @@ fn read_list(
     }
 }
 
-fn read_element(
-    input: &mut Input<'_>,
-    batcher: &mut Batcher<'_>,
-    ids: &mut OriginalIds,
-    section: &str,
-) -> Result<(), Error> {
-    let (position, json) = (input.position(), input.value()?);
-    let malformed = |why| Error::Malformed(position, why);
-    match (section, identify(&json)) {
-        (_, Ok((identity, _))) if identity.export_type == "Attachment" => {
-            let ContentHeader { hash, size } = parse(&json).map_err(malformed)?;
-            if section == "Docs" {
-                batcher.add_content(input, &hash, size)
-            } else {
-                input.raw(size, |_| Ok(()))
+impl Dump<'_, '_> {
+    fn read_section(&mut self, input: &mut Input<'_>, section: &str) -> Result<(), Error> {
+        if input.accept(b'[')? {
+            read_list(input, b']', |input| self.read_element(input, section))?;
+            return self.end_section();
+        }
+        if section == "DatabaseRecord" && input.accept(b'{')? {
+            return read_members(input, |input, name| self.add_setting(name, &input.value()?));
+        }
+        match section {
+            "Docs" => return Err(input.malformed("expected `[`")),
+            "BuildVersion" => {}
+            _ => self.batcher.skip(section),
+        }
+        input.value().map(drop)
+    }
+
+    fn end_section(&mut self) -> Result<(), Error> {
+        self.add_revision_rules()?;
+        self.add_counter_totals()?;
+        self.batcher.flush_extras()
+    }
+
+    fn read_element(&mut self, input: &mut Input<'_>, section: &str) -> Result<(), Error> {
+        let (position, json) = (input.position(), escape_control_characters(input.value()?));
+        let malformed = |why| Error::Malformed(position, why);
+        match (section, identify(&json)) {
+            (_, Ok((identity, _))) if identity.export_type == "Attachment" => {
+                let ContentHeader { hash, size } = parse(&json).map_err(malformed)?;
+                if matches!(section, "Docs" | "RevisionDocuments") {
+                    self.batcher.add_content(input, &hash, size)
+                } else {
+                    input.raw(size, |_| Ok(()))
+                }
+            }
+            ("Docs", Ok((identity, metadata))) => {
+                self.add_document(position, &identity.id, &json, metadata)
+            }
+            ("Docs", Err(why)) => self.batcher.add(position, &find_string(&json, "@id"), Err(why)),
+            ("RevisionDocuments", Ok((identity, metadata))) => {
+                self.add_revision(&identity.id, &json, metadata)
+            }
+            ("RevisionDocuments", Err(why)) => {
+                self.batcher.omit("revisions", &find_string(&json, "@id"), &why);
+                Ok(())
+            }
+            ("Attachments", _) => self.add_legacy_attachment(position, &json),
+            ("CounterGroups", _) => self.add_counter_group(position, &json),
+            ("Counters", _) => {
+                self.add_counter_part(&json);
+                Ok(())
+            }
+            ("Identities", _) => self.add_identity(&json),
+            ("CompareExchange" | "CmpXchg", _) => self.add_value(position, &json),
+            ("TimeSeries", _) => {
+                self.omit_element(section, &json);
+                input.raw(parse::<SegmentHeader>(&json).map_err(malformed)?.size, |_| Ok(()))
+            }
+            _ => {
+                self.omit_element(section, &json);
+                Ok(())
             }
         }
-        ("Docs", Ok((identity, metadata))) => {
-            if identity.counters.is_some() {
-                ids.insert(&identity.id);
+    }
+
+    fn omit_element(&mut self, section: &str, json: &[u8]) {
+        let reason = match section {
+            "Indexes" | "Transformers" => {
+                "Rookery runs no C# or JavaScript; define an index instead"
             }
-            let item = document(batcher, &json, metadata);
-            batcher.add(position, &identity.id, item)
+            "TimeSeries" | "TimeSeriesDeletedRanges" => "Rookery has no time series",
+            "Conflicts" => "resolve the conflict in RavenDB, and export again",
+            "Subscriptions" => "an import creates no subscriptions",
+            _ => "Rookery does not import this section",
+        };
+        let members = ["DocId", "SubscriptionName", "Name", "name", "Key"];
+        let members = if section == "Conflicts" { &["Id"][..] } else { &members[..] };
+        let id = members.iter().map(|member| find_string(json, member)).find(|id| !id.is_empty());
+        self.batcher.omit(section, &id.unwrap_or_default(), reason);
+    }
+
+    fn add_identity(&mut self, json: &[u8]) -> Result<(), Error> {
+        let parsed = parse::<KeyValue<'_>>(json).and_then(|identity| {
+            let last: u64 = parse(identity.json().as_bytes())?;
+            Ok((last, identity.key))
+        });
+        match parsed {
+            // RavenDB 3 numbers its own objects in the same way.
+            Ok((_, key)) if key.starts_with("Raven/") || key == "IndexId" => Ok(()),
+            Ok((last, key)) => self.add_sequence(key.trim_end_matches(['|', '/']), last),
+            Err(why) => {
+                self.batcher.omit("sequences", &find_string(json, "Key"), &why);
+                Ok(())
+            }
         }
-        ("Docs", Err(why)) => batcher.add(position, "", Err(why)),
-        ("CounterGroups", _) => match parse::<CounterGroup<'_>>(&json) {
-            Ok(group) => match counters(batcher, group.values) {
-                Ok(operations) if operations.is_empty() => Ok(()),
-                item => batcher.add(position, ids.restore(&group.doc_id), item),
-            },
-            Err(why) => batcher.add(position, "", Err(why)),
-        },
-        ("TimeSeries", _) => {
-            batcher.skip(section);
-            input.raw(parse::<SegmentHeader>(&json).map_err(malformed)?.size, |_| Ok(()))
+    }
+
+    /// Continues the numbers below `name`, also in the spelling that the documents use.
+    fn add_sequence(&mut self, name: &str, last: u64) -> Result<(), Error> {
+        let prefix = format!("{name}/");
+        let spellings = BTreeSet::from([self.prefixes.restore(&prefix).to_owned(), prefix]);
+        for prefix in spellings.into_iter().filter(|_| last > 0) {
+            self.batcher.add_extra(Kind::Sequence(BackupSequence { prefix, last }))?;
         }
-        _ => {
-            batcher.skip(section);
-            Ok(())
+        Ok(())
+    }
+
+    fn add_value(&mut self, position: u64, json: &[u8]) -> Result<(), Error> {
+        match value(json) {
+            Ok((key, operation)) => self.batcher.add(position, &key, Ok(vec![operation])),
+            Err(why) => {
+                self.batcher.omit("values", &find_string(json, "Key"), &why);
+                Ok(())
+            }
         }
     }
 }
@@ -208,52 +278,15 @@ fn identify(json: &[u8]) -> Result<(Identity, &RawValue), String> {
     Ok((parse(metadata.get().as_bytes())?, metadata))
 }
 
-fn document(batcher: &Batcher<'_>, json: &[u8], raw_metadata: &RawValue) -> Item {
-    let metadata: Metadata = parse_metadata(Some(raw_metadata))?;
-    let json = if batcher.options.keep_metadata {
-        json.to_vec()
-    } else {
-        without_metadata(json, raw_metadata.get()).ok_or("a document must be a JSON object")?
-    };
-    let put = Some(PutDocument {
-        collection: Some(metadata.collection.filter(|name| name != "@empty").unwrap_or_default()),
-        json,
-        expires_unix_ms: metadata.expires.0,
-        refresh_unix_ms: metadata.refresh.0,
+/// Returns the key of a compare-exchange value, and its write.
+fn value(json: &[u8]) -> Result<(String, Operation), String> {
+    let element: KeyValue<'_> = parse(json)?;
+    let json = escape_control_characters(element.json().into_owned().into_bytes());
+    let StoredValue { object, metadata } = parse(&json)?;
+    let operation = Operation::PutValue(PutValue {
+        json: object.map_or("null", RawValue::get).into(),
+        expires_unix_ms: metadata.map_or(0, |it| it.expires.0),
     });
-    let mut attachments = Vec::new();
-    for attachment in metadata.attachments {
-        check_attachment_size(attachment.size)?;
-        attachments.push(LinkAttachment {
-            name: attachment.name,
-            content_type: attachment.content_type.unwrap_or_default(),
-            content_id: batcher.content_id(&attachment.hash),
-            sha256: Vec::new(),
-        });
-    }
-    Ok(vec![Operation::PutWithAttachments(PutWithAttachments { put, attachments })])
-}
-
-/// Removes the member whose value is `metadata`, a slice of `json`. The other members keep their bytes.
-fn without_metadata(json: &[u8], metadata: &str) -> Option<Vec<u8>> {
-    let offset = metadata.as_ptr().addr().checked_sub(json.as_ptr().addr())?;
-    // The name has no quote inside, so the last two quotes before the value enclose it.
-    let before = json.get(..offset)?.rsplitn(3, |byte| *byte == b'"').nth(2)?;
-    let after = json.get(offset + metadata.len()..)?;
-    Some(match before.trim_ascii_end().strip_suffix(b",") {
-        Some(before) => [before, after].concat(),
-        None => [before, after.trim_ascii_start().strip_prefix(b",").unwrap_or(after)].concat(),
-    })
-}
-
-fn counters(batcher: &Batcher<'_>, json: &RawValue) -> Item {
-    let Counters { values, mut names } = parse_metadata(Some(json))?;
-    let mut operations = Vec::new();
-    for (name, parts) in values.into_iter().filter(|(_, parts)| !parts.get().starts_with('"')) {
-        let parts: Vec<i64> = parse_metadata(Some(&*parts))?;
-        let total = parts.into_iter().step_by(2).try_fold(0, i64::checked_add);
-        let total = total.ok_or("a counter overflows a signed 64-bit integer")?;
-        operations.push(batcher.set_counter(names.remove(&name).unwrap_or(name), total));
-    }
-    Ok(operations)
+    check_operation(&element.key, operation.clone())?;
+    Ok((element.key, operation))
 }

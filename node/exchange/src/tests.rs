@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod dumps;
+
 use std::io::Write as _;
 
 use rookery_proto::log::v1::{DocumentWrite, PutDocument, document_write::Operation};
@@ -18,7 +20,13 @@ fn describe(file: &str, options: Options) -> Vec<String> {
         match step {
             Step::Content(bytes) => lines.push(format!("content {}", text(&bytes))),
             Step::Batch(writes) => lines.extend(writes.iter().map(describe_write)),
-            Step::BeginContent(_) | Step::EndContent => {}
+            Step::Items(items) => {
+                let kinds = items.iter().map(|item| item.kind.as_ref().unwrap());
+                lines.extend(
+                    kinds.map(|it| format!("{} {}", crate::plural_of(it), crate::name_of(it))),
+                );
+            }
+            Step::BeginContent(_) | Step::EndContent | Step::BeginSettings => {}
         }
     }
     lines
@@ -74,23 +82,22 @@ fn exports_keep_the_bytes_of_documents() {
 }
 
 #[test]
-fn dump_yields_only_documents_attachments_and_counters() {
+fn dump_yields_data_but_no_tasks() {
     assert_eq!(
         describe(RAVENDB, STRICT),
         [
             "content  \"]}",
+            "content \"",
             r#"a|C|0|{"n":1.10}|1"#,
             r#"b||1893456000000|{"o":{"@metadata":1}}|0"#,
+            "revisions a",
             "a|Likes=5"
         ]
     );
     let skipped = read(RAVENDB.as_bytes(), STRICT).unwrap().1.skipped;
-    assert_eq!(
-        format!("{skipped:?}"),
-        r#"{"DatabaseRecord": 1, "Indexes": 2, "RevisionDocuments": 1, "TimeSeries": 1}"#
-    );
+    assert_eq!(format!("{skipped:?}"), r#"{"DatabaseRecord": 1, "Indexes": 2, "TimeSeries": 1}"#);
     assert!(
-        describe(RAVENDB, Options { keep_metadata: true, ..STRICT })[1]
+        describe(RAVENDB, Options { keep_metadata: true, ..STRICT })[2]
             .contains(r#""@metadata":{"@id":"a""#)
     );
 }
@@ -128,8 +135,6 @@ fn malformed_files_are_refused() {
     assert_refused(ROOKERY.replace(":4,", ":18446744073709551615,"), "too large");
     assert_refused(RAVENDB.replace(":4,", ":18446744073709551615,"), "truncated");
     assert_refused(RAVENDB.replace(":4,", ":-1,"), "malformed at byte");
-    assert_refused(RAVENDB.replace(":4}", ":999999999}"), "an attachment is larger");
-    assert_refused(RAVENDB.replace("[2,", "[9223372036854775807,"), "overflows");
     assert_refused(r#"{"Docs":[,]}"#, "byte 9: expected a JSON value");
     assert_refused(
         line("a", &["[".repeat(100_000), "]".repeat(100_000)].concat()),

@@ -16,7 +16,7 @@ impl Time {
         Timestamp::from_millisecond(self.0).map_or(self.0.into(), |time| time.to_string().into())
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         if text == "never" {
             return Some(Self(0));
         }

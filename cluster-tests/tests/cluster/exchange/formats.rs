@@ -197,10 +197,10 @@ pub(super) async fn generated_dump_is_imported(cluster: &Cluster) -> Result<()> 
     let database = Database::create(cluster, "generated").await?;
     let attachment = content(cluster_tests::scaled(1 << 20, 100 << 20));
     let skipped = json!({
-        "DatabaseRecord": 1, "RevisionDocuments": 1, "CompareExchange": 1, "Subscriptions": 1,
-        "ReplicationHubCertificates": 2, "TimeSeries": 1,
+        "DatabaseRecord": 1, "Subscriptions": 1, "ReplicationHubCertificates": 2, "TimeSeries": 1,
     });
-    let expected = json!({"documents": 3, "attachments": 3, "counters": 1, "skipped": skipped});
+    let expected =
+        json!({"documents": 3, "attachments": 3, "counters": 1, "values": 1, "skipped": skipped});
     import(&database, gzip(&dump(&attachment)?)?, "", expected).await?;
     ensure!(database.get("a").await?.json == br#"{"n":1}"#);
     let order = database.get("Orders/1").await?;
@@ -286,9 +286,11 @@ pub(super) async fn real_dump_is_imported(cluster: &Cluster) -> Result<()> {
             &database,
             fs::read(&path).context(path)?,
             "",
-            json!({"documents": 3, "attachments": 3, "counters": 1}),
+            json!({"documents": 3, "attachments": 3, "counters": 1, "values": 1, "revisions": 1}),
         )
         .await?;
+        let history = database.history("Orders/1").await?;
+        ensure!(history.len() == 2 && history[1].attachments.len() == 1, "{history:?}");
         let order = database.get("Orders/1").await?;
         ensure!(
             order.json == r#"{"Name":"Café \"}","Total":12.5}"#.as_bytes(),

@@ -26,7 +26,7 @@ for kind, name in [("Increment", "Likes"), ("Increment", "Gone"), ("Delete", "Go
     operations = [{"Type": kind, "CounterName": name, "Delta": 5}]
     call("POST", "counters", {"Documents": [{"DocumentId": "Orders/1", "Operations": operations}]})
 
-# An import skips the rest. Revisions and time series contain raw bytes.
+# An import skips time series and subscriptions. Revisions and time series contain raw bytes.
 call("POST", "bulk_docs", {"Commands": [{"Type": "ForceRevisionCreation", "Id": "Orders/1"}]})
 call("POST", "timeseries?docId=Orders/1", {"Name": "Price", "Appends": [{"Timestamp": "2020-01-01T00:00:00.0000000Z", "Values": [1.5]}]})
 call("PUT", "cmpxchg?key=lock&index=0", {"Object": 1})

@@ -2,6 +2,7 @@
 //!
 //! Batches are committed one at a time, so an import that fails has written a prefix of the file.
 
+mod extras;
 pub(super) mod stored;
 
 use std::{
@@ -23,7 +24,7 @@ use rookery_proto::{
     Reason,
     document::v1::OnExisting,
     exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMode},
-    log::v1::{DocumentWrite, Refusal, StartOperation, document_write::Operation},
+    log::v1::{DatabaseOutcome, DocumentWrite, Refusal, StartOperation, document_write::Operation},
     refusal::{INCOMPLETE_FILE, without_write, write_index},
 };
 use tokio::{sync::mpsc, task::JoinHandle};
@@ -159,6 +160,9 @@ impl Import {
         for (kind, count) in report.skipped {
             *totals.skipped.entry(kind).or_default() += count;
         }
+        totals.omissions.extend(report.omissions);
+        totals.warnings.extend(report.warnings);
+        totals.truncated = report.is_truncated;
         self.update_operation(&totals);
         Ok(ImportDatabaseResponse { problems: report.problems, done: true, ..totals })
     }
@@ -169,7 +173,7 @@ impl Import {
         acknowledged_batches: u64,
         totals: &mut ImportDatabaseResponse,
     ) -> Result<(), Status> {
-        let mut upload = None;
+        let (mut upload, mut takes_settings) = (None, false);
         while let Some(step) = steps.recv().await {
             match step {
                 Step::BeginContent(_) | Step::Content(_) | Step::EndContent
@@ -192,6 +196,11 @@ impl Import {
                     self.commit(&writes, totals).await?;
                     self.report(totals).await?;
                 }
+                Step::BeginSettings => takes_settings = self.is_empty(totals).await?,
+                Step::Items(items) => {
+                    self.commit_items(&items, takes_settings, totals).await?;
+                    self.report(totals).await?;
+                }
             }
         }
         Ok(())
@@ -210,7 +219,7 @@ impl Import {
             let permit = self.authorizer.write_permit(&self.database).await?;
             if let Some(result) = parts.propose(&self.services, permit, part).await? {
                 let outcome = result.map_err(|refusal| explain(refusal, part.writes))?;
-                add_to_totals(totals, part.writes, &outcome.skipped_bits);
+                add_to_totals(totals, part.writes, &outcome);
             }
         }
         totals.batches += 1;
@@ -220,14 +229,16 @@ impl Import {
     async fn report(&self, totals: &ImportDatabaseResponse) -> Result<(), Status> {
         self.update_operation(totals);
         let Some(responses) = &self.responses else { return Ok(()) };
-        responses.send(Ok(totals.clone())).await.map_err(|_| interrupted())
+        let totals = ImportDatabaseResponse { omissions: Vec::new(), ..totals.clone() };
+        responses.send(Ok(totals)).await.map_err(|_| interrupted())
     }
 
     fn update_operation(&self, totals: &ImportDatabaseResponse) {
         let skipped = |kind: &str| totals.skipped.get(kind).copied().unwrap_or(0);
         self.operation.update(|progress| {
             progress.changed = totals.imported.unwrap_or_default().documents;
-            progress.examined = progress.changed + skipped("existing") + skipped("invalid");
+            progress.examined =
+                progress.changed + skipped("existing") + skipped("invalid") + skipped("expired");
             progress.counts = totals
                 .skipped
                 .iter()
@@ -240,15 +251,23 @@ impl Import {
 fn add_to_totals(
     totals: &mut ImportDatabaseResponse,
     writes: &[DocumentWrite],
-    skipped_bits: &[u8],
+    outcome: &DatabaseOutcome,
 ) {
-    let imported = totals.imported.get_or_insert_default();
     for (index, write) in writes.iter().enumerate() {
-        let is_skipped =
-            skipped_bits.get(index / 8).is_some_and(|byte| byte & (1 << (index % 8)) != 0);
+        let is_skipped = extras::has_bit(&outcome.skipped_bits, index);
+        let imported = totals.imported.get_or_insert_default();
         match &write.operation {
-            Some(Operation::SetCounter(_)) if is_skipped => {
-                *totals.skipped.entry("counters".into()).or_default() += 1;
+            Some(_) if extras::has_bit(&outcome.expired_bits, index) => {
+                extras::omit_expired(totals, write);
+            }
+            Some(Operation::SetCounter(counter)) if is_skipped => {
+                let why = "the document is missing, has too many counters, or keeps its own";
+                extras::omit(
+                    totals,
+                    "counters",
+                    &write.id,
+                    &format!("\"{}\": {why}", counter.name),
+                );
             }
             Some(_) if is_skipped => *totals.skipped.entry("existing".into()).or_default() += 1,
             Some(Operation::SetCounter(_)) => imported.counters += 1,

@@ -242,6 +242,8 @@ async fn write(
                 documents;
         }
     }
+    // Unique indexes must be ready before the first client writes.
+    while run.store(DatabaseId(record.database_id), Vec::new()).await? {}
     Ok(())
 }
 

@@ -80,6 +80,10 @@ fn imported(progress: &ImportDatabaseResponse) -> String {
         (counts.attachments, "attachment"),
         (counts.counters, "counter"),
         (counts.values, "compare-exchange value"),
+        (counts.revisions, "revision"),
+        (counts.sequences, "ID sequence"),
+        (counts.settings, "setting"),
+        (counts.indexes, "index definition"),
     ];
     let others = others.into_iter().filter(|(count, _)| *count > 0);
     let all = [(counts.documents, "document")].into_iter().chain(others);

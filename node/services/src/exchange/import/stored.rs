@@ -107,16 +107,26 @@ impl Import {
             ("attachments", imported.attachments),
             ("counters", imported.counters),
             ("values", imported.values),
+            ("revisions", imported.revisions),
+            ("sequences", imported.sequences),
+            ("settings", imported.settings),
+            ("indexes", imported.indexes),
         ];
         let counts = counts.into_iter().filter(|(_, count)| *count > 0);
-        let failure = |message: String| ItemFailure {
-            id: String::new(),
+        let failure = |id: String, message: String| ItemFailure {
+            id,
             reason: Reason::InvalidArgument.to_string(),
             message,
         };
+        let general = totals.problems.into_iter().chain(totals.warnings);
+        let omissions = totals.omissions.into_iter();
+        let failures = general
+            .map(|message| failure(String::new(), message))
+            .chain(omissions.map(|it| failure(it.id, format!("{}: {}", it.kind, it.reason))))
+            .take(rookery_database::limits::OPERATION_FAILURES_MAX);
         self.operation.update(|progress| {
             progress.counts.extend(counts.map(|(name, count)| (name.to_owned(), count)));
-            progress.failures = totals.problems.into_iter().map(failure).collect();
+            progress.failures = failures.collect();
         });
     }
 }
