@@ -18,7 +18,7 @@ use crate::{
 const CHUNK_BYTES: usize = 256 * 1024;
 
 impl Client {
-    /// Starts an export. It shows one log index, so it cannot be resumed after a failure.
+    /// Starts an export. It shows one log index. To resume a file at a later index, set `request.after_id`.
     ///
     /// # Errors
     /// Returns an [`Error`] if the export is refused or no node is available.
@@ -114,8 +114,8 @@ fn export_failed(status: &Status) -> Error {
         return error;
     }
     Error::from(&Status::unavailable(format!(
-        "the export is incomplete: the connection was lost, or the output was not read for 15 minutes. An export \
-         cannot be resumed; start it again ({error})"
+        "the export is incomplete: the connection was lost, or the output was not read for 15 minutes. Resume \
+         it, or start it again ({error})"
     )))
 }
 
@@ -130,7 +130,7 @@ impl Export {
     /// Returns the next bytes of the file, or `None` once the file is complete.
     ///
     /// # Errors
-    /// Fails if the stream ends before that. Start a new export in this case.
+    /// Fails if the stream ends before that. Resume the export or start a new one in this case.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         if self.summary.is_some() {
             return Ok(None);

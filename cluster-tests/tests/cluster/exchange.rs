@@ -35,6 +35,7 @@ async fn databases_are_exported_and_imported() -> Result<()> {
             formats::missing_content_is_uploaded_again(&cluster),
             interruptions::split_batch_is_applied_once(&cluster),
             formats::bad_files_are_refused(&cluster),
+            interruptions::export_can_be_resumed(&cluster),
             interruptions::truncated_import_can_be_resumed(&cluster),
             interruptions::operation_shows_why_an_import_ended(&cluster),
         ]

@@ -1,15 +1,17 @@
 //! `rookery db export` and `rookery db import`.
 
 mod report;
+mod resume;
 
 use std::{
     fs::File,
-    io::{self, Write as _},
+    io::{self, BufReader, Seek as _, SeekFrom, Write as _},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
 };
 
 use clap::{Args, ValueEnum};
+use rookery_base::names::DatabaseName;
 use rookery_client::{
     Client,
     proto::{
@@ -19,6 +21,7 @@ use rookery_client::{
 };
 use serde_json::Value;
 
+use self::resume::Prefix;
 use super::{
     CommandError, Format, Result, Row, Session,
     backup::{Destination, on_suitable_node},
@@ -42,6 +45,9 @@ pub(super) struct Export {
     /// File format [default: rookery if the file name ends in .rookery, otherwise jsonl]
     #[arg(long)]
     format: Option<FileFormat>,
+    /// Continue an interrupted export of this file, and keep going if a node fails. The parts then show different times
+    #[arg(long, requires = "out")]
+    resume: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -55,35 +61,100 @@ pub(super) enum FileFormat {
 impl Export {
     pub(super) async fn run(self, session: &mut Session, client: &Client) -> Result<()> {
         let Some(path) = self.out.as_deref().filter(|path| *path != Path::new("-")) else {
-            return self.download(client, |bytes| session.out.bytes(bytes)).await.map(drop);
+            if self.resume {
+                return Err(CommandError::usage("--resume needs a file; name it with --out"));
+            }
+            let start = Prefix::default();
+            return self.download(client, &start, |bytes| session.out.bytes(bytes)).await.map(drop);
         };
-        let failed = |error| CommandError::file(path, &error);
-        let (mut partial, bar, mut total) =
-            (PartialFile::create(path)?, ProgressBar::default(), 0_u64);
-        let write = |bytes: &[u8]| {
-            total += bytes.len() as u64;
-            bar.show(total >> 20, 0, "MiB");
-            partial.file.write_all(bytes).map_err(failed)
-        };
+        let name =
+            DatabaseName::parse(&self.name).map_err(|e| CommandError::usage(e.to_string()))?;
+        let mut partial = PartialFile::resumable(path, name.as_str())?;
         let result = tokio::select! {
-            result = self.download(client, write) => result,
+            result = self.fill(client, path, &mut partial.file) => result,
             Ok(()) = tokio::signal::ctrl_c() => Err(CommandError::cancelled()),
         };
-        drop(bar);
-        let summary = result?;
+        let (prefix, summary) = result.map_err(|error| {
+            let hint =
+                "The incomplete file is kept. To continue it, repeat the command with --resume";
+            if partial.is_kept() { error.hint(hint) } else { error }
+        })?;
+        let bytes = partial.file.metadata().map_err(|it| CommandError::file(path, &it))?.len();
         partial.publish()?;
-        let row = Row::new().with("file", path.display().to_string()).with("bytes", total);
-        session.out.one("file", &with_counts(row, summary.exported).with("index", summary.index))
+        if prefix.bytes > 0 {
+            message(&format!(
+                "warning: the export was resumed after {:?}, so the file does not show a single point in time",
+                prefix.last_id
+            ));
+        }
+        let mut counts = summary.exported.unwrap_or_default();
+        counts.documents += prefix.counts.documents;
+        counts.attachments += prefix.counts.attachments;
+        counts.counters += prefix.counts.counters;
+        counts.settings += prefix.counts.settings;
+        let row = Row::new().with("file", path.display().to_string()).with("bytes", bytes);
+        session.out.one("file", &with_counts(row, Some(counts)).with("index", summary.index))
+    }
+
+    /// Completes the file. Returns what it had before the last attempt, and what this attempt added.
+    async fn fill(
+        &self,
+        client: &Client,
+        path: &Path,
+        file: &mut File,
+    ) -> Result<(Prefix, proto::ExportSummary)> {
+        let failed = |error: io::Error| CommandError::file(path, &error);
+        let mut prefix = self.cut(file).map_err(failed)?;
+        let bar = ProgressBar::default();
+        loop {
+            let mut total = prefix.bytes;
+            let write = |bytes: &[u8]| {
+                total += bytes.len() as u64;
+                bar.show(total >> 20, 0, "MiB");
+                file.write_all(bytes).map_err(failed)
+            };
+            let error = match self.download(client, &prefix, write).await {
+                Ok(summary) => return Ok((prefix, summary)),
+                Err(error) => error,
+            };
+            if !self.resume || !matches!(error.exit, Exit::TimedOut | Exit::Unavailable) {
+                return Err(error);
+            }
+            // Only progress earns another attempt.
+            let longer = self.cut(file).map_err(failed)?;
+            if longer.bytes == prefix.bytes {
+                return Err(error);
+            }
+            prefix = longer;
+        }
+    }
+
+    /// Cuts the file after its last complete document, or empties it if the export is not resumed.
+    fn cut(&self, file: &mut File) -> io::Result<Prefix> {
+        file.rewind()?;
+        let format = format_of(self.format, self.out.as_deref());
+        let prefix = if self.resume {
+            resume::complete_prefix(BufReader::new(&*file), format)?
+        } else {
+            Prefix::default()
+        };
+        file.set_len(prefix.bytes)?;
+        file.seek(SeekFrom::End(0))?;
+        Ok(prefix)
     }
 
     async fn download(
         &self,
         client: &Client,
+        prefix: &Prefix,
         mut write: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<proto::ExportSummary> {
-        let format = format_of(self.format, self.out.as_deref());
-        let request =
-            proto::ExportDatabaseRequest { database: self.name.clone(), format: format.into() };
+        let request = proto::ExportDatabaseRequest {
+            database: self.name.clone(),
+            format: format_of(self.format, self.out.as_deref()).into(),
+            after_id: prefix.last_id.clone(),
+            earlier_documents: prefix.counts.documents,
+        };
         let mut export = client.export_database(request).await?;
         while let Some(bytes) = export.next().await? {
             write(&bytes)?;

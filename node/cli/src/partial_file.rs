@@ -1,17 +1,19 @@
 //! A new file that gets its name only when it is complete. An incomplete file could be mistaken for a backup.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, OpenOptions, TryLockError},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
 use crate::{CommandError, Result, audit::new_file};
 
-/// A file that only its owner can read. It is deleted on drop unless it was published.
+/// A file that only its owner can read. It is deleted on drop unless it was published or can be resumed.
 pub(crate) struct PartialFile {
     pub(crate) file: File,
     partial: PathBuf,
     path: PathBuf,
+    is_resumable: bool,
 }
 
 impl PartialFile {
@@ -20,7 +22,37 @@ impl PartialFile {
         new_file(path)?;
         fs::remove_file(path).map_err(|error| CommandError::file(path, &error))?;
         let partial = path.with_file_name(format!("export-{}.partial", uuid::Uuid::now_v7()));
-        Ok(Self { file: new_file(&partial)?, partial, path: path.to_owned() })
+        Ok(Self { file: new_file(&partial)?, partial, path: path.to_owned(), is_resumable: false })
+    }
+
+    /// Like [`Self::create`], for the file `PATH.SOURCE.partial`. It stays after a failure unless it is empty, and the
+    /// next call opens it again with its content.
+    pub(crate) fn resumable(path: &Path, source: &str) -> Result<Self> {
+        new_file(path)?;
+        fs::remove_file(path).map_err(|error| CommandError::file(path, &error))?;
+        let mut partial = path.as_os_str().to_owned();
+        partial.push(format!(".{source}.partial"));
+        let partial = PathBuf::from(partial);
+        let conflict = |why: &str| CommandError::conflict(format!("{} {why}", partial.display()));
+        // The name is predictable, so another user could have prepared the file.
+        let user = rustix::process::geteuid().as_raw();
+        match fs::symlink_metadata(&partial) {
+            Ok(it) if it.is_file() && it.uid() == user && it.mode() & 0o077 == 0 => {}
+            Ok(_) => return Err(conflict("is not a private file of this user; delete it")),
+            Err(_) => drop(new_file(&partial)?),
+        }
+        let file = OpenOptions::new().read(true).write(true).open(&partial);
+        let file = file.map_err(|error| CommandError::file(&partial, &error))?;
+        // Some file systems have no locks.
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(conflict("is being written by another command; wait until it has ended"));
+        }
+        Ok(Self { file, partial, path: path.to_owned(), is_resumable: true })
+    }
+
+    /// Returns whether the file stays when this value is dropped.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.is_resumable && self.file.metadata().is_ok_and(|it| it.len() > 0)
     }
 
     /// Durably gives the file its final name, which must still be free.
@@ -40,7 +72,9 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.partial); // A published file no longer has this name.
+        if !self.is_kept() {
+            let _ = fs::remove_file(&self.partial); // A published file no longer has this name.
+        }
     }
 }
 

@@ -39,6 +39,11 @@ impl Contents {
         }
     }
 
+    /// Continues the documents after this ID.
+    pub fn skip_to(&mut self, id: &str) {
+        id.clone_into(&mut self.last_id);
+    }
+
     /// Returns the next documents in ID order, or an empty list at the end.
     pub fn next_documents(&mut self) -> Result<Vec<(String, DocumentRecord)>, Error> {
         next_page(

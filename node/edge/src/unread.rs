@@ -8,7 +8,7 @@
 //! 2. **Time.** The client must read a response before the deadline of its call, and each further message of a stream
 //!    within [`limits::DEADLINE_DEFAULT`]. While more than half of the node's budget is used, the limit is
 //!    [`limits::UNREAD_TIME_SHORT`]. If the limit is exceeded, the stream is reset ([`until_overdue`]). A stream that
-//!    cannot be resumed gets more time ([`NotResumable`]).
+//!    cannot be resumed exactly gets more time ([`NotResumable`]).
 //! 3. **Buffers.** The HTTP/2 layer receives the response as copied chunks of at most [`limits::RESPONSE_PIECE_BYTES`].
 //!    Once the response is dropped, only a few of these chunks can remain buffered.
 

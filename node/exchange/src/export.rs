@@ -22,6 +22,8 @@ pub struct Exporter {
     parts: VecDeque<Part>,
     output: Vec<u8>,
     counts: ItemCounts,
+    /// The documents that an interrupted export has written to the same file.
+    earlier_documents: u64,
 }
 
 enum Part {
@@ -49,7 +51,16 @@ impl Exporter {
             parts: [Part::EarlySettings, Part::RemainingDocuments].into(),
             output: format!("{header}\n").into_bytes(),
             counts: ItemCounts::default(),
+            earlier_documents: 0,
         }
+    }
+
+    /// Continues a file that ends with the document `id`, and has this number of documents. Call this first.
+    pub fn resume_after(&mut self, id: &str, documents: u64) {
+        self.contents.skip_to(id);
+        self.parts = [Part::RemainingDocuments].into();
+        self.output.clear();
+        self.earlier_documents = documents;
     }
 
     /// Returns the next message. The last one has a summary.
@@ -202,7 +213,8 @@ impl Exporter {
                 self.write_record("index", &name, &json);
             }
         }
-        self.write_line(json!({"@end": true, "documents": self.counts.documents}).to_string());
+        let documents = self.earlier_documents.saturating_add(self.counts.documents);
+        self.write_line(json!({"@end": true, "documents": documents}).to_string());
         Ok(())
     }
 

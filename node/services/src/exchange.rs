@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use rookery_authz::ServerOperation;
+use rookery_base::names::DocumentId;
 use rookery_edge::{
     convert,
     database_streams::Messages,
@@ -36,6 +37,10 @@ impl Service {
         let (request, context) = (&call.message, &call.context);
         let format = ExportFormat::try_from(request.format)
             .map_err(|why| convert::invalid("format", why))?;
+        if !request.after_id.is_empty() {
+            DocumentId::parse(&request.after_id)
+                .map_err(|why| convert::invalid("after_id", why))?;
+        }
         let details =
             if format == ExportFormat::Rookery { "format: rookery" } else { "format: jsonl" };
         let target = format!("database {}", request.database);
@@ -44,7 +49,7 @@ impl Service {
             .0
             .consensus
             .reads
-            .export(&call.permit, format, context.deadline)
+            .export(&call.permit, request, context.deadline)
             .await
             .map_err(convert::status)?;
         let unread = context.connection.unread.clone();

@@ -1,6 +1,6 @@
 //! Imports that end early: truncated files, cancellation, revocation and crashes.
 
-use std::{io::Cursor, process::Stdio};
+use std::{fs, io::Cursor, os::unix::fs::PermissionsExt as _, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{
@@ -9,6 +9,7 @@ use cluster_tests::{
     cluster::{Cluster, START_LIMIT},
     indexes, request, scaled,
     wait::eventually,
+    writes,
 };
 use rookery_client::{Client, Context, Duplex};
 use rookery_proto::{
@@ -47,6 +48,30 @@ pub(super) async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result
     let small =
         database.cli(0, &super::import_command(&database, jsonl(0).as_bytes(), "")?).await?;
     ensure!(small.code == 0 && !small.stderr.contains("--request-id"), "{small:?}");
+    Ok(())
+}
+
+/// Uses a node without a replica, which forwards the request.
+pub(super) async fn export_can_be_resumed(cluster: &Cluster) -> Result<()> {
+    let database = Database::create(cluster, "resumed").await?;
+    database.recreate_on(&["n2"]).await?;
+    database.set_lifetime("Other", 60).await?;
+    database.batch(["a", "b", "c"].map(|id| writes::put(id, "{}")).into()).await?;
+    for format in ["jsonl", "rookery"] {
+        let file = run(&database, &format!("db export DB --format {format}")).await?;
+        // The rest of the file continues after `b`, so this mark stays.
+        let file = file.replacen("\"a\"", "\"A\"", 1);
+        let partial = database.folder.join(format!("part.{format}.resumed.partial"));
+        fs::write(&partial, &file[..file.find("\"c\"").context("c is missing")?])?;
+        let command = format!("db export DB --out part.{format} --resume");
+        fs::set_permissions(&partial, fs::Permissions::from_mode(0o644))?;
+        database.expect_exit(6, &command).await?;
+        fs::set_permissions(&partial, fs::Permissions::from_mode(0o600))?;
+        let output = database.cli(0, &command).await?;
+        ensure!(output.code == 0 && output.stderr.contains("resumed after \"b\""), "{output:?}");
+        let resumed = fs::read_to_string(database.folder.join(format!("part.{format}")))?;
+        ensure!(resumed == file && !partial.exists(), "{resumed}");
+    }
     Ok(())
 }
 

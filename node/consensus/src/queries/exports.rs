@@ -6,7 +6,7 @@ use rookery_authz::DatabasePermit;
 use rookery_exchange::Exporter;
 use rookery_proto::{
     Reason,
-    exchange::v1::{ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat},
+    exchange::v1::{ExportDatabaseRequest, ExportDatabaseResponse},
     log::v1::Refusal,
     peer::v1::{QueryStep, forward_request::Call, query_step::Action},
     refusal::refusal,
@@ -31,7 +31,7 @@ impl Streamed for ExportDatabaseResponse {
     fn interrupted() -> Refusal {
         refusal(
             Reason::ExportInterrupted,
-            "the node that was running the export could not finish it; start the export again",
+            "the node that was running the export could not finish it; resume the export, or start it again",
         )
     }
 }
@@ -44,11 +44,10 @@ impl Reads {
     pub async fn export(
         &self,
         permit: &DatabasePermit,
-        format: ExportFormat,
+        request: &ExportDatabaseRequest,
         deadline: Instant,
     ) -> Result<ExportMessages, Error> {
         let work = async {
-            let request = ExportDatabaseRequest { database: String::new(), format: format.into() };
             let until = deadline + limits::STREAM_LIFE_MAX;
             let forward = || self.query_there(permit, request.encode_to_vec(), until);
             let Some(group) = self.groups.readable_replica(permit.database(), false) else {
@@ -56,7 +55,7 @@ impl Reads {
             };
             match self.groups.linearize_or(&group, deadline, forward).await? {
                 Some(messages) => Ok(messages),
-                None => export_here(&group, permit, format),
+                None => export_here(&group, permit, request),
             }
         };
         self.local.cancel_if_deleted(permit.database(), std::pin::pin!(work)).await
@@ -83,7 +82,7 @@ impl Reads {
             let group =
                 self.groups.serving_group(permit.database().into()).ok_or(Error::NotLeader)?;
             self.groups.linearize_unless_behind(&group, deadline).await?;
-            let messages = export_here(&group, &permit, request.format())?;
+            let messages = export_here(&group, &permit, &request)?;
             exports.open(key, messages, deadline + limits::STREAM_LIFE_MAX)?;
         }
         let time_left = deadline.saturating_duration_since(Instant::now());
@@ -94,10 +93,13 @@ impl Reads {
 fn export_here(
     group: &Group,
     permit: &DatabasePermit,
-    format: ExportFormat,
+    request: &ExportDatabaseRequest,
 ) -> Result<ExportMessages, Error> {
     let view = snapshot(group, permit.revision())?;
-    let exporter = Exporter::new(view.read, view.space, view.position.index, format);
+    let mut exporter = Exporter::new(view.read, view.space, view.position.index, request.format());
+    if !request.after_id.is_empty() {
+        exporter.resume_after(&request.after_id, request.earlier_documents);
+    }
     Ok(stream::try_unfold(Some(exporter), next_message).boxed())
 }
 

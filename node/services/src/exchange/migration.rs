@@ -213,7 +213,11 @@ async fn download(
 ) -> Result<(), Refusal> {
     const EXPORT: &str = "rookery.exchange.v1.ExchangeService/ExportDatabase";
     run.supervision.authorize().await?;
-    let request = ExportDatabaseRequest { database, format: ExportFormat::Rookery.into() };
+    let request = ExportDatabaseRequest {
+        database,
+        format: ExportFormat::Rookery.into(),
+        ..Default::default()
+    };
     let mut export =
         flatten(source.open_stream(EXPORT, &request, limits::MIGRATION_PATIENCE).await)?;
     loop {

@@ -144,7 +144,11 @@ pub(super) async fn export(visit: Visit, FormBody(form): FormBody<ExportForm>) -
         Format::Jsonl => (ExportFormat::Jsonl, "jsonl"),
         Format::Rookery => (ExportFormat::Rookery, "rookery"),
     };
-    let request = ExportDatabaseRequest { database: form.db.clone(), format: format.into() };
+    let request = ExportDatabaseRequest {
+        database: form.db.clone(),
+        format: format.into(),
+        ..Default::default()
+    };
     let responses = calls.exchange().export_database(request).await;
     let responses = responses.map_err(ErrorPage::before_change(&frame))?.into_inner();
     // Until the first chunk has arrived, an error can still be shown as a page.
