@@ -263,7 +263,12 @@ impl Dump<'_, '_> {
 
     fn add_value(&mut self, position: u64, json: &[u8]) -> Result<(), Error> {
         match value(json) {
-            Ok((key, operation)) => self.batcher.add(position, &key, Ok(vec![operation])),
+            Ok((key, operation)) => {
+                let warning = "a dump has the keys of compare-exchange values in lower case, and here they are \
+                               case-sensitive; convert the keys in your application";
+                self.batcher.warn(warning.to_owned());
+                self.batcher.add(position, &key, Ok(vec![operation]))
+            }
             Err(why) => {
                 self.batcher.omit("values", &find_string(json, "Key"), &why);
                 Ok(())

@@ -64,8 +64,8 @@ impl Dump<'_, '_> {
                 }
                 Err(why) => self.batcher.omit("settings", "revisions", &why),
             },
-            // Rookery always refreshes documents, and has no use for the IDs of earlier replicas.
-            "Refresh" | "UnusedDatabaseIds" => {}
+            // Rookery always refreshes documents. The other two are bookkeeping.
+            "Refresh" | "IndexesHistory" | "UnusedDatabaseIds" => {}
             _ if has_content(json) => {
                 let reason = "an import takes only the settings for expiration and revisions";
                 self.batcher.omit("DatabaseRecord", name, reason);

@@ -161,6 +161,7 @@ fn version_4_keeps_control_characters_counters_values_and_revisions() {
     let report = report(RAVENDB_4);
     assert_eq!(omissions(&report), ["Indexes Orders/Totals"]);
     assert!(report.warnings[0].contains("rule for Both"), "{report:?}");
+    assert!(report.warnings[1].contains("values in lower case"), "{report:?}");
 }
 
 #[test]

@@ -81,6 +81,20 @@ fn small_documents(times: &mut Times) {
         it.changes_max = limits::SUBSCRIPTION_BATCH_MAX;
     });
     keep_revisions(replica);
+    replica.largest(
+        "ImportBatch: versions",
+        rookery_database::limits::RESTORE_ITEMS_MAX,
+        |count| {
+            let item = |n| {
+                let (id, json) =
+                    (format!("old{}", id(n)), document(&string("x", 8_000)).into_bytes());
+                let version = log::ImportedVersion { id, json, number: 1, ..Default::default() };
+                log::ImportItem { kind: Some(log::import_item::Kind::Version(version)) }
+            };
+            let items = (0..count).map(item).collect();
+            other(Command::ImportBatch(log::ImportBatch { items, ..Default::default() }))
+        },
+    );
     replica.largest("Batch: small puts with revisions", count, |n| each(n, &put("{}")));
     replica.largest("Batch: small deletes with revisions", count, |n| each(n, &delete()));
     replica
