@@ -36,6 +36,8 @@ impl Client {
     /// If the stream breaks and `file` can seek, the file is sent again, and the cluster skips the batches that it has
     /// already applied. To resume after an error or a crash, set `options.request_id` and repeat the call.
     ///
+    /// A large CSV file that can seek is sent twice, because the first pass infers the types of its columns.
+    ///
     /// # Errors
     /// Fails if the file is unreadable or invalid, a batch is refused, or the import cannot be resumed within the
     /// client's timeout. Committed batches stay in the database.
@@ -49,6 +51,7 @@ impl Client {
             options.request_id = self.next_request_id().to_string();
         }
         let start = file.stream_position().await.ok();
+        options.mapping.get_or_insert_default().can_resend = start.is_some();
         let (mut retries, mut batches) = (Retries::default(), None);
         loop {
             let Duplex { sender, mut receiver } = self.open_stream(options.clone()).await?;
@@ -58,12 +61,21 @@ impl Client {
                     on_progress(totals);
                 }
             };
-            let error = tokio::select! {
+            let result = tokio::select! {
                 Err(error) = upload(&mut file, sender) => return Err(error),
-                result = wait_until_done(&mut receiver, on_response) => match result {
-                    Ok(totals) => return Ok(totals),
-                    Err(error) => error,
-                },
+                result = wait_until_done(&mut receiver, on_response) => result,
+            };
+            let error = match (result, start) {
+                (Ok(ImportDatabaseResponse { layout: Some(layout), .. }), Some(start))
+                    if layout.resend =>
+                {
+                    let mapping = options.mapping.get_or_insert_default();
+                    (mapping.types, mapping.can_resend) = (layout.columns, false);
+                    file.seek(SeekFrom::Start(start)).await.map_err(|error| unreadable(&error))?;
+                    continue;
+                }
+                (Ok(totals), _) => return Ok(totals),
+                (Err(error), _) => error,
             };
             let Some(start) = start.filter(|_| receiver.is_resumable()) else { return Err(error) };
             options.acknowledged_batches = batches.unwrap_or(0);

@@ -3,6 +3,7 @@
 mod completeness;
 mod formats;
 mod interruptions;
+mod ordinary;
 
 use std::fs;
 
@@ -36,6 +37,8 @@ async fn databases_are_exported_and_imported() -> Result<()> {
             interruptions::split_batch_is_applied_once(&cluster),
             formats::bad_files_are_refused(&cluster),
             interruptions::export_can_be_resumed(&cluster),
+            ordinary::other_formats_are_imported(&cluster),
+            ordinary::public_data_sets_are_imported(&cluster),
             interruptions::truncated_import_can_be_resumed(&cluster),
             interruptions::operation_shows_why_an_import_ended(&cluster),
         ]

@@ -77,8 +77,8 @@ pub(super) enum Verb {
     Stats(Stats),
     /// Export a database to a file (requires Operator clearance)
     Export(super::exchange::Export),
-    /// Import an export, a JSON Lines file or a RavenDB dump (requires Operator clearance)
-    Import(super::exchange::Import),
+    /// Import JSON, CSV, an export, or a dump of RavenDB, MongoDB or CouchDB (requires Operator clearance)
+    Import(Box<super::exchange::Import>),
     /// Import the tables of a PostgreSQL, MariaDB or MySQL database as documents
     ImportSql(Box<import_sql::ImportSql>),
     /// Create databases with the content that they have in another cluster (requires Operator clearance)

@@ -1,5 +1,6 @@
 //! `rookery db export` and `rookery db import`.
 
+mod ordinary;
 mod report;
 mod resume;
 
@@ -19,7 +20,6 @@ use rookery_client::{
         task::v1::backup_destination::Place,
     },
 };
-use serde_json::Value;
 
 use self::resume::Prefix;
 use super::{
@@ -191,8 +191,13 @@ pub(super) fn warn_of_omissions(summary: &proto::ExportSummary) {
 pub(super) struct Import {
     /// Name of an existing database
     name: String,
-    /// File in the format jsonl, rookery or ravendbdump, optionally compressed with gzip or zstd; `-` for stdin
+    /// An export, a RavenDB dump, JSON, CSV or TSV, optionally compressed with gzip or zstd; `-` for stdin
     file: PathBuf,
+    #[command(flatten)]
+    mapping: ordinary::Mapping,
+    /// Check the whole file and show its first documents, but store nothing
+    #[arg(long, conflicts_with = "from")]
+    dry_run: bool,
     /// Let a node read the file from folder:NAME or connstr:NAME, instead of uploading it
     #[arg(long, value_name = "SOURCE")]
     from: Option<Destination>,
@@ -227,8 +232,11 @@ impl Import {
         }
         let file = self.open().map_err(|error| CommandError::file(&self.file, &error))?;
         let request_id = session.global.request_id.unwrap_or_else(uuid::Uuid::now_v7).to_string();
+        if self.dry_run {
+            return ordinary::dry_run(session, client, self.request(&request_id), file).await;
+        }
         let resume = format!("repeat the command with --request-id {request_id}");
-        let (bar, mut documents) = (ProgressBar::default(), 0);
+        let mut documents = 0;
         let is_for_humans = matches!(session.out.format, Format::Table | Format::Wide);
         let is_small = file.metadata().is_ok_and(|it| it.is_file() && it.len() <= SMALL_FILE_BYTES);
         let on_progress = |totals: &proto::ImportDatabaseResponse| {
@@ -236,16 +244,8 @@ impl Import {
                 message(&format!("If the import is interrupted, {resume}"));
             }
             documents = totals.imported.unwrap_or_default().documents;
-            bar.show(documents, 0, "documents");
         };
-        let result = client
-            .import_database(
-                self.request(&request_id),
-                tokio::fs::File::from_std(file),
-                on_progress,
-            )
-            .await;
-        drop(bar);
+        let result = ordinary::upload(client, self.request(&request_id), file, on_progress).await;
         let totals = result.map_err(|error| {
             let is_incomplete = error.failure().is_some_and(|it| it.is_incomplete_file());
             let error = CommandError::from(error);
@@ -264,12 +264,8 @@ impl Import {
                 error.hint(&format!("To continue, {resume}"))
             }
         })?;
-        for problem in &totals.problems {
-            message(&format!("skipped: {problem}"));
-        }
         report::print(&totals, is_for_humans);
         let row = report::add_to(Row::new().with("database", self.name), &totals, is_for_humans)
-            .with("skipped", totals.skipped.into_iter().collect::<Value>())
             .with("operation", totals.operation_id)
             .with("request_id", request_id);
         session.out.one("database", &row)
@@ -295,6 +291,7 @@ impl Import {
             skip_invalid: self.skip_invalid,
             keep_metadata: self.keep_metadata,
             request_id: String::new(),
+            mapping: Some(self.mapping.to_proto(&self.file)),
         };
         let start = async |client: &Client| client.start_import(request.clone()).await;
         let id = on_suitable_node(client, start).await?.operation_id;
@@ -321,6 +318,8 @@ impl Import {
             partial: self.partial,
             skip_invalid: self.skip_invalid,
             keep_metadata: self.keep_metadata,
+            mapping: Some(self.mapping.to_proto(&self.file)),
+            dry_run: self.dry_run,
             ..Default::default()
         }
     }

@@ -4,7 +4,10 @@
 
 use std::io::{self, Read};
 
-use rookery_proto::log::v1::DatabaseCommand;
+use rookery_proto::{
+    exchange::v1::{ImportColumn, ImportFormat, ImportMapping},
+    log::v1::DatabaseCommand,
+};
 use sha2::{Digest as _, Sha256};
 
 use crate::{Error, Options, Report, Sink, Step};
@@ -70,6 +73,25 @@ const DEFINITIONS: &str = r#"{"@export":"rookery","version":1}
 {"collection":"C","fields":[{"path":"a","text":false}],"group_by":[],"sum":[],"unique":false,"disabled":false}
 {"@end":true,"documents":0}"#;
 
+pub(crate) const MONGODB: &str = r#"{"_id":{"$oid":"65f000000000000000000001"},"n":{"$numberDecimal":"1.10"},"at":{"$date":{"$numberLong":"-1"}}}
+{"_id":{"$binary":{"base64":"ASNFZ4mrze8BI0VniavN7w==","subType":"04"}},"at":{"$date":"2020-01-01T01:00:00+01:00"}}
+"#;
+
+pub(crate) const ARRAY: &str = "[\n {\"id\": \"a/1\", \"n\": 1.10},\n {\"n\": [1, \"] \\\"\"]}\n]";
+
+pub(crate) const COUCHDB: &str = r#"{"total_rows":3,"offset":0,"rows":[
+{"id":"_design/d","key":"_design/d","value":{"rev":"1-a"},"doc":{"_id":"_design/d","_rev":"1-a","views":{}}},
+{"id":"a","key":"a","value":{"rev":"1-b"},"doc":{"_id":"a","_rev":"1-b","n":1.10,"_attachments":{"f":{"content_type":"text/plain","revpos":1,"data":"YWJj"}}}},
+{"id":"b","key":"b","value":{"rev":"1-c"},"doc":{"_id":"b","_rev":"1-c","_attachments":{"f":{"stub":true}}}},
+{"id":"c","key":"c","value":{"rev":"2-d","deleted":true},"doc":null}
+]}"#;
+
+pub(crate) const GEOJSON: &str = r#"{"type": "FeatureCollection", "bbox": [0, 0, 2, 2], "features": [
+{"type": "Feature", "properties": {"n": "x"}, "geometry": {"type": "Point", "coordinates": [1.10, 2]}}]}"#;
+
+const CSV: &str = "\u{feff}_id,n,,n,ok\r\n1,1.10,\"a,\"\"\n\",0E8,TRUE\r\n2,-1e-5,\"\",007,\r\n";
+const TSV: &str = "id()\tn\na\t[1]\nb\t\"+5\"\n";
+
 impl Sink for Vec<Step> {
     fn content_id(&self, hash: &str) -> Vec<u8> {
         Sha256::digest(hash)[..16].to_vec()
@@ -83,8 +105,16 @@ impl Sink for Vec<Step> {
 
 /// Reads a file into memory, and checks that its batches are valid.
 pub(crate) fn read(file: impl Read, options: Options) -> Result<(Vec<Step>, Report), Error> {
+    read_mapped(file, options, &ImportMapping::default())
+}
+
+pub(crate) fn read_mapped(
+    file: impl Read,
+    options: Options,
+    mapping: &ImportMapping,
+) -> Result<(Vec<Step>, Report), Error> {
     let mut steps: Vec<Step> = Vec::new();
-    let result = crate::read(file, options, &mut steps);
+    let result = crate::read(file, options, mapping, &mut steps);
     for step in &steps {
         if let Step::Batch(writes) = step {
             rookery_database::check(&DatabaseCommand { writes: writes.clone(), command: None })
@@ -105,6 +135,7 @@ impl Read for ByteByByte<'_> {
 /// Checks that errors are short, and that the result does not depend on how the file is split into messages.
 pub fn file(bytes: &[u8]) -> bool {
     let options = Options { skip_invalid: true, ..Options::default() };
+    drop(read_mapped(bytes, options, &some_mapping(bytes.len())));
     match read(bytes, options) {
         Ok(content) => {
             assert_eq!(read(ByteByByte(bytes), options), Ok(content));
@@ -117,9 +148,23 @@ pub fn file(bytes: &[u8]) -> bool {
     }
 }
 
+/// Returns one of the combinations of format, ID field and column type.
+fn some_mapping(number: usize) -> ImportMapping {
+    let formats =
+        [ImportFormat::Unspecified, ImportFormat::Json, ImportFormat::Csv, ImportFormat::PlainTsv];
+    let kind = ["text", "number", "boolean", "json"].get(number % 5);
+    let column = |kind: &&str| ImportColumn { name: "n".into(), kind: (*kind).into() };
+    ImportMapping {
+        format: formats[number % 4].into(),
+        id_field: ["", "n", "properties.n"][number % 3].into(),
+        types: kind.map(column).into_iter().collect(),
+        ..ImportMapping::default()
+    }
+}
+
 pub fn seeds() -> Vec<Vec<u8>> {
     let plain = "{\"id\":\"x/\",\"document\":{}}\n".repeat(3);
-    [JSONL, ROOKERY, DEFINITIONS, RAVENDB, RAVENDB_3, RAVENDB_4, &plain]
-        .map(|file| file.as_bytes().to_vec())
-        .to_vec()
+    let exports = [JSONL, ROOKERY, DEFINITIONS, RAVENDB, RAVENDB_3, RAVENDB_4, &plain];
+    let ordinary = [MONGODB, ARRAY, COUCHDB, GEOJSON, CSV, TSV];
+    exports.into_iter().chain(ordinary).map(|file| file.as_bytes().to_vec()).collect()
 }

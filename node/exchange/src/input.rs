@@ -69,6 +69,16 @@ impl<'a> Input<'a> {
         Ok(bytes.get(..count).unwrap_or(bytes))
     }
 
+    /// Returns the next 64 KiB without consuming them, or fewer at the end of the file. If the file is truncated within
+    /// them, the error is delayed until they have been consumed.
+    pub(super) fn look_ahead(&mut self) -> Result<&[u8], Error> {
+        match self.fill(BUFFER_BYTES).map(drop) {
+            Err(Error::Truncated(_)) => {}
+            result => result?,
+        }
+        Ok(&self.buffer[self.start..self.end])
+    }
+
     /// Consumes bytes that have been peeked.
     pub(super) fn consume(&mut self, count: usize) {
         self.start += count;
@@ -159,7 +169,7 @@ impl<'a> Input<'a> {
     }
 
     /// Passes bytes to `visit` until `find_end` returns an offset. Returns false if the file ends first.
-    fn scan(
+    pub(super) fn scan(
         &mut self,
         mut find_end: impl FnMut(&[u8]) -> Option<usize>,
         mut visit: impl FnMut(&[u8]),

@@ -16,6 +16,7 @@ mod input;
 mod items;
 pub mod limits;
 mod lines;
+mod ordinary;
 mod ravendb;
 #[cfg(test)]
 mod tests;
@@ -24,13 +25,13 @@ mod time;
 use std::{collections::BTreeMap, fmt::Display, io::Read};
 
 use rookery_proto::{
-    exchange::v1::Omission,
+    exchange::v1::{ImportLayout, ImportMapping, Omission},
     log::v1::{DocumentWrite, ImportItem},
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use self::{batches::Batcher, input::Input};
+use self::{batches::Batcher, input::Input, ordinary::Mapper};
 pub use self::{
     batches::extras::{list_omission, name_of, plural_of},
     export::Exporter,
@@ -85,8 +86,10 @@ pub trait Sink {
 }
 
 /// What the reader left out.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Report {
+    /// How the file was read, unless it is an export or a dump.
+    pub layout: Option<ImportLayout>,
     /// The number of items of each kind.
     pub skipped: BTreeMap<String, u64>,
     /// Descriptions of the first invalid documents.
@@ -126,6 +129,9 @@ pub enum Error {
     /// One document is invalid.
     #[error("{0}; correct it, or use --skip-invalid to leave it out")]
     Invalid(String),
+    /// The options do not suit the file.
+    #[error("{0}")]
+    Unsuitable(String),
     /// The sink accepts no more steps.
     #[error("the import has stopped")]
     Stopped,
@@ -143,32 +149,50 @@ impl Error {
 ///
 /// # Errors
 /// Fails at the first problem. The batch that was being filled is not sent, so a corrected file can resume the import.
-pub fn read(file: impl Read, options: Options, sink: &mut dyn Sink) -> Result<Report, Error> {
+pub fn read(
+    file: impl Read,
+    options: Options,
+    mapping: &ImportMapping,
+    sink: &mut dyn Sink,
+) -> Result<Report, Error> {
+    let mut mapper = Mapper::new(mapping)?;
     let mut batcher = Batcher::new(options, sink);
-    match read_items(&mut Input::decompressing(file)?, &mut batcher) {
+    match read_items(&mut Input::decompressing(file)?, &mut batcher, &mut mapper) {
         Err(Error::Truncated(position)) if options.partial => batcher.report_truncation(format!(
             "the file is truncated at byte {position}; whatever followed is missing"
         )),
         result => result?,
     }
-    batcher.finish()
+    let layout = mapper.finish(&mut batcher);
+    Ok(Report { layout, ..batcher.finish()? })
 }
 
-fn read_items(input: &mut Input<'_>, batcher: &mut Batcher<'_>) -> Result<(), Error> {
+fn read_items(
+    input: &mut Input<'_>,
+    batcher: &mut Batcher<'_>,
+    mapper: &mut Mapper<'_>,
+) -> Result<(), Error> {
     const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
     if input.peek(BYTE_ORDER_MARK.len())? == BYTE_ORDER_MARK {
         input.consume(BYTE_ORDER_MARK.len());
+    }
+    if ordinary::is_table(input, mapper)? {
+        return ordinary::read_table(input, batcher, mapper);
     }
     if input.skip_whitespace()?.is_none() {
         return Err(input.malformed("the file is empty"));
     }
     match first_member(input.peek(DETECTION_BYTES)?) {
-        Some(b"BuildVersion" | b"DatabaseRecord" | b"Docs" | b"Indexes") => ravendb::read(input, batcher),
-        Some(b"@export") => lines::read_export(input, batcher),
-        Some(_) => lines::read_plain(input, batcher),
-        None => Err(input.malformed(
-            "expected gzip, zstd or a JSON object; if this is an encrypted RavenDB dump, export it again without encryption",
-        )),
+        _ if mapper.is_plain_json() => ordinary::read_json(input, batcher, mapper),
+        Some(b"BuildVersion" | b"DatabaseRecord" | b"Docs" | b"Indexes") => {
+            mapper.require_no_options()?;
+            ravendb::read(input, batcher)
+        }
+        Some(b"@export") => {
+            mapper.require_no_options()?;
+            lines::read_export(input, batcher)
+        }
+        Some(_) | None => ordinary::read_json(input, batcher, mapper),
     }
 }
 

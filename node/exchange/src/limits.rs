@@ -26,6 +26,14 @@ pub const IMPORT_CURRENT_VERSIONS_MAX: usize = 2_000_000;
 pub const IMPORT_OMISSIONS_MAX: usize = 1_000;
 /// Maximum memory for the mixed-case IDs in a RavenDB dump, and for the counters of version 4.1, in bytes.
 pub const IMPORT_ORIGINAL_IDS_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The first rows of a table are held back until they take this many bytes. They decide the types of its columns.
+pub const IMPORT_SAMPLE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of cells in a row of a table.
+pub const IMPORT_COLUMNS_MAX: usize = 4_096;
+/// Maximum size of the first row of a table, in bytes. The names of all columns must fit into one request.
+pub const IMPORT_HEADER_BYTES_MAX: usize = 256 * 1024;
+/// Maximum length of the name or path of the field with the IDs, in bytes.
+pub const IMPORT_ID_FIELD_BYTES_MAX: usize = 1024;
 /// Base-2 logarithm of the largest zstd window, which the decoder keeps in memory.
 pub const IMPORT_ZSTD_WINDOW_LOG_MAX: u32 = 26;
 /// Maximum number of kinds of skipped items that an import counts separately.

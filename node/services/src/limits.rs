@@ -131,6 +131,10 @@ pub const HEAVY_OPERATIONS_MAX: usize = 2;
 pub const HEAVY_OPERATIONS_OF_USERS_MAX: usize = HEAVY_OPERATIONS_MAX - 1;
 /// Maximum size of one read from a file that is imported, in bytes.
 pub const IMPORT_READ_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of documents that the dry run of an import shows.
+pub const IMPORT_PREVIEW_DOCUMENTS_MAX: usize = 5;
+/// Maximum size of the start of each of these documents, in bytes.
+pub const IMPORT_PREVIEW_BYTES_MAX: usize = 1024;
 /// How long a migration repeats a call to its source.
 pub const MIGRATION_PATIENCE: Duration = Duration::from_secs(5);
 

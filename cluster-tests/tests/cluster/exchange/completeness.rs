@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::{cluster::Cluster, writes};
 use serde_json::{Value, json};
 
-use super::{Database, import, import_command, jsonl, run};
+use super::{Database, import, import_command, jsonl, refuse, run};
 
 fn dump(name: &str) -> Result<Vec<u8>> {
     let path = format!("{}/../node/exchange/dumps/{name}.ravendbdump", env!("CARGO_MANIFEST_DIR"));
@@ -20,6 +20,9 @@ async fn result_of(database: &Database, file: &[u8], options: &str) -> Result<Va
 
 pub(super) async fn dumps_keep_their_meaning(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "meaning").await?;
+    let expected = json!({"documents": 3, "settings": 1, "sequences": 1});
+    import(&database, dump("identities-7")?, "--dry-run", expected).await?;
+    // The dry run has stored no documents, so the setting applies.
     let expected = json!({"documents": 3, "settings": 1, "skipped": {}, "truncated": false});
     import(&database, dump("expiration-off-6")?, "--partial", expected).await?;
     // A write would delete an expired document first, and then miss it.
@@ -37,6 +40,11 @@ pub(super) async fn dumps_keep_their_meaning(cluster: &Cluster) -> Result<()> {
 
 pub(super) async fn losses_are_reported(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "losses").await?;
+    let empty = r#"{"DatabaseRecord":{"Expiration":{"Disabled":false}},"Docs":[]}"#;
+    refuse(&database, empty, "", 2, "contains no documents").await?;
+    let expired = r#"{"id":"old","document":{},"@expires":"2001-01-01T00:00:00Z"}"#;
+    refuse(&database, expired, "", 2, "all its documents have expired").await?;
+
     let file = jsonl(2);
     let expected = json!({"documents": 1, "truncated": true});
     import(&database, &file[..file.len() - 40], "--partial", expected).await?;

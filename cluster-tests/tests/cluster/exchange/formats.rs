@@ -238,8 +238,7 @@ pub(super) async fn missing_content_is_uploaded_again(cluster: &Cluster) -> Resu
 
 pub(super) async fn bad_files_are_refused(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "bad").await?;
-    refuse(&database, content(5_000), "", 2, "byte 0: expected gzip, zstd or a JSON object")
-        .await?;
+    refuse(&database, content(5_000), "", 2, "byte 0: expected JSON, or CSV").await?;
     refuse(&database, &gzip(&dump(b"x")?)?[..100], "", 2, "truncated at byte").await?;
     refuse(
         &database,

@@ -45,8 +45,8 @@ pub(super) async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result
         run(&database, "db export DB").await? == file,
         "the resumed import differs from the file"
     );
-    let small =
-        database.cli(0, &super::import_command(&database, jsonl(0).as_bytes(), "")?).await?;
+    let small = super::import_command(&database, line("small", "{}").as_bytes(), "")?;
+    let small = database.cli(0, &small).await?;
     ensure!(small.code == 0 && !small.stderr.contains("--request-id"), "{small:?}");
     Ok(())
 }

@@ -2,6 +2,7 @@
 //!
 //! Batches are committed one at a time, so an import that fails has written a prefix of the file.
 
+mod dry_run;
 mod extras;
 pub(super) mod stored;
 
@@ -23,7 +24,7 @@ use rookery_exchange::{Options, Report, Sink, Step};
 use rookery_proto::{
     Reason,
     document::v1::OnExisting,
-    exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMode},
+    exchange::v1::{ImportDatabaseRequest, ImportDatabaseResponse, ImportMapping, ImportMode},
     log::v1::{DatabaseOutcome, DocumentWrite, Refusal, StartOperation, document_write::Operation},
     refusal::{INCOMPLETE_FILE, without_write, write_index},
 };
@@ -46,7 +47,10 @@ pub(super) async fn start(
 ) -> Result<Messages<ImportDatabaseResponse>, Status> {
     let (request, context) = (&call.message, &call.context);
     let session = request_id(&request.request_id)?;
-    let (on_existing, start) = parse_mode(request.on_existing)?;
+    let (on_existing, mut start) = parse_mode(request.on_existing)?;
+    if request.dry_run {
+        "dry run".clone_into(&mut start.description);
+    }
     let (kind, database) = (ServerOperation::ImportDatabase, request.database.clone());
     let id = services.start_server_operation(context, kind, &database, "", start).await?;
     let operation = LocalOperation::claim(services, context, kind.name(), &database, &id)
@@ -62,6 +66,8 @@ pub(super) async fn start(
         on_existing,
         operation,
         responses: Some(responses.clone()),
+        mapping: request.mapping.clone().unwrap_or_default(),
+        is_dry_run: request.dry_run,
     };
     let run = import.run_upload(call.message, call.permit, requests, responses);
     tokio::spawn(rookery_base::cpu::inherit(run));
@@ -95,6 +101,8 @@ struct Import {
     operation: LocalOperation,
     /// `None` if the node reads the file itself.
     responses: Option<Responses>,
+    mapping: ImportMapping,
+    is_dry_run: bool,
 }
 
 impl Import {
@@ -145,11 +153,15 @@ impl Import {
         self.operation.wait_for_slot().await?;
         let options = Options { keep_counters: self.on_existing == OnExisting::Skip, ..options };
         let session = self.session;
-        let (steps, parser) = spawn_parser(chunks, options, move |hash| {
+        let (steps, parser) = spawn_parser(chunks, options, self.mapping.clone(), move |hash| {
             content_id(&permit, session, hash.as_bytes())
         });
         let writer = async {
-            self.write(steps, acknowledged_batches, &mut totals).await?;
+            if self.is_dry_run {
+                self.count(steps, &mut totals).await?;
+            } else {
+                self.write(steps, acknowledged_batches, &mut totals).await?;
+            }
             let parsed = parser
                 .await
                 .map_err(|error| convert::internal("Could not read the file", error))?;
@@ -164,6 +176,8 @@ impl Import {
         totals.warnings.extend(report.warnings);
         totals.truncated = report.is_truncated;
         self.update_operation(&totals);
+        totals.layout = report.layout;
+        require_content(&totals, &report.problems)?;
         Ok(ImportDatabaseResponse { problems: report.problems, done: true, ..totals })
     }
 
@@ -236,9 +250,10 @@ impl Import {
     fn update_operation(&self, totals: &ImportDatabaseResponse) {
         let skipped = |kind: &str| totals.skipped.get(kind).copied().unwrap_or(0);
         self.operation.update(|progress| {
-            progress.changed = totals.imported.unwrap_or_default().documents;
+            let documents = totals.imported.unwrap_or_default().documents;
+            progress.changed = if self.is_dry_run { 0 } else { documents };
             progress.examined =
-                progress.changed + skipped("existing") + skipped("invalid") + skipped("expired");
+                documents + skipped("existing") + skipped("invalid") + skipped("expired");
             progress.counts = totals
                 .skipped
                 .iter()
@@ -279,6 +294,31 @@ fn add_to_totals(
             Some(_) | None => imported.documents += 1,
         }
     }
+}
+
+/// Fails if the database has no data from the file: neither new items, nor existing ones that were kept.
+fn require_content(totals: &ImportDatabaseResponse, problems: &[String]) -> Result<(), Status> {
+    let counts = totals.imported.unwrap_or_default();
+    if [counts.documents, counts.counters, counts.values] != [0; 3]
+        || totals.skipped.contains_key("existing")
+        || totals.layout.as_ref().is_some_and(|layout| layout.resend)
+    {
+        return Ok(());
+    }
+    let why = if let Some(first) = problems.first() {
+        format!("all its documents are invalid, starting with this one: {first}")
+    } else if totals.skipped.contains_key("expired") {
+        "all its documents have expired; to keep them, turn off expiration and import the file again".to_owned()
+    } else if [counts.revisions, counts.sequences, counts.indexes] != [0; 3] {
+        // A file may have only these. Settings do not count, because every RavenDB dump has them.
+        return Ok(());
+    } else {
+        "it contains no documents; check that it is the right file".to_owned()
+    };
+    let message = format!("no data in the file can be imported, because {why}");
+    Err(convert::Answer::new(Code::InvalidArgument, Reason::InvalidArgument, message)
+        .field("data")
+        .status())
 }
 
 fn invalid_file(error: &rookery_exchange::Error) -> Status {
@@ -342,6 +382,7 @@ fn is_interruption(status: &Status) -> bool {
 pub(super) fn spawn_parser(
     chunks: mpsc::Receiver<Vec<u8>>,
     options: Options,
+    mapping: ImportMapping,
     content_id: impl Fn(&str) -> Vec<u8> + Send + 'static,
 ) -> (mpsc::Receiver<Step>, JoinHandle<Result<Report, rookery_exchange::Error>>) {
     let (steps, receiver) = mpsc::channel(1);
@@ -349,7 +390,9 @@ pub(super) fn spawn_parser(
     let mut sink = StepSender { steps, content_id };
     (
         receiver,
-        tokio::task::spawn_blocking(move || rookery_exchange::read(file, options, &mut sink)),
+        tokio::task::spawn_blocking(move || {
+            rookery_exchange::read(file, options, &mapping, &mut sink)
+        }),
     )
 }
 

@@ -189,7 +189,8 @@ async fn copy(run: &RestoreRun, record: &RestoreRecord, source: Cluster) -> Resu
     let _slot = run.wait_for_slot().await?;
     let name = record.origin.clone().unwrap_or_default().database_name;
     let (sender, chunks) = mpsc::channel(1);
-    let (steps, parser) = spawn_parser(chunks, Options::default(), ItemBuilder::content_id);
+    let (steps, parser) =
+        spawn_parser(chunks, Options::default(), Default::default(), ItemBuilder::content_id);
     let writer = async {
         write(run, record, steps).await?;
         let failed =

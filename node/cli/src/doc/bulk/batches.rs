@@ -17,6 +17,7 @@ use crate::{
 
 /// Maximum line length in a bulk file: a document plus its metadata.
 const LINE_BYTES_MAX: usize = limits::DOCUMENT_BYTES_MAX + 128 * 1024;
+const OTHER_FORMAT_HINT: &str = r#". Each line must look like {"id":"a/1","document":{…}}; load other JSON and CSV with `rookery db import`"#;
 /// Maximum size of a batch with several documents, in bytes. Larger log entries would delay other writes.
 const BULK_BYTES_MAX: usize = 1024 * 1024;
 
@@ -116,8 +117,10 @@ impl<R: BufRead> Batches<R> {
                 ));
             }
             let line: Line<Option<Value>, &RawValue> =
-                serde_json::from_slice(bytes.trim_ascii_end())
-                    .map_err(|e| json_error(self.line, &e))?;
+                serde_json::from_slice(bytes.trim_ascii_end()).map_err(|e| {
+                    let hint = if self.line == 1 { OTHER_FORMAT_HINT } else { "" };
+                    json_error(self.line, &e) + hint
+                })?;
             let json = line.document.get().as_bytes().to_vec();
             let size =
                 json.len() + line.id.len() + line.collection.as_ref().map_or(0, String::len) + 32;
@@ -232,6 +235,7 @@ mod tests {
         let good = "{\"id\":\"a\",\"document\":{}}\n";
         check(&format!("{good}nonsense\n{good}"), "line 2, column 2: ");
         check("{\"id\":\"a\",\"document\":{},\"extra\":1}\n", "unknown field `extra`");
+        check("name,city\n", "rookery db import");
         check("{\"id\":\"a\"}\n", "missing field `document`");
         check("{\"@export\":\"jsonl\",\"version\":1}\n", "rookery db import");
         check("{\"id\":\"a\",\"document\":{},\"@expires\":1900000000}\n", "expected a duration");

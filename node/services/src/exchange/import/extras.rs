@@ -96,7 +96,7 @@ fn required_for(items: &[ImportItem]) -> DatabaseOperation {
         .unwrap_or(DatabaseOperation::BatchWrite)
 }
 
-fn add_to_totals(totals: &mut ImportDatabaseResponse, kind: &Kind, is_skipped: bool) {
+pub(super) fn add_to_totals(totals: &mut ImportDatabaseResponse, kind: &Kind, is_skipped: bool) {
     let imported = totals.imported.get_or_insert_default();
     let (count, reason) = match kind {
         Kind::Expiration(_)

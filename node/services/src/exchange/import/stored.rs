@@ -10,7 +10,9 @@ use rookery_exchange::Options;
 use rookery_outbound::s3::Download;
 use rookery_proto::{
     Reason,
-    exchange::v1::{ImportDatabaseResponse, StartImportRequest, start_import_request::Source},
+    exchange::v1::{
+        ImportDatabaseResponse, ImportMapping, StartImportRequest, start_import_request::Source,
+    },
     log::v1::{DatabaseCommand, Refusal, StartOperation, database_command::Command},
     operation::v1::ItemFailure,
     refusal::{refusal, refusal_at},
@@ -74,6 +76,12 @@ pub(in crate::exchange) async fn start(
             on_existing,
             operation,
             responses: None,
+            mapping: ImportMapping {
+                file_name: file.clone(),
+                can_resend: false,
+                ..request.mapping.unwrap_or_default()
+            },
+            is_dry_run: false,
         };
         let options = Options { partial, skip_invalid, keep_metadata, keep_counters: false };
         tokio::spawn(cpu::inherit(import.run_stored(options, permit, place, file)));
