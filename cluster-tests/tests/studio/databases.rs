@@ -148,6 +148,14 @@ impl Session {
         self.user.choose_file("#file", &file).await?;
         self.steps(&[("Import", "#import-result", "Skipped: existing (1)")]).await?;
 
+        self.user.choose_file("#file", &self.file("codes.csv", b"code,n\n0E8,1.10\n")?).await?;
+        self.user.fill("#id_field", "code").await?;
+        self.steps(&[("Preview", "#import-result", "code=text, n=number")]).await?;
+        self.album.shoot(&self.user, "import-preview").await?;
+        // The page keeps the file and the options. The import would fail if the preview had stored the document.
+        self.steps(&[("Import", "#import-result", "Imported 1 document.")]).await?;
+        assert_eq!(self.admin.document("copy", "0E8").await?.collection, "codes");
+
         self.open(ATTACHMENTS).await?;
         self.steps(&[
             ("Delete", "h1", "Delete the attachment"),

@@ -523,7 +523,11 @@ pub(crate) const PAGES: &[Page] = &[
         "database-import",
         "/studio/database/import?db=sales",
         Database("sales", "view-database"),
-        &[("Import", Server("import-database")), ("Export", Server("export-database"))],
+        &[
+            ("Preview", Server("import-database")),
+            ("Import", Server("import-database")),
+            ("Export", Server("export-database")),
+        ],
     ),
     page(
         "database-import-stored",

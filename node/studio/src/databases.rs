@@ -15,6 +15,7 @@
 //! | [`subscriptions`] | subscriptions and their workers |
 //! | [`connection_strings`] | addresses and logins of S3 buckets, SQL servers and other clusters |
 //! | [`exchange`] | import and export |
+//! | [`import_mapping`] | the options for JSON and CSV, which both forms for files have |
 //! | [`stored_import`] | import from a folder or a bucket |
 //! | [`sql_import`] | import from a SQL database |
 //! | [`storage`] | storage statistics, compaction, sample data |
@@ -33,6 +34,7 @@ pub(crate) mod create;
 mod deleted;
 mod exchange;
 mod group;
+mod import_mapping;
 pub(crate) mod list;
 mod migrate;
 pub(crate) mod operations;

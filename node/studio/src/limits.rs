@@ -77,6 +77,8 @@ pub const STUDIO_EXPORTS_PER_CERTIFICATE_MAX: usize = 2;
 pub const STUDIO_EXPORT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of rows in a query export.
 pub const STUDIO_EXPORT_ROWS_MAX: usize = 100_000;
+/// Maximum number of column types that are read from an import form. An import refuses so many.
+pub const STUDIO_IMPORT_TYPES_MAX: usize = 10_000;
 /// Maximum number of columns in a CSV export.
 pub const STUDIO_EXPORT_COLUMNS_MAX: usize = 500;
 /// Maximum number of collections that the query and index pages offer.
@@ -95,7 +97,7 @@ pub const STUDIO_UPLOADS_MAX: usize = 16;
 /// Maximum number of concurrent uploads for one certificate on a node.
 pub const STUDIO_UPLOADS_PER_CERTIFICATE_MAX: usize = 4;
 /// Maximum number of fields in an upload form, including the file.
-pub const STUDIO_UPLOAD_FIELDS_MAX: usize = 8;
+pub const STUDIO_UPLOAD_FIELDS_MAX: usize = 12;
 /// Maximum number of bytes that are read from an upload before its file begins, or between two parts of the file.
 pub const STUDIO_UPLOAD_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Size of the messages in which an uploaded file is passed on, in bytes.

@@ -122,7 +122,8 @@ const refreshStatus = document.querySelector("#refresh-status");
 if (refreshStatus) refreshRegularly(refreshStatus);
 
 // Submits a form with a progress bar, and then shows the page that the server responds with.
-function uploadWithProgress(form) {
+function uploadWithProgress(form, button) {
+  const previewUrl = button?.getAttribute("formaction");
   const [bar, status, stop] = form.querySelector(".upload").children;
   const input = form.elements.file;
   if (input.files[0].size > Number(input.dataset.bytesMax)) {
@@ -132,7 +133,7 @@ function uploadWithProgress(form) {
   const show = (text, isBusy) => {
     status.textContent = text;
     bar.hidden = stop.hidden = !isBusy;
-    form.querySelector(".main-action").disabled = isBusy;
+    for (const it of form.querySelectorAll(".main-action, [formaction]")) it.disabled = isBusy;
     window.onbeforeunload = isBusy ? (event) => event.preventDefault() : null;
   };
   const request = new XMLHttpRequest();
@@ -146,10 +147,13 @@ function uploadWithProgress(form) {
     if (!page) return;
     document.title = page.title;
     document.body.replaceWith(page.body);
+    // After a preview, the same file stays selected.
+    const nextInput = document.querySelector("[data-upload] [type=file]");
+    if (previewUrl && nextInput) nextInput.files = input.files;
     scrollTo(0, 0);
   };
   stop.onclick = () => request.abort();
-  request.open("POST", form.action);
+  request.open("POST", previewUrl ?? form.action);
   request.responseType = "document";
   request.send(new FormData(form));
   show("Uploading…", true);
@@ -157,5 +161,5 @@ function uploadWithProgress(form) {
 document.addEventListener("submit", (event) => {
   if (!event.target.matches("[data-upload]")) return;
   event.preventDefault();
-  uploadWithProgress(event.target);
+  uploadWithProgress(event.target, event.submitter);
 });

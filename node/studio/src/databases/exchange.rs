@@ -5,16 +5,20 @@ use axum::extract::{Query, Request};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use rookery_proto::exchange::v1::{
     ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat, ImportDatabaseRequest,
-    ImportDatabaseResponse, ImportMode,
+    ImportDatabaseResponse, ImportMapping, ImportMode,
 };
 use serde::Deserialize;
 use tonic::Status;
 
-use super::show::{DatabaseQuery, found};
+use super::{
+    import_mapping,
+    show::{DatabaseQuery, found},
+};
 use crate::{
     answer::{self, Answer, ErrorPage},
     contract::Calls,
     download,
+    fields::Fields,
     form_body::FormBody,
     outcome::FormError,
     upload::{self, Upload},
@@ -29,6 +33,8 @@ struct Page {
     db: String,
     /// The values of the import form.
     options: ImportDatabaseRequest,
+    /// The text of the fields for JSON and CSV.
+    form: Fields,
     /// The last response to the submitted import, if it has started.
     progress: Option<ImportDatabaseResponse>,
     error: Option<FormError>,
@@ -38,11 +44,15 @@ impl Page {
     fn new(frame: Frame, db: String) -> Self {
         let request_id = frame.request_id();
         let options = ImportDatabaseRequest { request_id, ..Default::default() };
-        Self { frame, db, options, progress: None, error: None }
+        Self { frame, db, options, form: Fields::default(), progress: None, error: None }
     }
 
     /// Imports the file, and records the options and the progress for display.
-    async fn import(&mut self, calls: &Calls, upload: Upload) -> Result<(), Status> {
+    async fn import(&mut self, calls: &Calls, upload: Upload, dry_run: bool) -> Result<(), Status> {
+        for name in import_mapping::FIELDS {
+            self.form.set(name, upload.field(name));
+        }
+        let mapping = import_mapping::parse(|name| upload.field(name));
         let mode = match upload.field("existing").as_str() {
             "skip" => ImportMode::Skip,
             "overwrite" => ImportMode::Overwrite,
@@ -55,6 +65,8 @@ impl Page {
             partial: !upload.field("partial").is_empty(),
             skip_invalid: !upload.field("skip_invalid").is_empty(),
             keep_metadata: !upload.field("keep_metadata").is_empty(),
+            mapping: Some(ImportMapping { file_name: upload.file_name.clone(), ..mapping }),
+            dry_run,
             ..Default::default()
         };
         let chunks = upload.chunks.map(|chunk| ImportDatabaseRequest {
@@ -104,23 +116,37 @@ pub(super) async fn page(visit: Visit, Query(document): Query<DatabaseQuery>) ->
     Ok(answer::page(&Page::new(visit.frame, database.name)))
 }
 
-/// `POST /studio/database/import?db=`.
+#[derive(Deserialize)]
+pub(super) struct ImportQuery {
+    #[serde(default)]
+    db: String,
+    /// In the URL, because the value of a button would arrive after the file.
+    #[serde(default)]
+    preview: bool,
+}
+
+/// `POST /studio/database/import?db=&preview=`.
 pub(super) async fn import(
     visit: Visit,
-    Query(document): Query<DatabaseQuery>,
+    Query(ImportQuery { db, preview }): Query<ImportQuery>,
     request: Request,
 ) -> Answer {
     let Visit { calls, frame } = visit;
     upload::admit(frame.why_not("import-database")).map_err(ErrorPage::on(&frame))?;
-    let mut page = Page::new(frame.clone(), document.db);
+    let mut page = Page::new(frame.clone(), db);
     let owner = &frame.who().thumbprint;
-    let result = upload::receive(owner, request, |upload| page.import(&calls, upload)).await;
+    let result =
+        upload::receive(owner, request, |upload| page.import(&calls, upload, preview)).await;
     let (Ok(Err(status)) | Err(status)) = result else {
+        if preview {
+            return Ok(answer::page(&page));
+        }
         return Ok(answer::page(&Page { progress: page.progress, ..Page::new(frame, page.db) }));
     };
     let error = FormError::of(&frame, &status, &page.options.request_id).without_field();
     page.options.request_id = error.request_id(&frame, &page.options.request_id);
-    page.error = Some(error);
+    page.error = Some(import_mapping::error(error));
+    page.progress.take_if(|_| preview);
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 

@@ -5,7 +5,7 @@ use axum::extract::Query;
 use rookery_proto::exchange::v1::{ImportMode, StartImportRequest, start_import_request::Source};
 
 use super::{
-    operations,
+    import_mapping, operations,
     show::{DatabaseQuery, found},
 };
 use crate::{
@@ -57,6 +57,7 @@ pub(super) async fn submit(visit: Visit, FormBody(mut form): FormBody<Fields>) -
         skip_invalid: form.is_checked("skip_invalid"),
         keep_metadata: form.is_checked("keep_metadata"),
         request_id: request_id.clone(),
+        mapping: Some(import_mapping::parse(|name| form.text(name))),
     };
     let status = match calls.exchange().start_import(request).await {
         Ok(started) => {
@@ -64,7 +65,7 @@ pub(super) async fn submit(visit: Visit, FormBody(mut form): FormBody<Fields>) -
         }
         Err(status) => status,
     };
-    let error = FormError::of(&frame, &status, &request_id);
+    let error = import_mapping::error(FormError::of(&frame, &status, &request_id));
     form.set("request_id", error.request_id(&frame, &request_id));
     let page = Page { frame, db, form, error: Some(error) };
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
