@@ -22,6 +22,7 @@ mod documents;
 mod feeds;
 mod guide;
 mod queries;
+mod ravendb;
 mod recovery;
 mod snmp;
 mod sql;

@@ -140,6 +140,7 @@ fn rows() -> Vec<Row> {
         add(exchange::SERVICE, method, "missing", Operator);
     }
     add(exchange::SERVICE, "MigrateDatabases", "", Operator);
+    add(exchange::SERVICE, "PreviewCertificates", "", Operator);
     add(DATABASES, "ListDatabases", "", Registered);
     add(DATABASES, "GetDatabase", "sales", Sales(Access::Read));
     add(DATABASES, "GetDatabase", "other", NotGranted);

@@ -438,6 +438,24 @@ pub(crate) const FORMS: &[Form] = &[
     form("import", "/studio/database/import?db=sales", Server("import-database"), OtherFile(&[])),
     form("migrate", "/studio/databases/migrate", Server("migrate-databases"), OtherFile(&[])),
     form(
+        "migrate from RavenDB",
+        "/studio/databases/ravendb",
+        Server("migrate-databases"),
+        OtherFile(&[]),
+    ),
+    form(
+        "preview certificates",
+        "/studio/certificates/ravendb",
+        Server("migrate-databases"),
+        OtherFile(&[]),
+    ),
+    form(
+        "register previewed certificates",
+        "/studio/certificates/ravendb/register",
+        Server("upload-certificate"),
+        Plain(&[("entry-0000", "{}")]),
+    ),
+    form(
         "import from a folder",
         "/studio/database/import/stored",
         Server("import-from-elsewhere"),

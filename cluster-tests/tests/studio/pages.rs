@@ -225,6 +225,18 @@ pub(crate) const PAGES: &[Page] = &[
         &[("Start migration", Server("migrate-databases")), CANCEL],
     ),
     page(
+        "databases-ravendb",
+        "/studio/databases/ravendb",
+        Nothing,
+        &[("Start migration", Server("migrate-databases")), CANCEL],
+    ),
+    page(
+        "certificates-ravendb",
+        "/studio/certificates/ravendb",
+        Nothing,
+        &[("Preview", Server("migrate-databases")), CANCEL],
+    ),
+    page(
         "database",
         "/studio/database?db=sales",
         Database("sales", "view-database"),

@@ -22,6 +22,7 @@ use super::{
     trust,
 };
 
+pub(super) use generate::password;
 pub(super) use list::all;
 
 /// Clearance and database access. They are stored in the cluster, not in the certificate.
@@ -61,6 +62,8 @@ pub(super) enum Verb {
     Inspect(inspect::Inspect),
     /// Register existing certificates; those in the same file share one name and the same permissions
     Upload(upload::Upload),
+    /// Register the client certificates of a RavenDB server with their permissions, after a preview
+    Migrate(crate::ravendb::MigrateCertificates),
     /// Generate a new certificate, copying clearance, database access, note and owner from an existing one
     Clone(generate::Clone),
     /// Change a certificate's name, clearance, database access, note or owner
@@ -140,6 +143,7 @@ impl Verb {
             Self::Generate(generate) => generate.run(session).await,
             Self::Inspect(inspect) => inspect.run(session).await,
             Self::Upload(upload) => upload.run(session).await,
+            Self::Migrate(migrate) => migrate.run(session).await,
             Self::Clone(clone) => clone.run(session).await,
             Self::Edit(edit) => edit.run(session).await,
             Self::Disable { certificate, etag } => disable(session, &certificate, etag).await,

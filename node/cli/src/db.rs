@@ -81,8 +81,8 @@ pub(super) enum Verb {
     Import(Box<super::exchange::Import>),
     /// Import the tables of a PostgreSQL, MariaDB or MySQL database as documents
     ImportSql(Box<import_sql::ImportSql>),
-    /// Create databases with the content that they have in another cluster (requires Operator clearance)
-    Migrate(migrate::Migrate),
+    /// Create databases with the content that they have in another cluster or in RavenDB (requires Operator clearance)
+    Migrate(Box<migrate::Migrate>),
     /// Show the full database record (requires Operator clearance)
     Record {
         /// Database name

@@ -44,6 +44,7 @@ const EXAMPLES: &[&str] = &[
     "rookery cert generate alice --clearance user --db sales:rw --out alice.zip",
     "rookery cert inspect bob.crt",
     "rookery cert upload bob.crt --name bob --clearance user --db sales:r",
+    "rookery cert migrate --ravendb a.raven.example:443 --source-cert mover.crt --source-key mover.key --dry-run",
     "rookery cert clone alice --name carol --out carol.zip",
     "rookery cert edit alice --db sales:r,hr:rw",
     "rookery cert disable alice",

@@ -19,6 +19,7 @@
 //! | `value`, `counter`, `revisions`, `expiration` | compare-exchange values, counters, and database settings |
 //! | `conflict`, `client_config` | conflicts between databases; the configuration of client libraries |
 //! | `connstr` | connection strings |
+//! | `ravendb` | the login to a RavenDB server, and the migration of its certificates |
 //! | `console` | scripts of administrative steps |
 //! | `operation` | long-running operations and their progress display |
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
@@ -71,6 +72,7 @@ mod node;
 mod operation;
 mod output;
 mod partial_file;
+mod ravendb;
 mod recover;
 mod revisions;
 mod second_factor;
@@ -428,6 +430,7 @@ enum Action {
     Delete,
     Disable,
     Recover,
+    Register,
     Remove,
     Revert,
 }
@@ -439,6 +442,7 @@ impl Action {
             Self::Delete => ("Delete", "deleting"),
             Self::Disable => ("Disable", "disabling"),
             Self::Recover => ("Recover", "recovering"),
+            Self::Register => ("Register", "registering"),
             Self::Remove => ("Remove", "removing"),
             Self::Revert => ("Revert", "reverting"),
         }

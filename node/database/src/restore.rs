@@ -71,18 +71,19 @@ impl Command for RestoreBatch {
         }
         // The documents of a full backup are sorted by ID, so cursors replace two point lookups for each.
         let (mut stored, mut deleted) = (context.state.ascending(), context.state.ascending());
+        let mut skipped = 0;
         for item in &self.items {
             let (item, mut is_new) = (present(&item.item)?, false);
             if let Item::Document(BackupDocument { id, .. }) = item {
                 is_new = stored(context.state, &records::document_key(id))?.is_none()
                     && deleted(context.state, &Prefix::Tombstone.key(id))?.is_none();
             }
-            apply_item(context, item, &self.local_source, is_new)?;
+            skipped += u32::from(!apply_item(context, item, &self.local_source, is_new)?);
             context.check_cost()?;
         }
         indexes::check_unique(context)?;
         let has_index_work = context.settings.0.has_index_work;
-        Ok(DatabaseOutcome { has_index_work, ..DatabaseOutcome::default() })
+        Ok(DatabaseOutcome { has_index_work, skipped, ..DatabaseOutcome::default() })
     }
 }
 
@@ -216,12 +217,13 @@ fn present<T>(field: &Option<T>) -> Result<&T, Refusal> {
     field.as_ref().ok_or_else(|| invalid("item", "the item is incomplete, or from a newer release"))
 }
 
+/// Stores an item. Returns false if it is left out.
 fn apply_item(
     context: &mut Context<'_, '_>,
     item: &Item,
     local_source: &str,
     is_new: bool,
-) -> Result<(), Stop> {
+) -> Result<bool, Stop> {
     match item {
         Item::Settings(settings) => {
             changes::restore_pruned_time(context, settings.pruned_unix_ms)?;
@@ -251,7 +253,9 @@ fn apply_item(
             documents::restore_deletion(context, id, &record.collection, stamp)?;
         }
         Item::Loser(loser) => losers::restore(context, loser)?,
-        Item::Write(write) => drop(writes::known(context.index, write)?.apply(write, context)?),
+        Item::Write(write) => {
+            return Ok(!writes::known(context.index, write)?.apply(write, context)?.unchanged);
+        }
         Item::Sequence(it) => identifiers::restore(context, &it.prefix, it.last)?,
         Item::Source(source) => drop(source.apply(context)?),
         Item::Subscription(subscription) => {
@@ -260,9 +264,9 @@ fn apply_item(
             }
         }
         Item::Index(index) => restore_index(context, index)?,
-        Item::Imported(item) => drop(import::apply_item(context, item, local_source)?),
+        Item::Imported(item) => return import::apply_item(context, item, local_source),
     }
-    Ok(())
+    Ok(true)
 }
 
 fn copy_settings(from: &SettingsRecord, to: &mut SettingsRecord, local_source: &str) {

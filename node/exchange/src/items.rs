@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, mem};
 
 use rookery_base::names::Thumbprint;
 use rookery_proto::log::v1::{
-    AttachmentRecord, BackupDocument, BackupItem, DocumentRecord, DocumentWrite, LinkAttachment,
-    PutWithAttachments, StoreChunk, backup_item::Item, document_write::Operation,
+    AttachmentRecord, BackupDocument, BackupItem, DocumentRecord, DocumentWrite, ImportItem,
+    LinkAttachment, PutWithAttachments, StoreChunk, backup_item::Item, document_write::Operation,
     import_item::Kind,
 };
 use sha2::{Digest as _, Sha256};
@@ -15,6 +15,9 @@ use crate::limits;
 
 /// The sizes of attachments, by content ID.
 type Sizes = BTreeMap<Vec<u8>, u64>;
+
+/// The sizes and SHA-256 hashes of attachments, by content ID.
+type SharedContents = BTreeMap<[u8; 16], (u64, [u8; 32])>;
 
 /// Converts the steps of one file.
 pub struct ItemBuilder {
@@ -28,6 +31,8 @@ pub struct ItemBuilder {
     /// it directly before each document.
     sizes: Sizes,
     earlier_sizes: Sizes,
+    /// All content so far, if the file has each only once.
+    shared: Option<SharedContents>,
 }
 
 impl ItemBuilder {
@@ -42,7 +47,14 @@ impl ItemBuilder {
             content_bytes: 0,
             sizes: Sizes::new(),
             earlier_sizes: Sizes::new(),
+            shared: None,
         }
+    }
+
+    /// Accepts a RavenDB dump, whose documents may refer to any earlier content, and not by its SHA-256.
+    #[must_use]
+    pub fn with_shared_content(self) -> Self {
+        Self { shared: Some(SharedContents::new()), ..self }
     }
 
     /// Returns the content ID for an attachment that the file identifies by `hash`.
@@ -69,19 +81,51 @@ impl ItemBuilder {
             Step::EndContent => {
                 let sha256 = mem::take(&mut self.hasher).finalize().to_vec();
                 let last = StoreChunk { sha256, ..mem::take(&mut self.chunk) };
-                self.sizes.insert(last.content_id.clone(), self.content_bytes);
+                self.remember(&last)?;
                 Ok(vec![vec![item(Item::Chunk(last))]])
             }
             Step::Batch(writes) => self.convert(writes),
             Step::BeginSettings => Ok(Vec::new()),
             Step::Items(items) => {
-                // The database looks up the sizes of their attachments itself.
-                if items.iter().any(|it| matches!(it.kind, Some(Kind::Version(_)))) {
-                    self.sizes.clear();
-                }
-                Ok(vec![items.into_iter().map(|it| item(Item::Imported(it))).collect()])
+                let items = items.into_iter().map(|it| self.imported(it));
+                Ok(vec![items.collect::<Result<_, _>>()?])
             }
         }
+    }
+
+    /// Keeps what documents need to refer to the content that ends with this chunk.
+    fn remember(&mut self, last: &StoreChunk) -> Result<(), &'static str> {
+        let Some(shared) = &mut self.shared else {
+            self.sizes.insert(last.content_id.clone(), self.content_bytes);
+            return Ok(());
+        };
+        if shared.len() >= limits::MIGRATION_SHARED_CONTENTS_MAX {
+            return Err("it has too many attachments; export it to a file, and import that");
+        }
+        if let Some((id, sha256)) =
+            last.content_id.first_chunk::<16>().zip(last.sha256.first_chunk::<32>())
+        {
+            shared.insert(*id, (self.content_bytes, *sha256));
+        }
+        Ok(())
+    }
+
+    /// Returns the reference to content that was stored before.
+    fn resolve(&self, link: LinkAttachment) -> Result<AttachmentRecord, &'static str> {
+        let LinkAttachment { name, content_type, content_id, sha256 } = link;
+        let found = match &self.shared {
+            Some(shared) => {
+                let found = content_id.first_chunk::<16>().and_then(|id| shared.get(id));
+                found.map(|(bytes, sha256)| (*bytes, sha256.to_vec()))
+            }
+            None => {
+                let size =
+                    self.sizes.get(&content_id).or_else(|| self.earlier_sizes.get(&content_id));
+                size.map(|bytes| (*bytes, sha256))
+            }
+        };
+        let (bytes, sha256) = found.ok_or("the content of an attachment is missing")?;
+        Ok(AttachmentRecord { name, content_type, content_id, sha256, bytes })
     }
 
     fn append(&mut self, mut bytes: &[u8]) -> Vec<Vec<BackupItem>> {
@@ -123,13 +167,20 @@ impl ItemBuilder {
         Ok([documents, others].into_iter().filter(|items| !items.is_empty()).collect())
     }
 
-    fn record(&self, write: PutWithAttachments) -> Result<DocumentRecord, &'static str> {
-        let mut attachments = Vec::new();
-        for LinkAttachment { name, content_type, content_id, sha256 } in write.attachments {
-            let size = self.sizes.get(&content_id).or_else(|| self.earlier_sizes.get(&content_id));
-            let bytes = *size.ok_or("the content of an attachment is missing")?;
-            attachments.push(AttachmentRecord { name, content_type, content_id, sha256, bytes });
+    /// Ties the attachments of an old version to content of this file.
+    fn imported(&self, mut imported: ImportItem) -> Result<BackupItem, &'static str> {
+        if let Some(Kind::Version(version)) = &mut imported.kind {
+            for link in &mut version.attachments {
+                link.sha256 = self.resolve(link.clone())?.sha256;
+            }
         }
+        Ok(item(Item::Imported(imported)))
+    }
+
+    fn record(&self, write: PutWithAttachments) -> Result<DocumentRecord, &'static str> {
+        let attachments = write.attachments.into_iter().map(|link| self.resolve(link));
+        let mut attachments = attachments.collect::<Result<Vec<_>, _>>()?;
+        attachments.sort_by(|a, b| a.name.cmp(&b.name));
         let put = write.put.unwrap_or_default();
         Ok(DocumentRecord {
             collection: put.collection.unwrap_or_default(),
@@ -152,7 +203,7 @@ fn item(item: Item) -> BackupItem {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use rookery_proto::log::v1::PutDocument;
+    use rookery_proto::log::v1::{ImportedVersion, PutDocument};
 
     use super::*;
 
@@ -213,6 +264,36 @@ mod tests {
         upload(&mut builder, "a", 3);
         let results = [(); 3].map(|()| builder.push(document_with("a")).is_ok());
         assert_eq!(results, [true, true, false]);
+    }
+
+    #[test]
+    fn shared_content_is_remembered_with_its_hash() {
+        let mut builder = builder().with_shared_content();
+        upload(&mut builder, "a", 3);
+        for _ in 0..4 {
+            let items = builder.push(document_with("a")).unwrap();
+            let Some(Item::Document(document)) = &items[0][0].item else { panic!("no document") };
+            let attachment = &document.record.as_ref().unwrap().attachments[0];
+            assert_eq!(attachment.bytes, 3);
+            assert_eq!(attachment.sha256, Sha256::digest([7_u8; 3]).to_vec());
+        }
+        assert!(builder.push(document_with("b")).is_err());
+    }
+
+    #[test]
+    fn old_versions_refer_to_shared_content() {
+        let mut builder = builder().with_shared_content();
+        upload(&mut builder, "a", 3);
+        let version = |name: &str, sha256: Vec<u8>| {
+            let content_id = ItemBuilder::content_id(name);
+            let attachments = vec![LinkAttachment { content_id, sha256, ..Default::default() }];
+            let version = ImportedVersion { attachments, ..Default::default() };
+            ImportItem { kind: Some(Kind::Version(version)) }
+        };
+        let expected = version("a", Sha256::digest([7_u8; 3]).to_vec());
+        let batches = builder.push(Step::Items(vec![version("a", Vec::new())])).unwrap();
+        assert!(batches == [[item(Item::Imported(expected))]]);
+        assert!(builder.push(Step::Items(vec![version("b", Vec::new())])).is_err());
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub const IMPORT_SKIPPED_KIND_BYTES_MAX: usize = 48;
 pub const IMPORT_PROBLEMS_MAX: usize = 20;
 /// Maximum length of an ID or a reason in such a description, in characters.
 pub const IMPORT_PROBLEM_CHARS_MAX: usize = 300;
+/// Maximum number of distinct attachments in a migration from RavenDB. Each takes about 100 bytes of memory.
+pub const MIGRATION_SHARED_CONTENTS_MAX: usize = 2_000_000;
 /// Maximum number of attachments that a migration accepts between two batches: those of one batch and two documents.
 pub const MIGRATION_CONTENTS_MAX: usize =
     IMPORT_BATCH_ATTACHMENTS_MAX + 2 * rookery_database::limits::ATTACHMENTS_MAX;

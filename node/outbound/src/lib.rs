@@ -24,6 +24,7 @@ mod connector;
 pub mod limits;
 pub mod otlp;
 mod policy;
+pub mod ravendb;
 mod remote_build;
 pub mod s3;
 pub mod sql;

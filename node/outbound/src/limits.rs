@@ -24,6 +24,13 @@ pub const STREAM_TIMEOUT: Duration = Duration::from_secs(65 * 60);
 /// Delay before a call is repeated.
 pub const CALL_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+// Limits on RavenDB servers.
+
+/// Timeout for the start of an export, and for its next bytes.
+pub const RAVENDB_SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
+/// Timeout for the export of one database.
+pub const RAVENDB_EXPORT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
 // Limits on AgentX.
 
 /// Maximum size of a message from `snmpd`, without its header, in bytes.

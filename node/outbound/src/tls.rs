@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use rookery_base::names::Thumbprint;
-use rookery_pki::{certificates, tls::provider};
+use rookery_pki::{
+    certificates::{self, ServerIdentity},
+    tls::provider,
+};
 use rookery_proto::task::v1::{TlsSettings, tls_settings::Trust};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
@@ -55,6 +58,21 @@ pub(crate) fn grpc_config(
     let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|_| MALFORMED)?;
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
     config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// Adds a client certificate to a configuration.
+pub(crate) fn with_login(
+    config: Arc<ClientConfig>,
+    login: &ServerIdentity,
+) -> Result<Arc<ClientConfig>, Error> {
+    const MISMATCH: Error =
+        Error::Invalid("the private key is not supported, or does not belong to the certificate");
+    let key = PrivateKeyDer::try_from(login.key.as_slice()).map_err(|_| MISMATCH)?.clone_key();
+    let chain = login.chain.iter().cloned().map(CertificateDer::from).collect();
+    let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|_| MISMATCH)?;
+    let mut config = Arc::unwrap_or_clone(config);
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
     Ok(Arc::new(config))
 }
 

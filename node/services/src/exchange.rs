@@ -16,7 +16,8 @@ use rookery_edge::{
 };
 use rookery_proto::exchange::v1::{
     ExportDatabaseRequest, ExportDatabaseResponse, ExportFormat, ImportDatabaseRequest,
-    ImportDatabaseResponse, MigrateDatabasesRequest, MigrateDatabasesResponse, StartImportRequest,
+    ImportDatabaseResponse, MigrateDatabasesRequest, MigrateDatabasesResponse,
+    PreviewCertificatesRequest, PreviewCertificatesResponse, StartImportRequest,
     StartImportResponse,
 };
 use tokio::time::Instant;
@@ -84,5 +85,13 @@ impl Service {
         call: Call<MigrateDatabasesRequest>,
     ) -> Result<MigrateDatabasesResponse, Status> {
         Ok(MigrateDatabasesResponse { migrations: migration::start(&self.0, call).await? })
+    }
+
+    pub(super) async fn preview_certificates(
+        &self,
+        call: Call<PreviewCertificatesRequest>,
+    ) -> Result<PreviewCertificatesResponse, Status> {
+        let certificates = migration::certificates::preview(&self.0, call).await?;
+        Ok(PreviewCertificatesResponse { certificates })
     }
 }

@@ -137,6 +137,14 @@ pub const IMPORT_PREVIEW_DOCUMENTS_MAX: usize = 5;
 pub const IMPORT_PREVIEW_BYTES_MAX: usize = 1024;
 /// How long a migration repeats a call to its source.
 pub const MIGRATION_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum size of the descriptions of losses that a migration keeps, in bytes.
+pub const MIGRATION_PROBLEMS_BYTES_MAX: usize = 3 * 1024;
+/// Maximum number of certificates of another server in a preview.
+pub const MIGRATION_CERTIFICATES_MAX: usize = 1_000;
+/// Maximum number of requests for their details that run at once.
+pub const MIGRATION_REQUESTS_IN_FLIGHT_MAX: usize = 16;
+/// Maximum number of warnings about one of them.
+pub const MIGRATION_WARNINGS_MAX: usize = 10;
 
 // Limits on client requests and responses.
 

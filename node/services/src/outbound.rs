@@ -16,14 +16,15 @@ use rookery_base::{
 use rookery_cluster::Registry;
 use rookery_consensus::Consensus;
 use rookery_edge::{Edge, convert, decision::Call};
-use rookery_outbound::{Cluster, Connector, Denial, Error, Policy, s3::Bucket};
+use rookery_outbound::{Cluster, Connector, Denial, Error, Policy, ravendb, s3::Bucket};
+use rookery_pki::certificates::ServerIdentity;
 use rookery_proto::{
     Reason,
     cluster::v1::{GetRemoteBuildRequest, GetRemoteBuildResponse},
     log::v1::{ConnectionStringRecord, Refusal},
     refusal::{refusal, refusal_at, with},
     security::v1::OutboundRule,
-    task::v1::{ClusterTarget, Purpose, S3Target, connection_target::Kind},
+    task::v1::{ClusterTarget, Purpose, S3Target, TlsSettings, connection_target::Kind},
 };
 use tonic::Status;
 
@@ -92,6 +93,16 @@ pub(crate) fn open_cluster_with_login(
     key: &[u8],
 ) -> Result<Cluster, Error> {
     Cluster::new(connector(&edge.consensus, |_| true), target, key)
+}
+
+/// Returns a client for a RavenDB server, with a login from a request. Each request checks the outbound rules.
+pub(crate) fn open_ravendb_with_login(
+    edge: &Edge,
+    endpoint: Endpoint,
+    tls: &TlsSettings,
+    login: Option<&ServerIdentity>,
+) -> Result<ravendb::Server, Error> {
+    ravendb::Server::new(connector(&edge.consensus, |_| true), endpoint, tls, login)
 }
 
 /// Validates the field `secret` of a request.

@@ -35,7 +35,7 @@ use axum::{
 };
 use rookery_proto::security::v1::{Certificate, Clearance, GetCertificateRequest, Grant};
 
-use super::{answer::ErrorPage, contract::Calls, visit::Frame, words};
+use super::{answer::ErrorPage, contract::Calls, databases::ravendb, visit::Frame, words};
 
 /// Returns the routes for this section.
 pub(crate) fn routes() -> Router<Contract> {
@@ -44,6 +44,11 @@ pub(crate) fn routes() -> Router<Contract> {
         .route("/studio/certificates/generate", get(generate::form).post(generate::submit))
         .route("/studio/certificates/upload", get(upload::form).post(upload::file))
         .route("/studio/certificates/register", post(upload::register))
+        .route(
+            "/studio/certificates/ravendb",
+            get(ravendb::certificates_form).post(ravendb::preview_certificates),
+        )
+        .route("/studio/certificates/ravendb/register", post(ravendb::register_certificates))
         .route("/studio/certificates/export", get(export::form).post(export::file))
         .route("/studio/certificates/purge", get(purge::form).post(purge::purge))
         .route("/studio/certificates/server", get(server::page).post(server::replace))

@@ -6,6 +6,7 @@
 //! | [`search`] | finding a database by a part of its name |
 //! | [`create`] | a new database, on selected nodes or with a replica count |
 //! | [`migrate`] | new databases with the content that they have in another cluster |
+//! | [`ravendb`] | databases and client certificates from a RavenDB server |
 //! | [`show`] | one database: sizes, collections, replicas, Users with access |
 //! | [`access`] | granting and revoking access to one database |
 //! | [`change`] | enable, disable, delete |
@@ -38,6 +39,7 @@ mod import_mapping;
 pub(crate) mod list;
 mod migrate;
 pub(crate) mod operations;
+pub(crate) mod ravendb;
 mod search;
 mod settings;
 pub(crate) mod show;
@@ -71,6 +73,10 @@ pub(crate) fn routes() -> Router<Contract> {
         .route("/studio/databases", get(list::page))
         .route("/studio/databases/create", get(create::form).post(create::submit))
         .route("/studio/databases/migrate", get(migrate::form).post(migrate::submit))
+        .route(
+            "/studio/databases/ravendb",
+            get(ravendb::databases_form).post(ravendb::migrate_databases),
+        )
         .route("/studio/databases/search", get(search::page))
         .route("/studio/database", get(show::page))
         .route("/studio/database/disable", get(change::disable_form))

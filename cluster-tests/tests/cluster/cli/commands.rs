@@ -134,6 +134,7 @@ const ROWS: &str = r#"
 0 rookery cert show dora
 0 rookery cert inspect pki/admin/admin.crt
 0 rookery cert upload pki/admin/admin.crt --name erik --clearance operator
+6 rookery cert migrate --ravendb raven.example:8080 --source-plaintext
 0 rookery cert clone dora --name fred --out fred.zip
 0 rookery cert edit dora --note 'on leave'
 0 rookery cert disable dora --yes

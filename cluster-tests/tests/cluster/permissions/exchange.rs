@@ -18,7 +18,7 @@ pub(super) fn message(method: &str, database: &str) -> Option<Vec<u8>> {
             Some(bytes(&ImportDatabaseRequest { database, data, end: true, ..Default::default() }))
         }
         "StartImport" => Some(bytes(&StartImportRequest { database, ..Default::default() })),
-        "MigrateDatabases" => Some(Vec::new()),
+        "MigrateDatabases" | "PreviewCertificates" => Some(Vec::new()),
         _ => None,
     }
 }

@@ -143,7 +143,7 @@ fn free_path(stem: &str) -> PathBuf {
         .unwrap_or_else(|| PathBuf::from(format!("{stem}-{}.zip", uuid::Uuid::now_v7())))
 }
 
-pub(super) fn password(path: &Path) -> Result<String> {
+pub(crate) fn password(path: &Path) -> Result<String> {
     let bytes = read_bounded(path)?;
     let text = std::str::from_utf8(&bytes)
         .map_err(|_| CommandError::usage("the password is not valid UTF-8"))?;

@@ -278,16 +278,16 @@ impl Run {
             .map(drop)
     }
 
-    /// Stores items, in parts if they exceed a work limit. Returns whether an index is still being built.
+    /// Stores items, in parts if they exceed a work limit.
     pub(crate) async fn store(
         &self,
         database: DatabaseId,
         items: Vec<BackupItem>,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<Stored, Refusal> {
         let consensus = &self.supervision.services.consensus;
         let local_source =
             rookery_database::source_id(&consensus.local.registry().cluster_id, database);
-        let (mut parts, mut has_index_work) = (vec![items.as_slice()], false);
+        let (mut parts, mut stored) = (vec![items.as_slice()], Stored::default());
         while let Some(part) = parts.pop() {
             let id = RequestId::random();
             let propose = || {
@@ -302,7 +302,10 @@ impl Run {
             };
             match patiently(propose).await {
                 Ok(applied) => {
-                    has_index_work = matches!(applied.outcome, Some(applied::Outcome::Database(it)) if it.has_index_work);
+                    if let Some(applied::Outcome::Database(outcome)) = &applied.outcome {
+                        stored.has_index_work = outcome.has_index_work;
+                        stored.skipped += u64::from(outcome.skipped);
+                    }
                 }
                 Err(cause) if cause.reason == Reason::LimitExceeded && part.len() > 1 => {
                     let (first, second) = part.split_at(part.len() / 2);
@@ -311,8 +314,17 @@ impl Run {
                 Err(cause) => return Err(cause),
             }
         }
-        Ok(has_index_work)
+        Ok(stored)
     }
+}
+
+/// The result of [`Run::store`].
+#[derive(Default)]
+pub(crate) struct Stored {
+    /// Whether an index is still being built.
+    pub has_index_work: bool,
+    /// The number of counters or imported items that the database has left out.
+    pub skipped: u64,
 }
 
 /// Passes the batches of the reading thread to the database.
@@ -360,7 +372,7 @@ impl Loader<'_> {
         let account = Account::of(Owner::Certificate(self.run.supervision.author));
         let run = self.run.clone();
         let store = async move {
-            let stored = run.store(database, items).await;
+            let stored = run.store(database, items).await.map(|it| it.has_index_work);
             stored.map_err(|it| if is_about_content(&it) { Batch::refused(&file, &it) } else { it })
         };
         let task = cpu::begin_call(Some(account), store);
@@ -454,6 +466,7 @@ pub(crate) fn shown(record: &RestoreRecord) -> Restore {
         unit: operation.unit,
         runner: operation.runner,
         counts: progress.counts,
+        failures: progress.failures,
         description: format!("{verb} {} from {source}", origin.database_name),
         dry_run: operation.dry_run,
         ..Operation::default()

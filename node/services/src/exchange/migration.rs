@@ -1,5 +1,9 @@
-//! Copies databases from another cluster. The node that received the call reads an export of each database, and stores
-//! it like a restore.
+//! Copies databases from another cluster or from a RavenDB server. The node that received the call reads an export of
+//! each database, and stores it like a restore.
+
+pub(super) mod certificates;
+mod losses;
+mod ravendb;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,6 +34,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use zeroize::Zeroizing;
 
+use self::{losses::Losses, ravendb::RavenDb};
 use super::import::spawn_parser;
 use crate::{
     Services,
@@ -41,22 +46,49 @@ use crate::{
 
 const KIND: ServerOperation = ServerOperation::MigrateDatabases;
 
+/// A client for the server that has the databases.
+enum Remote {
+    Cluster(Box<Cluster>),
+    RavenDb(Box<RavenDb>),
+}
+
+impl Remote {
+    /// Returns another client with the same login.
+    fn fork(&self) -> Self {
+        match self {
+            Self::Cluster(cluster) => Self::Cluster(Box::new(cluster.fork())),
+            Self::RavenDb(server) => Self::RavenDb(server.clone()),
+        }
+    }
+}
+
 /// Starts the migrations that no earlier attempt of the call has started.
 pub(super) async fn start(
     services: &Arc<Services>,
     mut call: Call<MigrateDatabasesRequest>,
 ) -> Result<Vec<Restore>, Status> {
-    let Some(Source::Cluster(source)) = call.message.source.take() else {
-        return Err(convert::invalid("source", "is missing"));
-    };
+    let source = call.message.source.take();
+    let source = source.ok_or_else(|| convert::invalid("source", "is missing"))?;
     cpu::heavy_step().await;
-    let (server, login, mut cluster) = open(services, source)?;
+    let (server, login, mut remote) = match source {
+        Source::Cluster(source) => {
+            let (address, login, cluster) = open(services, source)?;
+            (address, Some(login), Remote::Cluster(Box::new(cluster)))
+        }
+        Source::Ravendb(source) => {
+            let server = RavenDb::open(services, source).await?;
+            (server.address.clone(), server.login, Remote::RavenDb(Box::new(server)))
+        }
+    };
     let (request, context) = (&call.message, &call.context);
     let id = request_id(&request.request_id)?;
     check_names(request)?;
-    let details = format!("logs in with the certificate {login}");
-    services.audited_as(context, Some(id), KIND, &server, &details).await?;
-    let names = select(&mut cluster, &request.databases).await.map_err(convert::refusal)?;
+    services.audited_as(context, Some(id), KIND, &server, &describe_login(login)).await?;
+    let names = match &mut remote {
+        Remote::Cluster(cluster) => select(cluster, &request.databases).await,
+        Remote::RavenDb(server) => server.select(&request.databases).await,
+    };
+    let names = names.map_err(convert::refusal)?;
 
     // All names are checked before the first database is created.
     let (mut migrations, mut pending) = (Vec::new(), Vec::new());
@@ -85,12 +117,19 @@ pub(super) async fn start(
         let (run, record) =
             RestoreRun::begin(services, permit, context, id, create, origin, 0).await?;
         migrations.push(shown_restore(&record));
-        let source = cluster.fork();
+        let source = remote.fork();
         tokio::spawn(cpu::inherit(async move {
             run.complete(copy(&run, &record, source), None).await;
         }));
     }
     Ok(migrations)
+}
+
+fn describe_login(login: Option<Thumbprint>) -> String {
+    match login {
+        Some(login) => format!("logs in with the certificate {login}"),
+        None => "connects without TLS".to_owned(),
+    }
 }
 
 /// Returns the address of the source, the thumbprint of the login, and a client that has not connected yet.
@@ -185,20 +224,40 @@ async fn select(cluster: &mut Cluster, chosen: &[String]) -> Result<Vec<String>,
 }
 
 /// Fills the new database.
-async fn copy(run: &RestoreRun, record: &RestoreRecord, source: Cluster) -> Result<(), Refusal> {
+async fn copy(run: &RestoreRun, record: &RestoreRecord, source: Remote) -> Result<(), Refusal> {
     let _slot = run.wait_for_slot().await?;
     let name = record.origin.clone().unwrap_or_default().database_name;
     let (sender, chunks) = mpsc::channel(1);
+    let started_unix_ms = record.operation.as_ref().map_or(0, |it| it.started_unix_ms);
+    let builder = ItemBuilder::new(run.supervision.author, started_unix_ms);
+    let (options, builder) = match &source {
+        Remote::Cluster(_) => (Options::default(), builder),
+        Remote::RavenDb(server) => (server.options(), builder.with_shared_content()),
+    };
     let (steps, parser) =
-        spawn_parser(chunks, Options::default(), Default::default(), ItemBuilder::content_id);
+        spawn_parser(chunks, options, Default::default(), ItemBuilder::content_id);
+    let reader = async move {
+        run.supervision.authorize().await?;
+        match source {
+            Remote::Cluster(cluster) => download(run, *cluster, name, sender).await,
+            Remote::RavenDb(server) => server.download(run, name, sender).await,
+        }
+    };
     let writer = async {
-        write(run, record, steps).await?;
+        let mut losses = Losses::new(started_unix_ms);
+        write(run, record, builder, steps, &mut losses).await?;
         let failed =
             |_| refusal(Reason::Internal, "the parser failed unexpectedly; see the node's log");
-        parser.await.map_err(failed)?.map(drop).map_err(unusable)
+        match parser.await.map_err(failed)? {
+            Ok(report) => losses.show(report, &mut run.progress.lock()),
+            // The advice of these errors is for files.
+            Err(error) if error.is_incomplete() => return Err(unusable("it is incomplete")),
+            Err(error) => return Err(unusable(error)),
+        }
+        Ok(())
     };
     // If the download breaks, the parser sees the end of the file. The writer is dropped before it can act on that.
-    let both = async { tokio::try_join!(download(run, source, name, sender), writer).map(drop) };
+    let both = async { tokio::try_join!(reader, writer).map(drop) };
     tokio::select! {
         result = Box::pin(both) => result,
         cause = run.supervision.denied() => Err(cause),
@@ -213,7 +272,6 @@ async fn download(
     chunks: mpsc::Sender<Vec<u8>>,
 ) -> Result<(), Refusal> {
     const EXPORT: &str = "rookery.exchange.v1.ExchangeService/ExportDatabase";
-    run.supervision.authorize().await?;
     let request = ExportDatabaseRequest {
         database,
         format: ExportFormat::Rookery.into(),
@@ -234,21 +292,24 @@ async fn download(
 async fn write(
     run: &RestoreRun,
     record: &RestoreRecord,
+    mut builder: ItemBuilder,
     mut steps: mpsc::Receiver<Step>,
+    losses: &mut Losses,
 ) -> Result<(), Refusal> {
-    let started_unix_ms = record.operation.as_ref().map_or(0, |it| it.started_unix_ms);
-    let mut builder = ItemBuilder::new(run.supervision.author, started_unix_ms);
+    let database = DatabaseId(record.database_id);
     while let Some(step) = steps.recv().await {
         for items in builder.push(step).map_err(unusable)? {
-            let documents = count_documents(&items);
+            let (documents, kind) = (count_documents(&items), losses::kind_of(&items));
             cpu::heavy_step().await;
-            run.store(DatabaseId(record.database_id), items).await?;
+            losses.find_expired(&items);
+            let stored = run.store(database, items).await?;
+            losses.count(kind, stored.skipped);
             *run.progress.lock().counts.entry("documents read".to_owned()).or_default() +=
                 documents;
         }
     }
     // Unique indexes must be ready before the first client writes.
-    while run.store(DatabaseId(record.database_id), Vec::new()).await? {}
+    while run.store(database, Vec::new()).await?.has_index_work {}
     Ok(())
 }
 

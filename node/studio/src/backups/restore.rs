@@ -76,6 +76,8 @@ struct Row {
     state: &'static str,
     class: &'static str,
     progress: String,
+    /// The number of items of each kind that were left out.
+    skipped: String,
     started: String,
     cancel_path: String,
 }
@@ -90,7 +92,10 @@ impl Row {
             "" => format!("{} at {} UTC", origin.database_name, words::moment(origin.unix_ms)),
             server => format!("{} from {server}", origin.database_name),
         };
+        let skipped = operation.counts.iter().filter(|(name, _)| name.starts_with("skipped "));
+        let skipped = Vec::from_iter(skipped.map(|(name, count)| format!("{name}: {count}")));
         Self {
+            skipped: skipped.join(", "),
             origin,
             state,
             class,

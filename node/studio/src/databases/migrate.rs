@@ -44,7 +44,7 @@ pub(super) async fn submit(visit: Visit, sent: WithFiles) -> Answer {
         certificate: file("certificate"),
         key: file("key"),
     };
-    let Err(status) = start(&calls, &form, source).await else {
+    let Err(status) = start(&calls, &form, Source::Cluster(source)).await else {
         return Ok(notice::done("/studio/backups/restore", Notice::MigrationStarted, ""));
     };
     let request_id = form.text("request_id");
@@ -54,7 +54,8 @@ pub(super) async fn submit(visit: Visit, sent: WithFiles) -> Answer {
     Ok(answer::page_with(answer::as_http(status.code()).0, &page))
 }
 
-async fn start(calls: &Calls, form: &Fields, source: ClusterSource) -> Result<(), Status> {
+/// Starts the migration that a form describes.
+pub(super) async fn start(calls: &Calls, form: &Fields, source: Source) -> Result<(), Status> {
     let names = form.get("databases").split([',', ' ']).filter(|name| !name.is_empty());
     let databases: Vec<String> = names.map(str::to_owned).collect();
     let size_bytes_max = match form.get("size_gib_max") {
@@ -62,7 +63,7 @@ async fn start(calls: &Calls, form: &Fields, source: ClusterSource) -> Result<()
         _ => Some(form.number::<u64>("size_gib_max")?.saturating_mul(1 << 30)),
     };
     let request = MigrateDatabasesRequest {
-        source: Some(Source::Cluster(source)),
+        source: Some(source),
         databases,
         new_name: form.text("new_name"),
         nodes: Vec::new(),
