@@ -3,10 +3,11 @@
 use std::{
     fmt::Display,
     io::{self, Cursor, Read},
+    mem,
 };
 
 use super::Error;
-use crate::limits;
+use crate::{encodings::Utf16, limits};
 
 const BUFFER_BYTES: usize = 64 * 1024;
 
@@ -49,6 +50,24 @@ impl<'a> Input<'a> {
             is_zstd,
             is_cut: false,
         })
+    }
+
+    /// Consumes a byte order mark. After one of UTF-16, the rest of the file is converted to UTF-8.
+    pub(super) fn read_byte_order_mark(&mut self) -> Result<(), Error> {
+        let unit_from_bytes: fn([u8; 2]) -> u16 = match self.peek(3)? {
+            [0xff, 0xfe, ..] => u16::from_le_bytes,
+            [0xfe, 0xff, ..] => u16::from_be_bytes,
+            [0xef, 0xbb, 0xbf] => {
+                self.consume(3);
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        let buffered = Cursor::new(self.buffer[self.start + 2..self.end].to_vec());
+        let source = mem::replace(&mut self.source, Box::new(io::empty()));
+        self.source = Box::new(Utf16::new(buffered.chain(source), unit_from_bytes));
+        self.end = self.start;
+        Ok(())
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -225,7 +244,7 @@ fn read_error(position: u64, error: &io::Error) -> Error {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return Error::Truncated(position);
     }
-    Error::Malformed(position, format!("cannot decompress it: {error}"))
+    Error::Malformed(position, format!("cannot decode it: {error}"))
 }
 
 /// Finds the end of a JSON value that arrives in pieces.

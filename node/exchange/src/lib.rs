@@ -9,6 +9,7 @@
 
 mod batches;
 mod definitions;
+mod encodings;
 mod export;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
@@ -172,10 +173,7 @@ fn read_items(
     batcher: &mut Batcher<'_>,
     mapper: &mut Mapper<'_>,
 ) -> Result<(), Error> {
-    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-    if input.peek(BYTE_ORDER_MARK.len())? == BYTE_ORDER_MARK {
-        input.consume(BYTE_ORDER_MARK.len());
-    }
+    input.read_byte_order_mark()?;
     if ordinary::is_table(input, mapper)? {
         return ordinary::read_table(input, batcher, mapper);
     }

@@ -16,7 +16,7 @@ use self::{
     rows::{Cell, Dialect, Row},
 };
 use super::{Mapper, text, unsuitable};
-use crate::{DETECTION_BYTES, Error, batches::Batcher, input::Input, limits, shorten};
+use crate::{DETECTION_BYTES, Error, batches::Batcher, encodings, input::Input, limits, shorten};
 
 /// The column with the IDs in a query result that the Studio has exported.
 const ID_COLUMN: &str = "id()";
@@ -46,6 +46,11 @@ pub(crate) fn read(
     let result = table.read_rows(input, batcher, mapper);
     let format = if table.dialect.delimiter == b'\t' { "TSV" } else { "CSV" };
     format.clone_into(&mut mapper.layout.format);
+    if table.is_windows_1252 == Some(true) {
+        let warning = "the file is not UTF-8, so it was read as Windows-1252; if letters are wrong, save it as \
+                       UTF-8 and import it again";
+        batcher.warn(warning.to_owned());
+    }
     for Column { name, kind, misfits, .. } in table.columns {
         let kind = kind.unwrap_or(Kind::Text).name();
         let warning = format!(
@@ -62,6 +67,8 @@ pub(crate) fn read(
 struct Table {
     dialect: Dialect,
     columns: Vec<Column>,
+    /// `None` until the first row that is not ASCII has decided the encoding.
+    is_windows_1252: Option<bool>,
 }
 
 impl Table {
@@ -70,10 +77,13 @@ impl Table {
         let format = mapper.mapping.format();
         let dialect = if format == ImportFormat::PlainTsv {
             Dialect { delimiter: b'\t', has_quotes: false }
+        } else if let Some(dialect) = Dialect::read_declaration(input)? {
+            dialect
         } else {
             Dialect::detect(input.look_ahead()?).ok_or_else(unknown)?
         };
-        let row = dialect.read_row(input)?.ok_or_else(unknown)?;
+        let mut table = Self { dialect, columns: Vec::new(), is_windows_1252: None };
+        let row = table.next_row(input)?.ok_or_else(unknown)?;
         // Any text is a table with one column.
         let name = mapper.mapping.file_name.to_ascii_lowercase();
         let is_expected =
@@ -96,12 +106,12 @@ impl Table {
             while !names.insert(name.clone()) {
                 name = format!("{name}_{number}");
             }
-            columns.push(Column::new(name));
+            columns.push(Column::new(name, dialect.delimiter == b';'));
         }
         let numbers = columns.iter().filter(|column| text::is_number(&column.name)).count();
         let warning = "columns are named by a number; if the first row is data, add a header row";
         mapper.warn(warning, numbers as u64);
-        Ok(Self { dialect, columns })
+        Ok(Self { columns, ..table })
     }
 
     fn declare_types(&mut self, types: &[ImportColumn]) -> Result<(), Error> {
@@ -167,12 +177,19 @@ impl Table {
         self.columns.iter().any(Column::is_undecided)
     }
 
-    fn next_row(&self, input: &mut Input<'_>) -> Result<Option<Row>, Error> {
-        let row = self.dialect.read_row(input)?;
-        if row.as_ref().is_some_and(|it| !it.has_line_break && it.cell_count < self.columns.len()) {
+    fn next_row(&mut self, input: &mut Input<'_>) -> Result<Option<Row>, Error> {
+        let Some(mut row) = self.dialect.read_row(input)? else { return Ok(None) };
+        if !row.has_line_break && row.cell_count < self.columns.len() {
             return Err(input.truncated());
         }
-        Ok(row)
+        if row.bytes.len() <= limits::DOCUMENT_BYTES_MAX
+            && !row.bytes.is_ascii()
+            && *self.is_windows_1252.get_or_insert_with(|| encodings::is_windows_1252(&row.bytes))
+            && str::from_utf8(&row.bytes).is_err()
+        {
+            row.bytes = encodings::from_windows_1252(&row.bytes).into_bytes();
+        }
+        Ok(Some(row))
     }
 
     fn cells<'a>(&self, row: &'a Row) -> Result<Vec<Cell<'a>>, String> {
@@ -196,6 +213,11 @@ impl Table {
         mapper: &mut Mapper<'_>,
         row: &Row,
     ) -> Result<(), Error> {
+        // Spreadsheets also write the empty rows that have a format.
+        if row.bytes.iter().all(|byte| *byte == self.dialect.delimiter) {
+            batcher.skip("empty");
+            return Ok(());
+        }
         if row.cell_count < self.columns.len() {
             mapper.warn("rows have fewer cells than the header, and lack the last fields", 1);
         }

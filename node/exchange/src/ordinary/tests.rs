@@ -66,12 +66,13 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 /// Checks the documents of a file in each compression.
 #[track_caller]
-fn check(file: &str, options: &str, expected: &[&str]) -> Report {
+fn check(file: impl AsRef<[u8]>, options: &str, expected: &[&str]) -> Report {
+    let file = file.as_ref();
     let read = |file: &[u8]| read_mapped(file, Options::default(), &mapping(options)).unwrap();
-    let result = read(file.as_bytes());
+    let result = read(file);
     assert_eq!(describe(&result.0), expected);
-    assert_eq!(read(&gzip(file.as_bytes())), result);
-    assert_eq!(read(&zstd::encode_all(file.as_bytes(), 1).unwrap()), result);
+    assert_eq!(read(&gzip(file)), result);
+    assert_eq!(read(&zstd::encode_all(file, 1).unwrap()), result);
     result.1
 }
 
@@ -95,7 +96,7 @@ fn lines_objects_and_arrays_keep_digits_and_order() {
         (format!("{{\n \"z\": 1.10,\n \"a\": \"x y\"\n}}\n{second}\n"), "JSON objects"),
         (format!("\u{feff} [ {{\"z\":1.10,\"a\":\"x y\"}} ,\n{second} ]\n"), "JSON array"),
     ] {
-        let layout = check(&file, "", &expected).layout.unwrap();
+        let layout = check(file, "", &expected).layout.unwrap();
         assert_eq!((layout.format.as_str(), layout.collection.as_str()), (format, "T"));
     }
     check(ARRAY, "", &[r#"a/1 {"id":"a/1","n":1.10}"#, r#"t/ {"n":[1,"] \""]}"#]);
@@ -131,7 +132,7 @@ fn extended_json_becomes_plain_values() {
         (r#"{"$date":"2020-01-01T00:00:00.5Z"}"#, r#""2020-01-01T00:00:00.500Z""#),
         (r#"{"$date":{"$numberLong":"253402300799999"}}"#, r#""9999-12-31T23:59:59.999Z""#),
     ] {
-        check(&format!("{{\"v\":{wrapper}}}"), "", &[format!("t/ {{\"v\":{plain}}}").as_str()]);
+        check(format!("{{\"v\":{wrapper}}}"), "", &[format!("t/ {{\"v\":{plain}}}").as_str()]);
     }
     for (kept, warnings) in [
         (r#"{"v":{"$numberDouble":"NaN"}}"#, 1),
@@ -172,7 +173,7 @@ fn geojson_features_are_documents() {
     let sorted =
         format!(r#"{{"features":[{}],"type":"FeatureCollection"}}"#, [feature; 900].join(","));
     let document = format!("t/ {feature}");
-    check(&sorted, "", &[document.as_str(); 900]);
+    check(sorted, "", &[document.as_str(); 900]);
 }
 
 #[test]
@@ -199,6 +200,8 @@ fn dialects_of_tables_are_detected() {
         ("a\tb\n\"x\" y\t\"\n", "format:PLAIN_TSV", r#"t/ {"a":"\"x\" y","b":"\""}"#),
         ("\u{feff}\"id()\",\"n\"\r\n\"a\",1\r\n", "", r#"a {"n":1}"#),
         ("[a]\n1\n", "format:CSV", r#"t/ {"[a]":1}"#),
+        ("sep=;\r\na,b;c\r\n1;2\r\n", "", r#"t/ {"a,b":1,"c":2}"#),
+        ("a;b\n-1,50;2\n;\n;\n", "type:a=number", r#"t/ {"a":-1.50,"b":2}"#),
         ("a,b\n1\n", "", r#"t/ {"a":1}"#),
         ("a,b\n1,2,\n", "id:b", r#"t/2 {"a":1,"b":2}"#),
     ] {
@@ -225,6 +228,24 @@ fn value_after_the_sample_changes_the_type_or_is_kept_as_text() {
         read(ImportMapping { types: layout.columns, ..mapping("") });
     assert!(documents[0].starts_with(r#"t/ {"zip":"1","#) && documents.len() == 5);
     assert!(warnings.is_empty() && !layout.resend);
+}
+
+#[test]
+fn encodings_of_windows_are_converted() {
+    let expected = [r#"t/ {"é":"€ 😀","n":1}"#];
+    for text in ["\u{feff}é\tn\r\n€ 😀\t1\r\n", "\u{feff}[{\"é\":\"€ 😀\",\"n\":1}]"] {
+        let units = text.encode_utf16();
+        check(Vec::from_iter(units.clone().flat_map(u16::to_le_bytes)), "", &expected);
+        check(Vec::from_iter(units.flat_map(u16::to_be_bytes)), "", &expected);
+    }
+    assert_refused(b"\xff\xfe{\0\0\xd8}\0", "", "not valid UTF-16");
+    assert_refused(b"\xff\xfe{\0}", "", "truncated");
+
+    let report = check(b"\xe9;n\r\n\x80 \xdf;1\r\n", "", &[r#"t/ {"é":"€ ß","n":1}"#]);
+    assert!(report.warnings[0].contains("Windows-1252"));
+    // Cyrillic in Windows-1251, and damaged UTF-8.
+    assert_refused(b"a,b\n\xca\xe8\xe5\xe2,1\n", "", "not UTF-8");
+    assert_refused(b"a,b\n\xc3\xa9,1\n\xc3,2\n", "", "not UTF-8");
 }
 
 /// A reader that held the whole file would never send a batch.
@@ -284,7 +305,6 @@ fn bad_files_and_options_are_refused() {
     ] {
         assert_refused(file, options, words);
     }
-    assert_refused(b"a,b\n\xe9,1\n", "", "not UTF-8");
     for file in [ARRAY, COUCHDB, GEOJSON] {
         for length in 1..file.len() {
             assert_refused(&file[..length], "", "truncated at byte");

@@ -52,11 +52,20 @@ pub(super) struct Column {
     pub is_declared: bool,
     /// The number of cells that were stored as text, because they contradict the inferred type.
     pub misfits: u64,
+    /// Whether a declared number may be written as `1,5`. Spreadsheets then separate the cells with semicolons.
+    allows_decimal_comma: bool,
 }
 
 impl Column {
-    pub(super) fn new(name: String) -> Self {
-        Self { key: quoted(&name), name, kind: None, is_declared: false, misfits: 0 }
+    pub(super) fn new(name: String, allows_decimal_comma: bool) -> Self {
+        Self {
+            key: quoted(&name),
+            name,
+            kind: None,
+            is_declared: false,
+            misfits: 0,
+            allows_decimal_comma,
+        }
     }
 
     /// Returns whether further cells could change the type.
@@ -86,6 +95,7 @@ impl Column {
         }
         let json = match kind {
             Kind::Text => Some(quoted(cell)),
+            Kind::Number if self.allows_decimal_comma => number(&cell.trim().replace(',', ".")),
             Kind::Number => number(cell.trim()),
             Kind::Boolean => boolean(cell.trim()).map(str::to_owned),
             Kind::Json => compact(cell.as_bytes()).ok(),

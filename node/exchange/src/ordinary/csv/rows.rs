@@ -31,6 +31,16 @@ enum State {
 }
 
 impl Dialect {
+    /// Reads a first line such as `sep=;`, which tells Excel the delimiter.
+    pub(super) fn read_declaration(input: &mut Input<'_>) -> Result<Option<Self>, Error> {
+        let rest = input.look_ahead()?.strip_prefix(b"sep=");
+        let Some(&[delimiter @ (b'\t' | b',' | b';' | b'|'), b'\r' | b'\n', ..]) = rest else {
+            return Ok(None);
+        };
+        input.consume("sep=;".len());
+        Ok(Some(Self { delimiter, has_quotes: true }))
+    }
+
     /// Takes the tab if the first row has one, and otherwise its most frequent delimiter. Returns `None` for binary
     /// data.
     pub(super) fn detect(start: &[u8]) -> Option<Self> {
