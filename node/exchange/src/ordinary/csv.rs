@@ -51,7 +51,7 @@ pub(crate) fn read(
                        UTF-8 and import it again";
         batcher.warn(warning.to_owned());
     }
-    for Column { name, kind, misfits, .. } in table.columns {
+    for Column { name, kind, misfits, missing_values, .. } in table.columns {
         let kind = kind.unwrap_or(Kind::Text).name();
         let warning = format!(
             "the column \"{}\" has the type {kind}, but later values do not fit and are stored as text; declare \
@@ -59,6 +59,9 @@ pub(crate) fn read(
             shorten(&name)
         );
         mapper.warn(&warning, misfits);
+        let warning =
+            "cells such as NA or NULL are stored as null in columns of numbers or booleans";
+        mapper.warn(warning, missing_values);
         mapper.layout.columns.push(ImportColumn { name, kind: kind.to_owned() });
     }
     result

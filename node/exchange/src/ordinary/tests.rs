@@ -248,6 +248,16 @@ fn encodings_of_windows_are_converted() {
     assert_refused(b"a,b\n\xc3\xa9,1\n\xc3,2\n", "", "not UTF-8");
 }
 
+#[test]
+fn missing_values_do_not_turn_numbers_into_text() {
+    let expected = [
+        r#"t/ {"n":null,"ok":true,"country":"NA","only":"NA"}"#,
+        r#"t/ {"n":1.50,"ok":null,"country":"DE","only":"null"}"#,
+    ];
+    let report = check("n,ok,country,only\nNA,TRUE,NA,NA\n1.50,\\N,DE,null\n", "", &expected);
+    assert!(report.warnings[0].ends_with("(count: 2)"), "{:?}", report.warnings);
+}
+
 /// A reader that held the whole file would never send a batch.
 #[test]
 fn endless_files_yield_batches() {

@@ -5,6 +5,9 @@ use crate::{
     shorten,
 };
 
+/// What R, spreadsheets and SQL databases write for a missing value. In a text column, these are ordinary words.
+const MISSING_VALUES: [&str; 6] = ["NA", "N/A", "#N/A", "NaN", "NULL", "\\N"];
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Text,
@@ -46,12 +49,14 @@ pub(super) struct Column {
     pub name: String,
     /// The name in JSON.
     pub key: String,
-    /// `None` while all cells were empty.
+    /// `None` while all cells were empty or missing values.
     pub kind: Option<Kind>,
     /// Whether the user has set the type.
     pub is_declared: bool,
     /// The number of cells that were stored as text, because they contradict the inferred type.
     pub misfits: u64,
+    /// The number of cells such as `NA` that were stored as null.
+    pub missing_values: u64,
     /// Whether a declared number may be written as `1,5`. Spreadsheets then separate the cells with semicolons.
     allows_decimal_comma: bool,
 }
@@ -64,6 +69,7 @@ impl Column {
             kind: None,
             is_declared: false,
             misfits: 0,
+            missing_values: 0,
             allows_decimal_comma,
         }
     }
@@ -75,7 +81,7 @@ impl Column {
 
     /// Widens the type so that it can hold this cell too.
     pub(super) fn observe(&mut self, cell: &str) {
-        if self.is_undecided() && !cell.is_empty() {
+        if self.is_undecided() && !cell.is_empty() && !is_missing_value(cell) {
             let kind = Kind::of(cell);
             self.kind = Some(if self.kind.is_none_or(|it| it == kind) { kind } else { Kind::Text });
         }
@@ -89,6 +95,10 @@ impl Column {
             return Ok(if is_text { "\"\"" } else { "null" }.to_owned());
         }
         let kind = *self.kind.get_or_insert_with(|| Kind::of(cell));
+        if matches!(kind, Kind::Number | Kind::Boolean) && is_missing_value(cell) {
+            self.missing_values += 1;
+            return Ok("null".to_owned());
+        }
         if self.is_undecided() && Kind::of(cell) != kind {
             self.misfits += 1;
             return Ok(quoted(cell));
@@ -105,6 +115,10 @@ impl Column {
             format!("the column \"{name}\" has the type {}, but the value \"{cell}\"", kind.name())
         })
     }
+}
+
+fn is_missing_value(cell: &str) -> bool {
+    MISSING_VALUES.iter().any(|word| word.eq_ignore_ascii_case(cell))
 }
 
 fn boolean(cell: &str) -> Option<&'static str> {
