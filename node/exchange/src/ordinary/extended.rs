@@ -14,6 +14,10 @@ pub(super) fn convert(object: &str) -> Option<String> {
     if !object.starts_with("{\"$") || object.len() > WRAPPER_BYTES_MAX {
         return None;
     }
+    // The legacy form of binary data has two members.
+    if let Some(subtype) = member(object, "$type").filter(|_| members(object).count() == 2) {
+        return uuid(member(object, "$binary")?, subtype);
+    }
     let mut members = members(object);
     let (Some((name, value)), None) = (members.next(), members.next()) else { return None };
     match &*string(name)? {
@@ -23,9 +27,27 @@ pub(super) fn convert(object: &str) -> Option<String> {
             is_number(&number).then_some(number)
         }
         "$date" => date(value),
-        "$binary" => uuid(value),
+        "$binary" => uuid(member(value, "base64")?, member(value, "subType")?),
         _ => None,
     }
+}
+
+/// Wraps the words for non-finite numbers, which Python writes although JSON does not allow them.
+pub(super) fn wrap_non_finite(json: &[u8]) -> Vec<u8> {
+    let (mut result, mut rest, mut is_in_string) = (Vec::new(), json, false);
+    while let Some(&byte) = rest.first() {
+        let mut words = ["NaN", "Infinity", "-Infinity"].into_iter();
+        let word = words.find(|word| !is_in_string && rest.starts_with(word.as_bytes()));
+        let length = word.map_or(if byte == b'\\' { 2 } else { 1 }, str::len);
+        let (token, after) = rest.split_at(length.min(rest.len()));
+        match word {
+            Some(word) => result.extend(format!("{{\"$numberDouble\":\"{word}\"}}").bytes()),
+            None => result.extend_from_slice(token),
+        }
+        is_in_string ^= byte == b'"';
+        rest = after;
+    }
+    result
 }
 
 /// Returns whether a converted document still has the wrapper of a number or a date.
@@ -48,11 +70,11 @@ fn date(value: &str) -> Option<String> {
 }
 
 /// Returns the usual text of a UUID, which is binary data of subtype 4.
-fn uuid(binary: &str) -> Option<String> {
-    if !matches!(member(binary, "subType")?, "\"04\"" | "\"4\"") {
+fn uuid(base64: &str, subtype: &str) -> Option<String> {
+    if !matches!(subtype, "\"04\"" | "\"4\"") {
         return None;
     }
-    let bytes = BASE64_STANDARD.decode(string(member(binary, "base64")?)?.as_bytes()).ok()?;
+    let bytes = BASE64_STANDARD.decode(string(base64)?.as_bytes()).ok()?;
     let hex = hex::encode(<[u8; 16]>::try_from(bytes).ok()?);
     Some(quoted(&[&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")))
 }

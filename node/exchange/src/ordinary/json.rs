@@ -1,7 +1,7 @@
 //! Detects and reads the shapes of JSON files: lines, arrays, CouchDB's `_all_docs` and GeoJSON (RFC 7946).
 
 use super::{Mapper, couchdb, extended, text, unsuitable};
-use crate::{Error, batches::Batcher, input::Input, lines, parse};
+use crate::{Error, batches::Batcher, input::Input, limits, lines, parse};
 
 /// The members of [`rookery_base::jsonl::Line`].
 const ENVELOPE_NAMES: &str = "id collection document @expires @refresh etag revision modified created attachments conflicted";
@@ -42,8 +42,13 @@ pub(crate) fn read(
         return Err(unsuitable("only the columns of CSV and TSV have types; omit --types"));
     }
     format.clone_into(&mut mapper.layout.format);
+    let may_wrap_documents = matches!(shape, Shape::Lines | Shape::Objects)
+        && !mapper.is_plain_json()
+        && has_array_of_objects(input.look_ahead()?);
+    let mut values = 0_u64;
     // Several arrays or containers may follow each other, such as the pages of `_all_docs`.
     while input.skip_whitespace()?.is_some() {
+        values += 1;
         match shape {
             Shape::Envelopes | Shape::Lines | Shape::Objects => {
                 read_item(input, batcher, mapper, shape)?;
@@ -52,7 +57,17 @@ pub(crate) fn read(
             Shape::CouchDb | Shape::GeoJson => read_container(input, batcher, mapper, shape)?,
         }
     }
+    if may_wrap_documents && values == 1 {
+        let warning = "the file is one object, so it is one document; if an array in it has the documents, \
+                       extract them first, as with jq -c '.data[]'";
+        batcher.warn(warning.to_owned());
+    }
     Ok(())
+}
+
+fn has_array_of_objects(json: &[u8]) -> bool {
+    let symbols = Vec::from_iter(json.iter().copied().filter(|byte| !byte.is_ascii_whitespace()));
+    symbols.windows(4).any(|window| window == b"\":[{")
 }
 
 /// Decides by the members of the first object, as far as `start` contains them.
@@ -78,6 +93,7 @@ fn detect(start: &[u8], is_plain: bool) -> Result<Shape, Error> {
         None => is_cut && (mentions(b"\"Feature\"") || mentions(b"\"coordinates\"")),
     };
     let is_envelope = value("id").map_or(is_cut, |id| id.starts_with(b"\""))
+        && value("document").is_some_and(|it| !it.starts_with(b"\""))
         && members.iter().all(|it| ENVELOPE_NAMES.split(' ').any(|name| name == it.0));
     Ok(if is_plain {
         plain
@@ -85,7 +101,7 @@ fn detect(start: &[u8], is_plain: bool) -> Result<Shape, Error> {
         Shape::CouchDb
     } else if has("features") && is_geojson {
         Shape::GeoJson
-    } else if has("document") && is_envelope {
+    } else if is_envelope {
         Shape::Envelopes
     } else {
         plain
@@ -135,16 +151,24 @@ fn read_item(
     input.skip_whitespace()?;
     let position = input.position();
     let bytes = if shape == Shape::Lines { input.line()? } else { input.value()? };
-    let is_extended = !mapper.is_plain_json() && !matches!(shape, Shape::CouchDb | Shape::GeoJson);
-    let json = if is_extended {
-        text::compact_with(bytes.trim_ascii_end(), extended::convert)
-    } else {
-        text::compact(bytes.trim_ascii_end())
+    let is_plain = mapper.is_plain_json();
+    let compact = |bytes: &[u8]| {
+        if is_plain || matches!(shape, Shape::CouchDb | Shape::GeoJson) {
+            text::compact(bytes.trim_ascii_end())
+        } else {
+            text::compact_with(bytes.trim_ascii_end(), extended::convert)
+        }
     };
+    let json = compact(&bytes).or_else(|why| {
+        if is_plain || !bytes.starts_with(b"{") || bytes.len() > limits::DOCUMENT_BYTES_MAX {
+            return Err(why);
+        }
+        compact(&extended::wrap_non_finite(&bytes))
+    });
     match json {
         Ok(row) if shape == Shape::CouchDb => couchdb::add_row(batcher, mapper, position, &row),
         Ok(json) => {
-            if is_extended && extended::has_unconverted(&json) {
+            if !is_plain && extended::has_unconverted(&json) {
                 let warning = "documents keep a $number or $date wrapper, because its value is NaN, infinite or out \
                                of range";
                 mapper.warn(warning, 1);

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-use std::io::Write as _;
+use std::{fs, io::Write as _, path::Path};
 
 use rookery_proto::{
     exchange::v1::{ImportColumn, ImportFormat, ImportLayout, ImportMapping},
@@ -111,6 +111,7 @@ fn ids_come_from_a_field_or_are_generated() {
         (r#"{"_id":"x/"}"#, "", "t/"),
         (r#"{"_id":"x"}"#, "id:-", "t/"),
         (r#"{"id":"x"}"#, "", "t/"),
+        (r#"{"id":"x","document":"text"}"#, "", "t/"),
         (r#"{"id":1,"document":{}}"#, "id:id", "t/1"),
         (r#"{"a":{"b":"\u00e9"}}"#, "id:a.b", "é"),
         (r#"{"a":{"b":1},"a.b":2}"#, "id:a.b", "t/2"),
@@ -256,6 +257,42 @@ fn missing_values_do_not_turn_numbers_into_text() {
     ];
     let report = check("n,ok,country,only\nNA,TRUE,NA,NA\n1.50,\\N,DE,null\n", "", &expected);
     assert!(report.warnings[0].ends_with("(count: 2)"), "{:?}", report.warnings);
+}
+
+#[test]
+fn files_of_mongodb_tools_give_the_same_documents() {
+    let (oid, uuid) = ("65f000000000000000000001", "01234567-89ab-cdef-0123-456789abcdef");
+    let expected = [
+        format!(
+            r#"{oid} {{"_id":"{oid}","n":10,"big":9223372036854775807,"total":120.10,"x":1E+21,"placed":"2025-01-14T09:30:00.050Z","tags":["gift","Łódź"]}}"#
+        ),
+        format!(
+            r#"{uuid} {{"_id":"{uuid}","born":"1960-02-29T00:00:00.000Z","never":"9999-12-31T23:59:59.000Z","lines":[{{"n":-1,"x":2.5}}]}}"#
+        ),
+        r#"t/7 {"_id":7,"x":{"$numberDouble":"NaN"},"at":{"$timestamp":{"t":1,"i":2}}}"#.to_owned(),
+    ];
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("dumps/mongodb");
+    let file = |name: &str| fs::read(folder.join(format!("{name}.json"))).unwrap();
+    for name in ["canonical", "relaxed", "array", "bsondump"] {
+        check(file(name), "", &[&expected[0], &expected[1], &expected[2]]);
+    }
+    let first = expected[0].replace("1E+21", "1e+21").replace("Łódź", r"\u0141\u00f3d\u017a");
+    check(file("pymongo-legacy"), "", &[&first, &expected[1], &expected[2]]);
+}
+
+#[test]
+fn non_finite_numbers_of_python_are_wrapped() {
+    let file = r#"[{"a": "\" NaN", "b": -Infinity}]"#;
+    let report = check(file, "", &[r#"t/ {"a":"\" NaN","b":{"$numberDouble":"-Infinity"}}"#]);
+    assert!(report.warnings[0].contains("NaN"));
+    assert_refused(file, "format:JSON", "malformed");
+}
+
+#[test]
+fn only_object_with_a_list_causes_a_warning() {
+    let (file, document) = ("{\"data\": [ {} ]}\n", r#"t/ {"data":[{}]}"#);
+    assert!(check(file, "", &[document]).warnings[0].contains("one object"));
+    assert!(check(file.repeat(2), "", &[document; 2]).warnings.is_empty());
 }
 
 /// A reader that held the whole file would never send a batch.
