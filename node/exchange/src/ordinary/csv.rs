@@ -22,6 +22,15 @@ use crate::{DETECTION_BYTES, Error, batches::Batcher, encodings, input::Input, l
 const ID_COLUMN: &str = "id()";
 const UNKNOWN_FORMAT: &str = "expected JSON, or CSV with a header row, in UTF-8 and optionally in gzip or zstd; \
     if this is an encrypted RavenDB dump, export it again without encryption";
+/// Files that people often have, by the offset of their magic number, with advice.
+const OTHER_FORMATS: [(usize, &[u8], &str); 6] = [
+    (0, b"PK\x03\x04", "a zip archive or a spreadsheet; unpack it, or save it as CSV"),
+    (0, b"\xd0\xcf\x11\xe0", "an Office document; save it as CSV"),
+    (0, b"\xfd7zXZ\0", "compressed with xz; decompress it, or use gzip or zstd"),
+    (4, b"1AY&SY", "compressed with bzip2; decompress it, or use gzip or zstd"),
+    (0, b"PAR1\x15", "in the format Parquet; convert it to JSON lines"),
+    (256, b"\0ustar", "a tar archive; unpack it, and import each of its files"),
+];
 
 /// Returns whether the file must be read as a table. Consumes nothing, because a row may start with a tab.
 pub(crate) fn is_table(input: &mut Input<'_>, mapper: &Mapper<'_>) -> Result<bool, Error> {
@@ -40,6 +49,7 @@ pub(crate) fn read(
     batcher: &mut Batcher<'_>,
     mapper: &mut Mapper<'_>,
 ) -> Result<(), Error> {
+    refuse_other_formats(input.look_ahead()?)?;
     let mut table = Table::read_header(input, mapper)?;
     table.declare_types(&mapper.mapping.types)?;
     // A truncated file may be accepted, so its columns are reported too.
@@ -65,6 +75,15 @@ pub(crate) fn read(
         mapper.layout.columns.push(ImportColumn { name, kind: kind.to_owned() });
     }
     result
+}
+
+fn refuse_other_formats(start: &[u8]) -> Result<(), Error> {
+    for (offset, magic, advice) in OTHER_FORMATS {
+        if start.get(offset..).is_some_and(|bytes| bytes.starts_with(magic)) {
+            return Err(Error::Unsuitable(format!("the file is {advice}")));
+        }
+    }
+    Ok(())
 }
 
 struct Table {

@@ -334,6 +334,8 @@ fn bad_files_and_options_are_refused() {
     for (file, options, words) in [
         ("just text\nand more\n", "", "expected JSON, or CSV"),
         ("a\0,\0b\0", "", "in UTF-8"),
+        ("PK\x03\x04\x14\0", "", "a zip archive"),
+        ("BZh91AY&SY", "", "bzip2"),
         ("a,b\n1,2,3\n", "", "byte 4 is invalid: the row has 3 cells"),
         ("a,b\n\"1,2\n3,4\n", "", "byte 4: a quote in this row is never closed"),
         ("a,b\n\"1\"x,2\n", "", "text after a closing quote"),
