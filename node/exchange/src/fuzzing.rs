@@ -166,5 +166,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let plain = "{\"id\":\"x/\",\"document\":{}}\n".repeat(3);
     let exports = [JSONL, ROOKERY, DEFINITIONS, RAVENDB, RAVENDB_3, RAVENDB_4, &plain];
     let ordinary = [MONGODB, ARRAY, COUCHDB, GEOJSON, CSV, TSV];
-    exports.into_iter().chain(ordinary).map(|file| file.as_bytes().to_vec()).collect()
+    let utf16 = Vec::from_iter(CSV.encode_utf16().flat_map(u16::to_le_bytes));
+    let windows = [utf16, b"sep=;\r\n\xe9;n\r\n\x80;NA\r\n".to_vec()];
+    let utf8 = exports.into_iter().chain(ordinary).map(|file| file.as_bytes().to_vec());
+    utf8.chain(windows).collect()
 }

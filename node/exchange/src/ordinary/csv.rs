@@ -58,7 +58,7 @@ pub(crate) fn read(
     format.clone_into(&mut mapper.layout.format);
     if table.is_windows_1252 == Some(true) {
         let warning = "the file is not UTF-8, so it was read as Windows-1252; if letters are wrong, save it as \
-                       UTF-8 and import it again";
+                       UTF-8";
         batcher.warn(warning.to_owned());
     }
     for Column { name, kind, misfits, missing_values, .. } in table.columns {
