@@ -10,6 +10,8 @@ use super::Error;
 use crate::{encodings::Utf16, limits};
 
 const BUFFER_BYTES: usize = 64 * 1024;
+/// Precedes each value of a JSON text sequence (RFC 7464). It counts as whitespace.
+pub(super) const RECORD_SEPARATOR: u8 = 0x1e;
 
 pub(super) struct Input<'a> {
     source: Box<dyn Read + 'a>,
@@ -106,10 +108,8 @@ impl<'a> Input<'a> {
 
     /// Skips whitespace and returns the next byte without consuming it.
     pub(super) fn skip_whitespace(&mut self) -> Result<Option<u8>, Error> {
-        let end = |bytes: &[u8]| {
-            let rest = bytes.trim_ascii_start();
-            (!rest.is_empty()).then_some(bytes.len() - rest.len())
-        };
+        let is_content = |byte: &u8| !byte.is_ascii_whitespace() && *byte != RECORD_SEPARATOR;
+        let end = |bytes: &[u8]| bytes.iter().position(is_content);
         self.scan(end, |_| {})?;
         Ok(self.peek(1)?.first().copied())
     }

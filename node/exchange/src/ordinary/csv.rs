@@ -16,7 +16,13 @@ use self::{
     rows::{Cell, Dialect, Row},
 };
 use super::{Mapper, text, unsuitable};
-use crate::{DETECTION_BYTES, Error, batches::Batcher, encodings, input::Input, limits, shorten};
+use crate::{
+    DETECTION_BYTES, Error,
+    batches::Batcher,
+    encodings,
+    input::{Input, RECORD_SEPARATOR},
+    limits, shorten,
+};
 
 /// The column with the IDs in a query result that the Studio has exported.
 const ID_COLUMN: &str = "id()";
@@ -39,7 +45,7 @@ pub(crate) fn is_table(input: &mut Input<'_>, mapper: &Mapper<'_>) -> Result<boo
         ImportFormat::Csv | ImportFormat::PlainTsv => true,
         ImportFormat::Unspecified => {
             let start = input.peek(DETECTION_BYTES)?.trim_ascii_start();
-            !matches!(start.first(), None | Some(b'{' | b'['))
+            !matches!(start.first(), None | Some(b'{' | b'[' | &RECORD_SEPARATOR))
         }
     })
 }

@@ -44,7 +44,7 @@ pub(crate) fn read(
     format.clone_into(&mut mapper.layout.format);
     let may_wrap_documents = matches!(shape, Shape::Lines | Shape::Objects)
         && !mapper.is_plain_json()
-        && has_array_of_objects(input.look_ahead()?);
+        && wraps_list(input.look_ahead()?);
     let mut values = 0_u64;
     // Several arrays or containers may follow each other, such as the pages of `_all_docs`.
     while input.skip_whitespace()?.is_some() {
@@ -59,15 +59,17 @@ pub(crate) fn read(
     }
     if may_wrap_documents && values == 1 {
         let warning = "the file is one object, so it is one document; if an array in it has the documents, \
-                       extract them first, as with jq -c '.data[]'";
+                       extract them first, as with jq -c '.data[]'; in pandas, use orient=\"records\"";
         batcher.warn(warning.to_owned());
     }
     Ok(())
 }
 
-fn has_array_of_objects(json: &[u8]) -> bool {
+/// Returns whether a member looks like a list of documents or rows, or like a column that pandas has written.
+fn wraps_list(json: &[u8]) -> bool {
     let symbols = Vec::from_iter(json.iter().copied().filter(|byte| !byte.is_ascii_whitespace()));
-    symbols.windows(4).any(|window| window == b"\":[{")
+    let contains = |text: &str| symbols.windows(text.len()).any(|window| window == text.as_bytes());
+    [r#"":[{"#, r#"":[["#, r#"":{"0":"#].into_iter().any(contains)
 }
 
 /// Decides by the members of the first object, as far as `start` contains them.

@@ -293,6 +293,14 @@ fn only_object_with_a_list_causes_a_warning() {
     let (file, document) = ("{\"data\": [ {} ]}\n", r#"t/ {"data":[{}]}"#);
     assert!(check(file, "", &[document]).warnings[0].contains("one object"));
     assert!(check(file.repeat(2), "", &[document; 2]).warnings.is_empty());
+    for pandas in [r#"{"n":{"0":1}}"#, r#"{"columns":["n"],"data":[[1]]}"#] {
+        assert!(check(pandas, "", &[&format!("t/ {pandas}")]).warnings[0].contains("pandas"));
+    }
+}
+
+#[test]
+fn text_sequences_are_read_like_lines() {
+    check("\u{1e}{\"n\":1}\n\u{1e}{\"n\":2}\n", "", &[r#"t/ {"n":1}"#, r#"t/ {"n":2}"#]);
 }
 
 /// A reader that held the whole file would never send a batch.
