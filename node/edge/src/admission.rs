@@ -27,36 +27,31 @@ use crate::{
     Edge, Pages,
     allowance::Limit,
     decision::{CallContext, RequestExtensions, arrived},
-    grpc, limits,
+    grpc::Endpoint,
+    limits,
     request_body::{self, Bounds, ReadError, StreamBody},
     request_streams::AdmittedBody,
-    rpcs::{self, Gate, Rpc},
+    rpcs::{Gate, Rpc},
 };
 
 /// The header that specifies the message's compression algorithm.
 const ENCODING: &str = "grpc-encoding";
 
-/// Middleware for the client listener's services.
-pub async fn admit(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
-    if let Some(refused) = grpc::refuse_pages(request.headers()) {
-        return refused;
-    }
-    let Some(rpc) = rpcs::find(request.uri().path()) else { return next.run(request).await };
-    match edge.admitted(rpc, request, next).await {
-        Ok(response) => response,
-        Err(status) => status.into_http(),
-    }
-}
-
 impl Edge {
-    async fn admitted(&self, rpc: &Rpc, request: Request, next: Next) -> Result<Response, Status> {
+    /// Checks the caller, reads the message, and passes the call to its service.
+    pub(super) async fn admit(
+        &self,
+        rpc: &Rpc,
+        request: Request,
+        next: &Endpoint,
+    ) -> Result<Response, Status> {
         let arrived = arrived(request.extensions())?;
         let connection = arrived.connection.clone();
         let bytes_max = match self.message_bytes_max(arrived, request.extensions(), rpc).await {
             Ok(Some(bytes_max)) => bytes_max,
             Ok(None) => {
                 let bounded = |body| Body::new(Limited::new(body, limits::CLIENT_STREAM_BYTES_MAX));
-                return Ok(next.run(request.map(bounded)).await);
+                return Ok(next.call(request.map(bounded)).await);
             }
             Err(refused) => {
                 request_body::discard(request.into_body());
@@ -68,12 +63,12 @@ impl Edge {
             None | Some(b"identity") => false,
             Some(b"gzip") => true,
             // Tonic refuses the call and lists the supported encodings in its response.
-            Some(_) => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
+            Some(_) => return Ok(next.call(Request::from_parts(parts, Body::empty())).await),
         };
         let bounds = Bounds { bytes_max, shape: rpc.shape, gzip };
         if matches!(rpc.gate, Gate::Duplex(_)) {
             parts.extensions.insert(AdmittedBody::new(StreamBody::new(body, bounds)));
-            return Ok(next.run(Request::from_parts(parts, Body::empty())).await);
+            return Ok(next.call(Request::from_parts(parts, Body::empty())).await);
         }
         let mut memory = self.budget.request(&connection.allowance);
         let message = request_body::read(body, bounds, &mut memory).await;
@@ -84,7 +79,7 @@ impl Edge {
         if gzip {
             parts.headers.remove(ENCODING);
         }
-        let response = next.run(Request::from_parts(parts, Body::new(message))).await;
+        let response = next.call(Request::from_parts(parts, Body::new(message))).await;
         drop(memory); // Release the reservation only now, because the handler held the message.
         Ok(response)
     }

@@ -13,8 +13,7 @@ use std::{
 
 use axum::{
     body::{Body, Bytes, HttpBody},
-    extract::{Request, State},
-    middleware::Next,
+    extract::Request,
     response::{IntoResponse as _, Response},
 };
 use futures::future::BoxFuture;
@@ -26,15 +25,15 @@ use tokio::time::{Instant, Sleep, error::Elapsed, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::{
-    Pages,
     connections::{CloseReason, Connection, Ending, OpenCall},
     convert, limits,
     metrics::Metrics,
-    rpcs, second_factor,
+    rpcs::{Kind, Label},
+    second_factor,
     unread::{MeteredBody, NotResumable},
 };
 
-const EXPORT_PATH: &str = "/rookery.exchange.v1.ExchangeService/ExportDatabase";
+const EXPORT_RPC: &str = "rookery.exchange.v1.ExchangeService/ExportDatabase";
 
 /// The call deadline, attached to every request as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,20 +49,20 @@ pub struct SessionDigest(pub [u8; 32]);
 #[derive(Clone, Copy)]
 pub(super) struct Reauthorizes;
 
-/// Middleware for the client listener's router.
-pub async fn call(
-    State((metrics, pages)): State<(Arc<Metrics>, Pages)>,
+/// Runs `next` within the deadline of the request, and counts and completes its response.
+pub(crate) async fn call<F: Future<Output = Response>>(
+    metrics: &Metrics,
+    label: Label,
+    is_upload: bool,
     mut request: Request,
-    next: Next,
+    next: impl FnOnce(Request) -> F,
 ) -> Response {
     let began = Instant::now();
     let deadline = began + time_allowed(request.headers());
-    let label = rpcs::label(request.uri().path(), pages);
     let is_grpc = is_grpc(request.headers());
-    let is_export = request.uri().path() == EXPORT_PATH;
     let open_call = request.extensions().get::<Arc<Connection>>().map(Connection::open_call);
     request.extensions_mut().insert(Deadline(deadline));
-    let recorder = match is_grpc && label.kind == rpcs::Kind::Rpc {
+    let recorder = match is_grpc && label.kind == Kind::Rpc {
         true => metrics.traffic.begin(label.name, &mut request, began.into_std()),
         false => None,
     };
@@ -74,13 +73,13 @@ pub async fn call(
         request.extensions_mut().insert(SessionDigest(digest));
     }
 
-    let upload = (pages.is_upload)(&request).then(UploadState::default);
+    let upload = is_upload.then(UploadState::default);
     if let Some(upload) = &upload {
         request.extensions_mut().insert(upload.clone());
     }
     let end = deadline + limits::DEADLINE_SLACK;
-    let outcome = run_until(end, upload.as_ref(), pin!(next.run(request))).await;
-    let response = match outcome {
+    let outcome = run_until(end, upload.as_ref(), pin!(next(request))).await;
+    let mut response = match outcome {
         Ok(response) if is_grpc => own_status(response),
         Ok(response) => response,
         Err(_elapsed) if is_grpc => convert::deadline_exceeded().into_http(),
@@ -91,8 +90,8 @@ pub async fn call(
     if let Some(span) = span {
         span.end(began.into_std(), code);
     }
-    let mut response = with_security_headers(response);
-    if is_export {
+    add_security_headers(response.headers_mut());
+    if label.name == EXPORT_RPC {
         response.extensions_mut().insert(NotResumable);
     }
     if let Some(open_call) = open_call
@@ -197,8 +196,11 @@ fn code(response: &Response, is_grpc: bool) -> Code {
     }
 }
 
-fn with_security_headers(mut response: Response) -> Response {
-    let headers = response.headers_mut();
+/// Adds the headers that protect browsers. gRPC responses need none, because calls from pages are refused in plain text.
+fn add_security_headers(headers: &mut HeaderMap) {
+    if is_grpc(headers) {
+        return;
+    }
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     // Only Studio assets may be cached. Their handler sets its own Cache-Control header.
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
@@ -208,7 +210,6 @@ fn with_security_headers(mut response: Response) -> Response {
     headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(
         "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
     ));
-    response
 }
 
 /// Ends a stream when the client certificate loses permissions or expires, or when the stream reaches its maximum

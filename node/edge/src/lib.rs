@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! listener        accepts and counts the connection, TLS, limited HTTP/2    identity: a certificate with a proven key
+//! pipeline        finds the service or page, and runs the next two steps
 //! call            deadline, metrics, uniform errors
 //! admission       rate limit, caller and size, before reading the message   refused callers use no memory
 //! decision        fresh registry, caller, authorization                     a permit for this request only
@@ -59,7 +60,8 @@ pub mod live;
 pub mod metrics;
 pub mod ops;
 pub mod own_certificate;
-pub mod own_expiry;
+mod own_expiry;
+pub mod pipeline;
 pub mod reflection;
 mod request_body;
 pub mod request_streams;

@@ -2,7 +2,7 @@
 //! certificate.
 //!
 //! ```text
-//! accept -> counted -> first byte is TLS? -> handshake -> admitted? -> HTTP/2 or HTTP/1.1 -> router
+//! accept -> counted -> first byte is TLS? -> handshake -> admitted? -> HTTP/2 or HTTP/1.1 -> handler
 //!    |         |              |                  |             |            |
 //!    |    full: evict     no: close          timeout or    peer port:    limits for streams, headers and idle time;
 //!    |    or close        without a reply    evicted:      not a         closes when permissions are revoked
@@ -10,7 +10,7 @@
 //!    out of file descriptors: back off, then continue
 //! ```
 //!
-//! **Invariant:** a request reaches the router only with its [`Connection`] in its extensions. The connection's
+//! **Invariant:** a request reaches the handler only with its [`Connection`] in its extensions. The connection's
 //! identity comes only from the TLS handshake and never from a header.
 //!
 //! A connection without a registered certificate (`stranger` in the code) has a short idle timeout and is evicted if
@@ -18,9 +18,19 @@
 //!
 //! Not supported: plaintext, session resumption, upgrades, CONNECT.
 
-use std::{convert::Infallible, io, net::SocketAddr, os::fd::AsFd as _, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    os::fd::AsFd as _,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
-use axum::Router;
+use axum::{Router, body::Body, response::Response};
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -39,12 +49,13 @@ use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
 };
-use tower::Service as _;
+use tower::ServiceExt as _;
 
 use crate::{
     connections::{Connection, Connections, Full, Slot},
     limits,
     metrics::Metrics,
+    pipeline::Pipeline,
     unread::{CallExecutor, NodeBudget, until_overdue},
 };
 
@@ -80,6 +91,38 @@ pub type RegistrationCheck = Arc<dyn Fn(&PeerCertificate) -> bool + Send + Sync>
 /// Called for connections that [`Admission`] refused, and for handshakes without a valid client certificate.
 pub type Refusals = Arc<dyn Fn(Option<&PeerCertificate>, SocketAddr) + Send + Sync>;
 
+/// What answers the requests of a listener.
+#[derive(Clone)]
+pub enum Handler {
+    /// Checks each request of a client.
+    Pipeline(Arc<Pipeline>),
+    /// For a listener that authorizes connections instead of calls.
+    Router(Router),
+}
+
+impl Handler {
+    fn answer(self, request: http::Request<Body>) -> PendingResponse {
+        match self {
+            Self::Pipeline(pipeline) => PendingResponse(pipeline.answer(request)),
+            Self::Router(router) => PendingResponse(Box::pin(async move {
+                let Ok(response) = router.oneshot(request).await;
+                response
+            })),
+        }
+    }
+}
+
+/// The future of a [`Handler`], with the output that hyper expects.
+struct PendingResponse(BoxFuture<'static, Response>);
+
+impl Future for PendingResponse {
+    type Output = Result<Response, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(context).map(Ok)
+    }
+}
+
 /// A bound listener and its configuration.
 pub struct Listener {
     /// Kind of listener.
@@ -89,7 +132,7 @@ pub struct Listener {
     /// TLS configuration. The server certificate is selected for each handshake.
     pub tls: Arc<ServerConfig>,
     /// Handles the requests.
-    pub router: Router,
+    pub handler: Handler,
     /// The connections of this listener.
     pub connections: Arc<Connections>,
     /// Connection metrics.
@@ -120,7 +163,7 @@ pub async fn serve(listener: Listener, shutdown: CancellationToken) {
         surface,
         tcp,
         tls,
-        router,
+        handler,
         connections,
         metrics,
         admission,
@@ -130,7 +173,7 @@ pub async fn serve(listener: Listener, shutdown: CancellationToken) {
     let shared = Arc::new(Shared {
         surface,
         acceptor: TlsAcceptor::from(tls),
-        router,
+        handler,
         http: http(surface, limits::STREAMS_PER_CONNECTION_MAX, connections.unread()),
         stranger_http: http(surface, limits::STRANGER_STREAMS_MAX, connections.unread()),
         metrics,
@@ -190,7 +233,7 @@ async fn after_failed_accept(surface: Surface, error: &io::Error) {
 struct Shared {
     surface: Surface,
     acceptor: TlsAcceptor,
-    router: Router,
+    handler: Handler,
     http: auto::Builder<CallExecutor>,
     stranger_http: auto::Builder<CallExecutor>,
     metrics: Arc<Metrics>,
@@ -366,8 +409,8 @@ async fn http_connection(
 ) {
     let requested = Arc::new(Notify::new());
     let service = {
-        let (router, connection, requested) =
-            (shared.router.clone(), connection.clone(), requested.clone());
+        let (handler, connection, requested) =
+            (shared.handler.clone(), connection.clone(), requested.clone());
         let shutdown = super::database_streams::Shutdown(Arc::new(shared.shutdown.clone()));
         let owner = connection.certificate.as_ref().filter(|_| !is_stranger);
         // A peer acts for many certificates, and charges each forwarded call to its author.
@@ -381,7 +424,7 @@ async fn http_connection(
             if let Some(certificate) = &connection.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }
-            cpu::begin_call(account.clone(), answer(router.clone(), request))
+            cpu::begin_call(account.clone(), handler.clone().answer(request.map(Body::new)))
         })
     };
     let idle_timeout = slot.connections().bounds().stranger_idle_timeout;
@@ -432,12 +475,4 @@ async fn idle_stranger(shared: &Shared, slot: &Slot, connection: &Connection) {
 async fn lingered(connection: &Connection) {
     connection.ending().token().cancelled().await;
     sleep(limits::REVOKED_CONNECTION_LINGER).await;
-}
-
-async fn answer(
-    mut router: Router,
-    request: http::Request<Incoming>,
-) -> Result<axum::response::Response, Infallible> {
-    // A router is always ready, so `poll_ready` is not needed.
-    router.call(request).await
 }

@@ -3,11 +3,8 @@
 //! Most clients check the expiry themselves and disconnect. Other clients get an error that explains the reason. The
 //! admin socket and the peer listener are not affected.
 
-use std::sync::Arc;
-
 use axum::{
-    extract::{Request, State},
-    middleware::Next,
+    extract::Request,
     response::{IntoResponse as _, Response},
 };
 use http::StatusCode;
@@ -35,19 +32,18 @@ const ANSWERED: [&str; 11] = [
     "/grpc.health.v1.Health/",
 ];
 
-/// Middleware for the client listener's router.
-pub async fn refuse(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
+/// Returns the response for a request that is refused.
+pub(crate) fn refuse(edge: &Edge, request: &Request) -> Option<Response> {
     let expired = edge.node.identity.load().not_after() < edge.clock.wall();
-    let path = request.uri().path();
-    if !expired || is_answered(path) {
-        return next.run(request).await;
+    if !expired || is_answered(request.uri().path()) {
+        return None;
     }
     if call::is_grpc(request.headers()) {
         let answer =
             convert::Answer::new(Code::Unavailable, Reason::ServerCertificateExpired, MESSAGE);
-        return answer.status().into_http();
+        return Some(answer.status().into_http());
     }
-    (StatusCode::SERVICE_UNAVAILABLE, MESSAGE).into_response()
+    Some((StatusCode::SERVICE_UNAVAILABLE, MESSAGE).into_response())
 }
 
 /// Returns whether a path is in [`ANSWERED`]. Entries that end with `/` match as prefixes.

@@ -85,6 +85,12 @@ pub struct Label {
     pub kind: Kind,
 }
 
+impl From<&Rpc> for Label {
+    fn from(rpc: &Rpc) -> Self {
+        Self { name: rpc.name, kind: Kind::Rpc }
+    }
+}
+
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -100,7 +106,7 @@ pub enum Kind {
 #[must_use]
 pub fn label(path: &str, pages: Pages) -> Label {
     if let Some(rpc) = find(path) {
-        return Label { name: rpc.name, kind: Kind::Rpc };
+        return rpc.into();
     }
     if path == "/" {
         return Label { name: "page", kind: Kind::Page };

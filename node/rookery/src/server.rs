@@ -30,7 +30,7 @@ use rookery_base::{
 use rookery_consensus::{Consensus, Denial, PeerCalls};
 use rookery_edge::{
     acme, admin_socket, grpc,
-    listener::{self, Admission, Listener, Refusals, RegistrationCheck, Surface},
+    listener::{self, Admission, Handler, Listener, Refusals, RegistrationCheck, Surface},
     ops,
     own_certificate::{self, Source},
 };
@@ -241,7 +241,7 @@ impl RunningNode {
             surface: Surface::Client,
             tcp: sockets.client,
             tls: acme::with_challenges(&client_tls, edge.clone()),
-            router: router::of_clients(services)?,
+            handler: router::of_clients(services)?,
             connections: edge.live.client.clone(),
             metrics: edge.metrics.clone(),
             admission: None,
@@ -253,7 +253,7 @@ impl RunningNode {
             surface: Surface::Peer,
             tcp: sockets.peer,
             tls: tls::peer_port_config(identity)?,
-            router: grpc::with(Router::new(), service),
+            handler: Handler::Router(grpc::with(Router::new(), service)),
             connections: edge.live.peer.clone(),
             metrics: edge.metrics.clone(),
             admission: Some(members_only(self.consensus.clone(), formation)),

@@ -10,7 +10,7 @@ use rookery_authz::{DatabaseOperation, ServerOperation};
 use rookery_edge::{
     database_streams::DatabaseStream,
     decision::AlsoRequires,
-    grpc::{admitted, with},
+    grpc::{Endpoints, with},
     request_streams::Requests,
 };
 use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
@@ -51,11 +51,11 @@ macro_rules! contract {
     })*) => {
         $(contract!(@service $area $module $service $server_module $($lists)*);)*
 
-        /// Returns a router with the services of the client listener.
-        pub fn of_clients(services: &Arc<Services>) -> Router {
-            let mut router = Router::new();
-            $(contract!(@client $area $module $server_module $server router services);)*
-            router
+        /// Returns the services of the client listener.
+        pub fn of_clients(services: &Arc<Services>) -> Endpoints {
+            let mut endpoints = Endpoints::default();
+            $(contract!(@client $area $module $server_module $server endpoints services);)*
+            endpoints
         }
     };
     // Consensus handles the calls between members.
@@ -202,10 +202,10 @@ macro_rules! contract {
     };
     (@client peer $($rest:tt)*) => {};
     (@client admin $($rest:tt)*) => {};
-    (@client $area:ident $module:ident $server_module:ident $server:ident $router:ident $services:ident) => {
+    (@client $area:ident $module:ident $server_module:ident $server:ident $endpoints:ident $services:ident) => {
         let service = super::$module::Service::new($services);
         let service = bounded!(rookery_proto::$area::v1::$server_module::$server<_>, service);
-        $router = admitted($router, &$services.edge, service);
+        $endpoints.add(service);
     };
 }
 

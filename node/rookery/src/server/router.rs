@@ -1,41 +1,41 @@
-//! The client listener's router: services, pages, and the layers that every call passes through.
+//! Puts the services and pages of the client listener behind their checks.
 
 use std::sync::Arc;
 
-use axum::{Router, middleware, routing::get};
+use axum::{middleware, routing::get};
 use rookery_edge::{
-    Edge, Pages, admission, call, grpc::admitted, health, landing, own_expiry, reflection,
+    Edge, Pages, admission, grpc::Endpoints, health, landing, listener::Handler,
+    pipeline::Pipeline, reflection,
 };
 use rookery_services::Services;
 use tonic_health::pb::health_server::HealthServer;
 
 const PAGES: Pages = Pages { label: rookery_studio::label, is_upload: rookery_studio::is_upload };
 
-/// Returns the router for the client listener.
+/// Returns the handler for the client listener.
 ///
 /// # Errors
 /// The embedded API description cannot be read.
-pub fn of_clients(services: &Arc<Services>) -> Result<Router, tonic_reflection::server::Error> {
+pub fn of_clients(services: &Arc<Services>) -> Result<Handler, tonic_reflection::server::Error> {
     around(rookery_services::of_clients(services), &services.edge)
 }
 
-/// Adds health checks, reflection, the pages and the common layers to a router of the services.
+/// Adds health checks, reflection, the pages and the checks to the services.
 ///
 /// # Errors
 /// Same as for [`of_clients`].
-pub fn around(router: Router, edge: &Arc<Edge>) -> Result<Router, tonic_reflection::server::Error> {
-    let health = HealthServer::new(health::Health::new(edge.consensus.clone()));
-    let router = admitted(router, edge, health);
-    let router = admitted(router, edge, reflection::v1(edge)?);
-    let router = admitted(router, edge, reflection::v1alpha(edge)?);
-    let count = middleware::from_fn_with_state((edge.metrics.clone(), PAGES), call::call);
-    // gRPC itself returns UNIMPLEMENTED for an unknown method of a known service. `fallback` handles all other paths.
-    let expiry = middleware::from_fn_with_state(edge.clone(), own_expiry::refuse);
-    // The Studio is a regular client of these services. Its calls pass through the same layers.
+pub fn around(
+    mut endpoints: Endpoints,
+    edge: &Arc<Edge>,
+) -> Result<Handler, tonic_reflection::server::Error> {
+    endpoints.add(HealthServer::new(health::Health::new(edge.consensus.clone())));
+    endpoints.add(reflection::v1(edge)?);
+    endpoints.add(reflection::v1alpha(edge)?);
+    let contract = Pipeline::new(edge, endpoints);
+    // The Studio is a regular client of these services. Its calls pass through the same checks.
     let forms = middleware::from_fn_with_state((edge.clone(), PAGES), admission::admit_form);
-    let studio = rookery_studio::router(router.clone().layer(count.clone())).layer(forms);
-    let router = router.merge(studio).route("/", get(landing::page)).fallback(landing::unknown);
-    Ok(router.layer(expiry).layer(count))
+    let studio = rookery_studio::router(contract.clone().into_router()).layer(forms);
+    Ok(Handler::Pipeline(contract.with_pages(PAGES, studio.route("/", get(landing::page)))))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::{convert::Infallible, io::Write as _, time::Duration};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures::{StreamExt as _, stream};
-use http_body_util::StreamBody;
+use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost::Message as _;
 use rookery_authz::{RpcRule, ServerRule};
@@ -172,6 +172,29 @@ async fn message_is_reassembled_regardless_of_framing() {
         let two = vec![framed(0, &message("one")), framed(0, &message("two"))];
         let status = call(&client, PUT, "identity", two, true).await;
         assert_eq!(reason(&status), "MALFORMED_REQUEST");
+    }
+}
+
+/// Calls `WhoAmI` with one more header, and returns the headers of the response.
+async fn response_headers(client: &Client, name: &str, value: &str) -> http::HeaderMap {
+    let rpc = "rookery.security.v1.SecurityService/WhoAmI";
+    let request = http::Request::post(format!("https://{}/{rpc}", client.address))
+        .header("content-type", "application/grpc")
+        .header(name, value)
+        .body(Body::new(Full::new(framed(0, &[]))));
+    client.sender.clone().send_request(request.unwrap()).await.unwrap().headers().clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_responses_that_a_browser_can_get_have_headers_for_browsers() {
+    let fixture = Fixture::start().await;
+    let client = fixture.as_root().await;
+    for (name, value, is_browser) in [("te", "trailers", false), ("origin", "null", true)] {
+        let headers = response_headers(&client, name, value).await;
+        assert_eq!(headers["content-type"] != "application/grpc", is_browser, "{headers:?}");
+        for header in ["content-security-policy", "x-content-type-options", "cache-control"] {
+            assert_eq!(headers.contains_key(header), is_browser, "{headers:?}");
+        }
     }
 }
 

@@ -13,11 +13,6 @@ use std::{
     time::Duration,
 };
 
-use axum::{
-    extract::{Request, State},
-    middleware::{self, Next},
-    response::Response,
-};
 use rookery::server::{
     self,
     layers::{Host, Layers},
@@ -34,7 +29,9 @@ use rookery_consensus::Error;
 use rookery_edge::{
     Edge,
     connections::{Bounds, Connections},
-    convert, health,
+    convert,
+    grpc::Reply,
+    health,
     listener::{self, Listener, Surface},
 };
 use rookery_pki::{
@@ -173,15 +170,18 @@ impl Fixture {
             }
         }
         close_revoked_connections(&services, &site.config, &stop);
-        let network = middleware::from_fn_with_state(faults.clone(), lose_response);
-        let router = rookery_services::of_clients(&services).layer(network);
+        let network = faults.clone();
+        let endpoints =
+            rookery_services::of_clients(&services).map_replies(move |path: &str, reply: Reply| {
+                lose_response(network.clone(), path, reply)
+            });
         let tcp = listener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let (address, connections) = (tcp.local_addr().unwrap(), edge.live.client.clone());
         let listener = Listener {
             surface: Surface::Client,
             tcp,
             tls: tls::client_port_config(&edge.node.identity, false).unwrap(),
-            router: router::around(router, &edge).unwrap(),
+            handler: router::around(endpoints, &edge).unwrap(),
             connections: connections.clone(),
             metrics: edge.metrics.clone(),
             admission: None,
@@ -313,17 +313,15 @@ impl Clock for Faults {
     }
 }
 
-async fn lose_response(
-    State(faults): State<Arc<Faults>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+fn lose_response(faults: Arc<Faults>, path: &str, reply: Reply) -> Reply {
+    let method = path.rsplit('/').next().unwrap_or_default();
     let is_change =
         ["Create", "Put", "Disable", "Delete"].iter().any(|verb| method.starts_with(verb));
-    let response = next.run(request).await;
-    if is_change && faults.loses_responses.load(Ordering::Relaxed) {
-        return convert::status(Error::Timeout).into_http();
-    }
-    response
+    Box::pin(async move {
+        let response = reply.await;
+        if is_change && faults.loses_responses.load(Ordering::Relaxed) {
+            return Ok(convert::status(Error::Timeout).into_http());
+        }
+        response
+    })
 }

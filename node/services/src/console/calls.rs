@@ -4,17 +4,16 @@
 
 use std::sync::{Arc, LazyLock};
 
-use axum::{Router, body::Body, middleware};
+use axum::body::Body;
 use http::{Request, header};
 use http_body_util::BodyExt as _;
 use prost::{Message as _, bytes::Bytes};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
-use rookery_edge::{Pages, call, convert, decision::CallContext};
+use rookery_edge::{convert, decision::CallContext, pipeline::Pipeline};
 use rookery_proto::{Reason, console::v1::CallMade};
 use serde_json::json;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use tower::ServiceExt as _;
 
 use super::json::{read_message, write_message};
 use crate::Services;
@@ -51,15 +50,12 @@ rookery_proto::rpcs!(unary_rpcs);
 static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
     LazyLock::new(|| DescriptorPool::decode(rookery_proto::DESCRIPTORS).ok());
 
-/// The services of this node, behind the layers of the client listener.
-pub(super) struct Calls(Router);
+/// The services of this node, behind the checks of the client listener.
+pub(super) struct Calls(Arc<Pipeline>);
 
 impl Calls {
     pub(super) fn new(services: &Arc<Services>) -> Self {
-        let no_pages = Pages { label: |_| None, is_upload: |_| false };
-        let layer =
-            middleware::from_fn_with_state((services.metrics.clone(), no_pages), call::call);
-        Self(crate::of_clients(services).layer(layer))
+        Self(Pipeline::new(&services.edge, crate::of_clients(services)))
     }
 
     /// Makes a call. Returns the answer for the script, and a report if the method and the request were well-formed.
@@ -105,7 +101,7 @@ impl Calls {
         if let Some(session) = caller.session {
             request.extensions_mut().insert(session);
         }
-        let Ok(response) = self.0.clone().oneshot(request).await;
+        let response = self.0.clone().answer(request).await;
         let (head, body) = response.into_parts();
         let body = body.collect().await.map_err(unreadable_response)?;
         match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
