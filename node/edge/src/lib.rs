@@ -37,6 +37,7 @@ pub mod admin_socket;
 pub mod admission;
 pub mod allowance;
 mod audit_actions;
+mod batched_writes;
 pub mod call;
 pub mod connections;
 pub mod convert;

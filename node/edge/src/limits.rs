@@ -96,6 +96,8 @@ pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 pub const RESPONSE_PIECE_BYTES: usize = 64 * 1024;
 /// Maximum number of response bytes that HTTP/2 buffers per client call.
 pub const RESPONSE_BUFFER_BYTES: usize = 256 * 1024;
+/// Maximum number of bytes that a connection collects for one write to its socket. A power of two.
+pub const WRITE_BATCH_BYTES_MAX: usize = 32 * 1024;
 /// Minimum time allowed for a client to read a response, even if its deadline expires earlier.
 pub const UNREAD_TIME_MIN: Duration = Duration::from_secs(10);
 /// Time allowed for a client to read a response once half of [`UNREAD_BYTES_MAX`] is in use.

@@ -20,6 +20,7 @@
 
 use std::{
     convert::Infallible,
+    future::poll_fn,
     io,
     net::SocketAddr,
     os::fd::AsFd as _,
@@ -52,6 +53,7 @@ use tokio_util::{
 use tower::ServiceExt as _;
 
 use crate::{
+    batched_writes,
     connections::{Connection, Connections, Full, Slot},
     limits,
     metrics::Metrics,
@@ -433,25 +435,27 @@ async fn http_connection(
     } else {
         (&shared.http, limits::FIRST_REQUEST_TIMEOUT)
     };
+    let (stream, flusher) = batched_writes::split(stream);
     let serving = http.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(serving);
     // 1. Wait for the first request, with a timeout.
     tokio::select! {
-        _ended = serving.as_mut() => return,
+        () = poll_fn(|context| flusher.poll_serving(serving.as_mut(), context)) => return,
         () = requested.notified() => {}
         () = sleep(first_request_timeout) => return,
         () = shared.shutdown.cancelled() => return,
     }
     // 2. Serve until there is a reason to close.
     let grace = tokio::select! {
-        _ended = serving.as_mut() => return,
+        () = poll_fn(|context| flusher.poll_serving(serving.as_mut(), context)) => return,
         () = shared.shutdown.cancelled() => limits::SHUTDOWN_GRACE,
         () = lingered(&connection) => limits::SHUTDOWN_GRACE,
         () = idle_stranger(shared, slot, &connection), if is_stranger => limits::DEADLINE_MAX,
     };
     // 3. Accept no new requests, and wait for in-flight requests to finish.
     serving.as_mut().graceful_shutdown();
-    let _ended = timeout(grace, serving).await;
+    let ending = poll_fn(|context| flusher.poll_serving(serving.as_mut(), context));
+    let _ended = timeout(grace, ending).await;
 }
 
 /// Completes when an unregistered client has been idle for too long. Never completes if its certificate was registered
