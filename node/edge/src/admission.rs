@@ -36,6 +36,8 @@ use crate::{
 
 /// The header that specifies the message's compression algorithm.
 const ENCODING: &str = "grpc-encoding";
+/// The header that lists the algorithms with which the response may be compressed.
+const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 impl Edge {
     /// Checks the caller, reads the message, and passes the call to its service.
@@ -65,6 +67,10 @@ impl Edge {
             // Tonic refuses the call and lists the supported encodings in its response.
             Some(_) => return Ok(next.call(Request::from_parts(parts, Body::empty())).await),
         };
+        if !gzip {
+            // Many clients always accept gzip, and compressing a small response costs more than the rest of the call.
+            parts.headers.remove(ACCEPT_ENCODING);
+        }
         let bounds = Bounds { bytes_max, shape: rpc.shape, gzip };
         if matches!(rpc.gate, Gate::Duplex(_)) {
             parts.extensions.insert(AdmittedBody::new(StreamBody::new(body, bounds)));

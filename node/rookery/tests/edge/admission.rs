@@ -175,14 +175,26 @@ async fn message_is_reassembled_regardless_of_framing() {
     }
 }
 
-/// Calls `WhoAmI` with one more header, and returns the headers of the response.
+/// Calls `WhoAmI` as a client that accepts gzip, with one more header. Returns the headers of the response.
 async fn response_headers(client: &Client, name: &str, value: &str) -> http::HeaderMap {
     let rpc = "rookery.security.v1.SecurityService/WhoAmI";
     let request = http::Request::post(format!("https://{}/{rpc}", client.address))
         .header("content-type", "application/grpc")
+        .header("grpc-accept-encoding", "identity, deflate, gzip")
         .header(name, value)
         .body(Body::new(Full::new(framed(0, &[]))));
     client.sender.clone().send_request(request.unwrap()).await.unwrap().headers().clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn response_is_compressed_only_if_the_client_compresses() {
+    let fixture = Fixture::start().await;
+    let client = fixture.as_root().await;
+    for (encoding, expected) in [("identity", None), ("gzip", Some("gzip"))] {
+        let headers = response_headers(&client, "grpc-encoding", encoding).await;
+        assert!(!headers.contains_key("grpc-status"), "{headers:?}");
+        assert_eq!(headers.get("grpc-encoding").map(|it| it.to_str().unwrap()), expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
