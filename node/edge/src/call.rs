@@ -16,12 +16,12 @@ use axum::{
     extract::Request,
     response::{IntoResponse as _, Response},
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper::body::{Frame, SizeHint};
 use rookery_base::upload::UploadState;
 use rookery_proto::Reason;
-use tokio::time::{Instant, Sleep, error::Elapsed, sleep, timeout_at};
+use tokio::time::{Instant, error::Elapsed, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::{
@@ -215,29 +215,46 @@ fn add_security_headers(headers: &mut HeaderMap) {
 /// Ends a stream when the client certificate loses permissions or expires, or when the stream reaches its maximum
 /// lifetime. Data that is ready is still sent: the stream is terminated only while it is waiting for more data.
 fn bounded(response: Response, call: OpenCall, is_grpc: bool, life: Duration) -> Response {
-    let ending = call.connection().ending().clone();
     let reauthorizes = response.extensions().get::<Reauthorizes>().is_some();
-    let cut = Box::pin(wait_for_cut(ending.clone(), reauthorizes));
-    let life = Box::pin(sleep(life));
+    let life_end = Instant::now() + life;
     response.map(|body| {
-        Body::new(BoundedBody { body, _call: call, ending, cut, life, is_grpc, ended: false })
+        Body::new(BoundedBody {
+            body,
+            call,
+            reauthorizes,
+            life_end,
+            end: None,
+            is_grpc,
+            ended: false,
+        })
     })
 }
 
-/// Waits until the streams of a connection must end.
-async fn wait_for_cut(ending: Arc<Ending>, reauthorizes: bool) {
-    ending.token().cancelled().await;
-    if reauthorizes && ending.reason() == Some(CloseReason::RightsLost) {
-        sleep(limits::REVOKED_STREAM_GRACE).await;
+/// Waits until a stream must end, and returns the reason.
+async fn wait_for_end(ending: Arc<Ending>, reauthorizes: bool, life_end: Instant) -> StreamEnd {
+    let cut = async {
+        ending.token().cancelled().await;
+        if reauthorizes && ending.reason() == Some(CloseReason::RightsLost) {
+            sleep(limits::REVOKED_STREAM_GRACE).await;
+        }
+    };
+    if timeout_at(life_end, cut).await.is_err() {
+        return StreamEnd::Life;
+    }
+    match ending.reason() {
+        Some(CloseReason::Expired) => StreamEnd::Expired,
+        Some(CloseReason::Cut) => StreamEnd::Cut,
+        Some(CloseReason::RightsLost) | None => StreamEnd::RightsLost,
     }
 }
 
 struct BoundedBody {
     body: Body,
-    _call: OpenCall,
-    ending: Arc<Ending>,
-    cut: BoxFuture<'static, ()>,
-    life: Pin<Box<Sleep>>,
+    call: OpenCall,
+    reauthorizes: bool,
+    life_end: Instant,
+    /// Created when the body first waits. Most responses never do.
+    end: Option<BoxFuture<'static, StreamEnd>>,
     is_grpc: bool,
     ended: bool,
 }
@@ -245,14 +262,11 @@ struct BoundedBody {
 impl BoundedBody {
     /// Completes when the stream must end, and returns the reason.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<StreamEnd> {
-        if self.cut.as_mut().poll(context).is_ready() {
-            return Poll::Ready(match self.ending.reason() {
-                Some(CloseReason::Expired) => StreamEnd::Expired,
-                Some(CloseReason::Cut) => StreamEnd::Cut,
-                Some(CloseReason::RightsLost) | None => StreamEnd::RightsLost,
-            });
-        }
-        self.life.as_mut().poll(context).map(|()| StreamEnd::Life)
+        let end = self.end.get_or_insert_with(|| {
+            let ending = self.call.connection().ending().clone();
+            wait_for_end(ending, self.reauthorizes, self.life_end).boxed()
+        });
+        end.as_mut().poll(context)
     }
 }
 

@@ -415,15 +415,16 @@ async fn http_connection(
             (shared.handler.clone(), connection.clone(), requested.clone());
         let shutdown = super::database_streams::Shutdown(Arc::new(shared.shutdown.clone()));
         let owner = connection.certificate.as_ref().filter(|_| !is_stranger);
+        let is_peer = shared.surface == Surface::Peer;
         // A peer acts for many certificates, and charges each forwarded call to its author.
-        let account = (shared.surface == Surface::Client)
-            .then(|| Account::of(owner.map(|it| it.thumbprint).into()));
+        let account = (!is_peer).then(|| Account::of(owner.map(|it| it.thumbprint).into()));
         hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
             requested.notify_one();
             connection.called();
             request.extensions_mut().insert(connection.clone());
             request.extensions_mut().insert(shutdown.clone());
-            if let Some(certificate) = &connection.certificate {
+            // The peer service is below this crate, so it cannot read the connection.
+            if is_peer && let Some(certificate) = &connection.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }
             cpu::begin_call(account.clone(), handler.clone().answer(request.map(Body::new)))

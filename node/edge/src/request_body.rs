@@ -109,7 +109,8 @@ pub(crate) async fn read(
     }
     match flag {
         0 => Ok(message),
-        1 if bounds.gzip => unpack(message, bounds, memory).await,
+        // Boxed to keep the futures of ordinary calls small.
+        1 if bounds.gzip => Box::pin(unpack(message, bounds, memory)).await,
         _ => Err(convert::malformed().into()),
     }
 }

@@ -70,7 +70,8 @@ impl Edge {
         }
         let renews = registry.policy().renewal != Renewal::Explicit;
         if renews && registry.certificate(&certificate.thumbprint).is_none() {
-            return self.renew(context).await;
+            // Boxed, because a proposal would add kilobytes to the future of every call.
+            return Box::pin(self.renew(context)).await;
         }
         Ok(context)
     }

@@ -167,7 +167,7 @@ pub fn pinned_client_config(
     Ok(Arc::new(config))
 }
 
-/// The certificate for which the other side has proven key possession. Attached to every request as an extension.
+/// The certificate for which the other side has proven key possession. An extension of every request of a peer.
 #[derive(Clone)]
 pub struct PeerCertificate {
     /// SHA-256 of the certificate.

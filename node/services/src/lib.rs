@@ -194,7 +194,8 @@ impl Services {
             if let Some(response) = room.fit(unread, answer, context.deadline).await? {
                 return Ok(response);
             }
-            call = call.again(&self.edge).await?;
+            // Boxed to keep the futures of ordinary reads small.
+            call = Box::pin(call.again(&self.edge)).await?;
         }
     }
 }
