@@ -178,7 +178,10 @@ impl DatabaseStream {
         // Renewed certificates share the limit of their registration.
         let owner = call.context.thumbprint().map(|it| call.context.registry.primary(&it));
         let mut registry_changes = edge.consensus.local.registry_changes();
-        registry_changes.mark_changed(); // The registry may have changed since the call was authorized.
+        // The channel reports all later changes. This finds those since the call was authorized.
+        if !Arc::ptr_eq(&edge.consensus.local.registry(), &call.context.registry) {
+            registry_changes.mark_changed();
+        }
         Ok(Self {
             _slot: slots.take(owner)?,
             authorizer: Authorizer::new(edge, call),
