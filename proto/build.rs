@@ -247,9 +247,13 @@ fn request(area: &str, options: &Options, rpc: &MethodDescriptor) -> Result<Stri
     if matches!(options.list, "database" | "reads" | "database_streams" | "duplex") {
         let name = database_name(area, &input);
         let name = name.ok_or_else(|| format!("{} has no database field", input.full_name()))?;
+        let stale = match input.get_field_by_name("stale_ok") {
+            Some(_) => "fn allows_stale(&self) -> bool { self.stale_ok }",
+            None => "",
+        };
         writeln!(
             code,
-            "impl DatabaseRequest for {path} {{ fn database(&self) -> &str {{ {name} }} }}"
+            "impl DatabaseRequest for {path} {{ fn database(&self) -> &str {{ {name} }} {stale} }}"
         )?;
     }
     if rpc.is_client_streaming() {

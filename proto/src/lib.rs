@@ -50,6 +50,9 @@ pub use reason::Reason;
 /// Version of the peer protocol. Peers with a different version are refused.
 pub const PROTOCOL_VERSION: u32 = 4;
 
+/// The response header with the client address of a database's leader. See `DocumentService`.
+pub const LEADER_HEADER: &str = "rookery-leader";
+
 macro_rules! sources {
     ($($path:literal)*) => { &[$(($path, include_str!(concat!("../", $path)))),*] };
 }
@@ -89,6 +92,11 @@ pub trait Page {
 pub trait DatabaseRequest {
     /// Returns the name of the database.
     fn database(&self) -> &str;
+
+    /// Returns whether the request sets `stale_ok`.
+    fn allows_stale(&self) -> bool {
+        false
+    }
 }
 
 /// A message that a client sends in a bidirectional stream. Only the first one has to name the database.

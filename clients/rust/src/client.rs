@@ -2,6 +2,7 @@
 
 mod balance;
 mod configuration;
+mod leaders;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -81,6 +82,7 @@ struct Shared {
     request_id: Mutex<Option<Uuid>>,
     configurations: Mutex<configuration::Cache>,
     balancer: Mutex<balance::Balancer>,
+    leaders: Mutex<leaders::Leaders>,
 }
 
 /// The known addresses and their state.
@@ -141,6 +143,7 @@ impl Client {
             nodes: Mutex::new(nodes),
             configurations: Mutex::default(),
             balancer: Mutex::default(),
+            leaders: Mutex::default(),
             request_id: Mutex::new(options.request_id),
         };
         let session = context.session.as_ref().and_then(Session::metadata);
@@ -200,6 +203,7 @@ impl Client {
             nodes: Mutex::new(nodes),
             configurations: Mutex::default(),
             balancer: Mutex::default(),
+            leaders: Mutex::default(),
             request_id: Mutex::default(),
         };
         Self { shared: Arc::new(shared), ..self.clone() }

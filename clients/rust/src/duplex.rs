@@ -30,8 +30,9 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the first message is refused or no node is available.
     pub async fn open_stream<Q: DuplexRequest>(&self, first: Q) -> Result<Duplex<Q>, Error> {
+        let leader = self.at_leader(&first.database().to_ascii_lowercase());
         let ((sender, messages), address) =
-            self.call_with_address(Kind::Read, first, open::<Q>).await?;
+            leader.as_ref().unwrap_or(self).call_with_address(Kind::Read, first, open::<Q>).await?;
         let receiver =
             DuplexReceiver { client: self.clone(), address, messages, is_resumable: false };
         Ok(Duplex { sender, receiver })

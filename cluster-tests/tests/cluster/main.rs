@@ -26,6 +26,7 @@ mod histories;
 mod idle;
 mod ipv6;
 mod keys;
+mod leaders;
 mod lifecycle;
 mod lifecycle_matrix;
 mod membership;

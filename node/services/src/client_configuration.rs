@@ -1,4 +1,4 @@
-//! The client configuration service, and the response header that tells clients about a change.
+//! The client configuration service.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use rookery_proto::{
     },
     log::v1::{Applied, ClusterCommand, SetClientConfiguration, cluster_command::Command},
 };
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::{Services, outcome, request_id};
 
@@ -89,26 +89,4 @@ fn new_revision(applied: Result<Applied, rookery_consensus::Error>) -> Result<u6
     let applied = applied.map_err(convert::status)?;
     let index = applied.index;
     outcome(applied).map(|_| index)
-}
-
-/// The revision of the client configuration that applies to a call.
-pub(super) struct RevisionHeader(u64);
-
-impl RevisionHeader {
-    pub(super) fn of<R>(call: &DatabaseCall<R>) -> Self {
-        Self(call.context.registry.effective_client_configuration(call.permit.database()).revision)
-    }
-
-    /// Adds the header. Errors carry it too, because a client may see nothing but `NOT_FOUND` for a long time.
-    pub(super) fn add_to<T>(
-        self,
-        mut result: Result<Response<T>, Status>,
-    ) -> Result<Response<T>, Status> {
-        if self.0 != 0 {
-            let metadata =
-                result.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut);
-            metadata.insert(ClientConfiguration::HEADER, self.0.into());
-        }
-        result
-    }
 }

@@ -15,7 +15,7 @@ use rookery_edge::{
 };
 use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
 
-use super::{Services, client_configuration::RevisionHeader};
+use super::{Services, hints::Hints};
 use crate::limits;
 
 /// A stream of responses.
@@ -129,7 +129,7 @@ macro_rules! contract {
             ) -> Result<Response<rookery_proto::$area::v1::$d_response>, Status> {
                 let operation = DatabaseOperation::$d_operation;
                 let call = self.services().decide_database(request, operation).await?;
-                RevisionHeader::of(&call).add_to(Self::$d_method(self, call).await.map(Response::new))
+                Hints::of(self.services(), &call).add_to(Self::$d_method(self, call).await.map(Response::new))
             })*
 
             $(async fn $r_method(
@@ -138,7 +138,7 @@ macro_rules! contract {
             ) -> Result<Response<rookery_proto::$area::v1::$r_response>, Status> {
                 let operation = DatabaseOperation::$r_operation;
                 let call = self.services().decide_database(request, operation).await?;
-                RevisionHeader::of(&call).add_to(self.services().read(call).await)
+                Hints::of(self.services(), &call).add_to(self.services().read(call).await)
             })*
 
             $(async fn $a_method(
@@ -172,7 +172,7 @@ macro_rules! contract {
                     let (request, operation) = stream_operation!($b_rule $b_operation, request, ListDocuments);
                     let call = services.decide_database(request, operation).await?;
                     let stream = DatabaseStream::open(&services.edge, &services.stream_slots, &call)?;
-                    RevisionHeader::of(&call).add_to(Self::$b_method(self, call).await.map(|messages| stream.respond(messages)))
+                    Hints::of(self.services(), &call).add_to(Self::$b_method(self, call).await.map(|messages| stream.respond(messages)))
                 }
             )*
 

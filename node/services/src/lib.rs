@@ -56,6 +56,7 @@ mod debug;
 mod diagnostics;
 mod document;
 mod exchange;
+mod hints;
 mod index;
 mod key;
 mod licence;

@@ -44,7 +44,7 @@ impl Client {
     /// or if the program has chosen a node.
     pub(super) fn balanced(&self, mode: ReadBalance) -> Option<Self> {
         let is_on = matches!(mode, ReadBalance::RoundRobin | ReadBalance::FastestNode);
-        if !is_on || self.pinned.is_some() || self.preferred.is_some() {
+        if !is_on || self.has_chosen_node() {
             return None;
         }
         let mut balancer = self.balancer();

@@ -5,7 +5,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -24,8 +27,8 @@ use crate::{Error, retry::Policy};
 
 /// Timeout for reading the configuration.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum number of databases whose configuration is cached.
-const DATABASES_MAX: usize = 10_000;
+/// Maximum number of databases whose configuration or leader is cached.
+pub(super) const DATABASES_MAX: usize = 10_000;
 
 /// The configurations from the server, by lowercase database name.
 pub(super) type Cache = BTreeMap<String, CacheEntry>;
@@ -82,10 +85,20 @@ impl Client {
             Kind::Read => self.balanced(configuration.read_balance()),
             Kind::Write(_) | Kind::Secret(_) => None,
         };
-        let send = |channel: Channel, request: tonic::Request<Q>| {
-            send(channel, request).map(move |result| self.note_revision(database, result))
+        let leader = if balanced.is_some() || request.allows_stale() {
+            None
+        } else {
+            self.at_leader(database)
         };
-        balanced.as_ref().unwrap_or(self).call(kind, request, send).await
+        let (is_at_leader, is_retry) = (leader.is_some(), AtomicBool::new(false));
+        let send = |channel: Channel, request: tonic::Request<Q>| {
+            if is_at_leader && is_retry.swap(true, Ordering::Relaxed) {
+                self.forget_leader(database);
+            }
+            send(channel, request).map(move |result| self.note_headers(database, result))
+        };
+        let client = balanced.or(leader);
+        client.as_ref().unwrap_or(self).call(kind, request, send).await
     }
 
     fn configuration_of(&self, database: &str) -> ClientConfiguration {
@@ -107,13 +120,15 @@ impl Client {
         Ok(())
     }
 
-    /// Marks the cached configuration as outdated if a response reports a different revision.
-    fn note_revision<R>(
+    /// Records the leader that a response names. Marks the cached configuration as outdated if the response reports a
+    /// different revision.
+    fn note_headers<R>(
         &self,
         database: &str,
         result: Result<Response<R>, Status>,
     ) -> Result<Response<R>, Status> {
         let metadata = result.as_ref().map_or_else(Status::metadata, Response::metadata);
+        self.note_leader(database, metadata);
         let header = metadata.get(ClientConfiguration::HEADER);
         let revision = header.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
         // An error without the header says nothing: the call may not have reached the database.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod changes;
+mod leaders;
 mod query;
 
 use std::{collections::VecDeque, net::SocketAddr};
@@ -22,6 +23,8 @@ struct Script {
     feed_starts: Mutex<Vec<(String, bool)>>,
     /// The page token of each `QueryDocuments` request.
     page_tokens: Mutex<Vec<String>>,
+    /// The address that successful puts name as the leader.
+    leader: Mutex<Option<String>>,
 }
 
 fn status(code: tonic::Code, reason: &str, retry_ms: Option<u64>) -> Status {
@@ -42,7 +45,14 @@ impl Script {
         let answer = self.answers.lock().unwrap().pop_front().unwrap_or("ok");
         match answer {
             "ok" => {
-                Ok(Response::new(PutDocumentResponse { etag: "1".into(), ..Default::default() }))
+                let mut response =
+                    Response::new(PutDocumentResponse { etag: "1".into(), ..Default::default() });
+                if let Some(leader) = self.leader.lock().unwrap().as_deref() {
+                    response
+                        .metadata_mut()
+                        .insert(rookery_proto::LEADER_HEADER, leader.parse().unwrap());
+                }
+                Ok(response)
             }
             "hang" => std::future::pending().await,
             "busy" => Err(status(tonic::Code::Unavailable, "NO_QUORUM", Some(120))),
@@ -55,13 +65,22 @@ impl Script {
     }
 }
 
-/// Serves `PutDocument`, `QueryDocuments` and `WatchChanges`. Other calls never get a response.
+/// Serves `PutDocument`, `GetTopology`, `QueryDocuments` and `WatchChanges`. Other calls never get a response.
 async fn answer(script: Arc<Script>, request: http::Request<hyper::body::Incoming>) -> Answer {
     if request.uri().path().ends_with("/WatchChanges") {
         return changes::serve(script, request).await;
     }
     if request.uri().path().ends_with("/QueryDocuments") {
         return query::serve(script, request).await;
+    }
+    if request.uri().path().ends_with("/GetTopology") {
+        let topology = tower::service_fn(|_: tonic::Request<GetTopologyRequest>| async {
+            Ok::<_, Status>(Response::new(GetTopologyResponse::default()))
+        });
+        let codec =
+            rookery_proto::codec::CountingCodec::<GetTopologyResponse, GetTopologyRequest>::default(
+            );
+        return Ok(tonic::server::Grpc::new(codec).unary(topology, request).await);
     }
     if !request.uri().path().ends_with("/PutDocument") {
         return std::future::pending().await;

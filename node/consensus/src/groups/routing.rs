@@ -75,6 +75,14 @@ impl Groups {
         holders.node_ids.get(turn % count).map(|id| NodeId(*id)).ok_or(Error::NoLeader)
     }
 
+    /// Returns the leader of a database, if it is known and is another node.
+    #[must_use]
+    pub fn remote_leader(&self, database: DatabaseId) -> Option<NodeId> {
+        let id = GroupId::from(database);
+        let leader = self.find(id).map_or_else(|| self.leader_hint(id), |group| group.leader());
+        leader.filter(|leader| *leader != self.local.node_id())
+    }
+
     /// Forwards a retryable call to the leader of a group. Stops waiting for the response once another node is the
     /// leader: a paused leader does not respond, and its connection only times out after several seconds.
     pub(crate) async fn forward_to_leader(
