@@ -14,6 +14,9 @@ const CALLS: usize = 300;
 /// While a database is written to, its leader polls for background work. A slow machine makes more polls per put.
 const POLL_READS_PER_SECOND: f64 = 30.0;
 
+/// Heartbeats and other calls that do not depend on the load, with a margin.
+const BACKGROUND_CALLS_PER_SECOND: f64 = 150.0;
+
 /// Each row has a type of work, its metric, and the maximum count per put and per get, summed over all three nodes. The
 /// metrics include background work (heartbeats, registry freshness checks), so the limits are higher than the exact
 /// costs.
@@ -26,9 +29,8 @@ const COSTS: [(&str, &str, f64, f64); 5] = [
     ("writes", "storage_operations_total{operation=\"write\"}", 6.6, 0.3),
     // Each node reads the document and the stored result for the request ID.
     ("reads", "storage_operations_total{operation=\"read\"}", 9.6, 1.3),
-    // A put needs two appends and two commit notifications. For a get, the leader contacts two followers to confirm its
-    // read index.
-    ("calls between nodes", "peer_calls_total", 8.0, 6.0),
+    // A put needs two appends and two commit notifications. A get needs no call, because the leader has a lease.
+    ("calls between nodes", "peer_calls_total", 8.0, 0.5),
 ];
 
 #[tokio::test]
@@ -46,16 +48,19 @@ async fn put_and_get_stay_within_their_cost_budgets() -> Result<()> {
         client.put("sales", "a", &format!("{{\"n\":{}}}", 100 + n)).await?;
     }
     let poll_reads = start.elapsed().as_secs_f64() * POLL_READS_PER_SECOND;
+    let start = Instant::now();
     let between = work(&cluster).await?;
     for _ in 0..CALLS {
         client.get("sales", "a").await?;
     }
     let after = work(&cluster).await?;
+    let background_calls = start.elapsed().as_secs_f64() * BACKGROUND_CALLS_PER_SECOND;
     let mut problems = Vec::new();
     for (at, (name, _, put_max, get_max)) in COSTS.into_iter().enumerate() {
         let polls = if name == "reads" { poll_reads } else { 0.0 };
         let put = (between[at] - before[at] - polls) / CALLS as f64;
-        let get = (after[at] - between[at]) / CALLS as f64;
+        let background = if name == "calls between nodes" { background_calls } else { 0.0 };
+        let get = (after[at] - between[at] - background).max(0.0) / CALLS as f64;
         eprintln!("{name}: {put:.2} for a put, {get:.2} for a get");
         if put > put_max || get > get_max {
             problems.push(format!("{name}: {put:.2} for a put, {get:.2} for a get"));

@@ -1,4 +1,4 @@
-//! Clients find the leader of a database.
+//! Clients find the leader of a database, which serves their reads under a lease.
 
 use anyhow::{Result, ensure};
 use cluster_tests::{
@@ -15,18 +15,27 @@ use rookery_proto::{
     security::v1::Clearance,
 };
 
+use super::costs;
+
 const DB: &str = "sales";
 
 #[tokio::test]
 async fn leader_serves_its_database() -> Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+    let mut cluster = Cluster::prepare(3, &[]).await?;
+    cluster.nodes[0].set("raft.lease_reads", "false");
+    for node in &mut cluster.nodes {
+        node.start()?;
+    }
+    cluster.ready().await?;
     cluster.admin(0)?.create_database(DB, 3).await?;
     let runner = Runner::in_order();
     scenarios!(
         runner,
         [
             only_authorized_callers_learn_the_leader(&mut cluster),
+            leader_without_lease_reads_asks_a_majority(&cluster),
             client_follows_the_leader(&cluster),
+            paused_leader_serves_no_old_data(&mut cluster),
         ]
     );
     runner.finish()?;
@@ -72,4 +81,49 @@ async fn client_follows_the_leader(cluster: &Cluster) -> Result<()> {
         .await?;
     }
     Ok(())
+}
+
+async fn leader_without_lease_reads_asks_a_majority(cluster: &Cluster) -> Result<()> {
+    let admin = cluster.admin(0)?;
+    let calls = eventually("reads on n1", 2 * HEAL_LIMIT, async || {
+        admin.put(DB, "a", "{}").await?;
+        admin
+            .cluster()
+            .transfer_leader(TransferLeaderRequest { group: DB.to_owned(), node_id: 1 })
+            .await?;
+        let before = costs::calls_between_nodes(cluster).await?;
+        for _ in 0..100 {
+            admin.get(DB, "a").await?;
+        }
+        Ok(costs::calls_between_nodes(cluster).await? - before)
+    })
+    .await?;
+    ensure!(calls >= 100.0, "{calls} calls between nodes for 100 reads");
+    Ok(())
+}
+
+async fn paused_leader_serves_no_old_data(cluster: &mut Cluster) -> Result<()> {
+    // Calls that were cancelled while a node was paused all arrive at once when the node resumes.
+    cluster.expect_in_logs("remotely-reset pending-accept streams reached limit");
+    let leader = cluster.leader(DB).await?;
+    let (old, other) = (cluster.admin(leader)?, cluster.admin((leader + 1) % 3)?);
+    eventually("the first write", HEAL_LIMIT, async || Ok(old.put(DB, "b", "{}").await?)).await?;
+    cluster.nodes[leader].pause()?;
+    let json = r#"{"new":true}"#;
+    let written = eventually("a write to a new leader", 2 * HEAL_LIMIT, async || {
+        Ok(other.put(DB, "b", json).await?)
+    })
+    .await;
+    // The read is sent first, so that it competes with the messages of the new leader.
+    let read = eventually("a read on the old leader", 2 * HEAL_LIMIT, async || {
+        Ok(old.get(DB, "b").await?)
+    });
+    let (read, resumed) = tokio::join!(read, async {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        cluster.nodes[leader].resume()
+    });
+    resumed?;
+    written?;
+    ensure!(read? == json.as_bytes(), "the old leader served the old document");
+    cluster.ready().await
 }

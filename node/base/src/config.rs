@@ -257,6 +257,9 @@ pub struct Raft {
     pub hold_entries_ms: u64,
     /// How long a database must go without write attempts before it stops sending heartbeats. 0 means never.
     pub idle_ms: u64,
+    /// Whether this node serves linearizable reads under a lease while it leads a database. Otherwise it confirms each
+    /// read with a majority, which does not depend on the speed of clocks.
+    pub lease_reads: bool,
 }
 
 impl Raft {
@@ -278,6 +281,7 @@ impl Default for Raft {
             snapshot_after_mib: 256,
             hold_entries_ms: 30_000,
             idle_ms: 10_000,
+            lease_reads: true,
         }
     }
 }

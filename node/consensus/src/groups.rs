@@ -31,8 +31,10 @@ use rookery_cluster::Layout;
 use rookery_raft::{
     applied::GroupState,
     committer::Committer,
+    confirmations::Confirmations,
     fence::Fence,
     handle::{self, Raft},
+    lease::ReadLease,
     log_compaction,
     log_store::LogStore,
     network::{CommitNotices, GroupNetwork},
@@ -57,6 +59,10 @@ pub(crate) struct Group {
     pub(super) machine: Arc<dyn Machine>,
     /// Linearizable reads of this group.
     pub(crate) reads: ReadRounds,
+    /// The read lease of a database. The cluster group has no read lease.
+    pub(crate) lease: Option<Arc<ReadLease>>,
+    /// The quorum rounds of this node as the leader.
+    confirmations: Arc<Confirmations>,
     /// Flushes delayed commit notices while this node is the leader.
     pub(crate) notices: CommitNotices,
     /// Whether the timers are stopped because the database is idle.
@@ -213,8 +219,12 @@ impl Groups {
         let position = log.position();
         self.local.sentinel.check(id, position.last_log_id.as_ref(), position.vote.as_ref())?;
         let sent = log_compaction::SnapshotTransfers::default();
-        let network = GroupNetwork::new(self.peers.channels()?, id, sent.clone());
-        let notices = network.notices();
+        let lease = id
+            .database()
+            .map(|_| ReadLease::new(self.local.clock.clone(), position.vote.is_some()));
+        let network =
+            GroupNetwork::new(self.peers.channels()?, id, sent.clone()).with_lease(lease.clone());
+        let (notices, confirmations) = (network.notices(), network.confirmations());
         let may_campaign = fence.is_reached(position.last_log_id.as_ref().map(|last| last.index));
         let config = self.raft_config(id, may_campaign).map_err(stopped)?;
         let raft =
@@ -255,6 +265,8 @@ impl Groups {
             state,
             machine,
             reads,
+            lease,
+            confirmations,
             notices,
             rest,
             disk_quota,

@@ -12,6 +12,7 @@ use rookery_proto::{
 use rookery_raft::{
     fence::Fence,
     handle::Raft,
+    lease::ReadLease,
     peer_service::{PeerHandler, PeerRefusal},
     snapshot::SnapshotSink,
 };
@@ -33,6 +34,17 @@ impl PeerHandler for PeerCalls {
 
     fn fence(&self, group: GroupId) -> Option<Fence> {
         self.0.groups.find(group).map(|group| group.fence)
+    }
+
+    fn lease(&self, group: GroupId) -> Option<Arc<ReadLease>> {
+        self.0.groups.find(group)?.lease.clone()
+    }
+
+    fn leased_read_index(&self, group: GroupId) -> Option<u64> {
+        let group = self.0.groups.find(group)?;
+        let index = self.0.groups.leased_read_index(&group)?;
+        group.notices.release();
+        Some(index)
     }
 
     fn is_member(&self, thumbprint: &Thumbprint) -> bool {

@@ -11,7 +11,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use parking_lot::{Mutex, RwLock};
@@ -104,6 +104,8 @@ pub struct GroupState {
     /// The current generation. Write-locked only while a snapshot is being installed.
     generation: RwLock<u32>,
     applied: watch::Sender<AppliedState>,
+    /// The last entry whose proposer may have a response. It can be ahead of `applied`.
+    answered: AtomicU64,
     staging: Mutex<Slot>,
     views: OpenViews,
     retired: AtomicBool,
@@ -131,6 +133,7 @@ impl GroupState {
             group,
             generation: RwLock::new(generation),
             applied: watch::Sender::new(applied.state()),
+            answered: AtomicU64::new(0),
             retired: AtomicBool::new(false),
             views: OpenViews::default(),
             staging: Mutex::new(Slot {
@@ -248,6 +251,15 @@ impl GroupState {
             }
             self.store.write(batch, Durability::Buffered)
         })
+    }
+
+    /// Must be called before the entries up to `index` are answered or written.
+    pub(crate) fn note_answered(&self, index: u64) {
+        self.answered.store(index, Ordering::SeqCst);
+    }
+
+    pub(crate) fn answered_index(&self) -> u64 {
+        self.answered.load(Ordering::SeqCst)
     }
 
     pub(crate) fn publish(&self, applied: &AppliedRecord) {

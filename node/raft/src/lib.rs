@@ -11,6 +11,7 @@
 //! | `log_compaction`, `log_sizes`, `state_size` | decides which entries are purged |
 //! | `state_machine`, `applied`, `snapshot`, `open_views` | applies entries; the applied state and its views |
 //! | `network`, `peer_service` | the client side and the server side of Raft messages |
+//! | `lease`, `confirmations` | when a leader may serve reads: without a quorum round, and after one |
 //! | `channel`, `link`, `lane`, `connection` | the connections to one other node |
 //! | `flapping`, `folder_age` | finds unstable links, and data folders that were rolled back |
 //! | `recovery` | the replicas of a stopped node |
@@ -19,6 +20,7 @@
 pub mod applied;
 pub mod channel;
 pub mod committer;
+pub mod confirmations;
 mod connection;
 pub mod fence;
 mod flapping;
@@ -28,6 +30,7 @@ pub mod fuzzing;
 pub mod handle;
 pub mod identity;
 mod lane;
+pub mod lease;
 pub mod limits;
 mod link;
 pub mod log_compaction;

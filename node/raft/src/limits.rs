@@ -11,6 +11,10 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum delay before a follower is informed of a new commit index. With the delay, the next entry can usually carry
 /// the index, which saves a message.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
+/// How long a replica's votes are held back after an append. All members must use the same value.
+pub const VOTE_PROMISE: Duration = Duration::from_millis(500);
+/// How long a leader relies on that promise. The difference allows for clocks that run at different speeds.
+pub const READ_LEASE: Duration = Duration::from_millis(400);
 /// Maximum size of the log entries in one append message, in bytes (at least one entry is sent).
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of the records in one snapshot chunk, in bytes.

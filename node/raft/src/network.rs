@@ -56,7 +56,9 @@ use super::{
 };
 use crate::{
     channel::{self, CallError, Channel, Channels, Pending},
+    confirmations::{Confirmations, Stamp},
     lane::Lane,
+    lease::ReadLease,
     limits,
     types::{
         LogId, Member, Types, Vote, append_to, log_id_from, log_id_to, snapshot_meta_to, vote_from,
@@ -72,6 +74,8 @@ pub struct GroupNetwork {
     snapshots: SnapshotTransfers,
     append_timeout: Duration,
     notices: CommitNotices,
+    lease: Option<Arc<ReadLease>>,
+    confirmations: Arc<Confirmations>,
 }
 
 /// A handle for flushing delayed commit notices.
@@ -91,13 +95,33 @@ impl GroupNetwork {
     #[must_use]
     pub fn new(channels: Arc<Channels>, group: GroupId, snapshots: SnapshotTransfers) -> Self {
         let append_timeout = limits::PEER_APPEND_TIMEOUT;
-        Self { channels, group, snapshots, append_timeout, notices: CommitNotices::default() }
+        Self {
+            channels,
+            group,
+            snapshots,
+            append_timeout,
+            notices: CommitNotices::default(),
+            lease: None,
+            confirmations: Arc::default(),
+        }
+    }
+
+    /// Returns the factory for a group with a read lease. The peer service must use the same one.
+    #[must_use]
+    pub fn with_lease(self, lease: Option<Arc<ReadLease>>) -> Self {
+        Self { lease, ..self }
     }
 
     /// Returns the handle for flushing this group's delayed commit notices.
     #[must_use]
     pub fn notices(&self) -> CommitNotices {
         self.notices.clone()
+    }
+
+    /// Returns the record of this group's quorum rounds.
+    #[must_use]
+    pub fn confirmations(&self) -> Arc<Confirmations> {
+        self.confirmations.clone()
     }
 
     /// Returns the factory with a different append timeout.
@@ -120,6 +144,8 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
             snapshots: self.snapshots.clone(),
             append_timeout: self.append_timeout,
             notices: self.notices.clone(),
+            lease: self.lease.clone(),
+            confirmations: self.confirmations.clone(),
             lane: Lane::Data.in_group(self.group.0),
         }
     }
@@ -138,6 +164,8 @@ pub struct Network {
     snapshots: SnapshotTransfers,
     append_timeout: Duration,
     notices: CommitNotices,
+    lease: Option<Arc<ReadLease>>,
+    confirmations: Arc<Confirmations>,
     /// The lane for small appends.
     lane: Lane,
 }
@@ -218,6 +246,9 @@ impl RaftNetworkV2<Types> for Network {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
+        if let Some(lease) = &self.lease {
+            lease.note_announced(request.leader_commit);
+        }
         let body = channel_request::Body::Append(append_to(self.group.0, &request));
         append_response_from(self.call(RPCTypes::AppendEntries, body, option.soft_ttl()).await?)
     }
@@ -247,6 +278,9 @@ impl RaftNetworkV2<Types> for Network {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
+        if let Some(lease) = &self.lease {
+            lease.release_vote(&request.vote, request.leadership_transfer).await;
+        }
         self.ask_for_vote(channel_request::Body::Vote(self.vote_request(&request)), option).await
     }
 
@@ -263,6 +297,9 @@ impl RaftNetworkV2<Types> for Network {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
+        if let Some(lease) = &self.lease {
+            lease.give_up(request.from_leader());
+        }
         let body = channel_request::Body::TransferLeader(peer::TransferLeaderRequest {
             group: self.group.0,
             from_leader: Some(vote_to(request.from_leader())),
@@ -312,14 +349,20 @@ struct UnsentAppend {
     last: Option<LogId>,
     bytes: usize,
     body: peer::AppendRequest,
+    stamp: Stamp,
 }
 
 impl UnsentAppend {
-    fn new(group: GroupId, request: &AppendEntriesRequest<Types>) -> Self {
+    fn new(network: &Network, request: &AppendEntriesRequest<Types>) -> Self {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let body = append_to(group.0, request);
-        Self { previous, last, bytes: body.encoded_len(), body }
+        let body = append_to(network.group.0, request);
+        let sent = network.lease.as_ref().map(|lease| {
+            lease.note_announced(request.leader_commit);
+            lease.now()
+        });
+        let stamp = Stamp { vote: request.vote, round: network.confirmations.round(), sent };
+        Self { previous, last, bytes: body.encoded_len(), body, stamp }
     }
 }
 
@@ -330,6 +373,7 @@ struct InFlightAppend {
     at: Instant,
     bytes: usize,
     answer: Pending,
+    stamp: Stamp,
 }
 
 /// The appends that openraft wants to send, minus any commit notices superseded by later entries. openraft does not
@@ -453,7 +497,7 @@ where
                     request = self.input.next() => request,
                 },
             };
-            self.unsent = request.map(|request| UnsentAppend::new(self.network.group, &request));
+            self.unsent = request.map(|request| UnsentAppend::new(self.network, &request));
         }
     }
 
@@ -477,13 +521,22 @@ where
             self.lane = if is_large && usual == Lane::Data { Lane::Bulk } else { usual };
         }
         let unsent = self.unsent.take_if(|_| !(is_large && self.lane == Lane::Data));
-        let Some(UnsentAppend { previous, last, bytes, body }) = unsent else { return Ok(()) };
+        let Some(UnsentAppend { previous, last, bytes, body, stamp }) = unsent else {
+            return Ok(());
+        };
         let channel = self.network.channel()?;
         // Waits while the channel's queue is full.
         let begun = channel.begin(self.lane, channel_request::Body::Append(body));
         let begun = timeout(self.network.append_timeout, begun).await;
         let answer = begun.unwrap_or(Err(CallError::Timeout))?;
-        self.sent.push_back(InFlightAppend { previous, last, at: Instant::now(), bytes, answer });
+        self.sent.push_back(InFlightAppend {
+            previous,
+            last,
+            at: Instant::now(),
+            bytes,
+            answer,
+            stamp,
+        });
         self.sent_bytes += bytes;
         Ok(())
     }
@@ -492,13 +545,23 @@ where
         &mut self,
         answer: Result<channel_response::Body, CallError>,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
-        let Some(InFlightAppend { previous, last, bytes, .. }) = self.sent.pop_front() else {
+        let Some(InFlightAppend { previous, last, bytes, stamp, .. }) = self.sent.pop_front()
+        else {
             return Err(malformed("the response does not match any request"));
         };
         self.sent_bytes -= bytes;
         let answer = answer.map_err(|error| self.error(error))?;
         self.last_answer = Some(Instant::now());
-        Ok(match append_response_from(answer)? {
+        let response = append_response_from(answer)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.network.confirmations.note(self.network.target.0, &stamp.vote, stamp.round);
+        }
+        if matches!(response, AppendEntriesResponse::Success)
+            && let (Some(lease), Some(sent)) = (&self.network.lease, stamp.sent)
+        {
+            lease.note_accepted(self.network.target.0, &stamp.vote, sent);
+        }
+        Ok(match response {
             AppendEntriesResponse::Success => Ok(last),
             AppendEntriesResponse::PartialSuccess(matching) => {
                 if matching > last || matching < previous {

@@ -57,6 +57,7 @@ use crate::{
     folder_age::{Ages, KnownFolder},
     handle::Raft,
     lane::Lane,
+    lease::ReadLease,
     limits,
     types::{
         Entry, Malformed, PROTOCOL_VERSION, SnapshotMeta, Types, Vote, append_from, log_id_from,
@@ -95,6 +96,12 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Returns the fence of a group, or `None` if this node does not hold it.
     fn fence(&self, _group: GroupId) -> Option<Fence> {
         Some(Fence::default())
+    }
+    /// Returns the read lease of a group, or `None` if the group has no lease or this node does not hold it.
+    fn lease(&self, group: GroupId) -> Option<Arc<ReadLease>>;
+    /// Same as [`Self::read_index`], if this node can answer at once under its lease.
+    fn leased_read_index(&self, _group: GroupId) -> Option<u64> {
+        None
     }
     /// Returns whether any current member has this certificate. Called before reading anything from the peer.
     fn is_member(&self, thumbprint: &Thumbprint) -> bool;
@@ -423,6 +430,13 @@ impl<H: PeerHandler> Session<H> {
         if call == 0 {
             return Err(Status::invalid_argument("the request is missing its call ID"));
         }
+        if let Some(Body::ReadIndex(request)) = &body
+            && let Some(index) = self.handler.leased_read_index(GroupId(request.group))
+        {
+            let response = channel_response::Body::ReadIndex(peer::ReadIndexResponse { index });
+            answer(&self.answers, call, Ok(response)).await;
+            return Ok(());
+        }
         match body {
             None | Some(Body::Hello(_)) => {
                 return Err(Status::invalid_argument(
@@ -466,6 +480,9 @@ impl<H: PeerHandler> Session<H> {
         if !self.handler.fence(group).is_some_and(|fence| fence.admits_leader(&request.vote)) {
             self.groups.remove(&group);
             return answer(&self.answers, call, Err(no_group(group))).await;
+        }
+        if let Some(lease) = self.handler.lease(group) {
+            lease.promise(&request.vote);
         }
         let append = Append { call, request };
         let worker = match self.groups.get(&group) {
@@ -677,11 +694,17 @@ async fn vote<H: PeerHandler>(
         let vote = vote_to(&raft.metrics().borrow_watched().vote);
         return Ok(peer::VoteResponse { vote: Some(vote), granted: false, last_log_id: None });
     }
+    // Get the lease first, because the group may be removed while openraft decides.
+    let lease = handler.lease(group).filter(|_| matches!(round, Round::Vote));
+    let is_transfer = request.leadership_transfer;
     let answer = match round {
         Round::Vote => raft.vote(request).await,
         Round::PreVote => raft.pre_vote(request).await,
     };
     let answer = answer.map_err(|error| stopped(&error))?;
+    if let Some(lease) = lease.filter(|_| answer.vote_granted) {
+        lease.release_vote(&vote, is_transfer).await;
+    }
     Ok(peer::VoteResponse {
         vote: Some(vote_to(&answer.vote)),
         granted: answer.vote_granted,

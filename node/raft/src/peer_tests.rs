@@ -85,6 +85,7 @@ pub(crate) struct Fake {
     pub(crate) identity: Arc<PeerIdentity>,
     pub(crate) members: Mutex<BTreeMap<Thumbprint, NodeId>>,
     pub(crate) group: Mutex<Option<(Raft, Arc<GroupState>)>>,
+    pub(crate) lease: Arc<crate::lease::ReadLease>,
     raft_requests: AtomicUsize,
     read_indexes: AtomicUsize,
 }
@@ -98,6 +99,7 @@ impl Fake {
             identity,
             members: Mutex::new(members.into_iter().collect()),
             group: Mutex::default(),
+            lease: crate::lease::ReadLease::new(Arc::new(rookery_base::clock::SystemClock), false),
             raft_requests: AtomicUsize::new(0),
             read_indexes: AtomicUsize::new(0),
         })
@@ -109,6 +111,10 @@ impl PeerHandler for Fake {
     fn raft(&self, _: GroupId) -> Option<Raft> {
         self.raft_requests.fetch_add(1, Ordering::Relaxed);
         self.group.lock().as_ref().map(|(raft, _)| raft.clone())
+    }
+
+    fn lease(&self, _: GroupId) -> Option<Arc<crate::lease::ReadLease>> {
+        Some(self.lease.clone())
     }
 
     fn is_member(&self, thumbprint: &Thumbprint) -> bool {

@@ -215,6 +215,7 @@ impl StateMachine {
         if let Some(membership) = membership {
             self.applied.membership = membership;
         }
+        self.state.note_answered(self.applied.state().index);
         if self.state.group() != GroupId::CLUSTER {
             answer(std::mem::take(&mut replies));
         }

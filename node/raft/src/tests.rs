@@ -31,6 +31,7 @@ use crate::{
     applied::GroupState,
     channel::{self, Channels},
     committer::{Committer, Watermarks},
+    confirmations::Confirmations,
     handle::Raft,
     log_compaction::{self, SnapshotTransfers},
     log_sizes::LogSizes,
@@ -83,6 +84,7 @@ struct Node {
     log_sizes: Arc<parking_lot::Mutex<LogSizes>>,
     fake: Arc<Fake>,
     channels: Arc<Channels>,
+    confirmations: Arc<Confirmations>,
     listener: Option<Listener>,
     member: Member,
     _data: tempfile::TempDir,
@@ -113,7 +115,9 @@ impl Node {
             max_in_snapshot_log_to_keep: u64::MAX,
             ..Default::default()
         };
-        let network = GroupNetwork::new(channels.clone(), GROUP, SnapshotTransfers::default());
+        let network = GroupNetwork::new(channels.clone(), GROUP, SnapshotTransfers::default())
+            .with_lease(Some(fake.lease.clone()));
+        let confirmations = network.confirmations();
         let log = LogStore::open(store, GROUP, committer).unwrap();
         let config = Arc::new(config.validate().unwrap());
         let raft = Raft::new(id, config, network, log, machine).await.unwrap();
@@ -127,7 +131,18 @@ impl Node {
             other_thumbprints: Vec::new(),
         };
         let listener = Some(listener);
-        Self { id, raft, state, log_sizes, fake, channels, listener, member, _data: data }
+        Self {
+            id,
+            raft,
+            state,
+            log_sizes,
+            fake,
+            channels,
+            confirmations,
+            listener,
+            member,
+            _data: data,
+        }
     }
 
     fn meet(&self, other: &Self) {
@@ -148,6 +163,10 @@ impl Node {
         for node in self.channels.members() {
             self.channels.remove_member(node);
         }
+    }
+
+    fn leased_read_index(&self) -> Option<u64> {
+        self.fake.lease.read_index(&self.raft, &self.state)
     }
 
     fn leads(&self) -> bool {
@@ -353,6 +372,66 @@ async fn leadership_transfers_to_the_requested_node() {
     until(|| to.leads()).await;
     write(&all, 10..20).await;
     agree(&all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_under_a_lease_covers_every_answered_write() {
+    let nodes = three_nodes().await;
+    let all: Vec<_> = nodes.iter().collect();
+    let mut leased_reads = 0;
+    for number in 0..100 {
+        write(&all, number..number + 1).await;
+        let leading = leader(&all).await;
+        let Ok(written) = leading.raft.client_write(command(number)).await else { continue };
+        for index in nodes.iter().filter_map(Node::leased_read_index) {
+            assert!(index >= written.log_id.index);
+            leased_reads += 1;
+        }
+    }
+    assert!(leased_reads > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_election_waits_until_the_lease_has_ended() {
+    let mut nodes = three_nodes().await;
+    let all: Vec<_> = nodes.iter().collect();
+    write(&all, 0..10).await;
+    agree(&all).await;
+    let leading = leader(&all).await.id;
+    nodes.sort_by_key(|node| node.id != leading);
+    // The third node stops hearing the leader, until openraft would let it vote for the second one.
+    nodes[0].channels.remove_member(NodeId(nodes[2].id));
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    until(|| nodes.iter().any(|node| node.leased_read_index().is_some())).await;
+    nodes[0].isolate();
+    nodes[1].raft.trigger().elect(false).await.unwrap();
+    until(|| nodes[1].leads() || nodes[2].leads()).await;
+    assert_eq!(nodes[0].leased_read_index(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quorum_round_needs_responses_to_its_own_appends() {
+    let mut nodes = three_nodes().await;
+    let all: Vec<_> = nodes.iter().collect();
+    let confirmed = async {
+        loop {
+            write(&all, 0..1).await;
+            let Node { id, raft, confirmations, .. } = leader(&all).await;
+            let round = confirmations.begin();
+            let read = raft.get_read_linearizer(openraft::ReadPolicy::ReadIndex).await;
+            let Ok(linearizer) = read else { continue };
+            let read_id = *linearizer.read_log_id().log_id();
+            if confirmations.wait(raft, read_id, round).await {
+                break (*id, read_id);
+            }
+        }
+    };
+    let (id, read_id) = tokio::time::timeout(Duration::from_secs(60), confirmed).await.unwrap();
+    let leading = nodes.iter_mut().find(|node| node.id == id).unwrap();
+    leading.isolate();
+    let round = leading.confirmations.begin();
+    let waiting = leading.confirmations.wait(&leading.raft, read_id, round);
+    assert!(!tokio::time::timeout(Duration::from_millis(300), waiting).await.unwrap_or(false));
 }
 
 #[tokio::test(flavor = "multi_thread")]

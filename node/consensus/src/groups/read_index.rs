@@ -1,4 +1,4 @@
-//! Linearizable reads: concurrent reads share one read index.
+//! Linearizable reads: a database's leader uses its lease, and all other concurrent reads share one read index.
 //!
 //! The read index (Raft thesis, section 6.4) is requested once per round. All reads that arrived before the round began
 //! share its response. A read that arrives during a round waits for the next one, because the index must be taken after
@@ -11,9 +11,10 @@ use std::sync::{
 
 use openraft::ReadPolicy;
 use rookery_base::names::{GroupId, NodeId};
+use rookery_raft::types::LogId;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::Instant,
+    time::{Instant, timeout_at},
 };
 
 use crate::{Error, Group, Groups, limits};
@@ -64,8 +65,7 @@ impl From<Shared> for Error {
 #[derive(Debug, Clone)]
 pub(crate) struct ReadRounds {
     waiting: mpsc::Sender<Waiter>,
-    /// How many rounds have started.
-    #[cfg_attr(not(feature = "testing"), expect(dead_code))]
+    /// How many rounds have started. A read index under the lease counts as one.
     pub(super) rounds: Arc<AtomicU64>,
 }
 
@@ -109,12 +109,12 @@ impl ReadRounds {
                 .map_err(|_| Error::Stopped("the group was shut down".to_owned()))?
                 .map_err(Error::from)
         };
-        tokio::time::timeout_at(deadline, request).await.map_err(|_| Error::Timeout)?
+        timeout_at(deadline, request).await.map_err(|_| Error::Timeout)?
     }
 }
 
 impl Groups {
-    /// Waits until this node has applied everything that was committed when the call began.
+    /// Waits until this node has applied every entry that any client could have seen when the call began.
     ///
     /// # Errors
     /// [`Error::NoLeader`] or [`Error::NoQuorum`] if no leader can confirm the read index; [`Error::Timeout`] if the
@@ -132,6 +132,9 @@ impl Groups {
     ) -> Result<u64, Error> {
         loop {
             group.check_not_retired()?;
+            if let Some(index) = self.leased_read_index(group) {
+                return Ok(index);
+            }
             match group.reads.index(deadline).await {
                 Ok(index) => return Ok(index),
                 Err(error) if error.is_transient() => {
@@ -144,6 +147,16 @@ impl Groups {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Returns the read index of a database if this node holds its lease.
+    pub(crate) fn leased_read_index(&self, group: &Group) -> Option<u64> {
+        if !self.local.config.raft.lease_reads || group.is_founding.load(Ordering::Relaxed) {
+            return None;
+        }
+        let index = group.lease.as_ref()?.read_index(&group.raft, &group.state)?;
+        group.reads.rounds.fetch_add(1, Ordering::Relaxed);
+        Some(index)
     }
 
     /// Waits until this node's registry contains everything that was committed when the call began.
@@ -172,16 +185,23 @@ impl Groups {
         if group.is_founding.load(Ordering::Relaxed) {
             return Err(Error::NotLeader);
         }
+        let round = group.confirmations.begin();
         let request = group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        let timeout = self.local.config.raft.leader_lease();
-        match tokio::time::timeout(timeout, request).await {
+        let deadline = Instant::now() + self.local.config.raft.leader_lease();
+        let read_id: LogId = match timeout_at(deadline, request).await {
             Err(_) => Err(Error::NoQuorum),
-            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+            Ok(Ok(linearizer)) => Ok(*linearizer.read_log_id().log_id()),
             Ok(Err(RaftError::Fatal(e))) => Err(Error::Stopped(e.to_string())),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
                 Err(Error::NotLeader)
             }
             Ok(Err(RaftError::APIError(_))) => Err(Error::NoQuorum),
+        }?;
+        // This waits only if openraft has counted a response to an append from before the read.
+        match timeout_at(deadline, group.confirmations.wait(&group.raft, read_id, round)).await {
+            Ok(true) => Ok(read_id.index),
+            Ok(false) => Err(Error::NotLeader),
+            Err(_) => Err(Error::NoQuorum),
         }
     }
 

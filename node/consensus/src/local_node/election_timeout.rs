@@ -1,7 +1,7 @@
 //! Chooses the election timeout when a node starts. openraft cannot change it while a group runs.
 //!
-//! Nodes may use different timeouts for a while. This is safe, because reads are confirmed by a quorum and never rely on
-//! the lease of a leader.
+//! Nodes may use different timeouts for a while. This is safe, because read leases have a fixed length, and do not
+//! rely on these timeouts.
 
 use std::sync::Arc;
 

@@ -48,6 +48,7 @@ const SETTINGS: &[&str] = &[
     "raft.snapshot_after_mib",
     "raft.hold_entries_ms",
     "raft.idle_ms",
+    "raft.lease_reads",
     "authorization.freshness_ms",
     "authorization.last_used_interval_ms",
     "authorization.log_time_floor",
