@@ -15,7 +15,7 @@
 //! | [`arena`] | the cluster with its network, proxies and clocks; performs actions |
 //! | [`effects`] | counts the changes that faults request, and how many succeeded |
 //! | [`health`] | which nodes can reach each other, and thus when writes must succeed or be refused |
-//! | [`clocks`] | wall clocks that jump (libfaketime), and the check that other clocks are not affected |
+//! | [`clocks`] | wall clocks that jump (libfaketime), and boot clocks that run at different speeds |
 //! | [`watch`] | clients that record when writes succeed, which nodes serve requests, and their state hashes |
 //! | [`contract`] | checks the promises S5 and L1 to L3, based on these observations |
 //! | [`work`] | the workloads and their checkers, for the promises S1 to S4 |

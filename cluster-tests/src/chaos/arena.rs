@@ -36,6 +36,8 @@ pub const MEMBERS: usize = 3;
 /// Index of the spare node, which repeatedly joins and leaves the cluster.
 const SPARE: usize = MEMBERS;
 const PLACES: usize = MEMBERS + 1;
+/// The speed of each node's boot clock, in thousandths. They differ by the 1 % that the threat model assumes.
+const BOOT_CLOCK_PERMILLE: [u32; PLACES] = [995, 1_000, 1_005, 1_000];
 /// Ports of each node, in its own namespace.
 const CLIENT_PORT: u16 = 7443;
 const PEER_PORT: u16 = 7444;
@@ -533,8 +535,8 @@ fn addresses(network: &Network, place: usize) -> Addresses {
     Addresses { client: at(CLIENT_PORT), peer: at(PEER_PORT), ops: at(OPS_PORT) }
 }
 
-/// Configures a node to start in its namespace, to connect to its peers through its proxy, and to use its own wall
-/// clock.
+/// Configures a node to start in its namespace, to connect to its peers through its proxy, and to use its own
+/// clocks.
 fn prepare(
     cluster: &mut Cluster,
     at: usize,
@@ -545,7 +547,7 @@ fn prepare(
     node.set("log.level", effects::LOG_LEVEL);
     node.launcher = network.launcher(at);
     if let Some(clocks) = clocks {
-        node.launcher.extend(clocks.launcher(&link(at))?);
+        node.launcher.extend(clocks.launcher_with_drift(&link(at), BOOT_CLOCK_PERMILLE[at])?);
     }
     for other in (0..PLACES).filter(|other| *other != at) {
         let port = PROXY_PORT + u16::try_from(other)?;

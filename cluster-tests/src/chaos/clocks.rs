@@ -1,8 +1,11 @@
 //! Wall clocks that jump: each node runs with libfaketime, which reads the offset of its clock from a file.
 //!
-//! Only `CLOCK_REALTIME` may be faked. Leases use the boot clock and timeouts the monotonic clock, and no real machine
-//! changes those. Before the first fault, [`Clocks::prove`] checks on this machine, with the same settings as for the
+//! Only `CLOCK_REALTIME` may jump. Leases use the boot clock and timeouts the monotonic clock, and no real machine
+//! sets those. Before the first fault, [`Clocks::prove`] checks on this machine, with the same settings as for the
 //! nodes, that libfaketime does not affect these two clocks.
+//!
+//! Boot clocks can run at different speeds instead. libfaketime cannot do that without breaking timed waits, so the
+//! small library `boot_clock.c` does it.
 
 use std::{
     fs,
@@ -66,6 +69,44 @@ impl Clocks {
         ])
     }
 
+    /// Same as [`Clocks::launcher`], with a boot clock that runs at `permille` thousandths of the real speed.
+    ///
+    /// # Errors
+    /// The library cannot be compiled, or does not change the boot clock as expected.
+    pub fn launcher_with_drift(&self, clock: &str, permille: u32) -> Result<Vec<String>> {
+        let mut launcher = self.launcher(clock)?;
+        if permille == 1_000 {
+            return Ok(launcher);
+        }
+        // `env` uses the last value of a variable.
+        let drift = self.drift_library()?;
+        launcher.push(format!("LD_PRELOAD={}:{}", drift.display(), self.library.display()));
+        launcher.push(format!("BOOT_CLOCK_PERMILLE={permille}"));
+        let boot = |launcher: &[String]| -> Result<f64> {
+            read_clocks(launcher)?.get(2).copied().context("the boot clock is missing")
+        };
+        let (before, drifted, after) = (boot(&[])?, boot(&launcher)?, boot(&[])?);
+        let real = drifted * 1000.0 / f64::from(permille);
+        anyhow::ensure!(
+            (before..=after).contains(&real),
+            "the boot clock shows {drifted} s instead of {permille} thousandths of {before} s"
+        );
+        Ok(launcher)
+    }
+
+    /// Compiles `boot_clock.c` on the first call, and returns the path of the library.
+    fn drift_library(&self) -> Result<PathBuf> {
+        let (source, library) = (self.file("boot_clock.c"), self.file("boot_clock.so"));
+        if !library.is_file() {
+            fs::write(&source, include_str!("boot_clock.c"))?;
+            let mut compiler = Command::new("cc");
+            compiler.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(&source).arg("-ldl");
+            let output = compiler.output().context("running cc")?;
+            anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+        Ok(library)
+    }
+
     /// Sets the offset of a clock in seconds. It applies the next time that a process reads the clock.
     ///
     /// # Errors
@@ -120,10 +161,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_wall_clock_is_set() {
+    fn only_the_wall_clock_is_set_and_boot_clocks_can_drift() {
         let folder = tempfile::tempdir().unwrap();
         match Clocks::new(folder.path()) {
-            Ok(_proven) => {}
+            Ok(clocks) => drop(clocks.launcher_with_drift("slow", 995).unwrap()),
             Err(why) if why.to_string().contains("not installed") => {
                 crate::machine::not_run("clock jumps", &format!("{why:#}"));
             }
