@@ -43,7 +43,7 @@ impl PeerHandler for PeerCalls {
     fn leased_read_index(&self, group: GroupId) -> Option<u64> {
         let group = self.0.groups.find(group)?;
         let index = self.0.groups.leased_read_index(&group)?;
-        group.notices.release();
+        group.notices.release(index);
         Some(index)
     }
 
@@ -66,7 +66,7 @@ impl PeerHandler for PeerCalls {
     async fn read_index(&self, group: GroupId) -> Result<u64, peer::PeerError> {
         let group = self.0.groups.group(group).map_err(|e| e.to_peer())?;
         let index = self.0.groups.lead_read_index(&group).await.map_err(|e| e.to_peer())?;
-        group.notices.release();
+        group.notices.release(index);
         Ok(index)
     }
 

@@ -8,9 +8,9 @@ pub(crate) use rookery_base::limits::*;
 
 /// Maximum size of a message between peers, in bytes. Sufficient for one client message and its envelope.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum delay before a follower is informed of a new commit index. With the delay, the next entry can usually carry
-/// the index, which saves a message.
-pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
+/// Maximum delay before a follower is informed of a new commit index. With the delay, it applies several entries in
+/// one run.
+pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(8);
 /// How long a replica's votes are held back after an append. All members must use the same value.
 pub const VOTE_PROMISE: Duration = Duration::from_millis(500);
 /// How long a leader relies on that promise. The difference allows for clocks that run at different speeds.

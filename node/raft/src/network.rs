@@ -14,11 +14,19 @@
 //! Heartbeats have a lane of their own. A database's appends use the data lane while they are small, and otherwise the
 //! bulk lane. A pipeline changes its lane only when nothing is in flight, so appends never overtake each other.
 //!
-//! openraft notifies followers of each commit with an append, which is empty if there are no new entries. In database
-//! groups, such a commit notice is delayed by up to [`limits::COMMIT_NOTICE_DELAY`]. If new entries follow in this
-//! time, their append replaces the notice, because it also carries the commit position ([`Requests`]).
+//! Every append carries the commit position, and openraft sends an empty one if there are no new entries. In database
+//! groups, a new position is withheld for up to [`limits::COMMIT_NOTICE_DELAY`], unless a read needs it. A follower then
+//! applies several entries in one run, and most empty appends are never sent ([`Requests`], ADR 61).
 
-use std::{collections::VecDeque, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::{Stream, StreamExt as _, stream};
 use openraft::{
@@ -80,12 +88,36 @@ pub struct GroupNetwork {
 
 /// A handle for flushing delayed commit notices.
 #[derive(Clone, Default)]
-pub struct CommitNotices(Arc<Notify>);
+pub struct CommitNotices(Arc<Demand>);
+
+#[derive(Default)]
+struct Demand {
+    /// The highest index that a follower has needed.
+    index: AtomicU64,
+    raised: Notify,
+}
 
 impl CommitNotices {
-    /// Sends any delayed commit notices now, because a follower needs the commit index to serve a read.
-    pub fn release(&self) {
-        self.0.notify_waiters();
+    /// Delays no commit notice until the followers know of `index`, because one of them needs it to serve a read.
+    pub fn release(&self, index: u64) {
+        if self.0.index.fetch_max(index, Ordering::SeqCst) < index {
+            self.0.raised.notify_waiters();
+        }
+    }
+
+    /// Returns whether a follower needs more than the position that was `announced`.
+    fn is_needed(&self, announced: Option<LogId>) -> bool {
+        self.0.index.load(Ordering::SeqCst) > announced.map_or(0, |id| id.index)
+    }
+
+    async fn needed(&self, announced: Option<LogId>) {
+        loop {
+            let raised = self.0.raised.notified();
+            if self.is_needed(announced) {
+                return;
+            }
+            raised.await;
+        }
     }
 }
 
@@ -376,14 +408,17 @@ struct InFlightAppend {
     stamp: Stamp,
 }
 
-/// The appends that openraft wants to send, minus any commit notices superseded by later entries. openraft does not
-/// need responses to these notices, because a response confirms all appends up to its position.
+/// The appends that openraft wants to send, with delayed commit positions. openraft does not need responses to the
+/// commit notices that are left out, because a response confirms all appends up to its position.
 struct Requests<S> {
     /// `None` after the end of the stream.
     stream: Option<S>,
     /// Whether the first append has been yielded. That append shows whether the follower's log matches, so it is never
     /// delayed.
     begun: bool,
+    /// The commit position in the last append that was yielded.
+    announced: Option<LogId>,
+    /// An empty append with the newest commit position, and the time at which it must be sent.
     held: Option<(AppendEntriesRequest<Types>, Instant)>,
     delay: Duration,
     notices: CommitNotices,
@@ -399,7 +434,7 @@ where
         let is_database = network.group != GroupId::CLUSTER;
         let delay = if is_database { limits::COMMIT_NOTICE_DELAY } else { Duration::ZERO };
         let notices = network.notices.clone();
-        Self { stream: Some(stream), begun: false, held: None, delay, notices }
+        Self { stream: Some(stream), begun: false, announced: None, held: None, delay, notices }
     }
 
     fn has_ended(&self) -> bool {
@@ -408,35 +443,59 @@ where
 
     /// Returns the next append to send, or `None` at the end. Cancel safe.
     async fn next(&mut self) -> Option<AppendEntriesRequest<Types>> {
-        loop {
-            let Some(stream) = &mut self.stream else {
-                return self.held.take().map(|(request, _)| request);
-            };
-            let next = match &self.held {
+        while let Some(stream) = &mut self.stream {
+            let next = match self.held.as_ref().map(|(_, until)| *until) {
                 None => stream.next().await,
-                Some((_, until)) => tokio::select! {
+                Some(until) => tokio::select! {
                     biased;
                     next = stream.next() => next,
-                    () = self.notices.0.notified() => {
-                        return self.held.take().map(|(request, _)| request);
-                    }
-                    () = sleep_until(*until) => {
-                        return self.held.take().map(|(request, _)| request);
-                    }
+                    () = self.notices.needed(self.announced) => break,
+                    () = sleep_until(until) => break,
                 },
             };
             let Some(request) = next else {
                 self.stream = None;
-                continue;
+                break;
             };
-            let is_notice = request.entries.is_empty() && self.begun && !self.delay.is_zero();
-            self.begun = true;
-            let until = self.held.take().map_or_else(|| Instant::now() + self.delay, |held| held.1);
-            if !is_notice {
+            if let Some(request) = self.withhold_commit(request) {
                 return Some(request);
             }
-            self.held = Some((request, until));
         }
+        let (notice, _) = self.held.take()?;
+        self.announced = notice.leader_commit;
+        Some(notice)
+    }
+
+    /// Returns the part of an append that is sent now, and holds the rest as a commit notice.
+    fn withhold_commit(
+        &mut self,
+        mut request: AppendEntriesRequest<Types>,
+    ) -> Option<AppendEntriesRequest<Types>> {
+        let now = Instant::now();
+        let until = self.held.take().map_or(now + self.delay, |(_, until)| until);
+        let is_first = !std::mem::replace(&mut self.begun, true);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        // Entries take the position along early, which saves the empty append.
+        let is_due = if last.is_some() { now + self.delay / 2 >= until } else { now >= until };
+        if is_first || is_due || self.notices.is_needed(self.announced) {
+            self.announced = request.leader_commit;
+            return Some(request);
+        }
+        if last.is_none() {
+            self.held = Some((request, until));
+            return None;
+        }
+        if request.leader_commit > self.announced {
+            let leader_commit = std::mem::replace(&mut request.leader_commit, self.announced);
+            let notice = AppendEntriesRequest {
+                vote: request.vote,
+                prev_log_id: last,
+                entries: Vec::new(),
+                leader_commit,
+            };
+            self.held = Some((notice, until));
+        }
+        Some(request)
     }
 }
 
@@ -706,48 +765,81 @@ fn unreadable(error: snapshot::Error) -> StreamingError<Types> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
 
     use super::*;
     use crate::types::Entry;
 
-    fn append(index: u64, has_entry: bool) -> AppendEntriesRequest<Types> {
-        let leader_id = LeaderId { term: 1, node_id: 1 };
-        let log_id = LogId { leader_id, index };
+    const LEADER: LeaderId<u64, u64> = LeaderId { term: 1, node_id: 1 };
+    const LONG: Duration = Duration::from_secs(600);
+
+    /// The previous index, the number of entries and the commit index of an append.
+    type Shape = (u64, u64, u64);
+
+    /// Two writes, each followed by its commit notice.
+    const APPENDS: [Shape; 5] = [(1, 0, 1), (1, 1, 1), (2, 0, 2), (2, 1, 2), (3, 0, 3)];
+
+    fn append((previous, entries, committed): Shape) -> AppendEntriesRequest<Types> {
+        let log_id = |index| LogId { leader_id: LEADER, index };
+        let entry =
+            |offset| Entry { log_id: log_id(previous + offset), payload: EntryPayload::Blank };
         AppendEntriesRequest {
-            vote: Vote { leader_id, committed: true },
-            prev_log_id: Some(LogId { leader_id, index: index - 1 }),
-            entries: Vec::from_iter(
-                has_entry.then_some(Entry { log_id, payload: EntryPayload::Blank }),
-            ),
-            leader_commit: None,
+            vote: Vote { leader_id: LEADER, committed: true },
+            prev_log_id: Some(log_id(previous)),
+            entries: (1..=entries).map(entry).collect(),
+            leader_commit: Some(log_id(committed)),
         }
     }
 
-    async fn sent(appends: &[(u64, bool)], delay: Duration, notices: &CommitNotices) -> Vec<usize> {
-        let stream = futures::stream::iter(appends.iter().map(|(index, has)| append(*index, *has)));
-        let notices = notices.clone();
-        let stream = Some(stream.chain(futures::stream::pending()));
-        let mut requests = Requests { stream, begun: false, held: None, delay, notices };
-        let mut sent = Vec::new();
-        while let Ok(Some(request)) = timeout(Duration::from_millis(100), requests.next()).await {
-            sent.push(request.entries.len());
-        }
-        sent
+    fn requests(
+        appends: &[Shape],
+        delay: Duration,
+    ) -> Requests<stream::BoxStream<'static, AppendEntriesRequest<Types>>> {
+        let appends = Vec::from_iter(appends.iter().copied().map(append));
+        let stream = Some(stream::iter(appends).chain(stream::pending()).boxed());
+        let notices = CommitNotices::default();
+        Requests { stream, begun: false, announced: None, held: None, delay, notices }
+    }
+
+    fn shape(request: Option<AppendEntriesRequest<Types>>) -> Shape {
+        let request = request.unwrap();
+        let index = |id: Option<LogId>| id.unwrap().index;
+        (index(request.prev_log_id), request.entries.len() as u64, index(request.leader_commit))
+    }
+
+    /// Returns the appends that are sent without waiting.
+    fn ready(
+        requests: &mut Requests<stream::BoxStream<'static, AppendEntriesRequest<Types>>>,
+    ) -> Vec<Shape> {
+        std::iter::from_fn(|| requests.next().now_or_never().map(shape)).collect()
     }
 
     #[tokio::test]
-    async fn a_commit_notice_waits_for_entries() {
-        let notices = CommitNotices::default();
-        let appends = [(1, false), (1, false), (1, false), (1, true), (2, false)];
-        let long = Duration::from_secs(60);
-        assert_eq!(sent(&appends, Duration::ZERO, &notices).await, [0, 0, 0, 1, 0]);
-        assert_eq!(sent(&appends, long, &notices).await, [0, 1]);
-        assert_eq!(sent(&appends, Duration::from_millis(1), &notices).await, [0, 1, 0]);
-        let (all, ()) = tokio::join!(sent(&appends, long, &notices), async {
-            sleep_until(Instant::now() + Duration::from_millis(20)).await;
-            notices.release();
-        });
-        assert_eq!(all, [0, 1, 0], "a read needs it");
+    async fn commit_position_is_withheld_until_a_read_needs_it() {
+        assert_eq!(ready(&mut requests(&APPENDS, Duration::ZERO)), APPENDS);
+        for (count, notice) in [(4, (3, 0, 2)), (5, (3, 0, 3))] {
+            let mut requests = requests(&APPENDS[..count], LONG);
+            assert_eq!(ready(&mut requests), [(1, 0, 1), (1, 1, 1), (2, 1, 1)]);
+            let notices = requests.notices.clone();
+            notices.release(1);
+            assert!(ready(&mut requests).is_empty(), "the follower knows this index");
+            let (next, ()) = tokio::join!(requests.next(), async { notices.release(2) });
+            assert_eq!(shape(next), notice);
+        }
+    }
+
+    #[tokio::test]
+    async fn read_may_ask_before_the_commit_notice_exists() {
+        let mut requests = requests(&APPENDS, LONG);
+        requests.notices.release(3);
+        assert_eq!(ready(&mut requests), APPENDS);
+    }
+
+    #[tokio::test]
+    async fn last_commit_position_is_sent_after_the_delay() {
+        let mut requests = requests(&APPENDS, Duration::from_millis(5));
+        let last = async { while shape(requests.next().await) != (3, 0, 3) {} };
+        timeout(Duration::from_secs(30), last).await.unwrap();
     }
 }

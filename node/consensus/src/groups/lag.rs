@@ -37,7 +37,7 @@ impl Groups {
     /// The follower does not respond, or does not run the group.
     pub(crate) async fn keeps_up(&self, group: &Group, node: NodeId) -> Result<bool, Error> {
         let (index, _) = group.state.applied();
-        group.notices.release();
+        group.notices.release(index);
         let request = ConfirmRequest { index, group: group.id.0, brief: true };
         let timeout = limits::APPLY_LAG_MAX + RESPONSE_TIMEOUT;
         let response =
