@@ -46,6 +46,22 @@ fn paths_yield_values_byte_for_byte() {
 }
 
 #[test]
+fn strings_end_correctly_at_every_alignment() {
+    let endings = [("", ""), ("#]!", "#]!"), ("¢ܢ", "¢ܢ"), (r#"\"x"#, "\"x"), (r"\\", "\\")];
+    for length in 0..20 {
+        for (written, decoded) in endings {
+            let start = "x".repeat(length);
+            let (string, name) = (format!(r#""{start}{written}""#), format!("{start}{decoded}"));
+            let json = format!(r#"{{"a":[{string}],{string}:{string},"z":1}}"#);
+            let document = Value::new(json.as_bytes());
+            assert_eq!(text(document.member(&name).raw()), string, "{json}");
+            assert_eq!(text(document.member("z").raw()), "1", "{json}");
+            assert_eq!(text(Value::new(string.as_bytes()).raw()), string);
+        }
+    }
+}
+
+#[test]
 fn paths_are_parsed_and_printed_as_in_queries() {
     for (path, expected) in [
         (" LOWER ( a [ ] . `b` ) ", Ok("lower(a[].b)")),

@@ -280,17 +280,25 @@ impl<'a> Items<'a> {
         }
     }
 
+    #[inline]
     fn next_member(&mut self) -> Option<(Cow<'a, [u8]>, Value<'a>)> {
         let item = self.next()?.0;
-        let (name, rest) = item.split_at(string_end(item, 0));
+        let plain_end = skip_plain(item, 1);
+        let (name, rest) = if item.first() == Some(&b'"') && item.get(plain_end) == Some(&b'"') {
+            (Cow::Borrowed(&item[1..plain_end]), &item[plain_end + 1..])
+        } else {
+            let (name, rest) = item.split_at(string_end(item, 0));
+            (crate::unquote(name)?, rest)
+        };
         self.current = rest.trim_ascii_start().get(1..)?.trim_ascii_start();
-        Some((crate::unquote(name)?, Value(self.current)))
+        Some((name, Value(self.current)))
     }
 }
 
 impl<'a> Iterator for Items<'a> {
     type Item = Value<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Value<'a>> {
         let mut text = std::mem::take(&mut self.current);
         if self.has_started {
@@ -308,7 +316,13 @@ impl<'a> Iterator for Items<'a> {
 }
 
 /// Returns the length of the value at the start of `text`.
+#[inline]
 fn value_length(text: &[u8]) -> usize {
+    if text.first() == Some(&b'"') { string_end(text, 0) } else { unquoted_length(text) }
+}
+
+/// Returns the length of a value that is not a string.
+fn unquoted_length(text: &[u8]) -> usize {
     let (mut offset, mut depth) = (0, 0usize);
     while offset < text.len() {
         match text[offset] {
@@ -326,10 +340,35 @@ fn value_length(text: &[u8]) -> usize {
 }
 
 /// Returns the offset after the string whose opening quote is at `start`.
+#[inline]
 pub(crate) fn string_end(text: &[u8], start: usize) -> usize {
+    let offset = skip_plain(text, start + 1);
+    if text.get(offset) == Some(&b'"') { offset + 1 } else { escaped_string_end(text, offset) }
+}
+
+/// Advances to the next quote or backslash, eight bytes at a time. May stop earlier in the last seven bytes of the text.
+#[inline]
+fn skip_plain(text: &[u8], mut offset: usize) -> usize {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    while let Some(chunk) = text.get(offset..).and_then(<[u8]>::first_chunk::<8>) {
+        // Sets the high bit of the first equal byte. Later bytes may be marked wrongly, earlier ones never.
+        let mark = |byte: u8| {
+            let difference = u64::from_le_bytes(*chunk) ^ (ONES * u64::from(byte));
+            difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+        };
+        let marks = mark(b'"') | mark(b'\\');
+        if marks != 0 {
+            return offset + marks.trailing_zeros() as usize / 8;
+        }
+        offset += 8;
+    }
+    offset
+}
+
+/// Like [`string_end`], but starts inside the string, at an offset that is not inside an escape.
+fn escaped_string_end(text: &[u8], mut offset: usize) -> usize {
     // This loop has no branch for escapes, because text with many of them would make it unpredictable.
     let mut is_escaped = false;
-    let mut offset = start + 1;
     while offset < text.len() {
         let byte = text[offset];
         offset += 1;
