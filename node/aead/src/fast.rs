@@ -50,11 +50,23 @@ pub fn decrypt_to_vec(
     encrypted: &[u8],
     tag: [u8; TAG_BYTES],
 ) -> Option<Vec<u8>> {
-    let (key, nonce) = derive(key, nonce)?;
     let mut content = encrypted.to_vec(); // Small zeroed allocations are slower than this copy.
-    key.open_separate_gather(nonce, Aad::from(associated_data), encrypted, &tag, &mut content)
-        .ok()?;
-    Some(content)
+    decrypt_into(key, nonce, associated_data, encrypted, tag, &mut content).then_some(content)
+}
+
+/// Decrypts into `content`, which must be as long as `encrypted`. Returns false if the tag does not match; `content`
+/// must not be used then.
+#[must_use]
+pub fn decrypt_into(
+    key: &[u8; 32],
+    nonce: [u8; NONCE_BYTES],
+    associated_data: &[u8],
+    encrypted: &[u8],
+    tag: [u8; TAG_BYTES],
+    content: &mut [u8],
+) -> bool {
+    let Some((key, nonce)) = derive(key, nonce) else { return false };
+    key.open_separate_gather(nonce, Aad::from(associated_data), encrypted, &tag, content).is_ok()
 }
 
 /// Derives the subkey and the nonce for ChaCha20-Poly1305.

@@ -27,7 +27,8 @@ use rookery_base::{fault_point, names::GroupId};
 use zeroize::Zeroizing;
 
 use super::{
-    Error, KeyId, MasterKey, Nonces, Place, RecoveryExport, RecoveryKey, Result, SecretKey,
+    Error, KeyId, MasterKey, Nonces, OpenBuffer, Place, RecoveryExport, RecoveryKey, Result,
+    SecretKey,
     folder::{self, SENTINEL_FOLDER, STORE_FOLDER},
     memory::LockedBytes,
     passphrase, random, seal,
@@ -402,6 +403,24 @@ impl Keys {
     /// [`Error::NotAuthentic`] if it was changed, moved, or sealed with a key that was destroyed; [`Error::NoKey`] if
     /// the group has no data key.
     pub fn open(&self, place: &Place<'_>, sealed: &[u8]) -> Result<Vec<u8>> {
+        seal::open(self.key_of(place, sealed)?, place, sealed)
+    }
+
+    /// Same as [`Keys::open`], but returns the content in `buffer`.
+    ///
+    /// # Errors
+    /// Same as for [`Keys::open`].
+    pub fn open_into<'b>(
+        &self,
+        place: &Place<'_>,
+        sealed: &[u8],
+        buffer: &'b mut OpenBuffer,
+    ) -> Result<&'b [u8]> {
+        seal::open_into(self.key_of(place, sealed)?, place, sealed, buffer)
+    }
+
+    /// Returns the key that a sealed record names.
+    fn key_of(&self, place: &Place<'_>, sealed: &[u8]) -> Result<&[u8; 32]> {
         let owner = Owner::Group(place.group);
         let versions = self.owners.get(&owner).ok_or(Error::NoKey(place.group))?;
         let version = seal::key_version(sealed)?;
@@ -409,7 +428,7 @@ impl Keys {
             versions.iter().rfind(|(held, _)| *held == version).ok_or(Error::NotAuthentic(
                 "the record was encrypted with a key version that is not in the keyring",
             ))?;
-        seal::open(self.key(*at), place, sealed)
+        Ok(self.key(*at))
     }
 
     /// Returns the keyring revision, which increases with every change. An older copy of the keyring has a lower

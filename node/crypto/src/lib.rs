@@ -58,7 +58,9 @@ pub use master::{MASTER_KEY_COMMAND_TIMEOUT, MasterKey, MasterKeySource, Passphr
 pub use opening::{OpenedKeyring, check_master_key, open_keyring};
 pub use passphrase::KDF_FILE;
 pub use recovery::{RecoveryExport, RecoveryKey};
-pub use seal::{Nonces, Place, Purpose, SEAL_OVERHEAD_BYTES, key_version as sealed_key_version};
+pub use seal::{
+    Nonces, OpenBuffer, Place, Purpose, SEAL_OVERHEAD_BYTES, key_version as sealed_key_version,
+};
 pub use sealing::{SEALING_KEY_FILE, SEALING_OVERHEAD_BYTES, SealingKey, SealingPublicKey};
 
 /// An error in key management or encryption.

@@ -64,15 +64,28 @@ pub struct Place<'a> {
 
 impl Place<'_> {
     fn associated_data(&self, header: &[u8; HEADER_BYTES]) -> Vec<u8> {
-        let mut data = Vec::with_capacity(DOMAIN.len() + HEADER_BYTES + 10 + self.key.len());
+        let mut data = Vec::new();
+        self.write_associated_data(header, &mut data);
+        data
+    }
+
+    fn write_associated_data(&self, header: &[u8; HEADER_BYTES], data: &mut Vec<u8>) {
+        data.reserve(DOMAIN.len() + HEADER_BYTES + 10 + self.key.len());
         data.extend_from_slice(DOMAIN);
         data.extend_from_slice(header);
         data.push(self.purpose.number());
         data.extend_from_slice(&self.group.0.to_be_bytes());
         data.push(self.table);
         data.extend_from_slice(self.key);
-        data
     }
+}
+
+/// Memory for opening many records, one at a time.
+#[derive(Default)]
+pub struct OpenBuffer {
+    associated_data: Vec<u8>,
+    /// Never shrinks, so that it is not filled with zeros again for each record.
+    content: Vec<u8>,
 }
 
 /// Random nonces for the records of one batch. One system call generates them all, because a call costs nearly as much
@@ -148,19 +161,45 @@ pub fn key_version(sealed: &[u8]) -> Result<u32> {
 /// Opens a record that was sealed for `place`. `key` must be the key with the version that [`key_version`] returns.
 pub(super) fn open(key: &[u8; 32], place: &Place<'_>, sealed: &[u8]) -> Result<Vec<u8>> {
     let header = header(key_version(sealed)?);
-    let body = &sealed[HEADER_BYTES..];
-    let Some((nonce, body)) = body.split_first_chunk::<NONCE_BYTES>() else {
-        return Err(Error::NotAuthentic("the record is too short"));
-    };
-    let Some((body, tag)) = body.split_last_chunk::<TAG_BYTES>() else {
-        return Err(Error::NotAuthentic("the record is too short"));
-    };
+    let (nonce, body, tag) = split(sealed)?;
     let data = place.associated_data(&header);
     if place.purpose == Purpose::Record {
         return rookery_aead::fast::decrypt_to_vec(key, *nonce, &data, body, *tag).ok_or(WRONG_TAG);
     }
     let mut content = body.to_vec();
     decrypt(key, *nonce, &data, &mut content, *tag).map(|()| content)
+}
+
+/// Like [`open`], but returns the content in `buffer`.
+pub(super) fn open_into<'b>(
+    key: &[u8; 32],
+    place: &Place<'_>,
+    sealed: &[u8],
+    buffer: &'b mut OpenBuffer,
+) -> Result<&'b [u8]> {
+    let header = header(key_version(sealed)?);
+    let (nonce, body, tag) = split(sealed)?;
+    let OpenBuffer { associated_data, content } = buffer;
+    associated_data.clear();
+    place.write_associated_data(&header, associated_data);
+    if content.len() < body.len() {
+        *content = vec![0; body.len() + body.len() / 4];
+    }
+    let content = &mut content[..body.len()];
+    if rookery_aead::fast::decrypt_into(key, *nonce, associated_data, body, *tag, content) {
+        return Ok(content);
+    }
+    Err(WRONG_TAG)
+}
+
+/// Returns the nonce, the ciphertext and the tag of a record.
+fn split(sealed: &[u8]) -> Result<(&[u8; NONCE_BYTES], &[u8], &[u8; TAG_BYTES])> {
+    let parts = || {
+        let (nonce, rest) = sealed.get(HEADER_BYTES..)?.split_first_chunk::<NONCE_BYTES>()?;
+        let (body, tag) = rest.split_last_chunk::<TAG_BYTES>()?;
+        Some((nonce, body, tag))
+    };
+    parts().ok_or(Error::NotAuthentic("the record is too short"))
 }
 
 /// Encrypts `buffer` in place and returns the tag.
@@ -276,6 +315,23 @@ mod tests {
             (Place { key: b"", ..here }, "no key"),
         ] {
             assert!(open(&KEY, &elsewhere, &sealed).is_err(), "{what}");
+        }
+    }
+
+    #[test]
+    fn reused_buffer_returns_only_the_authentic_content_of_each_record() {
+        let mut buffer = OpenBuffer::default();
+        for length in [0_u8, 200, 3, 250, 0] {
+            let content = vec![length; usize::from(length)];
+            let sealed = seal(&KEY, 1, [length; 24], &place(b"key"), &content).unwrap();
+            assert!(open_into(&KEY, &place(b"other"), &sealed, &mut buffer).is_err());
+            for offset in 0..sealed.len() {
+                let mut flipped = sealed.clone();
+                flipped[offset] ^= 1;
+                assert!(open_into(&KEY, &place(b"key"), &flipped, &mut buffer).is_err());
+                assert!(open_into(&KEY, &place(b"key"), &sealed[..offset], &mut buffer).is_err());
+            }
+            assert_eq!(open_into(&KEY, &place(b"key"), &sealed, &mut buffer).unwrap(), content);
         }
     }
 

@@ -52,6 +52,7 @@ pub mod sample_data;
 mod settings;
 mod sizes;
 pub mod statistics;
+mod stored_document;
 pub mod subscriptions;
 mod values;
 mod writes;
@@ -67,8 +68,7 @@ pub use contents::Contents;
 pub use due::next_due;
 pub use freeing::{Freeing, freeing};
 pub use gaps::record_gap;
-pub use read::{Collections, ListQuery, Page, collections, get, list, size};
-pub use read::{decode_document, size_of_collection};
+pub use read::{Collections, ListQuery, Page, collections, get, list, size, size_of_collection};
 pub(crate) use records::after_prefix;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use records::collection_key;
@@ -85,6 +85,7 @@ pub use settings::amplifies_puts;
 pub(crate) use sizes::deletions_are_counted;
 
 pub use sizes::{Size, state_bytes};
+pub use stored_document::StoredDocument;
 
 use self::{commands::typed, context::Context};
 

@@ -1,5 +1,7 @@
 //! Positions of changes in the log, and the etags and feed cursors that encode them.
 
+use std::fmt::Write as _;
+
 use rookery_base::names::DatabaseId;
 use rookery_proto::log::v1::{DeletionRecord, DocumentRecord, ValueRecord, VersionRecord};
 use rookery_state::results::Error;
@@ -22,7 +24,10 @@ impl Position {
     /// Returns the etag. Database IDs are never reused, and each cluster starts them at a random number. The etag
     /// therefore cannot match in any other database.
     pub(super) fn etag(self, database: DatabaseId) -> String {
-        format!("{database}-{}-{}", self.index, self.ordinal)
+        // `format!` would start with no capacity, and grow several times.
+        let mut etag = String::with_capacity(40);
+        let _ = write!(etag, "{database}-{}-{}", self.index, self.ordinal); // A string accepts every write.
+        etag
     }
 
     /// Parses an etag. Returns `None` if it is malformed or belongs to another database.

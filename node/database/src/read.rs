@@ -7,7 +7,7 @@ use rookery_proto::document::v1::Document;
 use rookery_state::storage::{Read, Space};
 
 use crate::{
-    Error, Size, limits,
+    Error, Size, StoredDocument, limits,
     records::{self, text},
     sizes,
 };
@@ -20,12 +20,7 @@ pub fn get(read: &dyn Read, space: Space, id: &DocumentId) -> Result<Option<Docu
     let Some(bytes) = read.get(space, &records::document_key(id.as_str()))? else {
         return Ok(None);
     };
-    decode_document(space, id.as_str(), &bytes).map(Some)
-}
-
-/// Decodes the record of a document.
-pub fn decode_document(space: Space, id: &str, record: &[u8]) -> Result<Document, Error> {
-    Ok(records::document(records::database_of(space), id.to_owned(), records::decode(record)?))
+    StoredDocument::parse(space, id.as_str(), &bytes)?.to_document().map(Some)
 }
 
 /// Returns a collection's document count and total document size.

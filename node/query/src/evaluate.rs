@@ -2,9 +2,9 @@
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
-use rookery_database::indexes::terms;
+use rookery_database::{StoredDocument, indexes::terms};
 use rookery_json::paths::{Path, Value, write_string};
-use rookery_proto::{Reason, document::v1::Document, refusal::refusal};
+use rookery_proto::{Reason, refusal::refusal};
 
 use super::{
     Result,
@@ -28,8 +28,12 @@ pub(super) struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub(crate) fn document(meter: &'a Meter<'a>, document: &'a Document) -> Self {
-        Self { meter, id: &document.id, json: &document.json, group: &[] }
+    pub(crate) fn new(meter: &'a Meter<'a>, id: &'a str, json: &'a [u8]) -> Self {
+        Self { meter, id, json, group: &[] }
+    }
+
+    pub(crate) fn document(meter: &'a Meter<'a>, document: StoredDocument<'a>) -> Self {
+        Self::new(meter, document.id, document.json)
     }
 
     pub(crate) fn group(meter: &'a Meter<'a>, outputs: &'a [Vec<u8>]) -> Self {

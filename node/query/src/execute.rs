@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use rookery_database::requests::Reader;
+use rookery_database::{StoredDocument, requests::Reader};
 use rookery_proto::document::v1::{Document, QueryDocumentsResponse, QuerySummary};
 
 use super::{
@@ -107,6 +107,14 @@ impl Execution {
     }
 }
 
+/// The last document that a page has examined.
+#[derive(Default)]
+struct LastDocument {
+    id: String,
+    /// Empty if the query is sorted by ID.
+    json: Vec<u8>,
+}
+
 /// A page that is being filled. Rows are numbered from 0 across all pages, including those that `offset` skips.
 struct Page<'a> {
     query: &'a Query,
@@ -164,16 +172,16 @@ impl<'a> Page<'a> {
         let (mut last, mut has_more) = (None, false);
         source.candidates(|document| {
             has_more = self.is_paged && last.is_some() && self.meter.is_page_due();
-            if !has_more && source.is_match(&document)? {
+            if !has_more && source.is_match(document)? {
                 has_more = self.is_full();
                 if !has_more {
-                    self.add(&document)?;
+                    self.add(document)?;
                 }
             }
             if has_more || self.next_row >= self.query_end {
                 return BREAK;
             }
-            last = Some(document);
+            self.remember(&mut last, document);
             CONTINUE
         })?;
         self.bookmark(last.filter(|_| has_more))
@@ -186,11 +194,11 @@ impl<'a> Page<'a> {
         let mut ids = Sorter::<String>::new(meter, self.rows_needed() - self.next_row);
         self.source.matches(|document| {
             let key = order
-                .key(&order.components(Scope::document(meter, &document))?, document.id.as_bytes());
+                .key(&order.components(Scope::document(meter, document))?, document.id.as_bytes());
             if previous.as_ref().is_some_and(|previous| key <= *previous) {
                 return Ok(());
             }
-            ids.offer(key, || Ok(document.id))
+            ids.offer(key, || Ok(document.id.to_owned()))
         })?;
         let skipped = query.offset.saturating_sub(self.next_row);
         self.next_row += skipped;
@@ -199,9 +207,10 @@ impl<'a> Page<'a> {
             if self.is_full() {
                 return self.bookmark(last);
             }
-            if let Some(document) = self.source.document(&id)? {
-                self.add(&document)?;
-                last = Some(document);
+            if let Some(record) = self.source.record(&id)? {
+                let document = self.source.decode(&id, &record)?;
+                self.add(document)?;
+                self.remember(&mut last, document);
             }
         }
         Ok(None)
@@ -221,7 +230,7 @@ impl<'a> Page<'a> {
         Ok(None)
     }
 
-    fn add(&mut self, document: &Document) -> Result<()> {
+    fn add(&mut self, document: StoredDocument<'_>) -> Result<()> {
         if self.next_row >= self.query.offset {
             self.output.add_document(self.query, self.source, document)?;
         }
@@ -240,9 +249,22 @@ impl<'a> Page<'a> {
         self.page_end.saturating_add(1).min(self.query_end)
     }
 
-    fn bookmark(&self, last: Option<Document>) -> Result<Option<Bookmark>> {
+    /// Copies what the bookmark needs, in case the page ends after this document.
+    fn remember(&self, last: &mut Option<LastDocument>, document: StoredDocument<'_>) {
+        if !self.is_paged {
+            return;
+        }
+        let last = last.get_or_insert_default();
+        document.id.clone_into(&mut last.id);
+        if !self.query.order.fields.is_empty() {
+            document.json.clone_into(&mut last.json);
+        }
+    }
+
+    fn bookmark(&self, last: Option<LastDocument>) -> Result<Option<Bookmark>> {
         let Some(last) = last else { return Ok(None) };
-        let components = self.query.order.components(Scope::document(self.meter, &last))?;
+        let components =
+            self.query.order.components(Scope::new(self.meter, &last.id, &last.json))?;
         Ok(Some(Bookmark { components, id: last.id, rows: self.next_row as u64 }))
     }
 }

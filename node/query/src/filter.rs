@@ -64,7 +64,7 @@ impl Filter {
             return Ok(false);
         }
         let meter = Meter::new(&CallingThread, QueryBudget::until(deadline));
-        let scope = Scope::document(&meter, document);
+        let scope = Scope::new(&meter, &document.id, &document.json);
         scope.passes(self.0.filter.as_ref()).map_err(|_| deadline_exceeded())
     }
 

@@ -101,7 +101,7 @@ impl<'a> Aggregator<'a> {
         let (meter, grouping) = (self.meter, self.grouping);
         let (of_document, of_element) = (Inputs::new(grouping, false), Inputs::new(grouping, true));
         source.matches(|document| {
-            let scope = Scope::document(meter, &document);
+            let scope = Scope::document(meter, document);
             let mut contribution = Contribution {
                 keys: vec![Encoded::default(); grouping.keys.len()],
                 sums: vec![Sum::default(); grouping.sums.len()],

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use prost::Message as _;
+use rookery_database::StoredDocument;
 use rookery_proto::document::v1::{Document, QueryDocumentsResponse, QuerySummary};
 
 use super::{
@@ -41,21 +42,15 @@ impl<'a> Output<'a> {
         &mut self,
         query: &Query,
         source: &Source<'_>,
-        document: &Document,
+        document: StoredDocument<'_>,
     ) -> Result<()> {
         let scope = Scope::document(self.meter, document);
-        self.add_row(Document {
-            id: document.id.clone(),
-            collection: document.collection.clone(),
-            etag: document.etag.clone(),
-            json: if query.columns.is_empty() {
-                document.json.clone()
-            } else {
-                scope.select(&query.columns)?
-            },
-            attachments: document.attachments.clone(),
-            ..*document
-        })?;
+        let json = if query.columns.is_empty() {
+            document.json.to_vec()
+        } else {
+            scope.select(&query.columns)?
+        };
+        self.add_row(document.with_json(json)?)?;
         for path in &query.includes {
             scope.for_each(path, |value| {
                 value.as_str().map_or(Ok(()), |id| self.include(source, &id))
@@ -91,7 +86,8 @@ impl<'a> Output<'a> {
         if id.len() > limits::DOCUMENT_ID_BYTES_MAX || self.included.contains(id) {
             return Ok(());
         }
-        let Some(document) = source.document(id)? else { return Ok(()) };
+        let Some(record) = source.record(id)? else { return Ok(()) };
+        let document = source.decode(id, &record)?.to_document()?;
         self.meter.allocate(id.len() + ALLOCATION_BYTES)?;
         self.included.insert(id.to_owned());
         self.make_room(&document)?;

@@ -7,11 +7,11 @@ use std::{
 };
 
 use rookery_database::{
-    Size,
+    Size, StoredDocument,
     indexes::{self, Group, Index, keys},
 };
 use rookery_json::{characters, paths::Kind};
-use rookery_proto::document::v1::Document;
+use rookery_state::storage::{Cursor, KeyOrder};
 
 use super::{
     Request, Result, Snapshot,
@@ -33,7 +33,31 @@ pub(super) type Flow = Result<ControlFlow<()>>;
 pub(super) const CONTINUE: Flow = Ok(ControlFlow::Continue(()));
 pub(super) const BREAK: Flow = Ok(ControlFlow::Break(()));
 
-type Visitor<'v> = dyn FnMut(Document) -> Flow + 'v;
+type Visitor<'v> = dyn FnMut(StoredDocument<'_>) -> Flow + 'v;
+
+/// Looks up the records of documents.
+struct Records<'a> {
+    cursor: Box<dyn Cursor + 'a>,
+    /// The prefix of all documents, followed by the last ID.
+    key: Vec<u8>,
+    prefix_bytes: usize,
+}
+
+impl<'a> Records<'a> {
+    fn new(snapshot: &'a Snapshot, order: KeyOrder) -> Self {
+        let key = rookery_database::document_key("");
+        Self { cursor: snapshot.read.cursor(snapshot.space, order), prefix_bytes: key.len(), key }
+    }
+
+    /// Returns the record of a document, and charges for it.
+    fn get(&mut self, meter: &Meter<'_>, id: &str) -> Result<Option<&[u8]>> {
+        self.key.truncate(self.prefix_bytes);
+        self.key.extend_from_slice(id.as_bytes());
+        let record = self.cursor.get(&self.key)?;
+        meter.spend(READ_BYTES + record.map_or(0, <[u8]>::len))?;
+        Ok(record)
+    }
+}
 
 pub(super) struct Source<'a> {
     snapshot: &'a Snapshot,
@@ -78,9 +102,12 @@ impl<'a> Source<'a> {
 
     /// Visits each candidate document once. If the query streams, candidates arrive in result order, starting after the
     /// previous page.
-    pub(crate) fn candidates(&self, mut visit: impl FnMut(Document) -> Flow) -> Result<()> {
-        let visit: &mut Visitor<'_> = &mut |document: Document| {
-            let scope = Scope::document(self.meter, &document);
+    pub(crate) fn candidates(
+        &self,
+        mut visit: impl FnMut(StoredDocument<'_>) -> Flow,
+    ) -> Result<()> {
+        let visit: &mut Visitor<'_> = &mut |document: StoredDocument<'_>| {
+            let scope = Scope::document(self.meter, document);
             if self.meter.documents_read.get() <= limits::QUERY_HINT_SAMPLES_MAX as u64 {
                 self.check_sample(scope)?;
             }
@@ -91,9 +118,7 @@ impl<'a> Source<'a> {
         };
         match self.access {
             Access::Count => Ok(()),
-            Access::Groups(scan) => {
-                self.entries(&[under(scan.index.large_prefix())], |id| self.propose(id, visit))
-            }
+            Access::Groups(scan) => self.by_entries(&[under(scan.index.large_prefix())], visit),
             Access::Ids(ids) => self.by_ids(ids.iter(), visit),
             Access::Scan(ranges) => self.by_scan(ranges.as_ref(), visit),
             Access::Index(scan) => self.by_index(scan, visit),
@@ -101,7 +126,10 @@ impl<'a> Source<'a> {
     }
 
     /// Visits all documents that satisfy the condition, for sorting or grouping.
-    pub(crate) fn matches(&self, mut visit: impl FnMut(Document) -> Result<()>) -> Result<()> {
+    pub(crate) fn matches(
+        &self,
+        mut visit: impl FnMut(StoredDocument<'_>) -> Result<()>,
+    ) -> Result<()> {
         if matches!(self.access, Access::Scan(None)) {
             // Charge for the whole scan up front, so that a large scan moves to a worker thread before any work is
             // wasted.
@@ -109,7 +137,7 @@ impl<'a> Source<'a> {
         }
         self.candidates(|document| {
             self.meter.check_reads()?;
-            if self.is_match(&document)? {
+            if self.is_match(document)? {
                 visit(document)?;
             }
             CONTINUE
@@ -117,7 +145,7 @@ impl<'a> Source<'a> {
     }
 
     /// Tests the condition of the query on a candidate.
-    pub(crate) fn is_match(&self, document: &Document) -> Result<bool> {
+    pub(crate) fn is_match(&self, document: StoredDocument<'_>) -> Result<bool> {
         let is_match = Scope::document(self.meter, document).passes(self.query.filter.as_ref())?;
         self.has_match.update(|has_match| has_match || is_match);
         Ok(is_match)
@@ -132,11 +160,18 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Reads a document of any collection.
-    pub(crate) fn document(&self, id: &str) -> Result<Option<Document>> {
+    /// Reads the record of a document in any collection.
+    pub(crate) fn record(&self, id: &str) -> Result<Option<Vec<u8>>> {
         let record =
             self.snapshot.read.get(self.snapshot.space, &rookery_database::document_key(id))?;
-        self.found(id, record)
+        self.meter.spend(READ_BYTES + record.as_ref().map_or(0, Vec::len))?;
+        Ok(record)
+    }
+
+    /// Returns the document in a record, and counts it as read.
+    pub(crate) fn decode<'r>(&self, id: &'r str, record: &'r [u8]) -> Result<StoredDocument<'r>> {
+        self.meter.documents_read.update(|count| count + 1);
+        Ok(StoredDocument::parse(self.snapshot.space, id, record)?)
     }
 
     /// Returns the size of the collection.
@@ -199,8 +234,8 @@ impl<'a> Source<'a> {
     /// Usually ends at the first document, because it meets all needs of the query.
     fn read_sample(&self) -> Result<()> {
         let mut bytes = 0;
-        self.by_scan(None, &mut |document: Document| {
-            let scope = Scope::document(self.meter, &document);
+        self.by_scan(None, &mut |document: StoredDocument<'_>| {
+            let scope = Scope::document(self.meter, document);
             self.check_sample(scope)?;
             let mut diagnosis = self.diagnosis.borrow_mut();
             diagnosis.examine(scope)?;
@@ -231,11 +266,10 @@ impl<'a> Source<'a> {
 
     fn by_index(&self, scan: &IndexScan, visit: &mut Visitor<'_>) -> Result<()> {
         if let Some(prefix) = &scan.order_prefix {
-            return self
-                .entries(&self.remaining(prefix, &scan.ranges), |id| self.propose(id, visit));
+            return self.by_entries(&self.remaining(prefix, &scan.ranges), visit);
         }
         if !scan.is_multivalued && !self.access.streams(self.query) {
-            return self.entries(&scan.ranges, |id| self.propose(id, visit));
+            return self.by_entries(&scan.ranges, visit);
         }
         let mut ranges = scan.ranges.clone();
         if scan.is_multivalued {
@@ -245,6 +279,12 @@ impl<'a> Source<'a> {
             Some(ids) => self.by_ids(ids.iter(), visit),
             None => self.by_scan(scan.id_ranges.as_ref(), visit),
         }
+    }
+
+    /// Visits the document of each index entry.
+    fn by_entries(&self, ranges: &[Range<Vec<u8>>], visit: &mut Visitor<'_>) -> Result<()> {
+        let mut records = Records::new(self.snapshot, KeyOrder::Scattered);
+        self.entries(ranges, |id| self.propose(&mut records, id, visit))
     }
 
     /// Returns the distinct IDs in ranges of an index, or `None` if there are too many.
@@ -274,8 +314,9 @@ impl<'a> Source<'a> {
         mut ids: impl DoubleEndedIterator<Item = &'i String>,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
+        let mut records = Records::new(self.snapshot, KeyOrder::Scattered);
         while let Some(id) = if self.descending { ids.next_back() } else { ids.next() } {
-            if self.is_remaining(id) && self.propose(id, visit)?.is_break() {
+            if self.is_remaining(id) && self.propose(&mut records, id, visit)?.is_break() {
                 break;
             }
         }
@@ -290,31 +331,27 @@ impl<'a> Source<'a> {
         );
         let all = [under(Vec::new())];
         let ranges = with_prefix(&prefix, ids.map_or(&all[..], Vec::as_slice));
-        let mut ascending = self.snapshot.read.ascending(self.snapshot.space);
+        let order = if self.descending { KeyOrder::Scattered } else { KeyOrder::Ascending };
+        let mut records = Records::new(self.snapshot, order);
         self.scan(&self.remaining(&prefix, &ranges), |key, value| {
             let id = str::from_utf8(&key[prefix.len()..])
                 .map_err(|why| rookery_database::Error::corrupt("key", why))?;
             match collection {
                 None => visit(self.decode(id, value)?),
-                Some(_) if self.descending => self.propose(id, visit),
-                Some(_) => self
-                    .offer(self.found(id, ascending(&rookery_database::document_key(id))?)?, visit),
+                Some(_) => self.propose(&mut records, id, visit),
             }
         })
     }
 
-    fn propose(&self, id: &str, visit: &mut Visitor<'_>) -> Flow {
-        self.offer(self.document(id)?, visit)
-    }
-
     /// Visits a document if it exists and belongs to the collection.
-    fn offer(&self, document: Option<Document>, visit: &mut Visitor<'_>) -> Flow {
-        let collection = self.query.collection.as_ref();
-        match document {
-            Some(document) if collection.is_none_or(|name| *name == document.collection) => {
-                visit(document)
-            }
-            _ => CONTINUE,
+    fn propose(&self, records: &mut Records<'_>, id: &str, visit: &mut Visitor<'_>) -> Flow {
+        let Some(record) = records.get(self.meter, id)? else { return CONTINUE };
+        let document = self.decode(id, record)?;
+        let collection = self.query.collection.as_deref();
+        if collection.is_none_or(|name| name == document.collection) {
+            visit(document)
+        } else {
+            CONTINUE
         }
     }
 
@@ -360,31 +397,23 @@ impl<'a> Source<'a> {
         while let Some(range) = if self.descending { ranges.next_back() } else { ranges.next() } {
             self.meter.spend(READ_BYTES)?;
             let mut flow = CONTINUE;
-            let mut step = |key: &[u8], value: Vec<u8>| {
-                flow = self.meter.spend(READ_BYTES + value.len()).and_then(|()| visit(key, &value));
+            let mut step = |key: &[u8], value: &[u8]| {
+                flow = self.meter.spend(READ_BYTES + value.len()).and_then(|()| visit(key, value));
                 *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
             };
             if self.descending {
-                read.scan_descending(space, &range.start, &range.end, &mut step)?;
+                read.scan_descending(space, &range.start, &range.end, &mut |key, value| {
+                    step(key, &value)
+                })?;
             } else {
-                read.scan(space, &range.start, Bound::Excluded(range.end.as_slice()), &mut step)?;
+                let end = Bound::Excluded(range.end.as_slice());
+                read.scan_borrowed(space, &range.start, end, &mut step)?;
             }
             if flow?.is_break() {
                 break;
             }
         }
         Ok(())
-    }
-
-    /// Charges for the lookup of a document, and decodes its result.
-    fn found(&self, id: &str, record: Option<Vec<u8>>) -> Result<Option<Document>> {
-        self.meter.spend(READ_BYTES + record.as_ref().map_or(0, Vec::len))?;
-        record.map(|record| self.decode(id, &record)).transpose()
-    }
-
-    fn decode(&self, id: &str, record: &[u8]) -> Result<Document> {
-        self.meter.documents_read.update(|count| count + 1);
-        Ok(rookery_database::decode_document(self.snapshot.space, id, record)?)
     }
 
     /// Checks one of the first documents for an array where the query expects an object, and for a time where it

@@ -126,6 +126,37 @@ pub use std::ops::ControlFlow;
 /// A function that returns the value of a key.
 pub type Lookup<'a> = Box<dyn FnMut(&[u8]) -> Result<Option<Vec<u8>>> + 'a>;
 
+/// Looks up many keys of one keyspace, and reuses the memory of their values.
+pub trait Cursor {
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// Same as for [`Read::get`].
+    fn get(&mut self, key: &[u8]) -> Result<Option<&[u8]>>;
+}
+
+/// The order in which a [`Cursor`] will receive its keys. It affects only the speed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyOrder {
+    /// Ascending, and most keys are neighbours in the keyspace.
+    Ascending,
+    /// Any other order.
+    Scattered,
+}
+
+/// The cursor of stores that have no faster way than [`Read::get`].
+struct CopyingCursor<'a> {
+    lookup: Lookup<'a>,
+    value: Option<Vec<u8>>,
+}
+
+impl Cursor for CopyingCursor<'_> {
+    fn get(&mut self, key: &[u8]) -> Result<Option<&[u8]>> {
+        self.value = (self.lookup)(key)?;
+        Ok(self.value.as_deref())
+    }
+}
+
 /// Reads decrypted values by key, or scans them in the byte order of their keys.
 pub trait Read: Send + Sync {
     /// Returns the value of a key.
@@ -140,6 +171,12 @@ pub trait Read: Send + Sync {
         Box::new(move |key| self.get(space, key))
     }
 
+    /// Returns a cursor for many lookups. It may not see writes that happen after this call.
+    fn cursor(&self, space: Space, _order: KeyOrder) -> Box<dyn Cursor + '_> {
+        let lookup: Lookup<'_> = Box::new(move |key| self.get(space, key));
+        Box::new(CopyingCursor { lookup, value: None })
+    }
+
     /// Calls `visit` for each record from `from` (inclusive) to `to`, in ascending order, until it returns `Break`.
     ///
     /// # Errors
@@ -151,6 +188,20 @@ pub trait Read: Send + Sync {
         to: Bound<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
     ) -> Result<()>;
+
+    /// Like [`Read::scan`], but lends each value to `visit` instead of allocating it.
+    ///
+    /// # Errors
+    /// Same as for [`Read::get`].
+    fn scan_borrowed(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: Bound<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<()> {
+        self.scan(space, from, to, &mut |key, value| visit(key, &value))
+    }
 
     /// Like [`Read::scan`], but in descending order: from the last key before `to` down to `from`.
     ///

@@ -40,11 +40,12 @@ use rocksdb::{
 };
 use rookery_base::{fault_point, names::GroupId, os};
 use rookery_crypto::{
-    FILE_HEADER_BYTES, FileCipher, KEYRING_FILE, Keyring, Nonces, Place, Purpose, SENTINEL_FOLDER,
-    STORE_FOLDER, make_private_folder, sync_folder,
+    FILE_HEADER_BYTES, FileCipher, KEYRING_FILE, Keyring, Nonces, OpenBuffer, Place, Purpose,
+    SENTINEL_FOLDER, STORE_FOLDER, make_private_folder, sync_folder,
 };
 use rookery_state::storage::{
-    Batch, Change, Claim, Durability, Error, Lookup, Read, Result, Space, Store, Table,
+    Batch, Change, Claim, Cursor, Durability, Error, KeyOrder, Lookup, Read, Result, Space, Store,
+    Table,
 };
 
 use super::{
@@ -57,8 +58,8 @@ use super::{
 };
 use crate::limits;
 
-mod ascending;
 mod compaction;
+mod cursor;
 mod files;
 mod readers;
 mod reclaim;
@@ -484,6 +485,14 @@ fn engine(error: &rocksdb::Error) -> Error {
     Error::Engine(error.to_string())
 }
 
+/// Converts the error for a record that cannot be opened.
+fn unreadable(space: Space, error: rookery_crypto::Error) -> Error {
+    if let rookery_crypto::Error::NotAuthentic(why) = error {
+        return Error::Corrupt { space, why };
+    }
+    from_crypto(error)
+}
+
 impl Inner {
     fn new(database: Arc<DB>, keyring: Arc<Keyring>, path: PathBuf, room: Arc<Room>) -> Self {
         Self {
@@ -500,12 +509,19 @@ impl Inner {
     }
 
     fn open(&self, space: Space, full_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>> {
-        self.keyring.keys().open(&place(space, full_key), sealed).map_err(|error| {
-            if let rookery_crypto::Error::NotAuthentic(why) = error {
-                return Error::Corrupt { space, why };
-            }
-            from_crypto(error)
-        })
+        let content = self.keyring.keys().open(&place(space, full_key), sealed);
+        content.map_err(|error| unreadable(space, error))
+    }
+
+    fn open_into<'b>(
+        &self,
+        space: Space,
+        full_key: &[u8],
+        sealed: &[u8],
+        buffer: &'b mut OpenBuffer,
+    ) -> Result<&'b [u8]> {
+        let content = self.keyring.keys().open_into(&place(space, full_key), sealed, buffer);
+        content.map_err(|error| unreadable(space, error))
     }
 
     /// Records a failed write, reports it, and returns the error.
@@ -764,12 +780,13 @@ fn get(source: &impl Source, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>
     sealed.map(|sealed| inner.open(space, &full_key, &sealed)).transpose()
 }
 
-fn scan(
+/// Visits the complete keys and the sealed values of a range.
+fn scan_sealed(
     source: &impl Source,
     space: Space,
     from: &[u8],
     to: Bound<&[u8]>,
-    visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let inner = source.inner();
     let _reading = ReaderGuard::begin(&inner.readers);
@@ -793,9 +810,10 @@ fn scan(
     iterator.seek(&from);
     while let Some((full_key, sealed)) = iterator.item() {
         // Defensive check: the iterator bounds should already exclude keys from other keyspaces.
-        let Some(key) = full_key.strip_prefix(prefix.as_slice()) else { break };
-        let value = inner.open(space, full_key, sealed)?;
-        if visit(key, value).is_break() {
+        if !full_key.starts_with(&prefix) {
+            break;
+        }
+        if visit(full_key, sealed)?.is_break() {
             return Ok(());
         }
         iterator.next();
@@ -861,8 +879,12 @@ macro_rules! read_through_source {
             }
 
             fn ascending(&self, space: Space) -> Lookup<'_> {
-                let mut cursor = ascending::Cursor::new(self, space);
-                Box::new(move |key| cursor.get(key))
+                let mut cursor = cursor::StoreCursor::new(self, space, KeyOrder::Ascending);
+                Box::new(move |key| Ok(cursor.get(key)?.map(<[u8]>::to_vec)))
+            }
+
+            fn cursor(&self, space: Space, order: KeyOrder) -> Box<dyn Cursor + '_> {
+                Box::new(cursor::StoreCursor::new(self, space, order))
             }
 
             fn scan(
@@ -872,7 +894,24 @@ macro_rules! read_through_source {
                 to: Bound<&[u8]>,
                 visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
             ) -> Result<()> {
-                scan(self, space, from, to, visit)
+                scan_sealed(self, space, from, to, |full_key, sealed| {
+                    let value = Source::inner(self).open(space, full_key, sealed)?;
+                    Ok(visit(&full_key[PREFIX_BYTES..], value))
+                })
+            }
+
+            fn scan_borrowed(
+                &self,
+                space: Space,
+                from: &[u8],
+                to: Bound<&[u8]>,
+                visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+            ) -> Result<()> {
+                let (inner, mut buffer) = (Source::inner(self), OpenBuffer::default());
+                scan_sealed(self, space, from, to, |full_key, sealed| {
+                    let value = inner.open_into(space, full_key, sealed, &mut buffer)?;
+                    Ok(visit(&full_key[PREFIX_BYTES..], value))
+                })
             }
 
             fn scan_descending(

@@ -93,13 +93,19 @@ pub(super) fn put(rocks: &Rocks, space: Space, key: &[u8], value: &[u8]) {
 }
 
 fn keys(read: &dyn Read, space: Space, from: &[u8], to: Bound<&[u8]>) -> Vec<Vec<u8>> {
-    let mut keys = Vec::new();
-    read.scan(space, from, to, &mut |key, _| {
-        keys.push(key.to_vec());
+    let (mut owned, mut borrowed) = (Vec::new(), Vec::new());
+    read.scan(space, from, to, &mut |key, value| {
+        owned.push((key.to_vec(), value));
         ControlFlow::Continue(())
     })
     .unwrap();
-    keys
+    read.scan_borrowed(space, from, to, &mut |key, value| {
+        borrowed.push((key.to_vec(), value.to_vec()));
+        ControlFlow::Continue(())
+    })
+    .unwrap();
+    assert_eq!(owned, borrowed);
+    owned.into_iter().map(|(key, _)| key).collect()
 }
 
 fn all(read: &dyn Read, space: Space) -> Vec<Vec<u8>> {
@@ -377,6 +383,14 @@ fn modified_swapped_or_moved_record_is_never_returned() {
         corrupt(rocks.get(state(A), b"one").map(drop));
         corrupt(rocks.view().get(state(A), b"one").map(drop));
         corrupt(rocks.scan(state(A), b"", Bound::Unbounded, &mut |_, _| ControlFlow::Continue(())));
+        corrupt(
+            rocks.scan_borrowed(state(A), b"", Bound::Unbounded, &mut |_, _| {
+                ControlFlow::Continue(())
+            }),
+        );
+        for order in [KeyOrder::Ascending, KeyOrder::Scattered] {
+            corrupt(rocks.cursor(state(A), order).get(b"one").map(drop));
+        }
         assert_eq!(rocks.get(state(A), b"two").unwrap(), Some(b"other".to_vec()), "{what}");
     }
     data.edit(|database| set(database, state(A), b"one", &good));
@@ -845,8 +859,11 @@ fn ascending_lookups_agree_with_point_lookups() {
         vec![5, 5, 6, 900, 4, 901, 2_001, 902, 2_002],
     ] {
         let mut lookup = view.ascending(state(A));
+        let mut scattered = view.cursor(state(A), KeyOrder::Scattered);
         for key in numbers.into_iter().map(u16::to_be_bytes) {
-            assert_eq!(lookup(&key).unwrap(), view.get(state(A), &key).unwrap(), "{key:?}");
+            let expected = view.get(state(A), &key).unwrap();
+            assert_eq!(lookup(&key).unwrap(), expected, "{key:?}");
+            assert_eq!(scattered.get(&key).unwrap(), expected.as_deref(), "{key:?}");
         }
     }
 }
