@@ -88,6 +88,18 @@ pub struct OpenBuffer {
     content: Vec<u8>,
 }
 
+impl OpenBuffer {
+    /// Returns a copy of a value that has no seal.
+    pub fn copy(&mut self, value: &[u8]) -> &[u8] {
+        if self.content.len() < value.len() {
+            self.content.resize(value.len(), 0);
+        }
+        let content = &mut self.content[..value.len()];
+        content.copy_from_slice(value);
+        content
+    }
+}
+
 /// Random nonces for the records of one batch. One system call generates them all, because a call costs nearly as much
 /// as sealing a small record. Do not generate them long before the batch is sealed: a fork or VM snapshot of the
 /// process would use the same nonces (see [`random`]).

@@ -79,6 +79,12 @@ pub(super) enum Prefix {
     Gap = 0x3b,
 }
 
+// The store does not seal these two kinds of records.
+const _: () = {
+    let [list, entry] = storage::KEY_ONLY_PREFIXES;
+    assert!(list == Prefix::ByCollection as u8 && entry == Prefix::IndexEntry as u8);
+};
+
 impl Prefix {
     pub(super) fn key(self, rest: impl AsRef<[u8]>) -> Vec<u8> {
         [&[self as u8], rest.as_ref()].concat()

@@ -5,6 +5,7 @@
 //! generation of that group's state. A scan therefore never leaves its group. Values are sealed when they are written
 //! and opened when they are read, with the group's data key. The associated data contains the purpose, the table and
 //! the complete key. As a result, reading a record that was moved, swapped or modified always fails.
+//! The only exception are the records of [`KEY_ONLY_PREFIXES`], which have no content to seal.
 //!
 //! | table | holds | synced |
 //! | --- | --- | --- |
@@ -30,6 +31,10 @@ use rookery_base::names::GroupId;
 
 pub use overlay::{Cache, Overlay, StateHash, Usage};
 pub use verification::{Failure, Verification};
+
+/// The first key byte of a database's collection lists and index entries. Their content is in the key, and their value
+/// is at most a length. Only the encryption of the files protects them (ADR 62).
+pub const KEY_ONLY_PREFIXES: [u8; 2] = [0x11, 0x23];
 
 /// A table, stored as a RocksDB column family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

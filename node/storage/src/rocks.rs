@@ -2,7 +2,7 @@
 //!
 //! A key on disk is `group (8, big endian) ‖ generation (4, big endian) ‖ key`, so a keyspace is a contiguous range in
 //! its column family. These first 12 bytes are the prefix for scans and filters. A value is sealed for its purpose,
-//! group, table and complete key on disk.
+//! group, table and complete key on disk, unless the record has no content besides its key (`key_only.rs`).
 //!
 //! RocksDB options and their rationale:
 //! - All files are read and written through the encrypting environment. Write-ahead logs are never recycled, files are
@@ -61,12 +61,14 @@ use crate::limits;
 mod compaction;
 mod cursor;
 mod files;
+mod key_only;
 mod readers;
 mod reclaim;
 mod reseal;
 mod verify;
 
 pub use files::FilesByKey;
+use key_only::is_key_only;
 use readers::{ReaderGuard, Readers};
 pub use reseal::{OldKeyUsage, Step, UnusedKeys, Walk};
 pub use verify::{open_read_only, verify};
@@ -509,6 +511,9 @@ impl Inner {
     }
 
     fn open(&self, space: Space, full_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>> {
+        if is_key_only(space, full_key, sealed) {
+            return Ok(sealed.to_vec());
+        }
         let content = self.keyring.keys().open(&place(space, full_key), sealed);
         content.map_err(|error| unreadable(space, error))
     }
@@ -520,6 +525,9 @@ impl Inner {
         sealed: &[u8],
         buffer: &'b mut OpenBuffer,
     ) -> Result<&'b [u8]> {
+        if is_key_only(space, full_key, sealed) {
+            return Ok(buffer.copy(sealed));
+        }
         let content = self.keyring.keys().open_into(&place(space, full_key), sealed, buffer);
         content.map_err(|error| unreadable(space, error))
     }
@@ -620,7 +628,7 @@ impl Inner {
 
     fn engine_batch(&self, batch: &Batch) -> Result<WriteBatch> {
         let keys = self.keyring.keys();
-        let mut nonces = Nonces::draw(batch.changes.len()).map_err(from_crypto)?;
+        let mut nonces = Nonces::draw(key_only::sealed_count(batch)).map_err(from_crypto)?;
         let mut out = WriteBatch::with_capacity_bytes(batch.changes.iter().map(engine_bytes).sum());
         let [node, raft, state] = TABLES.map(|table| column_family(&self.database, table.name()));
         let (node, raft, state) = (node?, raft?, state?);
@@ -633,6 +641,10 @@ impl Inner {
             match change {
                 Change::Put(space, key, value) => {
                     let full_key = full_key(*space, key);
+                    if is_key_only(*space, &full_key, value) {
+                        out.put_cf(family(space), &full_key, value);
+                        continue;
+                    }
                     let place = place(*space, &full_key);
                     let sealed =
                         keys.seal_in_batch(&mut nonces, &place, value).map_err(from_crypto)?;

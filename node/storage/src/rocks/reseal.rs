@@ -18,8 +18,8 @@ use rookery_crypto::sealed_key_version;
 use rookery_state::storage::{Error, Result, Space, Table};
 
 use super::{
-    Inner, Rocks, TABLES, column_family, engine, generation_of, place, readers::ReaderGuard,
-    total_order,
+    Inner, Rocks, TABLES, column_family, engine, generation_of, is_key_only, place,
+    readers::ReaderGuard, total_order,
 };
 use crate::{errors::from_crypto, limits};
 
@@ -118,7 +118,7 @@ impl Rocks {
             while let Some((key, sealed)) = records.item() {
                 let Some(generation) = generation_of(key, group) else { break };
                 let space = Space { table, group, generation };
-                older += u64::from(version_of(space, sealed)? != newest);
+                older += u64::from(has_older_key(space, key, sealed, newest)?);
                 records.next();
             }
             records.status().map_err(|error| engine(&error))?;
@@ -153,8 +153,12 @@ impl Rocks {
     }
 }
 
-fn version_of(space: Space, sealed: &[u8]) -> Result<u32> {
+fn has_older_key(space: Space, full_key: &[u8], sealed: &[u8], newest: u32) -> Result<bool> {
+    if is_key_only(space, full_key, sealed) {
+        return Ok(false);
+    }
     sealed_key_version(sealed)
+        .map(|version| version != newest)
         .map_err(|_| Error::Corrupt { space, why: "the record has no key version" })
 }
 
@@ -186,7 +190,7 @@ impl Inner {
         while let Some((key, sealed)) = records.item() {
             let Some(generation) = generation_of(key, group) else { break };
             let space = Space { table, group, generation };
-            if version_of(space, sealed)? != newest {
+            if has_older_key(space, key, sealed, newest)? {
                 let content = zeroize::Zeroizing::new(self.open(space, key, sealed)?);
                 let new =
                     self.keyring.keys().seal(&place(space, key), &content).map_err(from_crypto)?;

@@ -19,7 +19,7 @@ use rookery_state::storage::{Error, Read, Result, Space, Table, Verification};
 
 use super::{
     Inner, PREFIX_BYTES, TABLES, column_family, database_options, env, family_options, file_error,
-    place, total_order,
+    is_key_only, place, total_order,
 };
 use crate::{Room, sentinel};
 
@@ -167,6 +167,10 @@ fn verify_record(
         return found.fail(format!("table {}", table.name()), "a record key is too short");
     };
     let space = Space { table, group, generation };
+    if is_key_only(space, key, sealed) {
+        *found.records.entry((table.name(), group)).or_default() += 1;
+        return;
+    }
     match keyring.keys().open(&place(space, key), sealed) {
         Ok(content) => {
             drop(zeroize::Zeroizing::new(content));
