@@ -13,6 +13,9 @@ use super::{
 };
 use crate::limits;
 
+/// The room that a new key has for each of its components.
+const COMPONENT_BYTES_TYPICAL: usize = 32;
+
 /// Everything that an index stores for one version of a document.
 #[derive(Default)]
 pub(super) struct Entries {
@@ -82,14 +85,14 @@ fn entry_keys(
     source: &Source<'_>,
     budget: &mut usize,
 ) -> Option<Vec<Vec<u8>>> {
+    key.reserve(fields.len() * COMPONENT_BYTES_TYPICAL + id.len());
     let mut multivalued = None;
     for indexed in fields {
         if indexed.is_multivalued() {
             multivalued = Some((key.len(), distinct_components(indexed, source, budget)?));
         } else {
             source.each(&indexed.field.path, budget, |value, budget| {
-                key.extend(component(indexed, value, budget)?);
-                Some(())
+                push_component(&mut key, indexed, value, budget)
             })?;
         }
     }
@@ -113,7 +116,9 @@ fn distinct_components(
         if indexed.text {
             return add_terms(&mut components, value, budget);
         }
-        components.insert(component(indexed, value, budget)?);
+        let mut component = Vec::new();
+        push_component(&mut component, indexed, value, budget)?;
+        components.insert(component);
         (components.len() <= limits::INDEX_DOCUMENT_VALUES_MAX).then_some(())
     })?;
     if components.is_empty() {
@@ -123,9 +128,15 @@ fn distinct_components(
     Some(components)
 }
 
-fn component(indexed: &IndexedField, value: Value<'_>, budget: &mut usize) -> Option<Vec<u8>> {
+fn push_component(
+    key: &mut Vec<u8>,
+    indexed: &IndexedField,
+    value: Value<'_>,
+    budget: &mut usize,
+) -> Option<()> {
     spend(budget, component_cost(&indexed.field, value.kind(), value.extent()))?;
-    Some(indexed.field.convert(value, keys::component))
+    indexed.field.convert(value, |value| keys::push(key, value));
+    Some(())
 }
 
 fn add_terms(

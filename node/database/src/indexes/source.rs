@@ -19,7 +19,9 @@ pub(super) struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub(super) fn new(json: &'a [u8]) -> Self {
-        let members: Vec<_> = Value::new(json).measured_members().collect();
+        // Enough for most documents, and small enough for the allocator's fast path.
+        let mut members: Vec<(Cow<'a, [u8]>, Value<'a>, Extent)> = Vec::with_capacity(12);
+        members.extend(Value::new(json).measured_members());
         let items: usize = members.iter().map(|(_, _, extent)| extent.items).sum();
         let pass =
             rookery_json::cost::of_pass(Extent { bytes: json.len(), items, ..Extent::default() });

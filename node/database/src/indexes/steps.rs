@@ -23,6 +23,7 @@ use super::{
     maintenance::{active_indexes, entries_within, find_duplicate, read_source, write_difference},
 };
 use crate::{
+    StoredDocument,
     context::Context,
     cost, limits,
     records::{self, Prefix, Records as _},
@@ -65,14 +66,18 @@ fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<
     let (ids, is_last_step) = next_ids(context.state, &index)?;
     let (cost_max, mut json_bytes) = (context.cost() + limits::STEP_COST_MAX, 0);
     let mut lookup = context.state.ascending();
+    let mut key = records::document_key("");
+    let prefix_bytes = key.len();
     for id in ids {
         if context.cost() >= cost_max || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
             return Ok(false);
         }
-        let stored = lookup(context.state, &records::document_key(&id))?;
-        let document = records::decode(&stored.ok_or_else(|| records::missing("document"))?)?;
+        key.truncate(prefix_bytes);
+        key.extend_from_slice(id.as_bytes());
+        let stored = lookup(context.state, &key)?.ok_or_else(|| records::missing("document"))?;
+        let document = StoredDocument::parse(context.state.space(), &id, &stored)?;
         json_bytes += document.json.len();
-        let Some(entries) = affordable_entries(context, &index, &id, &document.json)? else {
+        let Some(entries) = affordable_entries(context, &index, &id, document.json)? else {
             record.expensive_document_id = id;
             return Ok(true);
         };
