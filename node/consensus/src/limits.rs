@@ -48,6 +48,8 @@ pub const APPLY_QUEUE_MAX: u64 = 262_144;
 pub const DUE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that a leader waits for a due item before it checks whether the clock has jumped.
 pub const DUE_SLEEP_MAX: Duration = Duration::from_secs(5);
+/// A database counts as idle after this many `RunDue` entries with no other entry between them.
+pub const IDLE_DUE_ENTRIES_MIN: usize = 8;
 /// Timeout for committing and applying one `RunDue` entry.
 pub const DUE_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum safety margin for clock drift, added when a leader waits for a lease to expire. It also covers the time

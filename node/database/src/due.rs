@@ -307,7 +307,7 @@ impl Command for RunDue {
         }
         // One expensive document can cost several steps, both here and in a build. An entry must not have two of them.
         if context.cost() < 2 * limits::STEP_COST_MAX {
-            indexes::run_step(context)?;
+            indexes::run_step(context, self.is_idle)?;
         }
         Ok(DatabaseOutcome::default())
     }

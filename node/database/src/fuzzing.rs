@@ -289,7 +289,8 @@ fn check_due_list_drains(mut replica: Replica, entries: usize) {
         if crate::next_due(&replica.memory, replica.space).unwrap().is_none() {
             return replica.check();
         }
-        let command = entry(0, &other(Kind::RunDue(RunDue {})).encode_to_vec(), place).unwrap();
+        let command =
+            entry(0, &other(Kind::RunDue(RunDue::default())).encode_to_vec(), place).unwrap();
         let command = Command { at_unix_ms: i64::MAX, size_bytes_max: 1, ..command };
         replica.batch(|state| crate::apply(place as u64 + 1, &command, state)).unwrap();
     }
@@ -358,7 +359,7 @@ fn revisions_seed() -> Vec<u8> {
         batch([delete("ab")]),
         batch([write("ab", Operation::Revert(RevertDocument { etag: "7-1-0".into() }))]),
         rules(1),
-        other(Kind::RunDue(RunDue {})),
+        other(Kind::RunDue(RunDue::default())),
         other(Kind::DeleteRevisions(DeleteRevisions { id: "ab".into() })),
     ])
 }
@@ -428,8 +429,8 @@ fn expiration_seed() -> Vec<u8> {
             write("b", Operation::Patch(refresh)),
             write("b", Operation::DeleteValue(DeleteValue {})),
         ]),
-        other(Kind::RunDue(RunDue {})),
-        other(Kind::RunDue(RunDue {})),
+        other(Kind::RunDue(RunDue::default())),
+        other(Kind::RunDue(RunDue::default())),
     ])
 }
 

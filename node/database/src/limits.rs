@@ -170,6 +170,8 @@ pub const INDEX_SUM_DIGITS_MAX: i32 = 50;
 pub const INDEX_STEP_DOCUMENTS_MAX: usize = 500;
 /// A back-fill step ends after this many bytes of JSON.
 pub const INDEX_STEP_JSON_BYTES_MAX: usize = 1024 * 1024;
+/// Both limits are this many times as high while a database is idle. The limit on the cost of a step stays the same.
+pub const INDEX_IDLE_STEP_FACTOR: usize = 5;
 /// Maximum number of large documents, and of duplicates, that are listed for an index.
 pub const INDEX_EXAMPLES_MAX: usize = 10;
 /// Maximum number of entries that `ListIndexes` counts per index.

@@ -67,7 +67,7 @@ impl Command for RestoreBatch {
             context.lift_cost_limit();
         }
         if self.items.is_empty() {
-            indexes::run_step(context)?;
+            indexes::run_step(context, true)?;
         }
         // The documents of a full backup are sorted by ID, so cursors replace two point lookups for each.
         let (mut stored, mut deleted) = (context.state.ascending(), context.state.ascending());

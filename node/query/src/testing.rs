@@ -96,7 +96,7 @@ impl Database {
             .unwrap()
             .is_some_and(|due| due.0 == 0)
         {
-            self.apply(Vec::new(), Some(Command::RunDue(RunDue {})));
+            self.apply(Vec::new(), Some(Command::RunDue(RunDue::default())));
         }
     }
 

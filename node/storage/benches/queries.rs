@@ -96,7 +96,10 @@ impl Database {
         let put = PutIndex { definition: Some(definition), expected_revision: None };
         self.apply(Vec::new(), Some(database_command::Command::PutIndex(put)));
         while rookery_database::next_due(&*self.store, SPACE).unwrap().is_some_and(|it| it.0 == 0) {
-            self.apply(Vec::new(), Some(database_command::Command::RunDue(RunDue {})));
+            self.apply(
+                Vec::new(),
+                Some(database_command::Command::RunDue(RunDue { is_idle: true })),
+            );
         }
     }
 

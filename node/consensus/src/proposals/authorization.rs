@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn leader_commands_cannot_be_forwarded() {
-        let command = Some(database_command::Command::RunDue(RunDue {}));
+        let command = Some(database_command::Command::RunDue(RunDue::default()));
         let command = proposal::Command::Database(DatabaseCommand { writes: Vec::new(), command });
         let proposal = Proposal { group: 1, command: Some(command), ..Proposal::default() };
         let fresh = Fresh { registry: Arc::default(), at: Timestamp(0) };

@@ -81,6 +81,7 @@ impl Proposals {
     /// this node is not the leader.
     async fn run_due(&self, group: &Group, next: &mut NextDue) -> Result<Option<Duration>, Error> {
         let started = self.freshness.entry_time();
+        let (mut last_index, mut consecutive) = (0, 0);
         while group.is_leader() {
             let Some(Timestamp(due)) = next.get(group).await? else { break };
             // Use the clock that timestamps the entry. With any other clock, `apply` might find nothing to do. Items
@@ -90,19 +91,22 @@ impl Proposals {
                 let wait_ms = u64::try_from(due.saturating_sub(now)).unwrap_or(0);
                 return Ok(Some(Duration::from_millis(wait_ms)));
             }
-            self.propose_due(group).await?;
+            let is_idle = consecutive >= limits::IDLE_DUE_ENTRIES_MIN;
+            let index = self.propose_due(group, is_idle).await?;
+            consecutive = if index == last_index + 1 { consecutive + 1 } else { 1 };
+            last_index = index;
         }
         Ok(None)
     }
 
-    /// Proposes one entry and waits until its changes are readable.
-    async fn propose_due(&self, group: &Group) -> Result<(), Error> {
+    /// Proposes one entry and waits until its changes are readable. Returns its index.
+    async fn propose_due(&self, group: &Group, is_idle: bool) -> Result<u64, Error> {
         let deadline = Instant::now() + limits::DUE_PROPOSAL_TIMEOUT;
         let registry = self.freshness.fresh(deadline).await?.registry;
         if !registry.database_by_id(DatabaseId(group.id.0)).is_some_and(|record| record.enabled) {
             return Err(Error::refused(Reason::DatabaseDisabled, "the database is disabled"));
         }
-        let command = Some(database_command::Command::RunDue(RunDue {}));
+        let command = Some(database_command::Command::RunDue(RunDue { is_idle }));
         let proposal = Proposal {
             group: group.id.0,
             request_id: RequestId::random().as_bytes().to_vec(),
@@ -118,7 +122,8 @@ impl Proposals {
         let proposing =
             Box::pin(self.propose_here(Author::Internal("expiration"), proposal, deadline));
         let applied = answer(proposing.await?)?;
-        group.wait_applied(applied.index, deadline).await
+        group.wait_applied(applied.index, deadline).await?;
+        Ok(applied.index)
     }
 }
 

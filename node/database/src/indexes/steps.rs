@@ -31,7 +31,7 @@ use crate::{
 
 /// Continues the oldest removal or build. The log entry must not change documents afterwards, because it may have cached
 /// the old cursors.
-pub(crate) fn run_step(context: &mut Context<'_, '_>) -> Result<(), Stop> {
+pub(crate) fn run_step(context: &mut Context<'_, '_>, is_idle: bool) -> Result<(), Stop> {
     if !context.settings.0.has_index_work {
         return Ok(());
     }
@@ -44,7 +44,7 @@ pub(crate) fn run_step(context: &mut Context<'_, '_>) -> Result<(), Stop> {
         if accounting::is_out_of_space(context)? {
             index.set_state(IndexState::Stopped);
             catalog.indexes.insert(index.id, index);
-        } else if !back_fill(context, &mut index)? {
+        } else if !back_fill(context, &mut index, is_idle)? {
             catalog.indexes.insert(index.id, index);
         } else if index.duplicates.is_empty() && index.expensive_document_id.is_empty() {
             catalog.finish(context.state, index)?;
@@ -61,15 +61,21 @@ pub(crate) fn is_removing(state: &impl records::Records) -> Result<bool, Error> 
 }
 
 /// Indexes the next documents after the cursor. Returns true if the build has ended.
-fn back_fill(context: &mut Context<'_, '_>, record: &mut IndexRecord) -> Result<bool, Stop> {
+fn back_fill(
+    context: &mut Context<'_, '_>,
+    record: &mut IndexRecord,
+    is_idle: bool,
+) -> Result<bool, Stop> {
     let index = Index::parse(record.clone())?;
-    let (ids, is_last_step) = next_ids(context.state, &index)?;
+    let factor = if is_idle { limits::INDEX_IDLE_STEP_FACTOR } else { 1 };
+    let (ids, is_last_step) =
+        next_ids(context.state, &index, factor * limits::INDEX_STEP_DOCUMENTS_MAX)?;
     let (cost_max, mut json_bytes) = (context.cost() + limits::STEP_COST_MAX, 0);
     let mut lookup = context.state.ascending();
     let mut key = records::document_key("");
     let prefix_bytes = key.len();
     for id in ids {
-        if context.cost() >= cost_max || json_bytes >= limits::INDEX_STEP_JSON_BYTES_MAX {
+        if context.cost() >= cost_max || json_bytes >= factor * limits::INDEX_STEP_JSON_BYTES_MAX {
             return Ok(false);
         }
         key.truncate(prefix_bytes);
@@ -118,12 +124,16 @@ fn affordable_entries(
 }
 
 /// Returns the IDs for one step, and whether they are the last ones of the collection.
-fn next_ids(state: &Overlay<'_>, index: &Index) -> Result<(Vec<String>, bool), Error> {
+fn next_ids(
+    state: &Overlay<'_>,
+    index: &Index,
+    count_max: usize,
+) -> Result<(Vec<String>, bool), Error> {
     let prefix = records::collection_prefix(&index.collection);
     let after_cursor = [prefix.as_slice(), index.cursor.as_bytes(), &[0]].concat();
     let mut ids = Vec::new();
     let is_at_end = state.each(&prefix, &after_cursor, |key, _| {
-        if ids.len() == limits::INDEX_STEP_DOCUMENTS_MAX {
+        if ids.len() == count_max {
             return Ok(ControlFlow::Break(()));
         }
         ids.push(records::text(key.get(prefix.len()..).unwrap_or_default())?);

@@ -164,6 +164,21 @@ fn unique_build_fails_on_duplicates_and_can_be_repeated() {
 }
 
 #[test]
+fn idle_database_builds_in_larger_steps() {
+    check(&batch(3_010, "put # {} in=c")).check(
+        "
+        index i in=c fields=n
+        run-due idle
+        show indexes i => i Building entries=2500 left=510
+        run-due
+        show indexes i => i Building entries=3000 left=10
+        run-due idle
+        show indexes i => i Ready entries=3010
+        ",
+    );
+}
+
+#[test]
 fn aggregate_index_follows_its_documents_exactly() {
     let mut session = check(
         r#"

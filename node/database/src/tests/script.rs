@@ -168,7 +168,7 @@ impl Session {
                     on_existing: api::OnExisting::from_str_name(&mode).unwrap().into(),
                 })
             }
-            "run-due" => Kind::RunDue(log::RunDue {}),
+            "run-due" => Kind::RunDue(log::RunDue { is_idle: line.word(1) == "idle" }),
             "reserve" => Kind::ReserveIdentifiers(log::ReserveIdentifiers {
                 prefix: line.word(1),
                 count: line.word(2).parse().unwrap(),

@@ -139,7 +139,8 @@ impl<'t> Replica<'t> {
     fn run_due(&mut self, input: &str) {
         let next_due = |this: &Self| rookery_database::next_due(&*this.store, SPACE).unwrap();
         while next_due(self).is_some_and(|time| time.0 <= self.now_unix_ms) {
-            let command = inputs::other(database_command::Command::RunDue(RunDue::default()));
+            let command =
+                inputs::other(database_command::Command::RunDue(RunDue { is_idle: true }));
             self.measure(&format!("RunDue: {input}"), command);
         }
     }
