@@ -156,6 +156,8 @@ pub const COST_JSON_NAME: usize = 60;
 
 /// Percentage of the cores on which one certificate can run heavy work. It gets at least one core.
 pub const OWNER_CORES_PERCENT: usize = 75;
+/// A certificate may borrow the remaining cores if no other certificate or database has been active for this long.
+pub const SPARE_CORES_IDLE_MIN: Duration = Duration::from_millis(250);
 /// Maximum number of threads with heavy work for each core.
 pub const TURNS_PER_CORE_MAX: usize = 8;
 /// After this time, used processor time counts half.

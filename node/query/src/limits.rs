@@ -49,6 +49,18 @@ pub const QUERY_INLINE_TIME_MAX: Duration = Duration::from_millis(2);
 pub const QUERY_INLINE_STEP_BYTES_MAX: usize = 192 * 1024;
 /// How long a query runs on a worker thread before it yields to the next query.
 pub const QUERY_TIME_SLICE: Duration = Duration::from_millis(5);
+/// The number of IDs in the first round of a scan. Each further round has twice as many, up to the maximum.
+pub const SCAN_ROUND_IDS_MIN: usize = 16;
+/// Maximum number of IDs in a round of a scan.
+pub const SCAN_ROUND_IDS_MAX: usize = 4_096;
+/// A round of a scan also ends after this many bytes of IDs.
+pub const SCAN_ROUND_BYTES_MAX: usize = 256 * 1024;
+/// A round with fewer IDs is not worth starting a helper thread.
+pub const SCAN_HELPED_IDS_MIN: usize = 512;
+/// A scan uses helper threads only if it has read at least this many documents for each match.
+pub const SCAN_HELPED_READS_PER_MATCH_MIN: u64 = 8;
+/// Maximum number of helper threads per scan.
+pub const SCAN_HELPERS_MAX: usize = 3;
 /// Maximum number of queries on worker threads per node.
 pub const QUERIES_RUNNING_MAX: usize = 16;
 /// Maximum number of queries on worker threads per certificate and node.

@@ -5,6 +5,7 @@
 
 use std::{cell::Cell, time::Instant};
 
+use rookery_base::cpu::Turn;
 use rookery_proto::{Reason, document::v1::QueryDocumentsResponse, refusal::refusal};
 
 use super::{Error, Result, deadline_exceeded};
@@ -15,13 +16,18 @@ const STEP_BYTES: usize = 32;
 /// The estimated overhead of a `Vec` or `String` in a collection: its header, spare capacity and allocator data.
 pub(super) const ALLOCATION_BYTES: usize = 48;
 
-/// The thread that runs a query. Both methods can block, or stop the query with an error.
+/// The thread that runs a query. Its first two methods can block, or stop the query with an error.
 pub(super) trait Host {
     /// Called regularly. `bytes` is the work since the last call, including the step that is about to start.
     fn checkpoint(&self, bytes: usize) -> Result<()>;
 
     /// Passes a message to the client.
     fn send(&self, message: QueryDocumentsResponse) -> Result<()>;
+
+    /// Returns the permission to run a helper thread, if a core is idle.
+    fn spare_turn(&self) -> Option<Turn> {
+        None
+    }
 }
 
 /// The resources that a query may use.
@@ -97,6 +103,11 @@ impl<'a> Meter<'a> {
     /// Returns whether a streaming query should end its page.
     pub(crate) fn is_page_due(&self) -> bool {
         self.reads() >= self.budget.reads_max || Instant::now() >= self.budget.page_deadline
+    }
+
+    /// Returns whether one more read stays below the limit.
+    pub(crate) fn has_reads_left(&self) -> bool {
+        self.reads() + 1 < self.budget.reads_max
     }
 
     /// Enforces the read limit for a query that cannot end its page early.

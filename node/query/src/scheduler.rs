@@ -4,7 +4,7 @@
 //!    switch.
 //! 2. If it takes too long, it waits for a slot and restarts on a worker thread, with the same snapshot. One certificate
 //!    can use only a share of the slots and of the queue.
-//! 3. A worker runs in short turns of its certificate (`cpu`).
+//! 3. A worker runs in short turns of its certificate (`cpu`). A long scan also uses idle cores (`source/rounds.rs`).
 //! 4. A worker keeps each message until the client asks for it. If the client is slow and another query is waiting for a
 //!    slot, the worker aborts its query.
 
@@ -261,6 +261,12 @@ impl Host for Worker {
             *turn = Some((next.on_this_thread(), Instant::now() + limits::QUERY_TIME_SLICE));
         }
         Ok(())
+    }
+
+    fn spare_turn(&self) -> Option<Turn> {
+        // Otherwise a helper could take the core that this thread is about to need.
+        let has_own_turn = self.turn.borrow().is_some();
+        if has_own_turn { self.ticket.account.spare_turn() } else { None }
     }
 
     fn send(&self, message: QueryDocumentsResponse) -> Result<()> {

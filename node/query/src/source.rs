@@ -1,5 +1,7 @@
 //! Reads the candidate documents of a plan.
 
+mod rounds;
+
 use std::{
     cell::{Cell, OnceCell, RefCell},
     collections::BTreeSet,
@@ -72,7 +74,7 @@ pub(super) struct Source<'a> {
     array_note: OnceCell<String>,
     /// Empty after the first page.
     diagnosis: RefCell<Diagnosis>,
-    has_match: Cell<bool>,
+    match_count: Cell<u64>,
 }
 
 impl<'a> Source<'a> {
@@ -96,12 +98,12 @@ impl<'a> Source<'a> {
             has_abandoned_index: Cell::new(false),
             array_note: OnceCell::new(),
             diagnosis: RefCell::new(diagnosis),
-            has_match: Cell::new(false),
+            match_count: Cell::new(0),
         }
     }
 
-    /// Visits each candidate document once. If the query streams, candidates arrive in result order, starting after the
-    /// previous page.
+    /// Visits each candidate document once, but may skip those that do not match. If the query streams, candidates
+    /// arrive in result order, starting after the previous page.
     pub(crate) fn candidates(
         &self,
         mut visit: impl FnMut(StoredDocument<'_>) -> Flow,
@@ -147,7 +149,7 @@ impl<'a> Source<'a> {
     /// Tests the condition of the query on a candidate.
     pub(crate) fn is_match(&self, document: StoredDocument<'_>) -> Result<bool> {
         let is_match = Scope::document(self.meter, document).passes(self.query.filter.as_ref())?;
-        self.has_match.update(|has_match| has_match || is_match);
+        self.match_count.update(|count| count + u64::from(is_match));
         Ok(is_match)
     }
 
@@ -214,7 +216,7 @@ impl<'a> Source<'a> {
     /// An index does not show why it has no match, so the first documents of the collection are read instead.
     pub(crate) fn diagnose(&self) -> Result<Option<Finding>> {
         let is_sampled = matches!(self.access, Access::Index(_))
-            && !self.has_match.get()
+            && self.match_count.get() == 0
             && self.query.limit != Some(0);
         if is_sampled && !self.diagnosis.borrow().is_satisfied() {
             self.read_sample()?;
@@ -331,16 +333,16 @@ impl<'a> Source<'a> {
         );
         let all = [under(Vec::new())];
         let ranges = with_prefix(&prefix, ids.map_or(&all[..], Vec::as_slice));
-        let order = if self.descending { KeyOrder::Scattered } else { KeyOrder::Ascending };
-        let mut records = Records::new(self.snapshot, order);
-        self.scan(&self.remaining(&prefix, &ranges), |key, value| {
-            let id = str::from_utf8(&key[prefix.len()..])
-                .map_err(|why| rookery_database::Error::corrupt("key", why))?;
-            match collection {
-                None => visit(self.decode(id, value)?),
-                Some(_) => self.propose(&mut records, id, visit),
-            }
-        })
+        let ranges = self.remaining(&prefix, &ranges);
+        if collection.is_none() {
+            return self
+                .scan(&ranges, |key, value| visit(self.decode(id_after(&prefix, key)?, value)?));
+        }
+        if !self.descending {
+            return self.by_rounds(&prefix, &ranges, visit);
+        }
+        let mut records = Records::new(self.snapshot, KeyOrder::Scattered);
+        self.scan(&ranges, |key, _| self.propose(&mut records, id_after(&prefix, key)?, visit))
     }
 
     /// Visits a document if it exists and belongs to the collection.
@@ -433,4 +435,10 @@ impl<'a> Source<'a> {
         }
         self.diagnosis.borrow_mut().check_for_times(document)
     }
+}
+
+/// Returns the document ID in a key that starts with `prefix`.
+fn id_after<'k>(prefix: &[u8], key: &'k [u8]) -> Result<&'k str> {
+    let id = str::from_utf8(&key[prefix.len()..]);
+    Ok(id.map_err(|why| rookery_database::Error::corrupt("key", why))?)
 }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -51,6 +51,8 @@ pub struct Account {
     pub(super) light_calls: AtomicUsize,
     /// The moving average of one step of these calls, in nanoseconds.
     pub(super) step_ns: AtomicU64,
+    /// Whether such a step has run since [`Account::is_active`] last looked. Light steps are not charged.
+    pub(super) has_light_step: AtomicBool,
 }
 
 impl Account {
@@ -79,6 +81,7 @@ impl Account {
             turns: Arc::new(Semaphore::new(turns_max)),
             light_calls: AtomicUsize::new(0),
             step_ns: AtomicU64::new(0),
+            has_light_step: AtomicBool::new(false),
         })
     }
 
@@ -96,6 +99,22 @@ impl Account {
 
     pub(super) fn charge(&self, time: Duration) {
         self.usage.lock().update(|usage| usage.saturating_add(time));
+    }
+
+    /// Returns whether all other owners are idle.
+    pub(super) fn is_alone(self: &Arc<Self>) -> bool {
+        let (accounts, now) = (ACCOUNTS.lock(), Instant::now());
+        // Visits all accounts, so that their old light steps expire together.
+        let active =
+            accounts.values().filter(|other| !Arc::ptr_eq(other, self) && other.is_active(now));
+        active.count() == 0
+    }
+
+    fn is_active(&self, now: Instant) -> bool {
+        if self.has_light_step.swap(false, Ordering::Relaxed) {
+            self.charge(Duration::ZERO);
+        }
+        now.saturating_duration_since(self.usage.lock().at) < limits::SPARE_CORES_IDLE_MIN
     }
 
     pub(super) fn usage(&self, now: Instant) -> Duration {
@@ -125,6 +144,23 @@ impl Decaying {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn owner_is_active_after_a_charge_or_a_light_step() {
+        let account = Account::new(1);
+        let idle_ago = Instant::now() - 2 * limits::SPARE_CORES_IDLE_MIN;
+        let activities: [fn(&Account); 2] = [
+            |it| it.charge(Duration::from_millis(1)),
+            |it| it.has_light_step.store(true, Ordering::Relaxed),
+        ];
+        for activity in activities {
+            account.usage.lock().at = idle_ago;
+            let now = Instant::now();
+            assert!(!account.is_active(now));
+            activity(&account);
+            assert!(account.is_active(now) && account.is_active(now));
+        }
+    }
 
     #[test]
     fn usage_halves_with_time() {

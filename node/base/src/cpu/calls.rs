@@ -58,6 +58,7 @@ impl Call {
 
     fn note_light_step(&self, time: Duration) {
         let Some(account) = &self.account else { return };
+        account.has_light_step.store(true, Relaxed);
         // The cap keeps one call light, so that the average can fall again. A lost update does no harm.
         let step_ns = u64::try_from(time.min(limits::LIGHT_BACKLOG_MAX).as_nanos()).unwrap_or(0);
         let average = account.step_ns.load(Relaxed);

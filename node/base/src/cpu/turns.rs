@@ -33,6 +33,12 @@ impl Account {
     pub async fn turn(self: Arc<Self>) -> Turn {
         SCHEDULER.turn(self).await
     }
+
+    /// Returns one more turn if a core is free now. It may exceed this owner's share of the cores only while all other
+    /// owners are idle (ADR 63).
+    pub fn spare_turn(self: &Arc<Self>) -> Option<Turn> {
+        SCHEDULER.spare_turn(self, || self.is_alone())
+    }
 }
 
 impl Turn {
@@ -87,6 +93,23 @@ impl Scheduler {
                 return turn;
             }
         }
+    }
+
+    fn spare_turn(
+        self: &Arc<Self>,
+        account: &Arc<Account>,
+        is_alone: impl FnOnce() -> bool,
+    ) -> Option<Turn> {
+        let permit = account.turns.clone().try_acquire_owned().ok();
+        if permit.is_none() && !is_alone() {
+            return None;
+        }
+        let mut state = self.state.lock();
+        if !state.waiting.is_empty() || state.running.len() >= self.cores {
+            return None;
+        }
+        state.running.push(account.clone());
+        Some(Turn { scheduler: self.clone(), account: account.clone(), began: None, permit })
     }
 
     /// Changes the state, then starts all turns that may run.
@@ -168,6 +191,19 @@ mod tests {
         let turns: Vec<_> =
             ever_more_modest.filter_map(|it| scheduler.turn(it).now_or_never()).collect();
         assert_eq!(turns.len(), 2 * limits::TURNS_PER_CORE_MAX);
+    }
+
+    #[test]
+    fn spare_turn_needs_a_free_core_and_delays_no_modest_owner() {
+        let (scheduler, greedy) = (Scheduler::new(2), account(100));
+        let own = scheduler.turn(greedy.clone()).now_or_never().unwrap();
+        assert!(scheduler.spare_turn(&greedy, || false).is_none(), "others are active");
+        let spare = scheduler.spare_turn(&greedy, || true).unwrap();
+        assert!(scheduler.spare_turn(&greedy, || true).is_none(), "no core is free");
+        assert!(scheduler.turn(account(1)).now_or_never().is_some());
+        drop((own, spare));
+        assert!(scheduler.spare_turn(&greedy, || false).is_some(), "it is within the share");
+        assert!(scheduler.state.lock().running.is_empty());
     }
 
     #[test]
