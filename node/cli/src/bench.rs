@@ -148,7 +148,12 @@ impl Bench {
     async fn work(self, client: Client, course: &Course) -> Result<ClientResults> {
         let mut seen = seen()?;
         while let Some((number, due)) = course.next() {
-            tokio::time::sleep_until(due.into()).await;
+            // tokio rounds every sleep up to the next millisecond, even one that is already over.
+            if due > Instant::now() {
+                tokio::time::sleep_until(due.into()).await;
+            } else {
+                tokio::task::coop::consume_budget().await;
+            }
             match self.operation(&client, number).await {
                 Ok(()) => {
                     let us = u64::try_from(due.elapsed().as_micros()).unwrap_or(u64::MAX);
