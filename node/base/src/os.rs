@@ -120,3 +120,26 @@ pub fn return_freed_memory() {
         unsafe { libc::mallopt(parameter, bytes) };
     }
 }
+
+/// Relaxes [`return_freed_memory`] for a process that calls [`trim_heaps`] when it is idle.
+///
+/// Write buffers and batches take about 1 MiB each. As separate mappings, they would cause a page fault for every 4 KiB
+/// that a node writes. Larger blocks still return to the system at once.
+#[allow(unsafe_code)]
+pub fn reuse_freed_memory() {
+    #[cfg(target_env = "gnu")]
+    for (parameter, mib) in [(libc::M_MMAP_THRESHOLD, 2), (libc::M_TRIM_THRESHOLD, 8)] {
+        // SAFETY: as in `return_freed_memory`. Other threads may use the old or the new value, and both are valid.
+        unsafe { libc::mallopt(parameter, mib * 1024 * 1024) };
+    }
+}
+
+/// Returns the free pages inside all heaps to the system. This can take several milliseconds.
+#[allow(unsafe_code)]
+pub fn trim_heaps() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: malloc_trim locks each heap, and touches only memory that is free.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

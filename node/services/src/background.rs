@@ -6,6 +6,7 @@ mod connections;
 mod deleted_databases;
 mod expiry_notices;
 mod last_used;
+mod memory;
 mod metrics;
 mod node_record;
 mod telemetry;
@@ -66,6 +67,7 @@ jobs! {
     "task scheduler" "every 250 ms, on the cluster leader" Drop task::scheduler::assign_regularly;
     "task runner" "every 250 ms, and at shutdown" Finish task::runner::run_regularly;
     "last use of certificates" "every minute, and at shutdown" Finish last_used::record_regularly;
+    "unused memory" "every second, if the node is idle" Drop memory::trim_when_idle;
     "metrics sampling" "every 10 seconds" Drop metrics::sample_regularly;
     "SNMP subagent" "on requests of snmpd and every second, if configured" Drop crate::snmp::agent::keep_connected;
     "OTLP export" "every 10 seconds, if configured" Drop telemetry::export_regularly;
