@@ -409,6 +409,11 @@ class RandomAccessFile final : public rocksdb::FSRandomAccessFile {
 
   IOStatus Prefetch(std::uint64_t offset, std::size_t len, const IOOptions& options,
                     IODebugContext* dbg) override {
+    // Makes a compaction read large pieces into its own buffer. Most blocks span two frames, so reading them one by
+    // one would decrypt every frame twice.
+    if (options.io_activity == rocksdb::Env::IOActivity::kCompaction) {
+      return IOStatus::NotSupported();
+    }
     const std::uint64_t first = offset / frames_->content_bytes_max();
     const std::uint64_t begin = frames_->header_bytes() + first * frames_->bytes_max();
     return file_->Prefetch(begin, len + 2 * frames_->bytes_max(), options, dbg);

@@ -86,6 +86,8 @@ const EMPTY_MEMTABLE_BYTES: u64 = 1024 * 1024;
 /// The number of flushed files of Raft logs that starts a compaction. A file with entries of two groups overlaps all
 /// entries between them, so each compaction rewrites those. Entries are rarely read, and most are soon purged.
 const NEW_LOG_FILES_MAX: i32 = 16;
+/// How much a compaction reads and decrypts at once. It fits into the processor's cache.
+const COMPACTION_READ_BYTES: usize = 256 * 1024;
 const WAL_BYTES_MAX: u64 = 128 * 1024 * 1024;
 const MANIFEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -274,6 +276,7 @@ fn database_options(env: &rocksdb::Env, create: bool) -> Result<Options> {
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
     options.set_max_open_files(table_files_max());
     options.set_max_background_jobs(2);
+    options.set_compaction_readahead_size(COMPACTION_READ_BYTES);
     options.set_bytes_per_sync(1024 * 1024);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
