@@ -88,6 +88,9 @@ const EMPTY_MEMTABLE_BYTES: u64 = 1024 * 1024;
 const NEW_LOG_FILES_MAX: i32 = 16;
 /// How much a compaction reads and decrypts at once. It fits into the processor's cache.
 const COMPACTION_READ_BYTES: usize = 256 * 1024;
+/// The size of the files in the two upper levels of the state. It doubles with each further level. A compaction
+/// rewrites a whole file even if the new keys overlap only its end, as ascending IDs do.
+const STATE_FILE_BYTES: u64 = 16 * 1024 * 1024;
 const WAL_BYTES_MAX: u64 = 128 * 1024 * 1024;
 const MANIFEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -310,6 +313,10 @@ fn family_options(name: &str, env: &rocksdb::Env, cache: &Cache) -> Result<Optio
     options.set_bottommost_compression_type(DBCompressionType::None);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(3);
+    if name == Table::State.name() {
+        options.set_target_file_size_base(STATE_FILE_BYTES);
+        options.set_target_file_size_multiplier(2);
+    }
     if name == Table::Raft.name() {
         options.set_level_zero_file_num_compaction_trigger(NEW_LOG_FILES_MAX);
         options.set_level_zero_slowdown_writes_trigger(2 * NEW_LOG_FILES_MAX);
