@@ -27,7 +27,11 @@ use std::{
     io::{self, Read as _},
     ops::{Bound, ControlFlow},
     path::{Path, PathBuf},
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -62,6 +66,7 @@ mod compaction;
 mod cursor;
 mod files;
 mod key_only;
+mod pacing;
 mod readers;
 mod reclaim;
 mod reseal;
@@ -116,6 +121,8 @@ struct Inner {
     reclaims: reclaim::Requests,
     /// Held by a manual compaction.
     compacting: Mutex<()>,
+    /// Bytes of the large writes that `pacing` has not seen yet.
+    large_bytes: AtomicUsize,
 }
 
 impl Rocks {
@@ -154,9 +161,15 @@ impl Rocks {
         let inner = Inner::new(database, keyring, store, room);
         reclaim::resume(&inner)?;
         let inner = Arc::new(inner);
-        let mut compacts = true;
+        let (mut compacts, mut pacing) = (true, pacing::Pacing::default());
         let threads = [
-            Watch::start("store-watch", &inner, move |inner| watch(inner, &mut compacts))?,
+            Watch::start("store-watch", &inner, move |inner| {
+                watch(inner, &mut compacts);
+                let large_bytes = inner.large_bytes.swap(0, Ordering::Relaxed);
+                if compacts && inner.failing.why().is_none() {
+                    pacing.update(inner, large_bytes);
+                }
+            })?,
             Watch::start("store-reclaim", &inner, |inner| {
                 reclaim::run_next(inner, Instant::now());
             })?,
@@ -517,6 +530,7 @@ impl Inner {
             readers: Readers::default(),
             reclaims: reclaim::Requests::default(),
             compacting: Mutex::new(()),
+            large_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -626,6 +640,9 @@ impl Inner {
         self.room.make_room(batch.size_in_bytes())?;
         fault_point!("store-write-before").map_err(|error| self.fail(&error))?;
         counts::WRITES.add();
+        if batch.size_in_bytes() >= pacing::LARGE_WRITE_BYTES_MIN {
+            self.large_bytes.fetch_add(batch.size_in_bytes(), Ordering::Relaxed);
+        }
         self.database.write(batch).map_err(|error| self.fail(&error))?;
         // The write and the sync are separate steps, because a write with the sync option would block all other writes
         // until the sync is complete.
