@@ -90,6 +90,7 @@ fn skip_existing(
     context: &mut Context<'_, '_>,
     batch: &[DocumentWrite],
 ) -> Result<Vec<DocumentWrite>, Stop> {
+    documents::prepare_batch(context, batch)?;
     let mut skipped_ids = BTreeSet::new();
     let mut remaining = Vec::with_capacity(batch.len());
     for write in batch {

@@ -1,7 +1,7 @@
 //! Stores and deletes documents, and updates all records that depend on them.
 
 use prost::Message as _;
-use rookery_proto::log::v1::{AttachmentRecord, DocumentRecord};
+use rookery_proto::log::v1::{AttachmentRecord, DocumentRecord, DocumentWrite};
 use rookery_state::results::{Error, Stop};
 
 use super::{
@@ -10,9 +10,10 @@ use super::{
     context::Context,
     counters, due, history, indexes,
     position::Position,
-    records,
+    records::{self, Prefix},
     sizes::metadata_bytes,
 };
+use crate::limits;
 
 /// The current version of a document.
 pub(super) struct StoredDocument {
@@ -52,6 +53,22 @@ impl Content {
             && self.json == record.json
             && self.attachments.as_ref().is_none_or(|all| *all == record.attachments)
     }
+}
+
+/// Saves the lookups of documents and tombstones for a large batch whose IDs lie in an unused range, as in most loads.
+pub(super) fn prepare_batch(
+    context: &mut Context<'_, '_>,
+    writes: &[DocumentWrite],
+) -> Result<(), Error> {
+    let ids = || writes.iter().map(|write| write.id.as_str());
+    if writes.len() >= limits::PREPARED_WRITES_MIN
+        && let Some((first, last)) = ids().min().zip(ids().max())
+    {
+        for prefix in [Prefix::Document, Prefix::Tombstone] {
+            context.state.prepare_lookups(prefix.key(first), prefix.key(last))?;
+        }
+    }
+    Ok(())
 }
 
 fn load(context: &mut Context<'_, '_>, id: &str) -> Result<Option<StoredDocument>, Error> {

@@ -120,6 +120,8 @@ pub const NAME_BYTES_COVERED: usize = 64;
 pub const NAME_COPIES: u64 = 3;
 /// Old versions and attachments that wait for deletion may take as much as the size limit, but at least this many bytes.
 pub const GARBAGE_BYTES_ALLOWED_MIN: u64 = 128 * 1024 * 1024;
+/// A batch with this many writes first checks whether the range of its IDs is unused.
+pub const PREPARED_WRITES_MIN: usize = 128;
 /// Maximum number of IDs in one `GetDocuments` call.
 pub const GET_IDS_MAX: usize = 1_000;
 /// Maximum number of records that a filtered list examines for one response.

@@ -26,7 +26,7 @@ use super::{
     check::{self, invalid, over_limit},
     commands::Command,
     context::Context,
-    documents::{current_position, peek_position},
+    documents::{current_position, peek_position, prepare_batch},
     indexes,
     position::Position,
     values,
@@ -172,6 +172,7 @@ impl Command for Vec<DocumentWrite> {
         if let [DocumentWrite { operation: Some(Operation::Delete(_)), .. }] = self.as_slice() {
             context.lift_cost_limit();
         }
+        prepare_batch(context, self)?;
         for (index, write) in self.iter().enumerate() {
             let target = known(context.index, write)?.target(&write.id);
             if target == Target::NewDocument && context.batch_ids.is_empty() {

@@ -546,6 +546,11 @@ pub mod testing {
             Ok(())
         }
 
+        fn is_vacant(&self, _: Space, from: &[u8], to: &[u8]) -> storage::Result<bool> {
+            let range = (Bound::Included(from), Bound::Excluded(to));
+            Ok(to <= from || self.records.range::<[u8], _>(range).next().is_none())
+        }
+
         fn last(&self, _: Space) -> storage::Result<Option<(Vec<u8>, Vec<u8>)>> {
             Ok(self.records.last_key_value().map(|(key, value)| (key.clone(), value.clone())))
         }

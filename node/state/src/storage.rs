@@ -230,6 +230,15 @@ pub trait Read: Send + Sync {
         Ok(())
     }
 
+    /// Returns true only if no key from `from` (inclusive) to `to` (exclusive) exists. May return false whenever that is
+    /// expensive to find out, so the result can differ between replicas.
+    ///
+    /// # Errors
+    /// Same as for [`Read::get`].
+    fn is_vacant(&self, _space: Space, _from: &[u8], _to: &[u8]) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Returns the record with the highest key in a keyspace, or `None` if the keyspace is empty.
     ///
     /// # Errors

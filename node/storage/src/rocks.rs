@@ -70,6 +70,7 @@ mod pacing;
 mod readers;
 mod reclaim;
 mod reseal;
+mod vacancy;
 mod verify;
 
 pub use files::FilesByKey;
@@ -961,6 +962,10 @@ macro_rules! read_through_source {
                 visit: &mut dyn FnMut(&[u8], Vec<u8>) -> ControlFlow<()>,
             ) -> Result<()> {
                 scan_descending(self, space, from, to, visit)
+            }
+
+            fn is_vacant(&self, space: Space, from: &[u8], to: &[u8]) -> Result<bool> {
+                vacancy::is_vacant(self, space, from, to)
             }
 
             fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Vec<u8>)>> {

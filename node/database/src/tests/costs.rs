@@ -3,7 +3,7 @@
 use rookery_proto::index::v1::ListIndexesRequest;
 
 use super::script::{Session, check};
-use crate::limits;
+use crate::{limits, records::Prefix};
 
 /// Joins `count` copies of a text, replacing `%` with the numbers from 0.
 fn repeat(count: usize, text: &str, separator: &str) -> String {
@@ -147,4 +147,17 @@ fn listing_an_index_counts_a_bounded_number_of_bytes() {
     session.check(&repeat(22, &put, "; "));
     let page = session.read(|it: &mut ListIndexesRequest| it.name = "i".into()).unwrap();
     assert!(page.indexes[0].counts_truncated && page.indexes[0].entries > 20_000);
+}
+
+#[test]
+fn a_large_batch_finds_documents_and_tombstones_at_both_ends_of_its_range() {
+    let puts = repeat(limits::PREPARED_WRITES_MIN, "put b% {}", "; ");
+    for id in ["a", "c"] {
+        let mut session = check(&format!("put {id} {{}}"));
+        session.check(&format!(
+            "put {id} {{}} if=absent; {puts} => CONCURRENCY writes[0].precondition"
+        ));
+        session.check(&format!("delete {id}\nput {id} {{}}; {puts}"));
+        assert!(!session.records().contains_key(&Prefix::Tombstone.key(id)), "{id}");
+    }
 }

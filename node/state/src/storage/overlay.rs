@@ -12,6 +12,9 @@ use sha2::{Digest, Sha256};
 
 use super::{Batch, Read, Result, Space};
 
+/// The number of vacant ranges that an overlay remembers. Every lookup searches all of them.
+const VACANT_RANGES_MAX: usize = 4;
+
 /// A keyspace with pending changes, and the resulting state hash.
 ///
 /// The state hash is an additive multiset hash: the sum modulo 2^256 of SHA-256(key length, key, value) over all
@@ -26,6 +29,8 @@ pub struct Overlay<'a> {
     marked: Option<Savepoint>,
     /// Values of `base` that [`Overlay::get_cached`] has read.
     cached: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Ranges in which `base` has no records, oldest first. The end is exclusive.
+    vacant: Vec<(Vec<u8>, Vec<u8>)>,
     usage: Cell<Usage>,
 }
 
@@ -138,6 +143,7 @@ impl<'a> Overlay<'a> {
             watched: None,
             marked: None,
             cached: BTreeMap::new(),
+            vacant: Vec::new(),
             usage: Cell::default(),
         }
     }
@@ -178,9 +184,31 @@ impl<'a> Overlay<'a> {
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let value = match self.pending.get(key) {
             Some(value) => value.clone(),
+            None if self.is_vacant(key) => None,
             None => self.base.get(self.space, key)?,
         };
         Ok(self.count_lookup(key, value))
+    }
+
+    /// Prepares many lookups from `first` to `last`. If the store has no records there, they need not read it. This
+    /// changes neither their results nor their [`Usage`].
+    ///
+    /// # Errors
+    /// Same as for [`Read::get`].
+    pub fn prepare_lookups(&mut self, first: Vec<u8>, last: Vec<u8>) -> Result<()> {
+        let mut end = last;
+        end.push(0); // The smallest key after the last one.
+        if self.base.is_vacant(self.space, &first, &end)? {
+            if self.vacant.len() == VACANT_RANGES_MAX {
+                self.vacant.remove(0);
+            }
+            self.vacant.push((first, end));
+        }
+        Ok(())
+    }
+
+    fn is_vacant(&self, key: &[u8]) -> bool {
+        self.vacant.iter().any(|(from, to)| from.as_slice() <= key && key < to.as_slice())
     }
 
     /// Like [`Read::ascending`], but includes pending changes. The overlay is passed to each lookup, so that it can
