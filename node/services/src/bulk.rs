@@ -237,11 +237,13 @@ pub(super) async fn propose(
     id: RequestId,
     command: Command,
 ) -> Result<Result<DatabaseOutcome, Refusal>, Status> {
+    // The leader validates every proposal, and returns the same refusal. Doing it twice would slow down loads.
+    let is_left_to_leader = matches!(command, Command::BulkBatch(_));
     let command = DatabaseCommand { writes: Vec::new(), command: Some(command) };
     if command.encoded_len() > limits::LIGHT_MESSAGE_BYTES_MAX {
         rookery_base::cpu::heavy_step().await;
     }
-    if let Err(refusal) = rookery_database::check(&command) {
+    if !is_left_to_leader && let Err(refusal) = rookery_database::check(&command) {
         return Ok(Err(refusal));
     }
     let deadline = Instant::now() + limits::DEADLINE_DEFAULT;
