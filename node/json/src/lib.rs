@@ -205,7 +205,8 @@ type Step<T = ()> = Result<T, Violation>;
 impl<'a> Parser<'a> {
     fn new(bytes: &'a [u8], depth_max: usize) -> Step<Self> {
         check_size_and_encoding(bytes)?;
-        Ok(Self { bytes, at: 0, open: Vec::new(), names: Vec::new(), members: 0, depth_max })
+        let names = Vec::with_capacity((bytes.len() / 16).min(SORTED_NAMES_MAX));
+        Ok(Self { bytes, at: 0, open: Vec::new(), names, members: 0, depth_max })
     }
 
     fn document(mut self) -> Step {
@@ -406,7 +407,10 @@ fn first_duplicate(names: &mut [Name<'_>]) -> Option<usize> {
         let mut seen = std::collections::HashSet::with_capacity(names.len());
         return names.iter().find(|&name| !seen.insert(&*name.text)).map(|name| name.offset);
     }
-    names.sort_unstable_by(|a, b| (&a.text, a.offset).cmp(&(&b.text, b.offset)));
+    // Comparing the lengths first saves most comparisons of text.
+    names.sort_unstable_by(|a, b| {
+        (a.text.len(), &a.text, a.offset).cmp(&(b.text.len(), &b.text, b.offset))
+    });
     let twice = names.windows(2).filter(|pair| pair[0].text == pair[1].text);
     twice.map(|pair| pair[1].offset).min()
 }
