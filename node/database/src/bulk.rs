@@ -40,10 +40,12 @@ impl Command for BulkBatch {
     }
 
     fn apply(&self, context: &mut Context<'_, '_>) -> Result<DatabaseOutcome, Stop> {
+        context.bulk_mode = Some(self.on_existing());
         let applied = match self.on_existing() {
-            OnExisting::Unspecified | OnExisting::Overwrite => self.writes.apply(context),
+            OnExisting::Unspecified | OnExisting::Overwrite | OnExisting::Fail => {
+                self.writes.apply(context)
+            }
             OnExisting::Skip => skip_existing(context, &self.writes)?.apply(context),
-            OnExisting::Fail => require_new(self.writes.clone()).apply(context),
         }?;
         let mut outcome = DatabaseOutcome::default();
         for (index, result) in applied.results.iter().enumerate() {
@@ -77,11 +79,16 @@ fn has_expired(context: &Context<'_, '_>, write: &DocumentWrite) -> bool {
     }
 }
 
-fn require_new(mut writes: Vec<DocumentWrite>) -> Vec<DocumentWrite> {
-    for write in writes.iter_mut().filter(|write| is_plain_put(write)) {
-        write.condition = Some(Condition::MustNotExist(true));
+/// Returns the precondition of a write. In the mode `Fail`, a put without one must create its document or value.
+pub(super) fn precondition<'w>(
+    context: &Context<'_, '_>,
+    write: &'w DocumentWrite,
+) -> Option<&'w Condition> {
+    static MUST_BE_NEW: Condition = Condition::MustNotExist(true);
+    if context.bulk_mode == Some(OnExisting::Fail) && is_plain_put(write) {
+        return Some(&MUST_BE_NEW);
     }
-    writes
+    write.condition.as_ref()
 }
 
 /// Replaces the puts of existing documents and values, and the counter updates that follow them, with checks that always

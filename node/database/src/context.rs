@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rookery_base::names::Timestamp;
-use rookery_proto::log::v1::Refusal;
+use rookery_proto::{document::v1::OnExisting, log::v1::Refusal};
 use rookery_state::{
     results::{Author, Entry, Error, Stop},
     storage::Overlay,
@@ -37,6 +37,8 @@ pub(super) struct Context<'a, 's> {
     pub size_bytes_max: u64,
     /// Whether deletions ignore `purge_on_delete`.
     pub keeps_histories: bool,
+    /// The mode of the bulk batch that the entry contains, if any.
+    pub bulk_mode: Option<OnExisting>,
     /// The cost so far, without store accesses.
     charged: usize,
     /// The cost of the store accesses before this context was created.
@@ -64,6 +66,7 @@ impl<'a, 's> Context<'a, 's> {
             document_positions: BTreeMap::new(),
             size_bytes_max: 0,
             keeps_histories: false,
+            bulk_mode: None,
             charged: 0,
             cost_max: limits::COMMAND_COST_MAX,
             next_ordinal: 0,

@@ -193,15 +193,13 @@ pub fn document_key(id: &str) -> Vec<u8> {
 
 /// Returns a document's key in the collection index.
 pub(crate) fn collection_key(collection: &str, id: &str) -> Vec<u8> {
-    let mut key = collection_prefix(collection);
-    key.extend_from_slice(id.as_bytes());
-    key
+    let length = u8::try_from(collection.len()).unwrap_or(u8::MAX);
+    [&[BY_COLLECTION, length], collection.as_bytes(), id.as_bytes()].concat()
 }
 
 /// Returns the common prefix of a collection's keys. `CollectionName::parse` limits names to 128 bytes.
 pub fn collection_prefix(collection: &str) -> Vec<u8> {
-    let length = u8::try_from(collection.len()).unwrap_or(u8::MAX);
-    [&[BY_COLLECTION, length], collection.as_bytes()].concat()
+    collection_key(collection, "")
 }
 
 /// Returns the first key after all keys with this prefix; `None` if there is no such key.

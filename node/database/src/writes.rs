@@ -23,6 +23,7 @@ use rookery_proto::{
 use rookery_state::results::{Error, FIRST_COMMAND_VERSION, Stop};
 
 use super::{
+    bulk::precondition,
     check::{self, invalid, over_limit},
     commands::Command,
     context::Context,
@@ -218,8 +219,10 @@ fn test_later_preconditions(
     writes: &[DocumentWrite],
     refused: usize,
 ) -> Result<(), Stop> {
-    let later = writes.iter().enumerate().skip(refused + 1);
-    for (index, write) in later.filter(|(_, write)| write.condition.is_some()) {
+    for (index, write) in writes.iter().enumerate().skip(refused + 1) {
+        if precondition(context, write).is_none() {
+            continue;
+        }
         context.check_cost().map_err(|refusal| in_batch(refused, refusal.into()))?;
         let target = known(context.index, write)?.target(&write.id);
         let current = match target {
@@ -274,7 +277,7 @@ pub(super) fn test_precondition(
     target: Target<'_>,
     current: Option<Position>,
 ) -> Result<(), Refusal> {
-    let Some(condition) = &write.condition else { return Ok(()) };
+    let Some(condition) = precondition(context, write) else { return Ok(()) };
     let current = current.map(|position| context.etag(position));
     let (holds, problem) = match condition {
         Condition::MustNotExist(required) => (!required || current.is_none(), "already exists"),
@@ -296,6 +299,9 @@ pub(super) fn test_precondition(
 
 /// Returns the result of a write that stored a document or value.
 pub(super) fn stored(context: &Context<'_, '_>, id: &str, position: Position) -> DocumentResult {
+    if context.bulk_mode.is_some() {
+        return DocumentResult::default(); // A bulk batch only counts its results.
+    }
     DocumentResult { id: id.to_owned(), etag: context.etag(position), ..DocumentResult::default() }
 }
 

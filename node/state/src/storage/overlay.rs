@@ -61,10 +61,13 @@ pub struct Usage {
 pub struct Cache(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
 
 /// The data that [`Overlay::undo`] needs to restore the marked state.
+#[derive(Default)]
 struct Savepoint {
     hash: StateHash,
-    /// The undo log: each changed key with its previous pending change, if any, oldest first.
-    before: Vec<(Vec<u8>, Option<Option<Vec<u8>>>)>,
+    /// The changed keys, one after the other.
+    keys: Vec<u8>,
+    /// The undo log: where each key starts in `keys`, and its previous pending change, if any. Oldest first.
+    before: Vec<(usize, Option<Option<Vec<u8>>>)>,
 }
 
 /// A position in the undo log.
@@ -311,13 +314,17 @@ impl<'a> Overlay<'a> {
         usage.written_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
         let before = self.pending.insert(key.to_vec(), value);
         if let Some(marked) = &mut self.marked {
-            marked.before.push((key.to_vec(), before));
+            marked.before.push((marked.keys.len(), before));
+            marked.keys.extend_from_slice(key);
         }
     }
 
     /// Marks the current state, so that [`Overlay::undo`] can restore it.
     pub fn mark(&mut self) {
-        self.marked = Some(Savepoint { hash: self.hash, before: Vec::new() });
+        let marked = self.marked.get_or_insert_default();
+        marked.hash = self.hash;
+        marked.keys.clear();
+        marked.before.clear();
     }
 
     /// Reverts all changes since the last [`Overlay::mark`], and stops the recording that [`Overlay::watch`] started.
@@ -338,7 +345,9 @@ impl<'a> Overlay<'a> {
     /// Reverts the changes since a checkpoint. The mark must not have moved in between.
     pub fn undo_to(&mut self, checkpoint: Checkpoint) {
         let Some(marked) = &mut self.marked else { return };
-        for (key, before) in marked.before.drain(checkpoint.changes..).rev() {
+        for (start, before) in marked.before.drain(checkpoint.changes..).rev() {
+            let key = marked.keys[start..].to_vec();
+            marked.keys.truncate(start);
             match before {
                 Some(value) => drop(self.pending.insert(key, value)),
                 None => drop(self.pending.remove(&key)),
@@ -393,7 +402,7 @@ impl<'a> Overlay<'a> {
     /// Returns the pending changes as a batch.
     #[must_use]
     pub fn into_batch(self) -> Batch {
-        let mut batch = Batch::default();
+        let mut batch = Batch { changes: Vec::with_capacity(self.pending.len() + 1) }; // With the applied position.
         for (key, value) in self.pending {
             match value {
                 Some(value) => batch.put(self.space, key, value),
