@@ -182,9 +182,15 @@ impl Recount {
         let mut total = Change::default();
         for (collection, change) in &self.collections {
             total.merge(change)?;
-            resize(state, &records::collection_size_key(collection), change)?;
+            // The cache would hide the cost of reading the sizes of many collections.
+            resize(
+                state,
+                &records::collection_size_key(collection),
+                change,
+                self.collections.len() == 1,
+            )?;
         }
-        resize(state, DOCUMENTS, &total)?;
+        resize(state, DOCUMENTS, &total, true)?;
         self.write_others(state)?;
         let replaces_versions = total.added.documents > 0 && self.garbage.added.documents > 0;
         total.merge(&self.others)?;
@@ -192,7 +198,7 @@ impl Recount {
         if bytes_max == 0 || (growth == 0 && !self.grows_change_list && !replaces_versions) {
             return Ok(());
         }
-        let others = Others::decode(state.get(OTHERS)?.as_deref())?;
+        let others = Others::decode(state.get_cached(OTHERS)?.as_deref())?;
         if self.grows_change_list && !Settings::load_cached(state)?.may_prune_early() {
             check_deletions(others.deletions, bytes_max)?;
         }
@@ -200,7 +206,8 @@ impl Recount {
             // Its own garbage does not count against an entry, because no wait would remove that.
             check_garbage(others.garbage.minus(self.garbage.added).unwrap_or_default(), bytes_max)?;
         }
-        let after = others.counted_bytes_with_documents(state)?;
+        let documents = size(state.get_cached(DOCUMENTS)?.as_deref())?;
+        let after = documents.counted_bytes().saturating_add(others.size.counted_bytes());
         if growth == 0 || after <= bytes_max {
             return Ok(());
         }
@@ -216,7 +223,7 @@ impl Recount {
         if self.others.is_zero() && self.garbage.is_zero() && self.deletions == 0 {
             return Ok(());
         }
-        let old = state.get(OTHERS)?;
+        let old = state.get_cached(OTHERS)?;
         let Others { size, garbage, deletions } = Others::decode(old.as_deref())?;
         let deletions = deletions
             .checked_add_signed(self.deletions)
@@ -321,11 +328,16 @@ fn sum(to: &mut Size, size: Size) -> Result<(), Error> {
     Ok(())
 }
 
-fn resize(state: &mut Overlay<'_>, key: &[u8], change: &Change) -> Result<(), Error> {
+fn resize(
+    state: &mut Overlay<'_>,
+    key: &[u8],
+    change: &Change,
+    is_cached: bool,
+) -> Result<(), Error> {
     if change.is_zero() {
         return Ok(());
     }
-    let old = state.get(key)?;
+    let old = if is_cached { state.get_cached(key)? } else { state.get(key)? };
     let left = change.apply_to(size(old.as_deref())?)?;
     let new = (left != Size::default()).then(|| left.encode());
     state.replace(key, old.as_deref(), new);

@@ -382,7 +382,7 @@ fn reverts_and_trims_continue_at_their_cursor() {
     let puts = Vec::from_iter((0..600).map(|number| format!("put {number} {{}}"))).join("; ");
     let mut session = check(&format!("rule versions=9\n{puts}\nat 9\n{puts}"));
     let id = start(&mut session, revert(5, ""));
-    assert_eq!(step(&mut session, id, ""), "Running 327 -");
+    assert_eq!(step(&mut session, id, ""), "Running 337 -");
     assert_eq!(step(&mut session, id, ""), "Done 600 -");
 
     let [replaced, id] = [2, 1].map(|count| apply(&mut session, trim(count)).unwrap().operation_id);
