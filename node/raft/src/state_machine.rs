@@ -18,6 +18,7 @@ use std::{
     io,
     panic::{self, AssertUnwindSafe},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
 use futures::{FutureExt, Stream, StreamExt};
@@ -170,8 +171,7 @@ impl StateMachine {
         let mut membership = None;
         let mut log_id = self.applied.log_id;
         let mut replies = Vec::with_capacity(run.len());
-        let began = os::thread_time();
-        let mut now = began;
+        let mut clock = RunClock::start();
         for (entry, responder) in run {
             let mut author = None;
             self.log_sizes.lock().add(entry.log_id.index, command_bytes(&entry));
@@ -195,15 +195,14 @@ impl StateMachine {
             };
             log_id = Some(entry.log_id);
             replies.push((responder, outcome));
-            let before = std::mem::replace(&mut now, os::thread_time());
-            let cost = now.saturating_sub(before);
+            let cost = clock.end_entry();
             if let Some(author) =
                 author.filter(|_| turn.is_some() && cost >= limits::CHARGED_TIME_MIN)
             {
                 Account::of(Owner::Certificate(author)).charge_entry(cost);
             }
             if overlay.written_bytes() >= limits::APPLY_WRITTEN_BYTES_MAX
-                || now.saturating_sub(began) >= limits::APPLY_TIME_MAX
+                || clock.total() >= limits::APPLY_TIME_MAX
             {
                 break;
             }
@@ -280,6 +279,38 @@ impl StateMachine {
         self.cache = storage::Cache::default();
         self.applied = staged.install(&self.state)?;
         Ok(())
+    }
+}
+
+/// Measures the processor time of a run of entries. That takes a system call, so it is done only when enough wall time
+/// has passed for an entry to be charged.
+struct RunClock {
+    began: Duration,
+    reading: Duration,
+    read_at: Instant,
+    entry_began: Instant,
+}
+
+impl RunClock {
+    fn start() -> Self {
+        let (began, now) = (os::thread_time(), Instant::now());
+        Self { began, reading: began, read_at: now, entry_began: now }
+    }
+
+    /// Returns the processor time of the entry that has just ended, or zero if it is too short to be charged.
+    fn end_entry(&mut self) -> Duration {
+        let now = Instant::now();
+        let wall_time = now - std::mem::replace(&mut self.entry_began, now);
+        if now - self.read_at < limits::CHARGED_TIME_MIN {
+            return Duration::ZERO;
+        }
+        self.read_at = now;
+        let before = std::mem::replace(&mut self.reading, os::thread_time());
+        self.reading.saturating_sub(before).min(wall_time)
+    }
+
+    fn total(&self) -> Duration {
+        self.reading.saturating_sub(self.began)
     }
 }
 
