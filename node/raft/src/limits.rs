@@ -34,6 +34,8 @@ pub const COMMIT_QUEUE_JOBS_MAX: usize = 4_096;
 pub const COMMIT_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of the entries in one committer write, in bytes (at least one job is written).
 pub const COMMIT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Entries share a log record up to this size. Reading one entry from the store decodes its whole record.
+pub const LOG_RECORD_BYTES_MAX: usize = 16 * 1024;
 /// Per-group size of the log entry cache, in bytes.
 pub const LOG_CACHE_GROUP_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Total size of the log entry cache across all groups, in bytes, excluding entries that are not written yet.

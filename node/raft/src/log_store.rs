@@ -6,9 +6,12 @@
 //! | --- | --- | --- |
 //! | 1 | `Vote` | yes, before `save_vote` returns |
 //! | 3 | `LogId`, the last purged entry | no |
-//! | 16 ‖ index (8, big endian) | `Entry` | yes, before the append is acknowledged |
+//! | 16 ‖ last index (8, big endian) | consecutive `Entry` messages, each after its length | yes, before the append is acknowledged |
 //!
-//! Entries have the highest keys, so the last record in the keyspace is the last entry. An entry is readable as soon as
+//! The small entries of one append share a record (ADR 64). Its key has the last index, so a seek finds any entry. The
+//! first record may begin with entries that are already purged.
+//!
+//! Entries have the highest keys, so the last record in the keyspace has the last entry. An entry is readable as soon as
 //! `append` returns. The newest entries, and all that are not written yet, are kept in memory ([`Tail`]). Replication
 //! reads them from memory, and does not need to decrypt entries from the disk.
 
@@ -84,9 +87,12 @@ struct Tail {
     cuts: u64,
 }
 
+#[derive(Clone)]
 struct Recent {
     entry: Entry,
     bytes: usize,
+    /// The index of the first entry in the same record.
+    record_from: u64,
 }
 
 impl LogStore {
@@ -138,9 +144,10 @@ fn read_message<M: Message + Default>(
     bytes.map(|bytes| M::decode(bytes.as_slice()).map_err(|_| malformed(what))).transpose()
 }
 
-/// Reads an entry from the store. Returns `None` if it was purged or is not written yet.
+/// Reads an entry from the store. Returns `None` if its record was purged or is not written yet.
 pub fn stored_entry(read: &dyn Read, group: GroupId, index: u64) -> io::Result<Option<log::Entry>> {
-    read_message(read, group, &entry_key(index), "invalid entry")
+    let record = next_record(read, group, index)?;
+    Ok(record.iter().find(|it| it.entry.log_id.index == index).map(|it| entry_to(&it.entry)))
 }
 
 /// Returns the last position and the vote of a log that is not open.
@@ -162,16 +169,24 @@ fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     let purged = purged.as_ref().map(log_id_from);
     let last = match read.last(space(group))? {
         Some((key, value)) if key.first() == Some(&ENTRY) => {
-            let index = index_of(&key).ok_or_else(|| malformed("invalid entry key"))?;
-            Some(decode_entry(index, value)?.log_id)
+            decode_record(&key, value)?.last().map(|last| last.entry.log_id)
         }
         Some(_) | None => None,
     };
     let last = last.max(purged);
-    let first = first_index(read, group)?.unwrap_or(next_index(last));
-    if purged.is_some() && first != next_index(purged) {
-        return Err(malformed("the first entry does not follow the last purged entry"));
-    }
+    let record = next_record(read, group, 0)?;
+    let first = match (record.first(), purged) {
+        (None, _) => next_index(last),
+        (Some(first), None) => first.record_from,
+        (Some(_), Some(_))
+            if record.iter().any(|it| it.entry.log_id.index == next_index(purged)) =>
+        {
+            next_index(purged)
+        }
+        (Some(_), Some(_)) => {
+            return Err(malformed("the first entry does not follow the last purged entry"));
+        }
+    };
     Ok(Tail {
         vote: vote.as_ref().map(vote_from),
         purged,
@@ -182,24 +197,42 @@ fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     })
 }
 
-fn first_index(read: &dyn Read, group: GroupId) -> io::Result<Option<u64>> {
-    let mut first = None;
-    read.scan(space(group), &entry_key(0), Bound::Unbounded, &mut |key, _| {
-        first = Some(key.to_vec());
+/// Returns the entries of the first record that ends at `index` or later, or no entries if there is no such record.
+fn next_record(read: &dyn Read, group: GroupId, index: u64) -> io::Result<Vec<Recent>> {
+    let mut record = Ok(Vec::new());
+    read.scan(space(group), &entry_key(index), Bound::Unbounded, &mut |key, value| {
+        record = decode_record(key, value);
         ControlFlow::Break(())
     })?;
-    first.map(|key| index_of(&key).ok_or_else(|| malformed("invalid entry key"))).transpose()
+    record
 }
 
-fn decode_entry(index: u64, value: Vec<u8>) -> io::Result<Entry> {
-    // Decoded from `Bytes`, so that the command is a slice of the value and not a copy.
-    let entry =
-        log::Entry::decode(bytes::Bytes::from(value)).map_err(|_| malformed("invalid entry"))?;
-    let entry = entry_from(entry)?;
-    if entry.log_id.index != index {
+/// Returns the entries of a record: at least one, with consecutive indexes up to that of the key.
+fn decode_record(key: &[u8], value: Vec<u8>) -> io::Result<Vec<Recent>> {
+    let last = index_of(key).ok_or_else(|| malformed("invalid entry key"))?;
+    // Decoded from `Bytes`, so that the commands are slices of the value and not copies.
+    let mut rest = bytes::Bytes::from(value);
+    let mut entries: Vec<Recent> = Vec::new();
+    while !rest.is_empty() {
+        let message = log::Entry::decode_length_delimited(&mut rest)
+            .map_err(|_| malformed("invalid entry"))?;
+        let bytes = message.encoded_len();
+        let entry = entry_from(message)?;
+        let record_from = entries.first().map_or(entry.log_id.index, |first| first.record_from);
+        if record_from.checked_add(entries.len() as u64) != Some(entry.log_id.index) {
+            return Err(malformed("the entries of a record are not consecutive"));
+        }
+        entries.push(Recent { entry, bytes, record_from });
+    }
+    if entries.last().map(|it| it.entry.log_id.index) != Some(last) {
         return Err(malformed("an entry is stored at the wrong index"));
     }
-    Ok(entry)
+    Ok(entries)
+}
+
+fn add_to_record(record: &mut Vec<u8>, message: &log::Entry, bytes: usize) -> io::Result<()> {
+    record.reserve(prost::length_delimiter_len(bytes) + bytes);
+    message.encode_length_delimited(record).map_err(io::Error::other)
 }
 
 fn next_index(last: Option<LogId>) -> u64 {
@@ -290,9 +323,7 @@ impl Log {
             bytes += recent.bytes;
             wanted
         });
-        let recent =
-            recent.map(|recent| Recent { entry: recent.entry.clone(), bytes: recent.bytes });
-        Part { stored: from..split, recent: recent.collect(), cuts: tail.cuts }
+        Part { stored: from..split, recent: recent.cloned().collect(), cuts: tail.cuts }
     }
 
     /// Returns whether any stored entries in `part` may have been deleted or replaced since `part` was created.
@@ -314,23 +345,50 @@ impl Log {
         }
         let mut failure = None;
         let mut expected = range.start;
-        let (from, to) = (entry_key(range.start), entry_key(range.end));
-        self.store.scan(space(self.group), &from, Bound::Excluded(&to), &mut |key, value| {
-            if index_of(key) != Some(expected) || bytes >= bytes_max {
-                return ControlFlow::Break(());
-            }
-            bytes += value.len();
-            match decode_entry(expected, value) {
-                Ok(entry) => entries.push(entry),
+        let from = entry_key(range.start);
+        self.store.scan(space(self.group), &from, Bound::Unbounded, &mut |key, value| {
+            let record = match decode_record(key, value) {
+                Ok(record) => record,
                 Err(error) => {
                     failure = Some(error);
                     return ControlFlow::Break(());
                 }
+            };
+            for stored in record.into_iter().filter(|it| it.entry.log_id.index >= range.start) {
+                if stored.entry.log_id.index != expected {
+                    return ControlFlow::Break(());
+                }
+                bytes += stored.bytes;
+                entries.push(stored.entry);
+                expected += 1;
+                if expected == range.end || bytes >= bytes_max {
+                    return ControlFlow::Break(());
+                }
             }
-            expected += 1;
             ControlFlow::Continue(())
         })?;
         failure.map_or(Ok((entries, bytes)), Err)
+    }
+
+    /// Returns the changes that delete the entries from `next` on. The earlier entries of the same record get a new one.
+    fn truncation(&self, next: u64) -> io::Result<Batch> {
+        let record_from = |it: &Recent| (it.entry.log_id.index == next).then_some(it.record_from);
+        let mut from = self.tail.lock().recent.iter().find_map(record_from);
+        // An entry leaves the memory only after it is written.
+        if from.is_none() {
+            from = next_record(&*self.store, self.group, next)?.iter().find_map(record_from);
+        }
+        let mut record = Vec::new();
+        for entry in self.entries(&(from.unwrap_or(next)..next), usize::MAX)? {
+            let message = entry_to(&entry);
+            add_to_record(&mut record, &message, message.encoded_len())?;
+        }
+        let mut batch = Batch::default();
+        batch.delete_range(space(self.group), entry_key(next), None);
+        if !record.is_empty() {
+            batch.put(space(self.group), entry_key(next - 1), record);
+        }
+        Ok(batch)
     }
 
     /// Adds entries to memory. Returns the changes for the committer, the new end of the log, and the next index.
@@ -342,6 +400,7 @@ impl Log {
         let mut taken = VecDeque::new();
         let mut tail = self.tail.lock();
         let mut last = tail.last;
+        let (mut record, mut record_from) = (Vec::new(), 0);
         for entry in entries {
             let index = entry.log_id.index;
             if last.is_some_and(|last| last.index.checked_add(1) != Some(index)) {
@@ -350,10 +409,20 @@ impl Log {
                     format!("entry {index} would leave a gap in the log or overwrite an entry"),
                 ));
             }
-            let value = entry_to(&entry).encode_to_vec();
+            let message = entry_to(&entry);
+            let bytes = message.encoded_len();
+            if !record.is_empty() && record.len() + bytes > limits::LOG_RECORD_BYTES_MAX {
+                batch.put(space(self.group), entry_key(index - 1), std::mem::take(&mut record));
+            }
+            if record.is_empty() {
+                record_from = index;
+            }
+            add_to_record(&mut record, &message, bytes)?;
             last = Some(entry.log_id);
-            taken.push_back(Recent { entry, bytes: value.len() });
-            batch.put(space(self.group), entry_key(index), value);
+            taken.push_back(Recent { entry, bytes, record_from });
+        }
+        if let Some(newest) = taken.back() {
+            batch.put(space(self.group), entry_key(newest.entry.log_id.index), record);
         }
         let bytes = taken.iter().map(|recent| recent.bytes).sum::<usize>();
         if tail.last.is_none()
@@ -523,6 +592,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// The deletion is atomic, so that a crash leaves the log either unchanged or truncated, but never with a gap.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let next = next_index(last_log_id);
+        let batch = self.log.truncation(next)?;
         let position = {
             let mut tail = self.log.tail.lock();
             let next = next.max(tail.first);
@@ -535,8 +605,6 @@ impl RaftLogStorage<Types> for LogStore {
             self.log.freed(freed);
             tail.position(self.log.group)
         };
-        let mut batch = Batch::default();
-        batch.delete_range(space(self.log.group), entry_key(next), None);
         self.log.commit(batch.changes, Mark::Cut(position)).await?;
         let mut tail = self.log.tail.lock();
         tail.written = tail.written.min(next);

@@ -155,7 +155,11 @@ mod tests {
                 log::Command { version: 1, request_id, at_unix_ms: 99, ..Default::default() };
             let payload = Some(Payload::Command(command.encode_to_vec().into()));
             let entry = log::Entry { log_id: Some(log_id(index)), payload };
-            batch.put(log_store::space(GROUP), log_store::entry_key(index), entry.encode_to_vec());
+            batch.put(
+                log_store::space(GROUP),
+                log_store::entry_key(index),
+                entry.encode_length_delimited_to_vec(),
+            );
         }
         store.write(batch, Durability::Synced).unwrap();
         store

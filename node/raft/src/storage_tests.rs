@@ -569,8 +569,12 @@ async fn log_matches_its_writes_for_any_order_of_operations() {
         for step in 0..60_u64 {
             match random.random_range(0..10) {
                 0..=4 => {
+                    // Small entries share a record.
+                    let bytes_max: usize = if step % 3 == 0 { 90_000 } else { 9_000 };
                     let new: Vec<_> = (0..random.random_range(1..6))
-                        .map(|at| bytes_entry(next + at, vec![7; random.random_range(0..90_000)]))
+                        .map(|at| {
+                            bytes_entry(next + at, vec![7; random.random_range(0..bytes_max)])
+                        })
                         .collect();
                     model.extend(new.iter().map(|entry| (entry.log_id.index, entry.clone())));
                     next += new.len() as u64;
@@ -611,6 +615,31 @@ async fn log_matches_its_writes_for_any_order_of_operations() {
             let mut reader = log.get_log_reader().await;
             assert_eq!(reader.read_vote().await.unwrap(), vote);
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_can_be_purged_and_truncated_in_the_middle() {
+    for (is_in_memory, last_kept) in [(true, 5), (false, 5), (true, 2), (false, 2)] {
+        let data = Data::new();
+        let store: Arc<dyn Store> = data.open();
+        let mut log = open_log(&store);
+        append(&mut log, (0..10).map(|index| blank(1, index)).collect()).await.unwrap();
+        assert_eq!(records(&*store, log_space()).len(), 1);
+        log.purge(log_id(1, 2)).await.unwrap();
+        if !is_in_memory {
+            drop(log);
+            log = open_log(&store);
+        }
+        log.truncate_after(Some(log_id(1, last_kept))).await.unwrap();
+        append(&mut log, vec![blank(2, last_kept + 1)]).await.unwrap();
+        drop(log);
+        let kept = (3..=last_kept).map(|index| blank(1, index));
+        let expected: Vec<_> = kept.chain([blank(2, last_kept + 1)]).collect();
+        assert_eq!(entries(&mut open_log(&store)).await.unwrap(), expected);
+        let stored = |index| crate::log_store::stored_entry(&*store, GROUP, index).unwrap();
+        assert_eq!(stored(3), Some(entry_to(&expected[0])));
+        assert_eq!(stored(9), None);
     }
 }
 
@@ -666,13 +695,16 @@ async fn an_append_that_leaves_a_hole_or_overwrites_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_is_an_error_and_never_a_panic_or_a_shorter_log() {
     let key = |index: u64| [[16].as_slice(), &index.to_be_bytes()].concat();
-    let good = |index| entry_to(&blank(1, index)).encode_to_vec();
-    let empty = log::Entry { log_id: None, payload: None }.encode_to_vec();
-    let unknown = log::Entry { payload: None, ..entry_to(&blank(1, 1)) }.encode_to_vec();
+    let good = |index| entry_to(&blank(1, index)).encode_length_delimited_to_vec();
+    let empty = log::Entry { log_id: None, payload: None }.encode_length_delimited_to_vec();
+    let unknown =
+        log::Entry { payload: None, ..entry_to(&blank(1, 1)) }.encode_length_delimited_to_vec();
     let purged = log::LogId { term: 1, node_id: 1, index: 1 }.encode_to_vec();
     // The change to make, and whether opening the log is enough to detect the corruption.
     type Case = (&'static str, Vec<u8>, Option<Vec<u8>>, bool);
-    let cases: [Case; 10] = [
+    let cases: [Case; 12] = [
+        ("without entries", key(1), Some(Vec::new()), false),
+        ("with a gap in a record", key(2), Some([good(0), good(2)].concat()), false),
         ("garbled", key(1), Some(vec![0xff; 20]), false),
         ("truncated", key(1), Some(good(1)[..3].to_vec()), false),
         ("without position", key(1), Some(empty), false),
@@ -688,7 +720,9 @@ async fn a_damaged_log_is_an_error_and_never_a_panic_or_a_shorter_log() {
         let data = Data::new();
         let store: Arc<dyn Store> = data.open();
         let mut log = open_log(&store);
-        append(&mut log, (0..4).map(|index| blank(1, index)).collect()).await.unwrap();
+        for index in 0..4 {
+            append(&mut log, vec![blank(1, index)]).await.unwrap();
+        }
         drop(log);
         let mut batch = Batch::default();
         batch.changes.push(match value {
