@@ -40,6 +40,7 @@ async fn databases_are_exported_and_imported() -> Result<()> {
             ordinary::other_formats_are_imported(&cluster),
             ordinary::public_data_sets_are_imported(&cluster),
             interruptions::truncated_import_can_be_resumed(&cluster),
+            interruptions::failed_import_leaves_a_prefix(&cluster),
             interruptions::operation_shows_why_an_import_ended(&cluster),
         ]
     );

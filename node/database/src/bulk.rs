@@ -5,13 +5,18 @@ use std::collections::BTreeSet;
 
 use rookery_authz::DatabaseOperation;
 use rookery_proto::{
+    Reason,
     document::v1::{CheckWrite, OnExisting},
     log::v1::{
-        BulkBatch, DatabaseOutcome, DocumentWrite, PutWithAttachments, Refusal,
+        self as log, BulkBatch, DatabaseOutcome, DocumentWrite, PutWithAttachments, Refusal,
         document_write::{Condition, Operation},
     },
+    refusal::refusal,
 };
-use rookery_state::results::Stop;
+use rookery_state::{
+    results::{self, Stop},
+    storage::Overlay,
+};
 
 use super::{
     check::invalid,
@@ -59,6 +64,22 @@ impl Command for BulkBatch {
         }
         Ok(outcome)
     }
+}
+
+/// Refuses a batch that was sent ahead, unless the batch before it has been applied (ADR 65).
+pub(super) fn check_order(
+    state: &Overlay<'_>,
+    entry: &log::Command,
+    body: &log::DatabaseCommand,
+) -> Result<(), Stop> {
+    if let Some(log::database_command::Command::BulkBatch(BulkBatch {
+        after: Some(previous), ..
+    })) = &body.command
+        && !results::is_applied(state, entry, previous)?
+    {
+        return Err(refusal(Reason::Concurrency, "the previous batch has not been applied").into());
+    }
+    Ok(())
 }
 
 /// Sets a bit. Indexes must arrive in ascending order.

@@ -152,6 +152,7 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
         command.registry_revision,
         results_bytes_max,
         |entry, state| {
+            bulk::check_order(state, command, body)?;
             let input_cost = validate(body)?;
             // This replaces the caller's savepoint for panic recovery. So far, the entry has at most evicted old results.
             state.mark();

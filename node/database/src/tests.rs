@@ -3,6 +3,7 @@
 
 mod attachments;
 mod backups;
+mod batch_order;
 mod bounds;
 mod conflicts;
 mod convergence;

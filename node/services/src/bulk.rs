@@ -113,7 +113,7 @@ impl Pipeline {
         writes: Vec<DocumentWrite>,
         memory: HeldMemory,
     ) {
-        let batch = BulkBatch { writes, on_existing: self.on_existing.into() };
+        let batch = BulkBatch { writes, on_existing: self.on_existing.into(), after: None };
         let bytes = batch.encoded_len();
         let (services, id) = (self.services.clone(), request_id(self.session, sequence));
         let splitting = self.splitting.clone();
@@ -203,7 +203,11 @@ impl<'a> Parts<'a> {
         permit: DatabasePermit,
         Part { id, writes }: Part<'a>,
     ) -> Result<Option<Result<DatabaseOutcome, Refusal>>, Status> {
-        let batch = BulkBatch { writes: writes.to_vec(), on_existing: self.on_existing.into() };
+        let batch = BulkBatch {
+            writes: writes.to_vec(),
+            on_existing: self.on_existing.into(),
+            after: None,
+        };
         let result = propose(services, permit, id, Command::BulkBatch(batch)).await?;
         if result.as_ref().is_err_and(results::requires_split)
             && let Some((first, second)) = split(writes)

@@ -21,6 +21,8 @@ pub const UPLOAD_CHUNKS_IN_FLIGHT_MAX: usize = 4;
 pub const UPLOADS_MAX: usize = 64;
 /// Maximum number of batches of one bulk insert that are in flight.
 pub const BULK_BATCHES_IN_FLIGHT_MAX: usize = 8;
+/// Maximum number of batches of one import that are in flight. More would often overtake each other, and be sent twice.
+pub const IMPORT_BATCHES_IN_FLIGHT_MAX: usize = 2;
 /// Maximum size of the documents of one bulk insert that are in flight, in bytes.
 pub const BULK_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 

@@ -39,8 +39,8 @@ use rookery_base::names::{RequestId, Thumbprint, Timestamp};
 use rookery_proto::{
     Reason,
     log::v1::{
-        Applied, Command, DatabaseCommand, DocumentResult, DocumentWrite, KeptResult, Refusal,
-        applied, command, database_command,
+        Applied, BulkBatch, Command, DatabaseCommand, DocumentResult, DocumentWrite, KeptResult,
+        PreviousBatch, Refusal, applied, command, database_command,
     },
     refusal::{refusal, refusal_at, with},
 };
@@ -67,6 +67,8 @@ pub fn is_supported(version: u32) -> bool {
 const RESULT: u8 = 0x70;
 const RESULT_BY_TIME: u8 = 0x71;
 const ORDERED_RESULT: u8 = 0x72;
+/// Marks a digest that covers a [`content_hash`] instead of an encoded command.
+const BULK_DIGEST: u8 = 3;
 
 /// Why an entry could not be applied. The cause is this node's disk or software version. The node must stop; otherwise
 /// its state would diverge from the other replicas. Client errors are returned as a `Refusal` instead.
@@ -286,9 +288,17 @@ fn envelope(index: u64, command: &Command) -> Result<(Entry<'_>, RequestId), Ref
 fn digest(index: u64, command: &Command) -> Result<[u8; 32], Error> {
     let (kind, body) = match &command.command {
         Some(command::Command::Cluster(cluster)) => (1u8, cluster.encode_to_vec()),
+        Some(command::Command::Database(DatabaseCommand {
+            writes,
+            command: Some(database_command::Command::BulkBatch(batch)),
+        })) if writes.is_empty() => (BULK_DIGEST, content_hash(batch).to_vec()),
         Some(command::Command::Database(database)) => (2u8, database.encode_to_vec()),
         None => return Err(Error::UnknownCommand { index, what: "command" }),
     };
+    Ok(digest_with_author(command, kind, &body))
+}
+
+fn digest_with_author(command: &Command, kind: u8, body: &[u8]) -> [u8; 32] {
     let mut hasher = Sha256::new();
     for part in [command.author.as_slice(), command.internal_reason.as_bytes()] {
         hasher.update((part.len() as u64).to_be_bytes());
@@ -296,7 +306,38 @@ fn digest(index: u64, command: &Command) -> Result<[u8; 32], Error> {
     }
     hasher.update([kind]);
     hasher.update(body);
-    Ok(hasher.finalize().into())
+    hasher.finalize().into()
+}
+
+/// Returns the hash of a bulk batch without its field `after`, which can differ between attempts.
+#[must_use]
+pub fn content_hash(batch: &BulkBatch) -> [u8; 32] {
+    let BulkBatch { writes, on_existing, after: _ } = batch;
+    let (mut hasher, mut buffer) = (Sha256::new(), Vec::<u8>::new());
+    hasher.update(on_existing.to_be_bytes());
+    for write in writes {
+        buffer.clear();
+        let _ = write.encode_length_delimited(&mut buffer); // A vector always has room.
+        hasher.update(&buffer);
+    }
+    hasher.finalize().into()
+}
+
+/// Returns whether the author of `command` has had this batch applied as a whole, and its result is still kept.
+///
+/// # Errors
+/// Fails if the result cannot be read.
+pub fn is_applied(
+    state: &Overlay<'_>,
+    command: &Command,
+    batch: &PreviousBatch,
+) -> Result<bool, Error> {
+    let Some(record) = state.get(&result_key(&batch.request_id))? else { return Ok(false) };
+    let kept = decode(&record)?;
+    let outcome = kept.applied.and_then(|applied| applied.outcome);
+    Ok(matches!(outcome, Some(applied::Outcome::Database(_)))
+        && kept.expires_unix_ms >= command.at_unix_ms
+        && kept.digest == digest_with_author(command, BULK_DIGEST, &batch.content_hash))
 }
 
 /// Returns whether a result is stored for a request ID. The next command with this ID would receive that result.

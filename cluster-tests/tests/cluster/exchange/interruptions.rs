@@ -51,6 +51,19 @@ pub(super) async fn truncated_import_can_be_resumed(cluster: &Cluster) -> Result
     Ok(())
 }
 
+/// The third batch is sent while the second one, which is refused, is still in flight.
+pub(super) async fn failed_import_leaves_a_prefix(cluster: &Cluster) -> Result<()> {
+    let database = Database::create(cluster, "prefix").await?;
+    database.batch(vec![writes::put("d/001999", "{}")]).await?;
+    refuse(&database, jsonl(2_010), "", 6, "\"d/001999\": it already exists").await?;
+    // A later write is behind all entries of the import.
+    database.batch(vec![writes::put("later", "{}")]).await?;
+    for (id, exists) in [("d/000999", true), ("d/001000", false), ("d/002000", false)] {
+        ensure!(database.client.get(&database.name, id).await?.is_some() == exists, "{id}");
+    }
+    Ok(())
+}
+
 /// Uses a node without a replica, which forwards the request.
 pub(super) async fn export_can_be_resumed(cluster: &Cluster) -> Result<()> {
     let database = Database::create(cluster, "resumed").await?;
@@ -143,7 +156,7 @@ pub(super) async fn operation_shows_why_an_import_ended(cluster: &Cluster) -> Re
 /// Kills the client, the leader and the serving node. A batch that was applied twice would fail with `CONCURRENCY`.
 pub(super) async fn import_survives_crashes(cluster: &mut Cluster) -> Result<()> {
     let database = Database::create(cluster, "crashes").await?;
-    let count = scaled(4_500, 200_000);
+    let count = scaled(5_500, 200_000);
     let (file, id) = (jsonl(count), request_id());
     kill_client(cluster, &database, &file.as_bytes()[..HEADER.len() + 80_000], &id).await?;
 

@@ -25,7 +25,11 @@ pub(super) fn seed() -> Vec<u8> {
     let writes = vec![put("ab", "", "{}"), write("cd", linked), write("cd", counter)];
     super::seed(&[
         other(Kind::StoreChunk(chunk)),
-        other(Kind::BulkBatch(BulkBatch { writes, on_existing: OnExisting::Skip.into() })),
+        other(Kind::BulkBatch(BulkBatch {
+            writes,
+            on_existing: OnExisting::Skip.into(),
+            after: None,
+        })),
         batch([write("ab", Operation::LinkAttachment(link)), delete("cd")]),
         other(Kind::DiscardUpload(DiscardUpload { content_id })),
         batch([write("ab", Operation::DeleteAttachment(DeleteAttachment { name: "f".into() }))]),

@@ -166,6 +166,7 @@ impl Session {
                 Kind::BulkBatch(log::BulkBatch {
                     writes: self.command(text.splitn(3, ' ').last().unwrap()).writes,
                     on_existing: api::OnExisting::from_str_name(&mode).unwrap().into(),
+                    after: None,
                 })
             }
             "run-due" => Kind::RunDue(log::RunDue { is_idle: line.word(1) == "idle" }),

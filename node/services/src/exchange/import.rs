@@ -1,10 +1,11 @@
 //! Runs an import in three stages with short queues between them: receive, parse, write.
 //!
-//! Batches are committed one at a time, so an import that fails has written a prefix of the file.
+//! Batches are committed in order, so an import that fails has written a prefix of the file.
 
 mod dry_run;
 mod extras;
 pub(super) mod stored;
+mod window;
 
 use std::{
     io::{self, Cursor, Read},
@@ -188,7 +189,8 @@ impl Import {
         totals: &mut ImportDatabaseResponse,
     ) -> Result<(), Status> {
         let (mut upload, mut takes_settings) = (None, false);
-        while let Some(step) = steps.recv().await {
+        let mut window = window::Window::default();
+        while let Some(step) = self.next_step(&mut steps, &mut window, totals).await? {
             match step {
                 Step::BeginContent(_) | Step::Content(_) | Step::EndContent
                     if totals.batches < acknowledged_batches => {}
@@ -206,10 +208,7 @@ impl Import {
                 Step::EndContent => {
                     upload.take().ok_or_else(interrupted)?.finish().await?;
                 }
-                Step::Batch(writes) => {
-                    self.commit(&writes, totals).await?;
-                    self.report(totals).await?;
-                }
+                Step::Batch(writes) => self.send_batch(writes, &mut window, totals.batches).await?,
                 Step::BeginSettings => takes_settings = self.is_empty(totals).await?,
                 Step::Items(items) => {
                     self.commit_items(&items, takes_settings, totals).await?;

@@ -66,7 +66,7 @@ fn small_documents(times: &mut Times) {
     let count = replica.largest("Batch: small puts", batch_count(&json), |n| each(n, &put(&json)));
     replica.largest("BulkBatch: skipped puts", count, |n| {
         let (writes, on_existing) = (each(n, &put(&json)).writes, api::OnExisting::Skip.into());
-        other(Command::BulkBatch(log::BulkBatch { writes, on_existing }))
+        other(Command::BulkBatch(log::BulkBatch { writes, on_existing, after: None }))
     });
     let change = Operation::Patch(patch(r#"{"b":1}"#));
     replica.largest("Batch: small patches", count, |n| each(n, &change));
