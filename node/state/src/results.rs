@@ -22,6 +22,7 @@
 //! | `71` log time (8 bytes, sign flipped, big endian) request ID | empty; finds the oldest results for pruning |
 //! | `72` request ID, if it is a version 7 UUID | `KeptResult` |
 //! | `73` | the counted size of all results (8 bytes), then the key at which the pruning of `72` continues |
+//! | `74` | the key at which the pruning of `71` continues |
 //!
 //! Version 7 UUIDs sort by time. If a result expires about an hour after the timestamp in its ID, as nearly all results
 //! of single writes do, it needs no time key (`71`) and is pruned in ID order. The cursor (`73`) skips each of the
@@ -46,7 +47,7 @@ use rookery_proto::{
 };
 use sha2::{Digest as _, Sha256};
 
-use self::pruning::{Ledger, make_room, prune};
+use self::pruning::{Ledger, add_time_key, make_room, prune};
 pub use self::pruning::{bytes_max, counted_bytes};
 use crate::{
     limits,
@@ -488,7 +489,7 @@ fn keep(
     ledger.add(&value);
     state.replace(&key, None, Some(value));
     if has_time_key(id, kept) {
-        state.replace(&time_key(kept.expires_unix_ms, id), None, Some(Vec::new()));
+        add_time_key(state, time_key(kept.expires_unix_ms, id))?;
     } else {
         ledger.rewind_to(key);
     }

@@ -14,6 +14,8 @@ use crate::{
 };
 
 const LEDGER: &[u8] = &[0x73];
+/// Holds a key that no time key precedes. Scans start there, so they skip few tombstones of the storage engine.
+pub(super) const TIME_FLOOR: &[u8] = &[0x74];
 
 /// Returns the size limit for the results of a database with this size limit. 0 means no limit.
 pub fn bytes_max(size_bytes_max: u64) -> u64 {
@@ -82,13 +84,21 @@ impl Ledger {
     }
 }
 
+/// Stores a time key. It is below the floor only if the leader's clock has jumped back, or results were evicted.
+pub(super) fn add_time_key(state: &mut Overlay<'_>, key: Vec<u8>) -> Result<(), Error> {
+    state.replace(&key, None, Some(Vec::new()));
+    if let Some(floor) = state.get_cached(TIME_FLOOR)?.filter(|floor| key < *floor) {
+        state.replace(TIME_FLOOR, Some(&floor), Some(key));
+    }
+    Ok(())
+}
+
 fn size_of_result(record: &[u8]) -> u64 {
     record.len() as u64 + limits::RESULT_OVERHEAD_BYTES
 }
 
-/// Deletes expired results, but only at every `limits::RESULTS_PRUNED_EVERY`th log index. Results are deleted in key
-/// order, so each scan must first skip the storage engine's tombstones for deleted keys. Doing this for every entry
-/// would cost more than applying the entry itself.
+/// Deletes expired results, but only at every `limits::RESULTS_PRUNED_EVERY`th log index. Its scans would cost more than
+/// applying a small entry.
 pub(super) fn prune(state: &mut Overlay<'_>, index: u64, now: Timestamp) -> Result<(), Error> {
     if !index.is_multiple_of(limits::RESULTS_PRUNED_EVERY) {
         return Ok(());
@@ -167,7 +177,13 @@ impl Pass<'_> {
 
     /// Deletes results with a time key that expire in this period.
     fn by_time(&mut self, state: &mut Overlay<'_>, from: i64, to: i64) -> Result<(), Error> {
-        for (key, _) in self.scan(state, &time_key(from, &[]), &time_key(to, &[]))? {
+        let floor = state.get_cached(TIME_FLOOR)?;
+        let start = time_key(from, &[]).max(floor.clone().unwrap_or_default());
+        let keys = self.scan(state, &start, &time_key(to, &[]))?;
+        if let Some((first, _)) = keys.first().filter(|_| from == i64::MIN) {
+            state.replace(TIME_FLOOR, floor.as_deref(), Some(first.clone()));
+        }
+        for (key, _) in keys {
             if self.is_done() {
                 break;
             }

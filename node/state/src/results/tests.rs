@@ -123,6 +123,18 @@ fn results_are_pruned_after_the_clock_jumps_back() {
 }
 
 #[test]
+fn the_floor_of_the_time_keys_follows_the_pruning_and_a_clock_that_jumps_back() {
+    let mut group = Group::default();
+    for (number, now) in [(1, NOW), (2, NOW + 9 * HOUR), (3, NOW - 9 * HOUR)] {
+        let id = testing::request_id(number);
+        group.write(&id, now, 1);
+        group.skip_entries();
+        assert_eq!(group.prune(now + 2 * HOUR), (0, 0));
+        assert_eq!(group.memory.records[pruning::TIME_FLOOR], time_key(now + HOUR, &id));
+    }
+}
+
+#[test]
 fn expired_result_can_be_replaced_before_it_is_pruned() {
     let mut group = Group::default();
     for now in [NOW - 2 * HOUR, NOW, NOW + 2 * HOUR] {
