@@ -205,6 +205,31 @@ impl Kind {
     }
 }
 
+/// Raises all floors to the first items of their queues, at every `limits::DUE_FLOORS_RAISED_EVERY`th log index.
+///
+/// [`Kind::take_items`] misses items that become due a few at a time, and those that are postponed before they are due.
+pub(super) fn raise_floors(state: &mut Overlay<'_>, index: u64) -> Result<(), Error> {
+    if !index.is_multiple_of(limits::DUE_FLOORS_RAISED_EVERY) {
+        return Ok(());
+    }
+    let record = floors(state)?;
+    for kind in KINDS.into_iter().filter(|kind| kind.has_floor()) {
+        let floor = record.floors.get(&(kind as u32));
+        let mut first = None;
+        let from = floor.map(Vec::as_slice).unwrap_or_default();
+        state.each(&[Prefix::Due as u8, kind as u8], from, |key, _| {
+            first = Some(key.to_vec());
+            Ok(ControlFlow::Break(()))
+        })?;
+        // The next item lowers the floor of an empty queue again.
+        let raised = first.or_else(|| floor.map(|_| kind.key(i64::MAX, &[])));
+        if let Some(raised) = raised.filter(|it| Some(it) != floor) {
+            kind.set_floor(state, raised)?;
+        }
+    }
+    Ok(())
+}
+
 fn floors(state: &mut Overlay<'_>) -> Result<DueFloorsRecord, Error> {
     parse(&state.get_cached(FLOORS)?.unwrap_or_default())
 }

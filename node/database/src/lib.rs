@@ -159,6 +159,8 @@ pub fn apply(index: u64, command: &Command, state: &mut Overlay<'_>) -> Result<A
             let outcome = run(entry, body, input_cost, command.size_bytes_max, state);
             if outcome.is_err() {
                 state.undo();
+            } else {
+                due::raise_floors(state, index)?;
             }
             Ok((applied::Outcome::Database(outcome?), command.registry_revision))
         },

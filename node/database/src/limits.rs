@@ -146,6 +146,8 @@ pub const TRIMMED_PER_WRITE_MAX: usize = 4;
 pub const DUE_ITEMS_MAX: usize = 512;
 /// An entry that finds this many due items of one kind raises the floor of their queue.
 pub const DUE_FLOOR_ITEMS_MIN: usize = 32;
+/// The floors of all queues are also raised whenever the log index is a multiple of this value.
+pub const DUE_FLOORS_RAISED_EVERY: u64 = 1_024;
 /// Default tombstone retention, in seconds.
 pub const TOMBSTONES_KEPT_SECONDS_DEFAULT: u64 = 14 * 24 * 3600;
 /// Allowed tombstone retention, in seconds.

@@ -1,6 +1,10 @@
 //! Tests the expiration and refresh of documents.
 
-use super::script::check;
+use prost::Message as _;
+use rookery_proto::log::v1::DueFloorsRecord;
+
+use super::script::{Session, check};
+use crate::{due::Kind, limits};
 
 #[test]
 fn expiration_is_an_ordinary_deletion() {
@@ -93,4 +97,20 @@ fn a_refresh_changes_the_etag_once_and_keeps_no_version() {
         show next-due => 604800001
         ",
     );
+}
+
+#[test]
+fn the_floor_follows_documents_whose_expiry_is_postponed_or_removed() {
+    let floor_after = |session: &mut Session, line: &str| {
+        session.database.index =
+            (session.database.index + 1).next_multiple_of(limits::DUE_FLOORS_RAISED_EVERY) - 1;
+        session.check(line);
+        let record =
+            DueFloorsRecord::decode(session.records()[[0x16_u8].as_slice()].as_slice()).unwrap();
+        record.floors[&(Kind::Expiry as u32)].clone()
+    };
+    let mut session = check("put a {} expires=1000");
+    assert_eq!(floor_after(&mut session, "put a {} expires=2000"), Kind::Expiry.key(2000, b"a"));
+    assert_eq!(floor_after(&mut session, "put a {}"), Kind::Expiry.key(i64::MAX, b""));
+    session.check("put b {} expires=500\nshow next-due => 500\nat 500\ndue\nshow count => 1");
 }
