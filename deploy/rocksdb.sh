@@ -4,7 +4,8 @@
 # usage: deploy/rocksdb.sh FOLDER LEVEL   (LEVEL: optimisation level, 0 to 3)
 #
 # The crate compiles 343 files one by one, and most of that time goes into the same headers. Here each translation unit
-# includes about 30 of them, which takes a fifth of the time. Defines and flags are those of the crate's build.rs.
+# includes about 30 of them, which takes a fifth of the time. Defines and flags are those of the crate's build.rs, except
+# that the library is for executables only, and has no per-thread statistics.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -31,10 +32,11 @@ grep -v '^util/build_version.cc$' "$crate/rocksdb_lib_sources.txt" | sed "s|.*|#
 cp "$crate/build_version.cc" "$work/"
 
 flags=(
-  -std=c++20 "-O$level" -fPIC -w -include cstdint
+  -std=c++20 "-O$level" -fPIE -w -include cstdint
   -ffunction-sections -fdata-sections
   -I"$crate/rocksdb/include" -I"$crate/rocksdb" -I"$crate"
   -DNDEBUG=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
+  -DNPERF_CONTEXT -DNIOSTATS_CONTEXT
   -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
   -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
 )
