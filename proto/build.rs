@@ -38,6 +38,8 @@ const AREAS: &[&str] = &[
     "security",
     "task",
 ];
+/// The packages in the folder `internal`. Only nodes and the command line use them.
+const INTERNAL_AREAS: &[&str] = &["admin", "log", "peer"];
 /// The options that this build script reads. They are not part of the descriptors for clients.
 const OPTIONS: &str = "rookery/options/v1/options.proto";
 /// Messages that are read from files. They are checked like requests.
@@ -50,15 +52,17 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 fn main() -> Result<()> {
     let mut files = Vec::new();
     for area in AREAS {
-        let folder = PathBuf::from(format!("rookery/{area}/v1"));
+        let root = if INTERNAL_AREAS.contains(area) { "internal/" } else { "" };
+        let folder = PathBuf::from(format!("{root}rookery/{area}/v1"));
         println!("cargo:rerun-if-changed={}", folder.display());
         for entry in fs::read_dir(&folder)? {
             files.push(entry?.path());
         }
     }
     println!("cargo:rerun-if-changed={OPTIONS}");
-    files.sort();
-    let mut compiler = protox::Compiler::new(["."])?;
+    files.sort_by_key(|path| path.strip_prefix("internal").unwrap_or(path).to_owned());
+    // A file is named after the first of these folders that contains it.
+    let mut compiler = protox::Compiler::new(["internal", "."])?;
     compiler.include_source_info(true).open_files(&files)?;
     let contract = Contract { pool: compiler.descriptor_pool() };
     let mut descriptors = compiler.file_descriptor_set();

@@ -4,10 +4,24 @@ use std::io::{self, Read, Write};
 
 use prost::Message as _;
 
-use crate::log::v1::ClusterBackupPart;
+use crate::{backup::v1::BackUpClusterResponse, log::v1::ClusterBackupPart};
 
 /// Maximum size of a part, in bytes. No message between a node and a client is larger.
 const PART_BYTES_MAX: u32 = 16 * 1024 * 1024;
+
+impl BackUpClusterResponse {
+    /// Creates the response that carries a part.
+    #[must_use]
+    pub fn new(part: &ClusterBackupPart) -> Self {
+        Self { part: part.encode_to_vec() }
+    }
+
+    /// Returns the part, or `None` if it is malformed.
+    #[must_use]
+    pub fn decode_part(&self) -> Option<ClusterBackupPart> {
+        ClusterBackupPart::decode(self.part.as_slice()).ok()
+    }
+}
 
 impl ClusterBackupPart {
     /// Appends the part to a backup.

@@ -1,20 +1,22 @@
 //! Rookery's gRPC API: all services, all messages that are sent between processes or written to disk, and the codec
 //! that limits requests.
 //!
-//! Each folder `proto/rookery/<package>/v1` except `options` has a module of the same name. The `log` module defines
-//! the content of the Raft log and of the replicated state. It has no services.
+//! Each folder `proto/rookery/<package>/v1` except `options` has a module of the same name. So has each package below
+//! `proto/internal`, which applications must not use. The `log` module defines the content of the Raft log and of the
+//! replicated state. It has no services.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs)] // The .proto files contain the documentation.
 #![allow(clippy::all)]
 
 macro_rules! area {
-    ($area:ident) => {
+    ($area:ident $(, $item:item)?) => {
         /// Generated from the .proto files of this package.
         pub mod $area {
             /// Version 1 of the package.
             pub mod v1 {
                 include!(concat!(env!("OUT_DIR"), "/rookery.", stringify!($area), ".v1.rs"));
+                $($item)?
             }
         }
     };
@@ -30,7 +32,11 @@ area!(database);
 area!(document);
 area!(exchange);
 area!(index);
-area!(log);
+area!(
+    log,
+    // The state contains audit records in the form that clients receive.
+    pub use crate::audit::v1::{AuditChange, AuditDifference, AuditField, AuditOutcome, AuditRecord};
+);
 area!(monitoring);
 area!(operation);
 area!(peer);

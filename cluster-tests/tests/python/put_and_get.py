@@ -49,6 +49,8 @@ def main(package, database):
         pool = DescriptorPool(told)
         for name in told.get_services():
             pool.FindServiceByName(name)  # Fails where something that it speaks of is not told.
+        pool.FindMessageTypeByName("google.rpc.Status")
+        pool.FindMessageTypeByName("google.rpc.ErrorInfo")
         print("every service is described:", "rookery.audit.v1.AuditService" in told.get_services())
     json = '{"from": "python", "text": "héron"}'.encode()
     for number, address in enumerate(context["addresses"]):

@@ -70,7 +70,8 @@ macro_rules! records {
         }
     )*
 
-        /// Prefix, name and full message name of every kind of record, for the audit log.
+        /// Prefix, name and full message name of every kind of record, for the audit log. The name is wrong for
+        /// `AuditRecord`, which is a public message, but the audit log never decodes its own records.
         pub(super) const KINDS: &[(u8, &str, &str)] =
             &[$(($prefix, $what, concat!("rookery.log.v1.", stringify!($record))),)*];
     };

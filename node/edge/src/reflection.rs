@@ -1,7 +1,7 @@
 //! Server reflection, v1 and v1alpha, for callers with a registered certificate. It describes only the client-facing
 //! services.
 
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, task};
+use std::{convert::Infallible, sync::Arc, task};
 
 use futures::future::BoxFuture;
 use prost::Message as _;
@@ -17,27 +17,20 @@ use tower::Service;
 
 use crate::{Edge, streams};
 
-/// Returns the .proto files that clients may see. The files for peers, the log and the admin socket are included only
-/// if another included file imports them, for example for audit records.
+/// The packages in `proto/internal`. No public file imports them.
+const INTERNAL_PACKAGES: [&str; 3] = ["rookery.admin.v1", "rookery.log.v1", "rookery.peer.v1"];
+
+/// Returns the public .proto files, and those of `google.rpc`, with which tools decode the details of errors.
 fn files() -> Result<FileDescriptorSet, Error> {
     let mut all = FileDescriptorSet::decode(rookery_proto::DESCRIPTORS)?;
-    let hidden = ["rookery.peer.v1", "rookery.log.v1", "rookery.admin.v1"];
-    let mut shown: BTreeSet<String> = all
-        .file
-        .iter()
-        .filter(|file| !hidden.contains(&file.package()))
-        .map(|file| file.name().to_owned())
-        .collect();
-    loop {
-        let before = shown.len();
-        let imports = all.file.iter().filter(|file| shown.contains(file.name()));
-        let imports: Vec<String> = imports.flat_map(|file| file.dependency.clone()).collect();
-        shown.extend(imports);
-        if shown.len() == before {
-            break;
+    all.file.retain(|file| !INTERNAL_PACKAGES.contains(&file.package()));
+    for mut file in FileDescriptorSet::decode(tonic_types::pb::FILE_DESCRIPTOR_SET)?.file {
+        // Under another name than the usual one, a file would collide with the copy that a client already has.
+        if file.package() == "google.rpc" && !file.name().contains('/') {
+            file.name = Some(format!("google/rpc/{}", file.name()));
         }
+        all.file.push(file);
     }
-    all.file.retain(|file| shown.contains(file.name()));
     Ok(all)
 }
 
@@ -116,6 +109,8 @@ where
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -136,5 +131,6 @@ mod tests {
             }
         }
         assert!(shown.iter().any(|file| file.package() == "rookery.audit.v1"));
+        assert!(names.contains("google/rpc/error_details.proto"));
     }
 }

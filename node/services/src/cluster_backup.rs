@@ -123,5 +123,5 @@ async fn next_part(
     let part = part.map_err(|error| convert::status(error.into()))?;
     download.edge.still_permitted(&download.extensions, ServerOperation::BackUpCluster).await?;
     let rest = part.summary.is_none().then_some(download);
-    Ok(Some((BackUpClusterResponse { part: Some(part) }, rest)))
+    Ok(Some((BackUpClusterResponse::new(&part), rest)))
 }

@@ -49,7 +49,9 @@ impl Cluster {
             rookery_crypto::cluster_backup_writer(&partial.file, key).map_err(failed)?;
         let mut parts = session.client()?.back_up_cluster(BackUpClusterRequest::default()).await?;
         while let Some(message) = parts.message().await.map_err(|status| Error::from(&status))? {
-            let part = message.part.unwrap_or_default();
+            let part = message.decode_part().ok_or_else(|| {
+                CommandError::unexpected("the node sent a malformed backup; try another node")
+            })?;
             part.write_to(&mut writer).map_err(failed)?;
             if let Some(summary) = part.summary {
                 writer.finish().map_err(failed)?;
