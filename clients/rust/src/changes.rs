@@ -1,9 +1,9 @@
 //! A change feed that survives the failure of nodes and connections.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use rookery_proto::document::v1::{
-    WatchChangesRequest, WatchChangesResponse, change_service_client::ChangeServiceClient,
+    Change, WatchChangesRequest, WatchChangesResponse, change_service_client::ChangeServiceClient,
 };
 use tokio::time::Instant;
 
@@ -130,6 +130,59 @@ impl ChangeFeed {
         if message.current && self.request.until_current {
             self.is_finished = true;
             self.stream = None;
+        }
+    }
+}
+
+/// A [`ChangeFeed`] that returns one change at a time and never ends. Set its options before the first call of
+/// [`Changes::next`].
+#[derive(Debug)]
+#[must_use = "a feed does nothing until a change is requested"]
+pub struct Changes {
+    feed: ChangeFeed,
+    pending: VecDeque<Change>,
+}
+
+impl Changes {
+    pub(crate) fn new(feed: ChangeFeed) -> Self {
+        Self { feed, pending: VecDeque::new() }
+    }
+
+    /// Reports only the documents in this collection.
+    pub fn collection(mut self, name: &str) -> Self {
+        name.clone_into(&mut self.feed.request.collection);
+        self
+    }
+
+    /// Resumes after the `cursor` of a change that was processed earlier.
+    pub fn after(mut self, cursor: &str) -> Self {
+        cursor.clone_into(&mut self.feed.request.after);
+        self
+    }
+
+    /// Reports all existing documents first.
+    pub fn with_existing(mut self) -> Self {
+        self.feed.request.from_start = true;
+        self
+    }
+
+    /// Includes the document in each put.
+    pub fn with_documents(mut self) -> Self {
+        self.feed.request.with_documents = true;
+        self
+    }
+
+    /// Waits for the next change. This method is cancel safe.
+    ///
+    /// # Errors
+    /// Same as for [`ChangeFeed::next`].
+    pub async fn next(&mut self) -> Result<Change, Error> {
+        loop {
+            if let Some(change) = self.pending.pop_front() {
+                return Ok(change);
+            }
+            // Only a feed with `until_current` returns `None`.
+            self.pending = self.feed.next().await?.unwrap_or_default().changes.into();
         }
     }
 }

@@ -7,6 +7,7 @@ mod leaders;
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -14,6 +15,7 @@ use std::{
 use rookery_proto::{
     cluster::v1::{GetTopologyRequest, GetTopologyResponse},
     config::v1::ClientConfiguration,
+    security::v1::{LogInRequest, log_in_request::Proof},
 };
 use tonic::{
     Response, Status,
@@ -21,6 +23,7 @@ use tonic::{
     transport::Channel,
 };
 use uuid::Uuid;
+use zeroize::Zeroizing;
 
 use crate::{
     Context, Error, Reason,
@@ -118,6 +121,14 @@ pub(crate) enum Kind {
 }
 
 impl Client {
+    /// Creates a client from a package or a `context.toml`, with default options. It connects on the first call.
+    ///
+    /// # Errors
+    /// [`Error::Context`] if the file cannot be used.
+    pub fn connect(path: impl AsRef<Path>) -> Result<Self, Error> {
+        Self::new(&Context::open(path.as_ref())?)
+    }
+
     /// Creates a client for the context's nodes with default options. It connects on the first call.
     ///
     /// # Errors
@@ -174,6 +185,17 @@ impl Client {
     #[must_use]
     pub fn with_session(&self, session: &Session) -> Self {
         Self { session: session.metadata(), ..self.clone() }
+    }
+
+    /// Logs in with a one-time code, and returns a copy of this client with the new session.
+    ///
+    /// # Errors
+    /// [`Error::Denied`] if the code is wrong, or another [`Error`] if the call fails.
+    pub async fn log_in_with_code(&self, code: &str) -> Result<Self, Error> {
+        let proof = Some(Proof::Code(code.to_owned()));
+        let response = self.log_in(LogInRequest { proof, ..Default::default() }).await?;
+        let token = Zeroizing::new(response.session_token);
+        Ok(self.with_session(&Session::new(&token, response.expires_unix_ms)))
     }
 
     /// Returns a copy of this client with a different timeout for its calls.

@@ -104,6 +104,18 @@ impl fmt::Debug for Context {
 }
 
 impl Context {
+    /// Loads a package if the file name ends in `.zip`, and a `context.toml` otherwise.
+    ///
+    /// # Errors
+    /// Returns an [`Error`] if a file is unreadable or malformed.
+    pub fn open(path: &Path) -> Result<Self, Error> {
+        if path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("zip")) {
+            Self::from_package(&Zeroizing::new(read(path)?))
+        } else {
+            Self::load(path)
+        }
+    }
+
     /// Loads `context.toml` and the files it references.
     ///
     /// # Errors

@@ -189,7 +189,7 @@ pub enum Error {
     /// Any other server error, such as `UNIMPLEMENTED` or `INTERNAL`.
     #[error("{0}")]
     Server(Box<Failure>),
-    /// A query succeeded, but a result does not match the requested Rust type.
+    /// A call succeeded, but a result does not match the requested Rust type.
     #[error("{0}")]
     Decode(String),
 }

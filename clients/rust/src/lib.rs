@@ -2,12 +2,12 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use rookery_client::{Client, Context};
+//! use serde_json::{Value, json};
 //!
-//! let context = Context::load("alice/context.toml".as_ref())?;
-//! let client = Client::new(&context)?;
-//! client.put("sales", "orders/1", "Orders", br#"{"total":12}"#.to_vec()).await?;
-//! let document = client.get("sales", "orders/1").await?;
+//! let shop = rookery_client::Client::connect("alice.zip")?.database("shop");
+//! shop.put("orders/", "Orders", &json!({"total": 12.5})).await?;
+//! let query = shop.query("from Orders where total > $min").parameter("min", 10)?;
+//! let orders: Vec<Value> = query.all().await?;
 //! # Ok(()) }
 //! ```
 //!
@@ -18,9 +18,10 @@
 //! | [`retry`] | the retry policy: attempts, timeouts and backoff |
 //! | [`session`] | the second-factor session of a context |
 //! | [`Client`] | the calls |
+//! | [`Database`] | the most common calls to one database, with documents as Rust values |
 //! | [`Query`] | queries with typed parameters and results, and automatic paging |
 //! | [`Transaction`] | serializable transactions |
-//! | [`ChangeFeed`] | the changes of a database, resumed after failures |
+//! | [`ChangeFeed`], [`Changes`] | the changes of a database, resumed after failures |
 //! | [`Worker`] | the documents of a subscription, with progress stored on the server |
 //! | [`BulkInsert`] | a stream of batches, resumed after failures |
 //! | [`admin`] | the admin socket of a node on this machine |
@@ -39,6 +40,7 @@ mod client;
 mod connect;
 mod console;
 pub mod context;
+mod database;
 mod diagnostics;
 mod documents;
 mod duplex;
@@ -54,9 +56,10 @@ mod transaction;
 
 pub use attachments::AttachmentError;
 pub use bulk::BulkInsert;
-pub use changes::ChangeFeed;
+pub use changes::{ChangeFeed, Changes};
 pub use client::{Client, Options};
 pub use context::Context;
+pub use database::Database;
 pub use duplex::{Duplex, DuplexReceiver, DuplexSender};
 pub use error::{Error, Failure};
 pub use exchange::Export;

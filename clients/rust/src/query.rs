@@ -255,7 +255,7 @@ impl QueryPage {
     }
 }
 
-fn decode<T: DeserializeOwned>(document: &Document) -> Result<T, Error> {
+pub(crate) fn decode<T: DeserializeOwned>(document: &Document) -> Result<T, Error> {
     serde_json::from_slice(&document.json).map_err(|error| {
         let row = if document.id.is_empty() { "a group" } else { document.id.as_str() };
         let target = std::any::type_name::<T>();

@@ -9,8 +9,9 @@ use rookery_proto::document::v1::{
     AddToCounter, CheckWrite, DeleteValue, DeleteWrite, Document, Patch, PutValue, PutWrite, Write,
     precondition::Condition, write::Operation,
 };
+use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Client, Error, Reason, documents::write};
+use crate::{Client, Error, Reason, database::encode, documents::write, query::decode};
 
 /// Maximum number of retries after a conflict.
 const RETRIES_MAX: u32 = 5;
@@ -111,6 +112,14 @@ impl Transaction {
         Ok(self.get_many(&[id]).await?.pop().flatten())
     }
 
+    /// Same as [`Transaction::get`], but deserializes the document.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the document does not match `T`. Otherwise the same as for [`Transaction::get`].
+    pub async fn get_as<T: DeserializeOwned>(&mut self, id: &str) -> Result<Option<T>, Error> {
+        self.get(id).await?.as_ref().map(decode).transpose()
+    }
+
     /// Reads up to 1,000 documents with one call. Returns one item for each ID, in the same order.
     ///
     /// # Errors
@@ -134,6 +143,21 @@ impl Transaction {
     /// [`Client::reserve_ids`] instead if you need to know the ID.
     pub fn put(&mut self, id: &str, json: Vec<u8>) {
         self.put_with(id, PutWrite { json, ..PutWrite::default() });
+    }
+
+    /// Serializes a document, and stores it in `collection`. An empty `collection` means no collection.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if `document` cannot be serialized.
+    pub fn put_as(
+        &mut self,
+        id: &str,
+        collection: &str,
+        document: &impl Serialize,
+    ) -> Result<(), Error> {
+        let (json, collection) = (encode(id, document)?, Some(collection.to_owned()));
+        self.put_with(id, PutWrite { json, collection, ..PutWrite::default() });
+        Ok(())
     }
 
     /// Stores a document with a collection, an expiry time or a refresh time.
