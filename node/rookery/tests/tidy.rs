@@ -229,7 +229,8 @@ const BANNED_PHRASES: &[(&str, &str)] = &[
 /// Returns the first banned phrase in a line. Matches whole words case-insensitively, including inside `snake_case`
 /// names.
 fn banned_phrase(line: &str) -> Option<(&'static str, &'static str)> {
-    // Methods named `is_none` are not prose.
+    // Methods named `is_none`, and Python's `is None`, are not prose.
+    let line = line.replace(" is None", " ");
     let line = line.replace(".is_none", ".").replace("::is_none", "::").replace("`is_none", "`");
     let line = line.replace("fn is_none(", "fn (").to_ascii_lowercase().replace('_', " ");
     BANNED_PHRASES.iter().copied().find(|&(phrase, _)| {
@@ -293,6 +294,7 @@ fn banned_phrases_match_only_whole_words() {
         ("if leader.is_none() || term.is_none_or(is_old) {", None),
         ("fn is_none(&self) -> bool {", None),
         ("all(Option::is_none)", None),
+        ("if leader is None:", None),
         ("/// The leader is `None`, see `is_none()`.", None),
         ("The list is nonempty, and this told us so.", None),
     ] {
