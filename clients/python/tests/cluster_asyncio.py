@@ -76,11 +76,11 @@ class Cluster(unittest.IsolatedAsyncioTestCase):
     async def test_broken_upload_starts_again(self) -> None:
         id, content = await self.put(), os.urandom(1_200_000)
         relay, client = await self.relayed()
-        relay.request_bytes_left = 600_000
+        relay.cut_after = 600_000
         file = io.BytesIO(content)
         file.seek(7)
-        await client.database(DATABASE).put_attachment(id, "file", file)
-        self.assertLess(relay.request_bytes_left, 1)
+        await client.with_options(address=relay.address).database(DATABASE).put_attachment(id, "file", file)
+        self.assertTrue(relay.has_cut)
         self.assertTrue(await self.db.get_attachment(id, "file") == content[7:])
 
     async def test_refusal_during_an_upload_keeps_its_reason(self) -> None:

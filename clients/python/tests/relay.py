@@ -1,6 +1,7 @@
 """A TCP relay in front of a real node, which can lose what passes through it."""
 
 import contextlib
+import math
 import socket
 import threading
 
@@ -13,8 +14,9 @@ class Relay:
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.is_silent = False
         """Drops all responses, but keeps the connections open."""
-        self.request_bytes_left = 2**60
-        """A connection is closed when its requests exceed this."""
+        self.cut_after = math.inf
+        """Closes one connection after this many more bytes of requests."""
+        self.has_cut = False
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self) -> None:
@@ -26,13 +28,19 @@ class Relay:
                     threading.Thread(target=self._copy, args=arguments, daemon=True).start()
 
     def _copy(self, source: socket.socket, target: socket.socket, is_request: bool) -> None:
-        with source, contextlib.suppress(OSError):
-            while (data := source.recv(65536)) and self.request_bytes_left > 0:
-                self.request_bytes_left -= len(data) if is_request else 0
+        with contextlib.suppress(OSError):
+            while data := source.recv(65536):
+                if is_request:
+                    self.cut_after -= len(data)
+                    if self.cut_after < 0:
+                        self.cut_after, self.has_cut = math.inf, True
+                        break
                 if is_request or not self.is_silent:
                     target.sendall(data)
-        with contextlib.suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
+        for end in source, target:
+            with contextlib.suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+        source.close()
 
     def close(self) -> None:
         self._listener.close()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import weakref
 from asyncio import sleep
 from collections.abc import Awaitable, Callable
 from time import monotonic
@@ -28,6 +29,7 @@ class Transport:
         self._channels: dict[str, Channel] = {}
         self._methods: dict[tuple[str, Rpc], Any] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._streams: weakref.WeakSet[Stream] = weakref.WeakSet()
         self._is_closed = False
 
     def channel(self, address: str) -> Channel:
@@ -55,7 +57,9 @@ class Transport:
 
     def stream(self, address: str, rpc: Rpc, first: Any, metadata: Metadata, timeout: float | None = None) -> "Stream":
         """Starts a stream without waiting for the node."""
-        return Stream(address, self._method(address, rpc), rpc.kind == "stream_stream", first, metadata, timeout)
+        stream = Stream(address, self._method(address, rpc), rpc.kind == "stream_stream", first, metadata, timeout)
+        self._streams.add(stream)
+        return stream
 
     def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
         """Runs short work in the background, and ignores its errors."""
@@ -72,6 +76,9 @@ class Transport:
         """Closes all channels, which ends their calls."""
         self._is_closed = True
         self._methods.clear()
+        # Older versions of grpcio leave streams open when their channel closes.
+        for stream in self._streams:
+            stream.cancel()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
