@@ -243,8 +243,9 @@ fn banned_phrase(line: &str) -> Option<(&'static str, &'static str)> {
 
 /// Collects the sources, templates, protos, scripts and documents below `folder`.
 fn text_files(folder: &Path, found: &mut Vec<PathBuf>) {
-    const SKIPPED: &[&str] = &["target", "image", "corpus", "artifacts", "coverage"];
-    const EXTENSIONS: &str = "cc css html js md proto py rs session sh toml yml";
+    const SKIPPED: &[&str] =
+        &["target", "image", "corpus", "artifacts", "coverage", "node_modules", "dist"];
+    const EXTENSIONS: &str = "cc css html js md mjs mts proto py rs session sh toml ts yml";
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap_or_default();
