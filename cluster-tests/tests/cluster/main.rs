@@ -55,3 +55,4 @@ mod subscriptions;
 mod telemetry;
 mod troubleshooting;
 mod trust;
+mod typescript;
