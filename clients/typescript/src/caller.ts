@@ -1,9 +1,9 @@
 // Makes calls. A call selects a node, and retries until it succeeds, fails permanently or times out.
 
 import { randomUUID } from "node:crypto";
-import { Metadata } from "@grpc/grpc-js";
+import type { Metadata, ServiceError } from "@grpc/grpc-js";
 import { Cluster, type DatabaseState } from "./cluster.js";
-import type { Connection } from "./connection.js";
+import { type Connection, RequestHeaders } from "./connection.js";
 import type { Context } from "./context.js";
 import { ExhaustedError, UnknownOutcomeError } from "./errors.js";
 import { Failure } from "./failure.js";
@@ -68,7 +68,7 @@ interface Plan {
 
 export interface Attempt {
   connection: Connection;
-  metadata: Metadata;
+  metadata: RequestHeaders;
   /** The time that the node has to respond. */
   timeoutMs: number;
   /** The end of the whole call, as a value of `performance.now()`. */
@@ -223,14 +223,15 @@ export class Caller {
     const end = Math.min(deadline, performance.now() + settings.retry.attemptTimeoutMs);
     const connection = cluster.connection(address);
     if (!connection.isReady) await connection.connect(end - performance.now(), settings.signal);
-    const metadata = new Metadata();
+    const metadata = new RequestHeaders();
     if (cluster.session) metadata.set(SESSION_HEADER, cluster.session);
     const noteHeaders = (headers: Metadata, hasSucceeded: boolean) => {
       if (!database) return;
       cluster.noteConfiguration(database, headers, hasSucceeded);
       if (!this.#hasChosenNode) cluster.noteLeader(database, headers);
     };
-    const result = await send({ connection, metadata, timeoutMs: end - performance.now(), deadline, noteHeaders });
+    const timeoutMs = Math.max(end - performance.now(), 1);
+    const result = await send({ connection, metadata, timeoutMs, deadline, noteHeaders });
     cluster.noteSuccess(address);
     if (!settings.onlyAddress) cluster.discover();
     return result;
@@ -241,23 +242,21 @@ export class Caller {
     return new Promise((resolve, reject) => {
       let headers: Metadata | undefined;
       const abort = () => call.cancel();
-      const options = { deadline: Date.now() + Math.ceil(timeoutMs) };
-      const { client } = connection;
-      const call = client.makeUnaryRequest(
-        rpc.path,
-        same,
-        rpc.decode,
-        request,
-        metadata,
-        options,
-        (error, response) => {
-          signal?.removeEventListener("abort", abort);
-          headers ??= error?.metadata;
-          if (headers) noteHeaders(headers, !error);
-          if (error) reject(signal?.aborted ? signal.reason : Failure.of(error));
-          else resolve(response!);
-        },
-      );
+      // A timer and a header are cheaper than the deadline of grpc-js.
+      const timer = setTimeout(() => {
+        reject(Failure.timedOut(timeoutMs));
+        abort();
+      }, Math.ceil(timeoutMs));
+      metadata.setTimeout(timeoutMs);
+      const finish = (error: ServiceError | null, response?: R) => {
+        clearTimeout(timer);
+        signal?.removeEventListener("abort", abort);
+        headers ??= error?.metadata;
+        if (headers) noteHeaders(headers, !error);
+        if (error) reject(signal?.aborted ? signal.reason : Failure.of(error));
+        else resolve(response!);
+      };
+      const call = connection.client.makeUnaryRequest(rpc.path, same, rpc.decode, request, metadata, finish);
       call.on("metadata", (received: Metadata) => (headers = received));
       signal?.addEventListener("abort", abort);
     });

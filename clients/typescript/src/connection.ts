@@ -27,6 +27,27 @@ const CHANNEL_OPTIONS: grpc.ChannelOptions = {
   "grpc.use_local_subchannel_pool": 1,
 };
 
+/**
+ * The headers of a request. grpc-js always offers gzip and has no option against it. The node would then compress every
+ * response, which costs both sides more time than a small read itself.
+ */
+export class RequestHeaders extends grpc.Metadata {
+  /** Tells the node when to stop working on the request. The header has at most eight digits. */
+  setTimeout(timeoutMs: number): void {
+    this.set("grpc-timeout", `${Math.min(Math.max(Math.ceil(timeoutMs), 1), 99_999_999)}m`);
+  }
+
+  override set(key: string, value: grpc.MetadataValue): void {
+    if (key !== "grpc-accept-encoding") super.set(key, value);
+  }
+
+  override clone(): grpc.Metadata {
+    const copy = new RequestHeaders();
+    copy.merge(this);
+    return copy;
+  }
+}
+
 export class Connection {
   readonly client: grpc.Client;
   readonly #handshakes: Handshakes;

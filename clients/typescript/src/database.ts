@@ -63,7 +63,7 @@ export class Database {
   /** Reads a document. Returns `null` if it does not exist. */
   async get<T = DocumentData>(id: string, options?: ReadOptions): Promise<Document<T> | null> {
     const request = { database: this.name, id, staleOk: options?.staleOk };
-    const response = await this.#caller.unary(documents.getDocument, request, options).catch(unlessMissing);
+    const response = await this.#caller.unary(documents.getDocument, request, options).catch(unlessNoDocument);
     return response?.document ? toDocument<T>(response.document) : null;
   }
 
@@ -185,7 +185,7 @@ export class Database {
   /** Reads a compare-exchange value. Returns `null` if it does not exist. */
   async getValue<T = unknown>(key: string, options?: ReadOptions): Promise<Value<T> | null> {
     const request = { database: this.name, key, staleOk: options?.staleOk };
-    const response = await this.#caller.unary(documents.getValue, request, options).catch(unlessMissing);
+    const response = await this.#caller.unary(documents.getValue, request, options).catch(unlessNoValue);
     return response?.value ? toValue<T>(response.value) : null;
   }
 
@@ -313,8 +313,13 @@ export class Database {
   }
 }
 
-/** Rethrows an error, unless it says that the document or value does not exist. */
-function unlessMissing(error: unknown): undefined {
+/** Rethrows an error unless the document is missing. The database may be missing too. */
+function unlessNoDocument(error: unknown): undefined {
+  if (error instanceof NotFoundError && (error.metadata.kind ?? "document") === "document") return undefined;
+  throw error;
+}
+
+function unlessNoValue(error: unknown): undefined {
   if (error instanceof NotFoundError && error.metadata.kind !== "database") return undefined;
   throw error;
 }

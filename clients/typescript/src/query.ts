@@ -13,8 +13,6 @@ const { queryDocuments } = rpcs(proto.DocumentServiceDefinition);
 const PAGE_SIZE_DEFAULT = 1000;
 /** The node gets this share of the remaining time, so that its timeout error arrives before the client gives up. */
 const NODE_TIME_SHARE = 0.95;
-/** The header `grpc-timeout` has at most eight digits. */
-const NODE_TIME_MAX_MS = 99_999_999;
 
 export interface ReadOptions extends CallOptions {
   /** Reads any replica without contacting the leader. The result may be stale. */
@@ -108,7 +106,7 @@ export class Query<T = DocumentData> extends Cursor<Document<T>> {
   /** The attempt timeout applies only to the start. Otherwise a slow query would restart on one node after another. */
   async #attempt(request: Buffer, attempt: Attempt): Promise<QueryPage<T>> {
     const remainingMs = () => Math.max(attempt.deadline - performance.now(), 1);
-    attempt.metadata.set("grpc-timeout", `${Math.min(Math.ceil(remainingMs() * NODE_TIME_SHARE), NODE_TIME_MAX_MS)}m`);
+    attempt.metadata.setTimeout(remainingMs() * NODE_TIME_SHARE);
     const stream = await this.#caller.start(queryDocuments, request, "server", attempt);
     const rows: Document<T>[] = [];
     const included = new Map<string, Document>();

@@ -1,10 +1,10 @@
 // Compares the library with raw grpc-js calls to the leader. Fails if it costs more than 15%. Usage: bench PACKAGE
 
 import { randomUUID } from "node:crypto";
-import { promisify } from "node:util";
-import { credentials } from "@grpc/grpc-js";
+import { credentials, type Metadata, type requestCallback } from "@grpc/grpc-js";
 import { connect } from "rookery";
 import * as proto from "rookery/proto/document/v1/document";
+import { RequestHeaders } from "../dist/connection.js";
 
 const OVERHEAD_MAX = 0.15;
 const ROUNDS = 41;
@@ -19,15 +19,23 @@ const leader = (await client.topology()).nodes.find(({ name }) => name === node)
 // The stub shares the connection, so that both sides have the same channel options.
 const channelOverride = client.with({ onlyAddress: leader }).channel();
 const stub = new proto.DocumentServiceClient(leader, credentials.createInsecure(), { channelOverride });
-const getDocument = promisify<proto.GetDocumentRequest, proto.GetDocumentResponse>(stub.getDocument.bind(stub));
-const putDocument = promisify<proto.PutDocumentRequest, proto.PutDocumentResponse>(stub.putDocument.bind(stub));
+// It also uses the library's class for headers. With the default one, gzip would make the raw calls slower.
+const send = <Q, R>(
+  method: (request: Q, headers: Metadata, options: object, done: requestCallback<R>) => unknown,
+  request: Q,
+) =>
+  new Promise<R>((resolve, reject) => {
+    method.call(stub, request, new RequestHeaders(), {}, (error, response) =>
+      error ? reject(error) : resolve(response!),
+    );
+  });
 
 type Call = (worker: number) => Promise<unknown>;
 
 const workloads: Record<string, { raw: Call; library: Call }> = {
   get: {
     async raw() {
-      const { document } = await getDocument({ database: db.name, id: "orders/0", staleOk: false });
+      const { document } = await send(stub.getDocument, { database: db.name, id: "orders/0", staleOk: false });
       return JSON.parse(Buffer.from(document!.json).toString());
     },
     library: () => db.get("orders/0"),
@@ -36,7 +44,7 @@ const workloads: Record<string, { raw: Call; library: Call }> = {
     raw(worker) {
       const json = Buffer.from(JSON.stringify(ORDER));
       const defaults = { precondition: undefined, requestId: "", expiresUnixMs: 0n, refreshUnixMs: 0n };
-      return putDocument({ database: db.name, id: `orders/${worker}`, json, ...defaults });
+      return send(stub.putDocument, { database: db.name, id: `orders/${worker}`, json, ...defaults });
     },
     library: (worker) => db.put(`orders/${worker}`, ORDER),
   },

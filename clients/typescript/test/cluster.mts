@@ -36,10 +36,12 @@ async function proxied(t: TestContext, options: ConnectOptions = {}) {
   const [, host, port] = /^(.*):(\d+)$/.exec(admin.addresses[0])!;
   const sockets = new Set<Socket>();
   const muted = new Set<Socket>();
+  const received = { bytes: 0 };
   const server = createServer((socket) => {
     const node = createConnection(Number(port), host);
     sockets.add(socket.setNoDelay());
     socket.pipe(node.setNoDelay());
+    node.on("data", (bytes) => (received.bytes += bytes.length));
     node.on("data", (bytes) => muted.has(socket) || socket.write(bytes));
     for (const it of [socket, node]) it.on("error", () => {}).on("close", () => [socket.destroy(), node.destroy()]);
   });
@@ -50,7 +52,7 @@ async function proxied(t: TestContext, options: ConnectOptions = {}) {
   await client.whoAmI();
   const cut = () => sockets.forEach((socket) => socket.destroy());
   const mute = () => sockets.forEach((socket) => muted.add(socket));
-  return { client, database: client.database(db.name), cut, mute };
+  return { client, database: client.database(db.name), cut, mute, received };
 }
 
 async function until(isTrue: () => Promise<unknown>): Promise<void> {
@@ -98,6 +100,13 @@ test("a node with another CA or name is refused, whatever the environment says",
   const pem = { addresses: admin.addresses, certificate: files["alice.crt"], key: files["alice.key"] };
   await assert.rejects(connect({ ...pem, ca: rootCertificates[0] }).whoAmI(), { name: "TlsError" });
   await assert.rejects(connect(alice.package, { serverName: "other.example" }).whoAmI(), { name: "TlsError" });
+});
+
+test("the node does not compress its responses", async (t) => {
+  await db.put("large", { text: "x".repeat(100_000) });
+  const { database, received } = await proxied(t);
+  await database.get("large");
+  assert.ok(received.bytes > 100_000, `received only ${received.bytes} bytes`);
 });
 
 test("a write that was never sent has a known outcome", async () => {
