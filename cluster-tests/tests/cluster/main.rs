@@ -27,6 +27,7 @@ mod idle;
 mod ipv6;
 mod keys;
 mod leaders;
+mod libraries;
 mod lifecycle;
 mod lifecycle_matrix;
 mod membership;
