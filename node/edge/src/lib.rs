@@ -53,6 +53,7 @@ pub mod grpc;
 pub mod health;
 pub mod history;
 pub mod join_token_text;
+pub mod json;
 pub mod landing;
 pub mod last_used;
 pub mod limits;

@@ -1,7 +1,6 @@
 //! The admin console: runs a script in a worker process, and makes its calls in the caller's name.
 
 mod calls;
-mod json;
 
 use std::sync::Arc;
 

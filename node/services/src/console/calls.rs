@@ -2,20 +2,24 @@
 //!
 //! **Invariant:** a script has no permissions of its own. Limits, decisions and audit records are those of any call.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use axum::body::Body;
 use http::{Request, header};
 use http_body_util::BodyExt as _;
-use prost::{Message as _, bytes::Bytes};
-use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
-use rookery_edge::{convert, decision::CallContext, pipeline::Pipeline};
+use prost::bytes::Bytes;
+use prost_reflect::{DynamicMessage, MethodDescriptor};
+use rookery_edge::{
+    convert,
+    decision::CallContext,
+    json::{Style, read_message, write_message},
+    pipeline::Pipeline,
+};
 use rookery_proto::{Reason, console::v1::CallMade};
 use serde_json::json;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use super::json::{read_message, write_message};
 use crate::Services;
 
 /// The flag for compression and the length, which precede each gRPC message.
@@ -47,9 +51,6 @@ macro_rules! unary_rpcs {
 
 rookery_proto::rpcs!(unary_rpcs);
 
-static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
-    LazyLock::new(|| DescriptorPool::decode(rookery_proto::DESCRIPTORS).ok());
-
 /// The services of this node, behind the checks of the client listener.
 pub(super) struct Calls(Arc<Pipeline>);
 
@@ -65,9 +66,10 @@ impl Calls {
         method: &str,
         request: &[u8],
     ) -> (Vec<u8>, Option<CallMade>) {
-        let parsed = find(method).and_then(|rpc| Ok((read_message(&rpc.input(), request)?, rpc)));
+        let parsed = find(method)
+            .and_then(|rpc| Ok((read_message(&rpc.input(), request, Style::Plain)?, rpc)));
         let (request, rpc) = match parsed {
-            Ok((request, rpc)) => (request.encode_to_vec(), rpc),
+            Ok(parsed) => parsed,
             Err(status) => return (error_answer(&status), None),
         };
         let response = self.send(caller, method, &request).await.and_then(|bytes| {
@@ -76,7 +78,7 @@ impl Calls {
         let (answer, reason) = match response {
             Ok(response) => {
                 let mut answer = r#"{"response":"#.to_owned();
-                write_message(&mut answer, &response);
+                write_message(&mut answer, &response, Style::Plain);
                 answer.push('}');
                 (answer.into_bytes(), String::new())
             }
@@ -128,10 +130,7 @@ pub(super) fn find(method: &str) -> Result<MethodDescriptor, Status> {
         let why = "returns a secret, so scripts cannot call it. Make this call directly";
         return Err(convert::invalid(method, why));
     }
-    let (service, rpc) = name.split_once('/').ok_or_else(unknown)?;
-    let service = DESCRIPTORS.as_ref().and_then(|pool| pool.get_service_by_name(service));
-    let found = service.as_ref().and_then(|service| service.methods().find(|it| it.name() == rpc));
-    found.ok_or_else(unknown)
+    rookery_edge::json::rpc(&name).ok_or_else(unknown)
 }
 
 fn reason(status: &Status) -> String {
