@@ -143,6 +143,7 @@ reasons! {
     PermissionDenied {
         ClearanceTooLow = "CLEARANCE_TOO_LOW",
         ConnectionInUse = "CONNECTION_IN_USE",
+        CrossSiteRequest = "CROSS_SITE_REQUEST",
         DatabaseAccessDenied = "DATABASE_ACCESS_DENIED",
         JoinTokenRefused = "JOIN_TOKEN_REFUSED",
         LastClusterAdmin = "LAST_CLUSTER_ADMIN",

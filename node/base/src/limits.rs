@@ -168,6 +168,8 @@ pub const CHARGED_TIME_MIN: Duration = Duration::from_millis(1);
 pub const LIGHT_BACKLOG_MAX: Duration = Duration::from_millis(20);
 /// Messages above this size in bytes are decoded, checked and encoded as heavy work.
 pub const LIGHT_MESSAGE_BYTES_MAX: usize = 128 * 1024;
+/// Converting a larger message from or to JSON is heavy work.
+pub const LIGHT_JSON_BYTES_MAX: usize = 8 * 1024;
 
 /// Returns whether an owner may hold `own` units of a pool in which `used` of `total` units are taken, including its
 /// own. An owner may hold as much as remains free, so a few owners cannot empty the pool (Choudhury and Hahne, "Dynamic

@@ -28,6 +28,7 @@ use crate::{
     allowance::Limit,
     decision::{CallContext, RequestExtensions, arrived},
     grpc::Endpoint,
+    http_api::Encoder,
     limits,
     request_body::{self, Bounds, ReadError, StreamBody},
     request_streams::AdmittedBody,
@@ -77,7 +78,13 @@ impl Edge {
             return Ok(next.call(Request::from_parts(parts, Body::empty())).await);
         }
         let mut memory = self.budget.request(&connection.allowance);
-        let message = request_body::read(body, bounds, &mut memory).await;
+        let message = match parts.extensions.remove::<Encoder>() {
+            // Boxed to keep the futures of ordinary calls small.
+            Some(encoder) => {
+                Box::pin(request_body::encode(body, bytes_max, encoder, &mut memory)).await
+            }
+            None => request_body::read(body, bounds, &mut memory).await,
+        };
         let message = message.map_err(|why| self.over(why))?;
         if memory.bytes() > limits::LIGHT_MESSAGE_BYTES_MAX {
             rookery_base::cpu::heavy_call().await;

@@ -26,11 +26,13 @@ use tonic::{Code, Status};
 
 use crate::{
     connections::{CloseReason, Connection, Ending, OpenCall},
-    convert, limits,
+    convert,
+    http_api::Translated,
+    limits,
     metrics::Metrics,
     rpcs::{Kind, Label},
     second_factor,
-    unread::{MeteredBody, NotResumable},
+    unread::{MeteredBody, NotResumable, ReservedBody},
 };
 
 const EXPORT_RPC: &str = "rookery.exchange.v1.ExchangeService/ExportDatabase";
@@ -61,6 +63,7 @@ pub(crate) async fn call<F: Future<Output = Response>>(
     let deadline = began + time_allowed(request.headers());
     let is_grpc = is_grpc(request.headers());
     let open_call = request.extensions().get::<Arc<Connection>>().map(Connection::open_call);
+    let is_translated = request.extensions_mut().remove::<Translated>().is_some();
     request.extensions_mut().insert(Deadline(deadline));
     let recorder = match is_grpc && label.kind == Kind::Rpc {
         true => metrics.traffic.begin(label.name, &mut request, began.into_std()),
@@ -97,8 +100,12 @@ pub(crate) async fn call<F: Future<Output = Response>>(
     if let Some(open_call) = open_call
         && !response.body().is_end_stream()
     {
-        let unread = open_call.connection().unread.clone();
-        let metered = MeteredBody::response(response, unread, deadline, is_grpc);
+        let metered = if is_translated {
+            ReservedBody::restore(response)
+        } else {
+            let unread = open_call.connection().unread.clone();
+            MeteredBody::response(response, unread, deadline, is_grpc)
+        };
         response = bounded(metered, open_call, is_grpc, limits::STREAM_LIFE_MAX);
     }
     match recorder {

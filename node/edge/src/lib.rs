@@ -15,7 +15,7 @@
 //!
 //! | listener | serves | allowed callers |
 //! | --- | --- | --- |
-//! | [`listener`], client | services, health, reflection, the landing page | authorized for each request |
+//! | [`listener`], client | services, health, reflection, pages, the HTTP API | authorized for each request |
 //! | [`listener`], peer | the protocol between members | members |
 //! | [`ops`], loopback | `/livez` `/readyz` `/metrics` | processes on this machine |
 //! | [`admin_socket`] | node state, bootstrap, join, certificates in an emergency | the owner of the node's files |
@@ -52,6 +52,7 @@ pub mod fuzzing;
 pub mod grpc;
 pub mod health;
 pub mod history;
+pub mod http_api;
 pub mod join_token_text;
 pub mod json;
 pub mod landing;

@@ -15,6 +15,7 @@ use tower::ServiceExt as _;
 use crate::{
     Edge, Pages, call,
     grpc::{self, Endpoints},
+    http_api::{self, Api},
     landing, own_expiry,
     rpcs::{self, Label, Rpc},
 };
@@ -26,6 +27,7 @@ pub struct Pipeline {
     pages: Pages,
     /// Answers all paths outside of the services.
     router: Router,
+    api: Option<Api>,
 }
 
 impl Pipeline {
@@ -37,14 +39,21 @@ impl Pipeline {
             endpoints: Arc::new(endpoints),
             pages: Pages { label: |_| None, is_upload: |_| false },
             router: Router::new().fallback(landing::unknown),
+            api: None,
         })
     }
 
-    /// Returns a pipeline with the same services, and with the pages of `router`.
+    /// Returns a pipeline with the same services, and with the pages of `router` and the HTTP API.
     #[must_use]
-    pub fn with_pages(&self, pages: Pages, router: Router) -> Arc<Self> {
+    pub fn with_pages(&self, pages: Pages, router: Router, api: Api) -> Arc<Self> {
         let router = router.fallback(landing::unknown);
-        Arc::new(Self { edge: self.edge.clone(), endpoints: self.endpoints.clone(), pages, router })
+        Arc::new(Self {
+            edge: self.edge.clone(),
+            endpoints: self.endpoints.clone(),
+            pages,
+            router,
+            api: Some(api),
+        })
     }
 
     /// Returns a router that passes every request to this pipeline, for clients in this process.
@@ -56,6 +65,11 @@ impl Pipeline {
     ///
     /// The future is boxed because it is large, and a task is copied several times while it is spawned.
     pub fn answer(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
+        if let Some(api) = &self.api
+            && request.uri().path().starts_with(http_api::PREFIX)
+        {
+            return http_api::answer(api, request); // The checks apply to the calls that it makes.
+        }
         Box::pin(async move {
             let this = &*self;
             let is_head = request.method() == Method::HEAD;

@@ -22,7 +22,9 @@ use tonic::Status;
 
 use crate::{
     allowance::{ExceededLimit, Memory},
-    convert, limits,
+    convert,
+    http_api::Encoder,
+    limits,
 };
 
 /// Compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
@@ -113,6 +115,46 @@ pub(crate) async fn read(
         1 if bounds.gzip => Box::pin(unpack(message, bounds, memory)).await,
         _ => Err(convert::malformed().into()),
     }
+}
+
+/// Reads the body of an HTTP request and converts it to a message. `bytes_max` applies to both.
+///
+/// # Errors
+/// Fails if the body is invalid or too large, or a limit is exceeded.
+pub(crate) async fn encode(
+    mut body: Body,
+    bytes_max: usize,
+    encoder: Encoder,
+    memory: &mut Memory<'_>,
+) -> Result<Message, ReadError> {
+    let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    reserve(memory, declared, bytes_max)?;
+    let mut content = Vec::with_capacity(declared);
+    while let Some(more) = data(&mut body).await? {
+        reserve(memory, content.len() + more.len(), bytes_max)?;
+        content.extend_from_slice(&more);
+    }
+    if content.len() > limits::LIGHT_JSON_BYTES_MAX {
+        rookery_base::cpu::heavy_step().await;
+    }
+    let message = (*encoder)(content.as_slice())?;
+    reserve(memory, message.len(), bytes_max)?;
+    let mut header = BytesMut::with_capacity(HEADER_BYTES);
+    header.put_u8(0);
+    header.put_u32(u32::try_from(message.len()).map_err(|_| convert::too_large(bytes_max))?);
+    Ok(Message { pieces: VecDeque::from([header.freeze(), Bytes::from(message)]) })
+}
+
+/// Raises the memory of a request to `bytes`.
+fn reserve(memory: &mut Memory<'_>, bytes: usize, bytes_max: usize) -> Result<(), ReadError> {
+    if bytes > bytes_max {
+        return Err(convert::too_large(bytes_max).into());
+    }
+    let missing = bytes.saturating_sub(memory.bytes());
+    if missing > 0 {
+        memory.take(missing)?;
+    }
+    Ok(())
 }
 
 /// The body of a call that has a stream of request messages.
@@ -356,6 +398,27 @@ impl HttpBody for Message {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn http_bodies_are_limited_before_and_after_they_are_encoded() {
+        use crate::allowance::{Allowance, Budget};
+
+        let (budget, allowance) = (Budget::default(), Allowance::default());
+        let doubling: Encoder = std::sync::Arc::new(|body: &[u8]| {
+            assert!(body.len() <= 4_000, "a body over the limit was parsed");
+            Ok::<_, Status>(body.repeat(2))
+        });
+        for (bytes, fits) in [(0, true), (2_000, true), (2_001, false), (4_001, false)] {
+            let frames = (0..bytes).map(|_| std::io::Result::Ok(vec![b'x']));
+            let undeclared = Body::from_stream(futures::stream::iter(frames));
+            for body in [Body::from(vec![b'x'; bytes]), undeclared] {
+                let mut memory = budget.request(&allowance);
+                let message = encode(body, 4_000, doubling.clone(), &mut memory).await;
+                assert_eq!(message.is_ok(), fits, "{bytes}");
+                assert!(!fits || memory.bytes() == 2 * bytes, "{bytes}");
+            }
+        }
+    }
 
     #[tokio::test]
     async fn messages_do_not_depend_on_frame_boundaries() {

@@ -223,6 +223,13 @@ impl ReservedBody {
     pub(super) fn new(body: Body) -> Self {
         Self(Arc::new(Mutex::new(Some(body))))
     }
+
+    /// Puts the real body into a response that is metered later.
+    pub(super) fn restore(mut response: axum::response::Response) -> axum::response::Response {
+        let reserved = response.extensions_mut().remove::<Self>();
+        let reserved = reserved.and_then(|body| body.0.lock().take());
+        response.map(|body| reserved.unwrap_or(body))
+    }
 }
 
 /// A response extension for an export. Its reader may pause for [`limits::UNREAD_TIME_LONG`], even if the node's budget

@@ -32,10 +32,11 @@ pub fn around(
     endpoints.add(reflection::v1(edge)?);
     endpoints.add(reflection::v1alpha(edge)?);
     let contract = Pipeline::new(edge, endpoints);
-    // The Studio is a regular client of these services. Its calls pass through the same checks.
+    // The Studio and the HTTP API are regular clients of these services. Their calls pass through the same checks.
     let forms = middleware::from_fn_with_state((edge.clone(), PAGES), admission::admit_form);
     let studio = rookery_studio::router(contract.clone().into_router()).layer(forms);
-    Ok(Handler::Pipeline(contract.with_pages(PAGES, studio.route("/", get(landing::page)))))
+    let pages = studio.route("/", get(landing::page));
+    Ok(Handler::Pipeline(contract.with_pages(PAGES, pages, rookery_http::api(contract.clone()))))
 }
 
 #[cfg(test)]
