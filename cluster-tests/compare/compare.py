@@ -8,6 +8,7 @@ import tempfile
 from pathlib import Path
 
 import with_etcd
+import with_grpc
 import with_mongodb
 from mongo_cluster import Mongo
 from report import Report
@@ -16,7 +17,8 @@ from rookery_cluster import Rookery
 
 def parse_options():
     parser = argparse.ArgumentParser(prog="./dev compare", description=__doc__)
-    parser.add_argument("peer", nargs="?", choices=("etcd", "mongodb"), help="default: both")
+    parser.add_argument("peer", nargs="?", choices=("etcd", "mongodb", "http"),
+                        help="http compares the HTTP API with gRPC; default: etcd and mongodb")
     parser.add_argument("--rounds", type=int, default=5, help="default: 5")
     parser.add_argument("--only", default="", metavar="REGEX", help="measure only the rows whose name matches")
     parser.add_argument("--seconds", type=float, help="length of one round of calls; default: 5 (etcd), 3 (MongoDB)")
@@ -34,12 +36,13 @@ def compare(peer, options, report):
     """Starts new clusters, compares them and stops them."""
     with contextlib.ExitStack() as cleanup:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="rookery-compare-"))).resolve()
-        other = with_etcd.Etcd(folder / peer) if peer == "etcd" else Mongo(options.mongod, folder / peer)
-        systems = [Rookery(options.rookery, folder / "rookery"), other]
+        systems = [Rookery(options.rookery, folder / "rookery")]
+        if peer != "http":
+            systems.append(with_etcd.Etcd(folder / peer) if peer == "etcd" else Mongo(options.mongod, folder / peer))
         for system in systems:
             cleanup.callback(system.stop)
             system.start()
-        (with_etcd if peer == "etcd" else with_mongodb).compare(systems, options, report)
+        {"etcd": with_etcd, "mongodb": with_mongodb, "http": with_grpc}[peer].compare(systems, options, report)
 
 
 def main():

@@ -57,23 +57,25 @@ class Etcd:
         return "etcd " + subprocess.check_output(["etcd", "--version"], text=True).split()[2]
 
 
-def compare(systems, options, report):
-    def load(system, *arguments):
-        nodes = [f"--node=127.0.0.1:{port}={certificate}" for port, certificate in system.nodes]
-        identity = ["--certificate", system.certificate, "--key", system.key]
-        return json.loads(subprocess.check_output([options.load, system.name.lower(), *nodes, *identity, *arguments]))
+def load(options, system, protocol, *arguments):
+    """Runs the load generator, and returns its figures."""
+    nodes = [f"--node=127.0.0.1:{port}={certificate}" for port, certificate in system.nodes]
+    identity = ["--certificate", system.certificate, "--key", system.key]
+    return json.loads(subprocess.check_output([options.load, protocol, *nodes, *identity, *arguments]))
 
+
+def compare(systems, options, report):
     rows = {(workload, clients): Row("etcd", title, clients, is_paired=True)
             for workload, title in WORKLOADS.items() for clients in CLIENTS}
     rows = {key: row for key, row in rows.items() if report.wants(row)}
     for system in systems:
         report.note(system.version())
-        load(system, "--preload", "--workload=get", "--clients=1", "--seconds=0.1")
+        load(options, system, system.name.lower(), "--preload", "--workload=get", "--clients=1", "--seconds=0.1")
     for _ in range(options.rounds):
         for (workload, clients), row in rows.items():
             for system in systems:
                 cpu = processes.cpu_seconds(system.pids)
-                sample = load(system, f"--workload={workload}", f"--clients={clients}",
+                sample = load(options, system, system.name.lower(), f"--workload={workload}", f"--clients={clients}",
                               f"--seconds={options.seconds or 5}")
                 sample["cpu_us"] = (processes.cpu_seconds(system.pids) - cpu) / sample["calls"] * 1e6
                 if sample["errors"]:

@@ -1,5 +1,5 @@
-//! The load generator of `./dev compare etcd`. It gives Rookery and etcd the same clients, connections, keys and values,
-//! and prints its figures as JSON.
+//! The load generator of `./dev compare etcd` and `http`. It gives Rookery and etcd the same clients, connections,
+//! keys and values, and prints its figures as JSON.
 #![allow(clippy::print_stdout)] // Prints its results.
 
 use std::{
@@ -17,6 +17,7 @@ use cluster_tests::{
 };
 use futures::future::try_join_all;
 use http::uri::PathAndQuery;
+use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
 use rookery_proto::{
     codec::{CountingCodec, Received},
@@ -29,6 +30,7 @@ use tonic::{
     client::Grpc,
     transport::{Channel, Endpoint},
 };
+use tower::{Service as _, ServiceExt as _};
 
 const CONNECTIONS: usize = 6;
 const KEYS: u64 = 1_000;
@@ -67,6 +69,8 @@ struct Arguments {
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum System {
     Rookery,
+    /// Rookery, with gets through the HTTP API
+    RookeryHttp,
     Etcd,
 }
 
@@ -87,8 +91,14 @@ async fn main() -> Result<()> {
     value.extend(br#""}"#);
     let mut connections = Vec::new();
     for node in arguments.node.iter().cycle().take(CONNECTIONS) {
-        let grpc = Grpc::new(open(node, &identity).await?);
-        connections.push(Connection { system: arguments.system, grpc, value: value.clone() });
+        let channel = open(node, &identity).await?;
+        let grpc = Grpc::new(channel.clone());
+        connections.push(Connection {
+            system: arguments.system,
+            channel,
+            grpc,
+            value: value.clone(),
+        });
     }
     if arguments.preload {
         let writers = (0..64).zip(connections.iter().cycle()).map(|(first, connection)| {
@@ -186,6 +196,7 @@ async fn open(node: &str, identity: &Identity) -> Result<Channel> {
 #[derive(Clone)]
 struct Connection {
     system: System,
+    channel: Channel,
     grpc: Grpc<Channel>,
     value: Vec<u8>,
 }
@@ -194,7 +205,7 @@ impl Connection {
     async fn put(&mut self, key: u64) -> Result<()> {
         let (id, value) = (format!("bench/{key:08}"), self.value.clone());
         match self.system {
-            System::Rookery => {
+            System::Rookery | System::RookeryHttp => {
                 let request = PutDocumentRequest {
                     database: DATABASE.to_owned(),
                     id,
@@ -221,6 +232,14 @@ impl Connection {
                     GetDocumentRequest { database: DATABASE.to_owned(), id, stale_ok: false };
                 let path = "/rookery.document.v1.DocumentService/GetDocument";
                 let _: GetDocumentResponse = self.call(path, request).await?;
+            }
+            System::RookeryHttp => {
+                let request =
+                    http::Request::get(format!("/v1/databases/{DATABASE}/documents/{id}"));
+                let request = request.body(tonic::body::Body::empty())?;
+                let (head, body) = self.channel.ready().await?.call(request).await?.into_parts();
+                let document = body.collect().await?.to_bytes();
+                ensure!(head.status.is_success() && document.len() == VALUE_BYTES, "{document:?}");
             }
             System::Etcd => {
                 let request = etcd::Request { key: id, value: Vec::new() };
