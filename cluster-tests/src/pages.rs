@@ -8,7 +8,7 @@ use http::{HeaderMap, Request, header};
 use tonic::transport::Channel;
 use tower::{Service as _, ServiceExt as _};
 
-use crate::{identity::Identity, node::Node};
+use crate::{caller::Caller, identity::Identity, node::Node};
 
 /// Maximum size of a page.
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -79,8 +79,13 @@ impl Browser {
     /// # Errors
     /// The key cannot be loaded.
     pub fn new(node: &Node, identity: Option<&Identity>) -> Result<Self> {
-        let channel = node.caller(identity)?.channel;
-        Ok(Self { channel, address: node.addresses.client, cookie: None })
+        Ok(Self::sharing(node, &node.caller(identity)?))
+    }
+
+    /// Creates a browser on the connection of a caller of `node`.
+    #[must_use]
+    pub fn sharing(node: &Node, caller: &Caller) -> Self {
+        Self { channel: caller.channel.clone(), address: node.addresses.client, cookie: None }
     }
 
     /// Requests a page, as if the user followed a link on the same node.
@@ -116,15 +121,7 @@ impl Browser {
         headers: &[(&str, &str)],
         body: &str,
     ) -> Result<Page> {
-        let mut request = Request::builder().method(method).uri(path);
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        if let Some(cookie) = &self.cookie {
-            request = request.header(header::COOKIE, cookie);
-        }
-        let body = tonic::body::Body::new(Body::from(body.to_owned()));
-        let answer = self.channel.ready().await?.call(request.body(body)?).await?;
+        let answer = self.open(method, path, headers, Body::from(body.to_owned())).await?;
         let (head, body) = answer.into_parts();
         for set in head.headers.get_all(header::SET_COOKIE) {
             let set = set.to_str()?;
@@ -134,12 +131,34 @@ impl Browser {
             let kept = set.split(';').next().unwrap_or_default().to_owned();
             self.cookie = (!set.contains("Max-Age=0")).then_some(kept);
         }
-        let content = axum::body::to_bytes(Body::new(body), PAGE_BYTES_MAX).await?;
+        let content = axum::body::to_bytes(body, PAGE_BYTES_MAX).await?;
         Ok(Page {
             status: head.status.as_u16(),
             headers: head.headers,
             text: String::from_utf8(content.to_vec())?,
             request: format!("{method} {path}"),
         })
+    }
+
+    /// Sends a request, and returns before the body of the response.
+    ///
+    /// # Errors
+    /// There is no response.
+    pub async fn open(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Body,
+    ) -> Result<http::Response<Body>> {
+        let mut request = Request::builder().method(method).uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        if let Some(cookie) = &self.cookie {
+            request = request.header(header::COOKIE, cookie);
+        }
+        let request = request.body(tonic::body::Body::new(body))?;
+        Ok(self.channel.ready().await?.call(request).await?.map(Body::new))
     }
 }

@@ -23,6 +23,7 @@ mod faults;
 mod groups;
 mod handshake;
 mod histories;
+mod http_api;
 mod idle;
 mod ipv6;
 mod keys;

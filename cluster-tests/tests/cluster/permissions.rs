@@ -3,6 +3,8 @@
 //! The list of RPCs comes from the protobuf files, and the test fails if an RPC has no row in the table. Each row
 //! contains the expected rule, and the observed decisions must match it. The golden file is meant for
 //! human review. It also shows what the rule does not define: the reasons for denials, and the status of allowed calls.
+//!
+//! The last node is called through the HTTP API, unless the RPC has no route. Its decisions must equal those of the others.
 
 mod backups;
 mod cluster_settings;
@@ -15,6 +17,7 @@ mod files;
 mod groups;
 mod maintenance;
 mod operations;
+mod over_http;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -73,6 +76,9 @@ const CALLERS: [&str; 10] = [
     "unknown",
     "none",
 ];
+
+/// The index of the node that is called through the HTTP API.
+const HTTP_NODE: usize = 2;
 
 impl Rule {
     fn allows(self, caller: &str) -> bool {
@@ -670,11 +676,19 @@ async fn every_rpc_is_authorized_by_its_rule_on_every_node() -> Result<()> {
                 } else {
                     vec![message(&row, &admins[at], &etags).await?]
                 };
-                let call = || contract::call(&caller.channel, &row.path, messages.clone());
-                let mut outcome = call().await.map(drop);
+                let node = &cluster.nodes[at];
+                let request =
+                    if at == HTTP_NODE { over_http::request(&row, &messages[0])? } else { None };
+                let call = async || match &request {
+                    Some(request) => request.send(node, caller).await,
+                    None => {
+                        contract::call(&caller.channel, &row.path, messages.clone()).await.map(drop)
+                    }
+                };
+                let mut outcome = call().await;
                 // Nodes close the connections of expired certificates at intervals, and a call may coincide with that.
                 if name == "expired" && matches!(Decision::of(&outcome), Decision::None(_)) {
-                    outcome = call().await.map(drop);
+                    outcome = call().await;
                 }
                 if let Some(problem) = judge(&row, name, &outcome) {
                     problems

@@ -13,7 +13,7 @@ use rookery_proto::security::v1::{Access, Clearance, GenerateCertificateRequest}
 use tokio::process::Command;
 
 /// Returns the cache folder of `./dev`.
-fn cache() -> Result<PathBuf> {
+pub(crate) fn cache() -> Result<PathBuf> {
     if let Some(cache) = std::env::var_os("ROOKERY_CACHE") {
         return Ok(PathBuf::from(cache));
     }
