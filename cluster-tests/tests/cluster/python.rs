@@ -1,5 +1,5 @@
-//! A Python client that uses only a generated client package and libraries from PyPI. It puts and gets a document
-//! through gRPC reflection, and runs the example in docs/.
+//! Python programs: one that knows the API only through gRPC reflection, and the tests and the guide of the library.
+//! Also the examples in the README of a client package.
 
 use std::path::{Path, PathBuf};
 
@@ -93,14 +93,31 @@ async fn python_programs_work_with_a_generated_package_and_reflection() -> Resul
     let script = golden::path("python/put_and_get.py").display().to_string();
     let output = run(&python, &[&script, &path.display().to_string(), "sales"]).await?;
     golden::check("golden/python.txt", &output);
-    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/example.py");
-    let output = run(&python, &[example, &path.display().to_string(), "sales"]).await?;
-    golden::check("golden/python_example.txt", &output);
     for node in cluster.everywhere(Some(&cluster.administrator))? {
         let stored = node.get("sales", "python/1").await?;
         anyhow::ensure!(stored == "{\"from\": \"python\", \"text\": \"héron\"}".as_bytes());
     }
     cluster.same_state().await?;
+    cluster.finish().await
+}
+
+/// Builds and installs a library unless it is up to date. Returns the script that runs its programs.
+async fn library(language: &str) -> Result<PathBuf> {
+    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients");
+    let script = clients.join(language).join("run");
+    run(&script, &["prepare"]).await?;
+    Ok(script)
+}
+
+#[tokio::test]
+async fn python_library_passes_its_tests_and_its_guide() -> Result<()> {
+    let script = library("python").await?;
+    run(&script, &["unit"]).await?;
+    let cluster = Cluster::start(1).await?;
+    let package = cluster.package.display().to_string();
+    for program in ["guide", "cluster", "cluster-asyncio"] {
+        run(&script, &[program, package.as_str()]).await?;
+    }
     cluster.finish().await
 }
 
@@ -114,7 +131,7 @@ async fn read_order(folder: &std::path::Path) -> Result<Vec<u8>, Box<dyn std::er
 #[tokio::test]
 async fn every_example_in_the_readme_of_a_package_works() -> Result<()> {
     const ORDER: &str = r#"{"total":12}"#;
-    let python = python().await?;
+    let (python, typescript) = (library("python").await?, library("typescript").await?);
     let cluster = Cluster::start(1).await?;
     let admin = cluster.admin(0)?;
     admin.create_database("sales", 1).await?;
@@ -129,9 +146,13 @@ async fn every_example_in_the_readme_of_a_package_works() -> Result<()> {
     let folder = cluster.folder().join("ann");
     zip::ZipArchive::new(std::io::Cursor::new(&package))?.extract(&folder)?;
     std::fs::write(folder.join("ann.zip"), &package)?;
+    for script in [&python, &typescript] {
+        let built = PathBuf::from(run(script, &["package"]).await?.trim());
+        std::fs::copy(&built, folder.join(built.file_name().context("no package was built")?))?;
+    }
     let rookery = cluster_tests::binary::path()?;
     let programs = format!(
-        r#"python() {{ '{}' "$@"; }}; rookery() {{ '{}' "$@"; }}"#,
+        r#"python() {{ '{}' python "$@"; }}; rookery() {{ '{}' "$@"; }}"#,
         python.display(),
         rookery.display()
     );
@@ -140,26 +161,44 @@ async fn every_example_in_the_readme_of_a_package_works() -> Result<()> {
     for block in readme.split("```").skip(1).step_by(2) {
         let (language, code) = block.split_once('\n').context("an empty example")?;
         languages.push(language);
-        let mut command = Command::new(if language == "sh" { Path::new("sh") } else { &python });
-        match language {
-            "sh" => command.args(["-ec", &format!("{programs}\n{code}")]),
-            "python" => command.args(["-c", code]),
+        let (script, expected) = match language {
+            "sh" => (code, code.starts_with("curl").then_some(ORDER)),
+            "python" => (r#"python -c "$EXAMPLE""#, Some("12")),
+            "js" => (r#"node --input-type=module --eval "$EXAMPLE""#, Some("12")),
             "rust" if include_str!("python.rs").contains(code) => continue,
             _ => anyhow::bail!("this example is not tested: {block}"),
         };
+        let mut command = Command::new("sh");
         command
+            .args(["-ec", &format!("{programs}\n{script}")])
             .current_dir(&folder)
+            .env("EXAMPLE", code)
             .env("ROOKERY_CONFIG", folder.join("store"))
-            .env("no_proxy", "*");
+            .env("NO_COLOR", "1")
+            .env("npm_config_prefer_offline", "true")
+            .env("npm_config_audit", "false");
+        if code.starts_with("curl") {
+            command.env("no_proxy", "*");
+        }
         let output = command.kill_on_drop(true).output().await?;
-        anyhow::ensure!(output.status.success(), "{code}: {output:?}");
-        anyhow::ensure!(
-            language == "sh" || output.stdout.trim_ascii() == ORDER.as_bytes(),
-            "{output:?}"
-        );
+        let is_expected = expected.is_none_or(|it| output.stdout.trim_ascii() == it.as_bytes());
+        anyhow::ensure!(output.status.success() && is_expected, "{code}: {output:?}");
     }
-    anyhow::ensure!(languages == ["sh", "sh", "sh", "python", "rust"], "{languages:?}");
+    anyhow::ensure!(languages == ["sh", "sh", "sh", "python", "sh", "js", "rust"], "{languages:?}");
+    compile_protos(&folder).await?;
     let order = read_order(&folder).await.map_err(|error| anyhow::anyhow!("{error}"))?;
     anyhow::ensure!(order == ORDER.as_bytes());
     cluster.finish().await
+}
+
+/// Checks that `proto.zip` in the folder of a package contains every file that its files import.
+async fn compile_protos(folder: &Path) -> Result<()> {
+    let protos = folder.join("proto");
+    let mut archive = zip::ZipArchive::new(std::fs::File::open(folder.join("proto.zip"))?)?;
+    archive.extract(&protos)?;
+    let include = format!("--proto_path={}", protos.display());
+    let output = format!("--python_out={}", protos.display());
+    let mut arguments = vec!["-m", "grpc_tools.protoc", include.as_str(), output.as_str()];
+    arguments.extend(archive.file_names());
+    run(&python().await?, &arguments).await.map(drop)
 }

@@ -6,6 +6,7 @@ micromamba. They listen only on loopback. The expected content is read through R
 
 import argparse
 import contextlib
+import dataclasses
 import hashlib
 import http.client
 import io
@@ -19,16 +20,13 @@ import subprocess
 import sys
 import tempfile
 import time
-import tomllib
 import urllib.parse
 import zipfile
 from decimal import Decimal
 from pathlib import Path
 
-import grpc
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "docs"))
-import example
+import rookery
+from rookery.proto.document.v1.revision_pb2 import GetRevisionRequest
 
 # The versions of ravendb-embedded and of .NET, by the major version of RavenDB.
 VERSIONS = {"5": ("5.4.0", "8"), "6": ("6.2.4", "8"), "7": ("7.2.7", "10")}
@@ -91,14 +89,11 @@ def check(source, target):
 
 def check_application(target):
     """Checks that the certificate of an application has the access that it had in RavenDB, and no more."""
-    with target.connect_as("app") as channel:
-        example.Database(channel, "migrated").write("PutDocument", id="notes/1", json=b"{}")
-        try:
-            example.Database(channel, "imported").call("DocumentService", "GetDocuments", ids=["orders/1-A"])
+    with target.connect_as("app") as client:
+        client.database("migrated").put("notes/1", {})
+        with contextlib.suppress(rookery.errors.PermissionDeniedError):
+            client.database("imported").get("orders/1-A")
             yield "the application can read a database without a permission"
-        except grpc.RpcError as error:
-            if error.code() != grpc.StatusCode.PERMISSION_DENIED:
-                raise
     print("  the application has logged in with its certificate", flush=True)
 
 
@@ -311,15 +306,9 @@ class Rookery:
         return run(self.binary, *command.split(), cwd=self.folder, env=self.environment)
 
     def connect_as(self, name):
-        """Returns a channel that logs in with the files that RavenDB has generated."""
-        package = self.folder / f"{name}.zip"
-        with zipfile.ZipFile(self.package) as admin, zipfile.ZipFile(package, "w") as archive:
-            context = tomllib.loads(admin.read("context.toml").decode())
-            for entry in ("context.toml", context["ca"]):
-                archive.writestr(entry, admin.read(entry))
-            archive.write(self.folder / f"{name}.crt", context["certificate"])
-            archive.write(self.folder / f"{name}.key", context["key"])
-        return example.connect(package)
+        """Returns a client that logs in with the files that RavenDB has generated."""
+        certificate, key = ((self.folder / f"{name}.{ending}").read_bytes() for ending in ("crt", "key"))
+        return rookery.connect(dataclasses.replace(rookery.Context.load(self.package), certificate=certificate, key=key))
 
     def content(self, name):
         content, files = empty_content(), {}
@@ -337,18 +326,17 @@ class Rookery:
                     content["attachments"][id, it["name"]] = it["content_type"], files[it["sha256"]]
                 for counter, value in record.get("counters", {}).items():
                     content["counters"][id, counter] = value
-        with example.connect(self.package) as channel:
-            database = example.Database(channel, name)
-            histories = ((id, history(database, id)) for id in content["documents"])
+        with rookery.connect(self.package) as client:
+            histories = ((id, history(client, name, id)) for id in content["documents"])
             content["revisions"] = {id: versions for id, versions in histories if versions}
         return content
 
 
-def history(database, id):
+def history(client, database, id):
     """Returns the versions of a document, newest first."""
     versions = []
-    for it in database.call("RevisionService", "ListRevisions", id=id, page_size=1000).revisions:
-        revision = database.call("RevisionService", "GetRevision", id=id, etag=it.etag).revision
+    for it in client.database(database).revisions(id):
+        revision = client.call(GetRevisionRequest(database=database, id=id, etag=it.etag)).revision
         versions.append((revision.collection, parse(revision.json or "{}")))
     return versions
 

@@ -1,4 +1,4 @@
-//! The README of a client package: how its holder uses the certificate in a browser, curl, Python and Rust.
+//! The README of a client package: how its holder uses the certificate in a browser, in curl and in programs.
 
 use rookery_base::names::Thumbprint;
 
@@ -124,44 +124,49 @@ const USES: &str = r#"
 
 ## curl
 
+Run this and the following examples in the folder that contains these files. Each reads the document `orders/1` of the
+database `sales`.
+
 ```sh
-curl --cert {stem}.crt --key {stem}.key --cacert ca.crt 'https://{address}/studio'
+curl --cert {stem}.crt --key {stem}.key --cacert ca.crt 'https://{address}/v1/databases/sales/documents/orders/1'
 ```
 
 ## Python
 
-Install `grpcio-tools` with pip, and generate the client in the folder that contains these files:
+The libraries for Python and TypeScript are not published in a registry, so do not install them by name. Build the
+wheel with `pip wheel --no-deps ./clients/python` in Rookery's source code, copy it here, and install it:
 
 ```sh
-python -m zipfile -e proto.zip proto
-python -m grpc_tools.protoc -I proto --python_out=. --grpc_python_out=. proto/rookery/*/v1/*.proto
+python -m pip install ./rookery-*.whl
 ```
 
-This program reads a document:
-
 ```python
-import grpc
-from rookery.document.v1 import document_pb2, document_pb2_grpc
+import rookery
 
-def read(name):
-    with open(name, "rb") as file:
-        return file.read()
+sales = rookery.connect("context.toml").database("sales")
+print(sales.get("orders/1")["total"])
+```
 
-credentials = grpc.ssl_channel_credentials(
-    root_certificates=read("ca.crt"),
-    private_key=read("{stem}.key"),
-    certificate_chain=read("{stem}.crt"),
-)
-channel = grpc.secure_channel("{address}", credentials)
-documents = document_pb2_grpc.DocumentServiceStub(channel)
-request = document_pb2.GetDocumentRequest(database="sales", id="orders/1")
-print(documents.GetDocument(request).document.json.decode())
+## TypeScript and JavaScript
+
+Build the package with `npm ci && npm pack` in the folder `clients/typescript` of Rookery's source code, copy it here,
+and install it:
+
+```sh
+npm install --prefix . ./rookery-*.tgz
+```
+
+```js
+import { connect } from "rookery";
+
+const sales = connect("context.toml").database("sales");
+console.log((await sales.get("orders/1"))?.data.total);
 ```
 
 ## Rust
 
-Depend on the crate `rookery-client`, which is the folder `client` of Rookery's source code. `folder` contains these
-files.
+Depend on the crate `rookery-client`, which is the folder `clients/rust` of Rookery's source code. `folder` contains
+these files.
 
 ```rust
 async fn read_order(folder: &std::path::Path) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
@@ -170,4 +175,8 @@ async fn read_order(folder: &std::path::Path) -> Result<Vec<u8>, Box<dyn std::er
     Ok(client.get("sales", "orders/1").await?.ok_or("no such order")?.json)
 }
 ```
+
+## Other languages
+
+Generate a gRPC client from the files in `proto.zip`, and follow `docs/writing-a-client.md` in Rookery's source code.
 "#;
