@@ -25,6 +25,8 @@ mod attachments;
 mod calls;
 mod conditions;
 mod fields;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzzing;
 mod guard;
 mod limits;
 mod openapi;

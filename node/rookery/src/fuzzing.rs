@@ -160,6 +160,18 @@ pub const TARGETS: &[Target] = &[
         seeds: rookery_edge::fuzzing::factor_seeds,
         cases: 2 * USUAL,
     },
+    Target {
+        name: "json_message",
+        run: rookery_edge::fuzzing::json_message,
+        seeds: rookery_edge::fuzzing::message_seeds,
+        cases: 4 * USUAL,
+    },
+    Target {
+        name: "http_request",
+        run: rookery_http::fuzzing::request,
+        seeds: rookery_http::fuzzing::seeds,
+        cases: 4 * USUAL,
+    },
     Target { name: "config", run: config::config, seeds: config::config_seeds, cases: USUAL },
     Target { name: "audit_export", run: audit::export, seeds: audit::seeds, cases: USUAL / 2 },
 ];

@@ -102,7 +102,8 @@ macro_rules! targets {
 targets! {
     cluster_commands database_commands document import patch query record_keys index_definition index_keys
     page_token sealed_record file_header keyring backup
-    sealed_secret upload snapshot peer_messages names join_token second_factor config audit_export
+    sealed_secret upload snapshot peer_messages names join_token second_factor json_message http_request
+    config audit_export
 }
 
 #[test]
