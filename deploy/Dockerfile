@@ -1,10 +1,16 @@
 # Builds everything in containers (needs registry access): docker build -f deploy/Dockerfile -t rookery:dev .
 # `./dev image` makes the same image from a binary that was built on the host, and needs no registry.
 
+FROM node:22-bookworm-slim AS editor
+COPY node/studio /studio
+RUN /studio/bundle /tmp/studio /editor.js
+
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends clang-14 libclang-14-dev g++ && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
+COPY --from=editor /editor.js /editor.js
+ENV ROOKERY_EDITOR_BUNDLE=/editor.js
 # The static libstdc++ must come first, alone in its folder: with the shared one beside it the program links and crashes.
 RUN mkdir /libstdc++ && cp "$(g++ -print-file-name=libstdc++.a)" /libstdc++/ \
  && target="$(uname -m)-unknown-linux-gnu" \

@@ -4,14 +4,15 @@ import json
 import pathlib
 import re
 import subprocess
+import sys
 
 OUTPUT = pathlib.Path("node/cli/src/licence/libraries.txt")
 TARGETS = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"]
 HEADER = """Libraries
 
-This program contains the following libraries. Their unmodified sources are published as Rust crates under these names
-and versions. If a library offers Apache-2.0 as a choice, it is used under that licence, which is printed above. Other
-licence texts and notices follow the list.
+This program contains the following libraries. Their unmodified sources are published as Rust crates or npm packages
+under these names and versions. If a library offers Apache-2.0 as a choice, it is used under that licence, which is
+printed above. Other licence texts and notices follow the list.
 """
 # A crate's own licence, as opposed to its notices and the licences of the code that it bundles.
 OWN_LICENCE = re.compile(r"(?i)(licen[cs]e|copying|unlicense)(?!.*(third|unicode))")
@@ -32,6 +33,15 @@ def libraries():
     packages = json.loads(cargo("metadata", "--format-version=1"))["packages"]
     found = [it for it in packages if it["source"] and (it["name"], "v" + it["version"]) in linked]
     return sorted(found, key=lambda it: (it["name"], it["version"]))
+
+
+def editor_libraries(folder):
+    """Yields the npm packages in the Studio's editor, which are installed in `folder`, in the form that cargo uses."""
+    lock = json.loads((folder / "package-lock.json").read_text(encoding="utf-8"))
+    for path, package in lock["packages"].items():
+        if path and not package.get("dev"):
+            name = path.rpartition("node_modules/")[2]
+            yield {**package, "name": name, "authors": [], "manifest_path": folder / path / "package.json"}
 
 
 def offers_apache(package):
@@ -56,7 +66,7 @@ def texts(package):
 
 def main():
     listed, groups = [], {}
-    for package in libraries():
+    for package in [*libraries(), *editor_libraries(pathlib.Path(sys.argv[1]))]:
         name = f"{package['name']} {package['version']}"
         listed.append(f"{name}: {package['license'] or 'see its text'}")
         found = list(texts(package))

@@ -346,6 +346,29 @@ fn licence_texts_cover_the_libraries_of_the_binary() {
 }
 
 #[test]
+fn licence_texts_cover_the_libraries_of_the_editor() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let texts = read("node/cli/src/licence/libraries.txt");
+    let lock: serde_json::Value =
+        serde_json::from_str(&read("node/studio/package-lock.json")).unwrap();
+    let mut libraries = 0;
+    for (path, package) in lock["packages"].as_object().unwrap() {
+        let Some((_, name)) = path.rsplit_once("node_modules/") else { continue };
+        if package["dev"] != true {
+            libraries += 1;
+            // deny.toml does not apply to npm packages.
+            assert_eq!(package["license"], "MIT", "check the licence of {name}");
+            let line = format!("\n{name} {}: ", package["version"].as_str().unwrap());
+            assert!(
+                texts.contains(&line),
+                "the licence of {name} is missing: run `./dev licences`"
+            );
+        }
+    }
+    assert!(libraries > 10, "found only {libraries} libraries");
+}
+
+#[test]
 fn release_builds_have_no_fault_points() {
     let root = root();
     for path in crates().iter().map(|folder| folder.join("Cargo.toml")) {
