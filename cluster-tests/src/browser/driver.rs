@@ -181,25 +181,38 @@ impl Browser {
     /// The element does not exist, or it cannot be clicked.
     pub async fn press(&self, words: &str) -> Result<()> {
         // A click goes to coordinates, so it is lost if the layout still changes.
-        eventually("the page has loaded", STEP_LIMIT, async || {
-            let state = self.script("return document.readyState").await?;
-            anyhow::ensure!(state == "complete", "it is {state}");
-            Ok(())
-        })
-        .await?;
+        self.wait_until_loaded().await?;
         let path = format!("//main//*[self::a or self::button][normalize-space()='{words}']");
         let found = bounded(words, self.driver.find(By::XPath(path))).await?;
         bounded(&format!("pressing {words}"), found.click()).await
     }
 
-    /// Replaces the content of a field.
+    /// Replaces the content of a field, or of the editor that replaces it. An editor would close brackets and indent
+    /// typed text, so the text is pasted. Only the part from the first special key onwards is typed.
     ///
     /// # Errors
     /// There is no such field.
     pub async fn fill(&self, css: &str, text: &str) -> Result<()> {
+        self.wait_until_loaded().await?;
+        let special = text.find(|it: char| ('\u{e000}'..='\u{e05d}').contains(&it));
+        let (pasted, keys) = text.split_at(special.unwrap_or(text.len()));
+        let paste = self.driver.execute(include_str!("paste.js"), vec![json!(css), json!(pasted)]);
+        let is_editor: bool = bounded(&format!("pasting into {css}"), paste).await?.convert()?;
+        if is_editor {
+            return if keys.is_empty() { Ok(()) } else { self.type_keys(keys).await };
+        }
         let field = self.find(css).await?;
         bounded(&format!("emptying {css}"), field.clear()).await?;
         bounded(&format!("typing into {css}"), field.send_keys(text)).await
+    }
+
+    /// Types into the element that has the focus.
+    ///
+    /// # Errors
+    /// The browser does not respond.
+    pub async fn type_keys(&self, keys: &str) -> Result<()> {
+        let focused = bounded("the focused element", self.driver.active_element()).await?;
+        bounded("typing", focused.send_keys(keys)).await
     }
 
     /// Selects a file in a file field.
@@ -296,6 +309,15 @@ impl Browser {
     /// The browser does not close in time.
     pub async fn close(self) -> Result<()> {
         bounded("closing the browser", self.driver.clone().quit()).await
+    }
+
+    async fn wait_until_loaded(&self) -> Result<()> {
+        eventually("the page has loaded", STEP_LIMIT, async || {
+            let state = self.script("return document.readyState").await?;
+            anyhow::ensure!(state == "complete", "it is {state}");
+            Ok(())
+        })
+        .await
     }
 
     async fn find(&self, css: &str) -> Result<WebElement> {

@@ -25,7 +25,7 @@ for (const el of document.querySelectorAll("input:not([type=hidden]), select, te
 for (const el of document.querySelectorAll("a, button, summary")) {
   if (seen(el) && !el.textContent.trim() && !el.getAttribute("aria-label")) problems.push(`no words: ${name(el)}`);
 }
-for (const el of document.querySelectorAll("img:not([alt])")) problems.push(`no alternative text: ${el.src}`);
+for (const el of document.querySelectorAll("img:not([alt], [aria-hidden=true])")) problems.push(`no alternative text: ${el.src}`);
 for (const el of document.querySelectorAll("th:not([scope])")) problems.push(`a header without scope: ${name(el)}`);
 
 // Contrast (WCAG 2.2, 1.4.3). Transparent colours are blended with the background below them.

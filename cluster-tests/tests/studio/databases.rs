@@ -201,7 +201,7 @@ impl Session {
         self.user.click("#from-start").await?;
         self.steps(&[("Save", "[role=alert]", "Nothing was changed")]).await?;
         self.user.fill("#query", "from A").await?;
-        self.steps(&[("Save", "tbody", "billing"), ("Edit", "#query", "from A")]).await?;
+        self.steps(&[("Save", "tbody", "billing"), ("Edit", ".cm-content", "from A")]).await?;
         self.user.fill("#query", "from B").await?;
         self.steps(&[
             ("Save", "tbody", "from B"),

@@ -1,12 +1,7 @@
-//! The document editor in a real browser: errors, formatting, expiry, changes by others, and restoring.
-
-use std::time::Duration;
+//! The document editor in a real browser: errors, formatting, its tools, changes by others, and restoring.
 
 use anyhow::{Context as _, Result};
-use cluster_tests::{
-    browser::{self, Browser},
-    wait::eventually,
-};
+use cluster_tests::browser::{self, Browser};
 use rookery_proto::document::v1::DeleteDocumentRequest;
 use serde_json::json;
 
@@ -18,6 +13,10 @@ const ID: &str = "notes/1";
 const COMPACT: &str = r#"{"b":1.10,"1":[18014398509481985,{}],"a":"\u0041, {"}"#;
 const FORMATTED: &str = "{\n  \"b\": 1.10,\n  \"1\": [\n    18014398509481985,\n    {}\n  ],\n  \"a\": \"\\u0041, {\"\n}";
 const TEXT: &str = "return document.querySelector('#json').value";
+pub(crate) const EDITOR_HAS_FOCUS: &str = "return document.activeElement.matches('.cm-content')";
+/// The WebDriver codes of Ctrl and Enter.
+const CONTROL: char = '\u{e009}';
+const ENTER: char = '\u{e007}';
 
 #[tokio::test]
 async fn a_document_is_edited_watched_and_restored() -> Result<()> {
@@ -27,8 +26,8 @@ async fn a_document_is_edited_watched_and_restored() -> Result<()> {
     let world = World::start().await?.with_history().await?;
     let mut album = Album::new("editor")?;
     let user = world.browser("read-write").await?;
+    tools_fold_find_clone_and_link(&world, &user).await.context("tools")?;
     user.goto(&world.url(0, "/studio/documents/create?db=sales&collection=orders")).await?;
-    an_error_is_scrolled_into_view(&user).await.context("scroll")?;
     errors_are_marked(&user, &mut album).await.context("errors")?;
     saving_keeps_tokens_and_times(&world, &user).await.context("save")?;
     changes_by_others_are_announced(&world, &user, &mut album).await.context("notice")?;
@@ -38,32 +37,35 @@ async fn a_document_is_edited_watched_and_restored() -> Result<()> {
     world.cluster.finish().await
 }
 
-async fn an_error_is_scrolled_into_view(user: &Browser) -> Result<()> {
-    let text = format!("{}{}?}}", "\n".repeat(100), " ".repeat(500));
-    user.fill("#json", "{").await?;
-    user.tools("Input.insertText", json!({ "text": text })).await?;
-    user.press("Format").await?;
-    let is_visible = "const box = (css) => document.querySelector(css).getBoundingClientRect();\
-                      const [mark, area, numbers] = ['mark', '#json', '#line-numbers'].map(box);\
-                      return mark.top > area.top && mark.bottom < area.bottom && mark.left > area.left\
-                          && mark.right < area.right && Math.abs(numbers.bottom - mark.bottom) < 1";
-    eventually(
-        "the mark is visible beside the last line number",
-        Duration::from_secs(10),
-        async || {
-            anyhow::ensure!(user.script(is_visible).await? == true);
-            Ok(())
-        },
-    )
-    .await
+async fn tools_fold_find_clone_and_link(world: &World, user: &Browser) -> Result<()> {
+    let admin = world.cluster.admin(0)?;
+    let json = r#"{"order":"orders/1","lines":[{"price":1.10}],"unit":"km/h"}"#;
+    admin.put("sales", "invoices/first", json).await?;
+    user.goto(&world.url(0, "/studio/document?db=sales&id=invoices/first")).await?;
+    user.press("Fold").await?;
+    user.shows(".cm-content", "\"lines\": […]").await?;
+    user.press("Find").await?;
+    user.type_keys(&format!("price{ENTER}")).await?;
+    user.shows(".cm-searchMatch-selected", "price").await?;
+    user.press("Clone").await?;
+    user.shows("h1", "New document").await?;
+    user.press("Save").await?;
+    user.shows("h1", "invoices/1").await?;
+    assert_eq!(admin.get("sales", "invoices/1").await?, json.as_bytes());
+    assert_eq!(user.shows("#related", "orders/1").await?, "orders/1");
+    user.shows(".cm-link", "orders/1").await?;
+    let control_click = "const click = new MouseEvent('click', { ctrlKey: true, bubbles: true });\
+                         document.querySelector('.cm-link').dispatchEvent(click)";
+    user.script(control_click).await?;
+    user.shows("h1", "orders/1").await.map(drop)
 }
 
 async fn errors_are_marked(user: &Browser, album: &mut Album) -> Result<()> {
     for (text, message) in [
         ("[]", "Line 1, column 1: a document must be a JSON object"),
         (r#"{"a":1,"a":2}"#, "Line 1, column 8: duplicate field name"),
-        (r#"{"a":"\x"}"#, "Line 1, column 7: invalid escape sequence"),
-        ("{\n  \"ü\": 1,\n  \"b\": oops\n}", "Line 3, column 8: expected a value"),
+        (r#"{"a":"\x"}"#, "Line 1, column 6: invalid string"),
+        ("{\n  \"ü\": 1,\n  \"b\": oops\n}", "Line 3, column 8: unexpected “o”"),
     ] {
         user.fill("#json", text).await?;
         user.shows("#json-status", message).await?;
@@ -74,10 +76,9 @@ async fn errors_are_marked(user: &Browser, album: &mut Album) -> Result<()> {
     user.press("Save").await?;
     user.shows("[role=alert]", "Line 3, column 8").await?;
     user.shows("#json-status", "Line 3, column 8").await?;
-    assert_eq!(user.script("return document.activeElement.selectionStart").await?, 19);
-    let marked_line = "const line = document.querySelector('#error-line');\
-                       return Math.ceil(line.offsetTop / line.offsetHeight)";
-    assert_eq!(user.script(marked_line).await?, 3);
+    assert_eq!(user.script("return document.querySelector('#json').selectionStart").await?, 19);
+    assert_eq!(user.script(EDITOR_HAS_FOCUS).await?, true);
+    user.shows(".cm-lintRange-error", "o").await?;
     user.console().await?; // Discards the browser's report of the error status.
     album.shown(user, "editor-error").await
 }
@@ -85,7 +86,7 @@ async fn errors_are_marked(user: &Browser, album: &mut Album) -> Result<()> {
 async fn saving_keeps_tokens_and_times(world: &World, user: &Browser) -> Result<()> {
     user.fill("#json", COMPACT).await?;
     user.press("Format").await?;
-    assert_eq!(user.text("#line-numbers").await?, "1\n2\n3\n4\n5\n6\n7\n8");
+    user.shows(".cm-content .numeral", "1.10").await?;
     user.fill("#expires", "2100-01-01 00:00:00.123").await?;
     user.fill("#refresh", "2099-12-31 01:00+01:00").await?;
     user.press("Save").await?;
@@ -93,7 +94,7 @@ async fn saving_keeps_tokens_and_times(world: &World, user: &Browser) -> Result<
     let admin = world.cluster.admin(0)?;
     assert_eq!(admin.get("sales", ID).await?, FORMATTED.as_bytes());
     user.fill("#json", r#"{"b":2}"#).await?;
-    user.press("Save").await?;
+    user.type_keys(&format!("{CONTROL}s")).await?;
     user.shows("aside dd:last-child", "7 B").await?;
     let saved = admin.document("sales", ID).await?;
     assert_eq!(saved.json, br#"{"b":2}"#);
@@ -113,7 +114,7 @@ async fn changes_by_others_are_announced(
     assert_eq!(user.text("#changes").await?, "");
     other.put("sales", ID, r#"{"b":3}"#).await?;
     user.shows("#changes", "has changed since you opened it").await?;
-    assert_eq!(user.script("return document.activeElement.id").await?, "json");
+    assert_eq!(user.script(EDITOR_HAS_FOCUS).await?, true);
     album.shown(user, "editor-changed").await?;
     user.press("Dismiss").await?;
     assert_eq!(user.text("#changes").await?, "");

@@ -7,7 +7,7 @@ use cluster_tests::{
 };
 use serde_json::json;
 
-use crate::{screens::Album, world::put};
+use crate::{editor::EDITOR_HAS_FOCUS, screens::Album, world::put};
 
 const QUERY: &str = "from Orders\nwhere ShipTo.City = $city\norder by Freight include Company";
 const TEXT: &str = "return document.querySelector('#query').value";
@@ -45,17 +45,20 @@ async fn a_query_is_written_exported_and_indexed() -> Result<()> {
 }
 
 async fn editor_suggests_and_marks_errors(user: &Browser, album: &mut Album) -> Result<()> {
-    user.fill("#query", "from or\t where ci").await?;
-    user.shows("#suggestions", "ShipTo.City").await?;
+    user.fill("#query", "from Orders where c").await?;
+    user.type_keys("i").await?;
+    user.shows("[role=option]", "ShipTo.City").await?;
     album.shoot(user, "query-suggestions").await?;
-    user.click("#suggestions li").await?;
+    user.type_keys("\t").await?;
     assert_eq!(user.script(TEXT).await?, "from Orders where ShipTo.City");
     user.fill("#query", &format!("from Companies{RUN_KEYS}")).await?;
     user.shows("#results h2", "1 row").await?;
-    assert_eq!(user.script("return document.activeElement.selectionStart").await?, 14);
+    user.shows(".cm-content .keyword", "from").await?;
+    assert_eq!(user.script(EDITOR_HAS_FOCUS).await?, true);
+    assert_eq!(user.script("return document.querySelector('#query').selectionStart").await?, 14);
     user.fill("#query", &format!("{QUERY}{RUN_KEYS}")).await?;
     user.shows("#query-error", "Line 2, column 21").await?;
-    user.shows("#mirror .invalid", "$city").await?;
+    user.shows(".cm-content .invalid", "$city").await?;
     album.shown(user, "query-error").await?;
     user.fill("#parameters", r#"{"city": "Åbo"}"#).await?;
     user.press("Run").await?;

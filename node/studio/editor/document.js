@@ -88,6 +88,15 @@ function check(area, view) {
   return [{ from: offset, to: Math.min(offset + 1, line.to), severity: "error", message }];
 }
 
+// Returns null for a field name with its colon, and for an invalid string.
+function stringValue(token) {
+  try {
+    return JSON.parse(token);
+  } catch {
+    return null;
+  }
+}
+
 // Marks the strings that the page lists as related documents. While editing, a plain click must still place the caret.
 function links(area) {
   const targets = new Map(Array.from(document.querySelectorAll("#related a"), (link) => [link.textContent, link]));
@@ -95,7 +104,7 @@ function links(area) {
   const marker = new MatchDecorator({
     regexp: new RegExp(`${STRING.source}:?`, "g"),
     decorate(add, from, to, [token]) {
-      const id = token.slice(1, -1);
+      const id = stringValue(token);
       if (targets.has(id)) add(from + 1, to - 1, Decoration.mark({ class: "cm-link", attributes: { title, "data-id": id } }));
     },
   });
@@ -133,7 +142,9 @@ function toggleFolds(view) {
 
 export function connectDocumentTools(area, view) {
   for (const [id, run] of Object.entries({ format, fold: toggleFolds, find: openSearchPanel })) {
-    document.getElementById(id)?.addEventListener("click", () => run(view));
+    const button = document.getElementById(id);
+    button?.removeAttribute("hidden");
+    button?.addEventListener("click", () => run(view));
   }
   const error = serverError(area);
   if (error) goTo(view, error.offset);

@@ -1,7 +1,7 @@
 //! Stylesheet, scripts and icon. They are embedded in the binary, and their names contain a digest, so that browsers can
 //! cache them forever.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use axum::{
     body::Body,
@@ -38,8 +38,14 @@ static STYLE: LazyLock<Asset> = LazyLock::new(|| {
 static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("script", "js", "text/javascript; charset=utf-8", include_str!("assets/script.js"))
 });
+static EDITOR_BUNDLE: OnceLock<&str> = OnceLock::new();
 static EDITOR: LazyLock<Asset> = LazyLock::new(|| {
-    Asset::new("editor", "js", "text/javascript; charset=utf-8", include_str!("assets/editor.js"))
+    let bundle = EDITOR_BUNDLE.get().copied().unwrap_or_default();
+    Asset::new("editor", "js", "text/javascript; charset=utf-8", bundle)
+});
+static DOCUMENT_SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
+    let content = include_str!("assets/document.js");
+    Asset::new("document", "js", "text/javascript; charset=utf-8", content)
 });
 static QUERY_STYLE: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("query", "css", "text/css; charset=utf-8", include_str!("assets/query.css"))
@@ -62,10 +68,21 @@ pub fn script() -> String {
     path(&SCRIPT)
 }
 
-/// Returns the path of the document editor's script.
+/// Sets the bundled editor, which the binary embeds (ADR 69). Call it once, before the first page is served.
+pub fn set_editor(bundle: &'static str) {
+    EDITOR_BUNDLE.get_or_init(|| bundle);
+}
+
+/// Returns the path of the editor, or `None` if the binary was built without it.
 #[must_use]
-pub fn editor() -> String {
-    path(&EDITOR)
+pub fn editor() -> Option<String> {
+    (!EDITOR.content.is_empty()).then(|| path(&EDITOR))
+}
+
+/// Returns the path of the script for the page of a document.
+#[must_use]
+pub fn document_script() -> String {
+    path(&DOCUMENT_SCRIPT)
 }
 
 /// Returns the path of the stylesheet for the query and index pages.
@@ -98,9 +115,10 @@ fn path(asset: &Asset) -> String {
 
 /// `GET /studio/assets/{name}`. Public, because the files contain no cluster data.
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    let Some(asset) = [&STYLE, &SCRIPT, &EDITOR, &QUERY_STYLE, &QUERY_SCRIPT, &ICON]
-        .into_iter()
-        .find(|asset| asset.name == name)
+    let Some(asset) =
+        [&STYLE, &SCRIPT, &EDITOR, &DOCUMENT_SCRIPT, &QUERY_STYLE, &QUERY_SCRIPT, &ICON]
+            .into_iter()
+            .find(|asset| asset.name == name)
     else {
         return answer::alone(
             StatusCode::NOT_FOUND,

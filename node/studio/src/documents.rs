@@ -6,6 +6,7 @@
 //! | [`list`] | the table, the collections with their counts, the export of the displayed rows |
 //! | [`columns`] | the columns of the table |
 //! | [`show`] | one document: text, metadata, forms |
+//! | [`related`] | the documents whose IDs are values of a document |
 //! | [`change`] | create, change, delete; conflicts with changes by others |
 //! | [`compare`] | the fields that differ in an edit conflict |
 //! | [`version`] | the current etag, for the notice about changes by others |
@@ -25,6 +26,7 @@ mod history;
 pub(crate) mod layout;
 pub(crate) mod list;
 mod pages;
+mod related;
 mod restore;
 pub(crate) mod show;
 mod version;

@@ -83,6 +83,8 @@ pub const STUDIO_IMPORT_TYPES_MAX: usize = 10_000;
 pub const STUDIO_EXPORT_COLUMNS_MAX: usize = 500;
 /// Maximum number of collections that the query and index pages offer.
 pub const STUDIO_SUGGESTED_NAMES_MAX: u32 = 200;
+/// Maximum number of values of a document that are looked up as IDs.
+pub const STUDIO_RELATED_IDS_MAX: usize = 100;
 /// Maximum number of fields that are suggested for a collection.
 pub const STUDIO_SUGGESTED_FIELDS_MAX: usize = 500;
 /// Maximum number of documents that are sampled for field suggestions.

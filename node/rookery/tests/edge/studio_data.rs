@@ -112,8 +112,9 @@ pub(super) async fn started() -> (Fixture, Browser) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_document_is_created_changed_and_deleted() {
     let (_fixture, root) = started().await;
+    // Only the binary embeds the editor, so these pages have plain text areas.
     let form = root.get("/studio/documents/create?db=sales").await;
-    form.check(200, &["New document", "name=\"json\""], &["disabled"]);
+    form.check(200, &["New document", "name=\"json\""], &["disabled", "assets/editor-"]);
     let made = root.put("orders/1", "{\r\n  \"n\": 12345678901234567890123\r\n}", "").await;
     made.check(303, &[], &[]);
     assert_eq!(made.location, "/studio/document?db=sales&id=orders%2F1");
@@ -153,7 +154,7 @@ async fn edit_conflict_shows_both_versions() {
             "Save my version",
             "Keep stored version",
         ],
-        &["<bdi>same</bdi>"],
+        &["<bdi>same</bdi>", "Ctrl+S"],
     );
     let current = conflict.value("etag");
     assert_ne!(current, seen, "the next save is conditional on the version shown");
@@ -241,8 +242,8 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
     let page = reader.get("/studio/document?db=sales&id=a").await;
     page.check(
         200,
-        &["readonly", "(rule B2.4a)", "(rule B2.4c)"],
-        &["action=\"/studio/document/delete"],
+        &["readonly", "Read-only"],
+        &["action=\"/studio/document/delete", ">Save", "Clone", "name=\"expires\""],
     );
 
     // Actions that the page does not offer are also refused if a forged form requests them.

@@ -160,6 +160,7 @@ async fn refused(
         error,
         json_error: None,
         conflict,
+        related: Vec::new(),
         request_id,
     };
     page.error = page.error.take().map(|error| located(error, status, &mut page));

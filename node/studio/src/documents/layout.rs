@@ -84,6 +84,19 @@ pub(crate) fn on_one_line(json: &str) -> Option<String> {
     Some(Tokens::of(json)?.collect())
 }
 
+/// Returns the strings that are values and not field names, in order. Invalid JSON has no values.
+pub(super) fn string_values(json: &str) -> impl Iterator<Item = String> {
+    let mut tokens = Tokens::of(json).into_iter().flatten().peekable();
+    std::iter::from_fn(move || {
+        loop {
+            let token = tokens.next()?;
+            if token.starts_with('"') && tokens.peek() != Some(&":") {
+                return Some(serde_json::from_str::<String>(token).unwrap_or_default());
+            }
+        }
+    })
+}
+
 fn line(out: &mut String, depth: usize) {
     out.push('\n');
     for _ in 0..depth {

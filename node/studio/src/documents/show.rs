@@ -10,7 +10,7 @@ use rookery_proto::document::v1::{Document, GetDocumentRequest};
 use serde::Deserialize;
 use tonic::Status;
 
-use super::{DocumentQuery, compare::Difference, layout, pages::PageRequest};
+use super::{DocumentQuery, compare::Difference, layout, related};
 use crate::{
     answer::{self, Answer, ErrorPage},
     contract::Calls,
@@ -71,6 +71,8 @@ pub(super) struct Show {
     pub json_error: Option<JsonError>,
     /// What someone else changed in the meantime.
     pub conflict: Option<Conflict>,
+    /// The IDs of the existing documents that this one names.
+    pub related: Vec<String>,
     /// The form's request ID.
     pub request_id: String,
 }
@@ -161,6 +163,16 @@ impl Show {
         self.rights.may(self.save())
     }
 
+    /// Returns whether the page shows a stored document to a user who cannot change it.
+    fn is_viewer(&self) -> bool {
+        self.is_stored() && !self.may_save()
+    }
+
+    fn clone_path(&self) -> String {
+        let query = words::query(&[("db", self.db.as_str()), ("clone", self.document.id.as_str())]);
+        format!("/studio/documents/create{query}")
+    }
+
     /// Returns whether the text is small enough to be edited.
     pub(super) fn is_edited(&self) -> bool {
         self.document.json.len() <= limits::STUDIO_EDITED_BYTES_MAX
@@ -239,6 +251,7 @@ pub(super) async fn stored(visit: Visit, query: DocumentQuery, error: Option<Sta
     let document = found(&calls, &query.db, &query.id).await;
     let document = document.map_err(ErrorPage::before_change(&frame))?;
     let rights = Rights::on(&calls, &frame, &query.db).await?;
+    let related = related::ids(&calls, &query.db, &document).await;
     let code = error.as_ref().map_or(StatusCode::OK, |it| answer::as_http(it.code()).0);
     let page = Show {
         error: error.map(|status| FormError::of(&frame, &status, "")),
@@ -247,6 +260,7 @@ pub(super) async fn stored(visit: Visit, query: DocumentQuery, error: Option<Sta
         times: Times::of(&document),
         json_error: None,
         conflict: None,
+        related,
         db: query.db,
         document,
         rights,
@@ -274,26 +288,43 @@ pub(super) fn json_file(json: Vec<u8>) -> Response {
     response
 }
 
+/// The initial values of a new document.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct NewDocument {
+    db: String,
+    collection: String,
+    /// The ID of a document whose content and collection are copied.
+    clone: String,
+}
+
 /// `GET /studio/documents/create?db=`.
-pub(crate) async fn create_form(visit: Visit, Query(request): Query<PageRequest>) -> Answer {
+pub(crate) async fn create_form(visit: Visit, Query(request): Query<NewDocument>) -> Answer {
     let Visit { calls, frame } = visit;
     let rights = Rights::on(&calls, &frame, &request.db).await?;
     let request_id = frame.request_id();
-    let document = Document {
-        collection: request.collection,
-        json: b"{\n  \n}".to_vec(),
-        ..Document::default()
+    let (collection, json) = if request.clone.is_empty() {
+        (request.collection, b"{\n  \n}".to_vec())
+    } else {
+        let original = found(&calls, &request.db, &request.clone).await;
+        let original = original.map_err(ErrorPage::on(&frame))?;
+        (original.collection, original.json)
     };
+    // A clone of `orders/17` gets the next free number of `orders/`.
+    let id = request.clone.rsplit_once('/').map_or_else(String::new, |it| format!("{}/", it.0));
+    let one_line = layout::is_one_line(&json);
+    let document = Document { id, collection, json, ..Document::default() };
     let page = Show {
         frame,
         rights,
         db: request.db,
         document,
-        one_line: false,
+        one_line,
         times: Times::default(),
         json_error: None,
         error: None,
         conflict: None,
+        related: Vec::new(),
         request_id,
     };
     Ok(answer::page(&page))
