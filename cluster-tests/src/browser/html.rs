@@ -78,7 +78,8 @@ fn selector(css: &str) -> Selector {
 }
 
 fn controls(main: ElementRef<'_>) -> Vec<Control> {
-    let all = selector("button, a.button, input[type=radio][name=clearance]");
+    // The sort buttons of a table depend on its data.
+    let all = selector("button:not([name=sort]), a.button, input[type=radio][name=clearance]");
     main.select(&all).filter(|it| it.attr("hidden").is_none()).map(control).collect()
 }
 

@@ -142,6 +142,10 @@ async fn planted(world: &World) -> Result<Vec<String>> {
         }
     }
     paths.push("/studio/documents?db=sales&prefix=odd/".to_owned());
+    paths.push(
+        "/studio/documents/preview?db=sales&id=odd/0/%3Cscript%3Ewindow.__x%3D1%3C/script%3E"
+            .to_owned(),
+    );
     paths.push("/studio/database?db=sales".to_owned());
     Ok(paths)
 }

@@ -1,4 +1,4 @@
-//! Measurements: the response time of the certificates page, and the data transferred by a first visit.
+//! Measurements: the response time of the certificates and documents pages, and the data transferred by a first visit.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,7 @@ use cluster_tests::{
     cluster::Cluster,
     identity::{Identity, client_params},
     machine::parameter,
+    writes::put_in,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rcgen::{DnType, KeyPair};
@@ -77,25 +78,70 @@ async fn time_the_page(count: usize) -> Result<()> {
         ("Users of a database", "/studio/certificates?clearance=user&database=sales"),
         ("those that are disabled", "/studio/certificates?state=disabled"),
     ] {
-        let mut times = Vec::new();
-        let mut bytes = 0;
-        for _ in 0..ROUNDS {
-            let start = Instant::now();
-            let answer = site.get(path).await?;
-            times.push(start.elapsed());
-            anyhow::ensure!(answer.status == 200, "{path}: {}", answer.status);
-            bytes = answer.body.len();
-        }
-        times.sort_unstable();
-        let ms = |at: usize| times[at].as_secs_f64() * 1000.0;
-        println!(
-            "{count} certificates, {what:<30} median {:>7.1} ms, slowest of {ROUNDS} {:>7.1} ms, {bytes} bytes",
-            ms(ROUNDS / 2),
-            ms(ROUNDS - 1),
-        );
-        anyhow::ensure!(times[ROUNDS / 2] < Duration::from_secs(2), "{path} takes {times:?}");
+        let median = time(&mut site, &format!("{count} certificates, {what:<30}"), path).await?;
+        anyhow::ensure!(median < Duration::from_secs(2), "{path} takes {median:?}");
     }
     cluster.finish().await
+}
+
+/// Run it with `cargo nextest run --release --run-ignored only --no-capture -E 'test(million_documents)'`.
+#[tokio::test]
+#[ignore = "stores 1,000,000 documents, and needs a release build"]
+async fn the_table_of_a_million_documents_is_timed() -> Result<()> {
+    const BATCH: usize = 1_000;
+    let count: usize = parameter("STUDIO_DOCUMENTS", 1_000_000)?;
+    let cluster = Cluster::start(1).await?;
+    let admin = cluster.admin(0)?;
+    admin.create_database("sales", 1).await?;
+    let order = |n: usize| {
+        let json = serde_json::json!({
+            "Previous": format!("orders/{}", n / 2),
+            "Freight": n % 1_000,
+            "ShipTo": { "City": "Reims", "Line1": format!("{n} rue de l'Abbaye") },
+        });
+        put_in(&format!("orders/{n}"), "Orders", &json.to_string())
+    };
+    for start in (0..count).step_by(BATCH) {
+        admin.batch("sales", (start..count.min(start + BATCH)).map(order).collect()).await?;
+    }
+    let mut site = Site::new(&cluster.nodes[0], Some(&cluster.administrator))?;
+    let first = "/studio/documents?db=sales&collection=Orders";
+    let page = site.get(first).await?.text();
+    anyhow::ensure!(page.contains("Rows 1–50 of "), "the page has no total count");
+    let second = browser::html::attribute(&page, "a[rel=next]", "href").context("a next page")?;
+    for (what, path) in [
+        ("first page", first),
+        ("next page", second.as_str()),
+        ("all collections", "/studio/documents?db=sales"),
+        ("last IDs first", "/studio/documents?db=sales&collection=Orders&sort=id()+desc"),
+        ("filter", "/studio/documents?db=sales&collection=Orders&filter=Freight%3E500"),
+        ("as a query", "/studio/query?db=sales&query=from+Orders"),
+    ] {
+        let median = time(&mut site, &format!("{count} documents, {what:<16}"), path).await?;
+        anyhow::ensure!(median < Duration::from_millis(300), "{path} takes {median:?}");
+    }
+    cluster.finish().await
+}
+
+/// Prints the response times of a page, and returns their median.
+async fn time(site: &mut Site, label: &str, path: &str) -> Result<Duration> {
+    let mut times = Vec::new();
+    let mut bytes = 0;
+    for _ in 0..ROUNDS {
+        let start = Instant::now();
+        let answer = site.get(path).await?;
+        times.push(start.elapsed());
+        anyhow::ensure!(answer.status == 200, "{path}: {}", answer.status);
+        bytes = answer.body.len();
+    }
+    times.sort_unstable();
+    let ms = |at: usize| times[at].as_secs_f64() * 1000.0;
+    println!(
+        "{label} median {:>7.1} ms, slowest of {ROUNDS} {:>7.1} ms, {bytes} bytes",
+        ms(ROUNDS / 2),
+        ms(ROUNDS - 1),
+    );
+    Ok(times[ROUNDS / 2])
 }
 
 /// Returns the path of the second page.

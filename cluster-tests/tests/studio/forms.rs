@@ -582,6 +582,18 @@ pub(crate) const FORMS: &[Form] = &[
         Plain(&[("address", "no-port")]),
     ),
     form(
+        "export selected documents",
+        "/studio/documents/export",
+        Database("sales", "read-document"),
+        Plain(&[("db", "sales"), ("row", "1-1-0.61")]),
+    ),
+    form(
+        "delete selected documents",
+        "/studio/documents/delete",
+        Database("sales", "batch-write"),
+        Plain(&[("db", "sales"), ("row", "1-1-0.61"), ("confirmed", "true")]),
+    ),
+    form(
         "run a query",
         "/studio/query",
         Database("sales", "query-documents"),

@@ -556,10 +556,14 @@ pub(crate) const PAGES: &[Page] = &[
     page(
         "documents",
         "/studio/documents?db=sales",
-        Database("sales", "list-documents"),
+        Database("sales", "query-documents"),
         &[
             ("New document", Database("sales", "put-document")),
-            ("Export this page", Database("sales", "list-documents")),
+            ("Open as query", Database("sales", "query-documents")),
+            ("Export selected", Database("sales", "read-document")),
+            ("Delete selected", Database("sales", "batch-write")),
+            ("Preview", Nothing),
+            ("Show columns", Nothing),
             ("Deleted documents", Database("sales", "read-revisions")),
             ("Apply", Nothing),
         ],
@@ -567,10 +571,14 @@ pub(crate) const PAGES: &[Page] = &[
     page(
         "documents-not-granted",
         "/studio/documents?db=other",
-        Database("other", "list-documents"),
+        Database("other", "query-documents"),
         &[
             ("New document", Database("other", "put-document")),
-            ("Export this page", Database("other", "list-documents")),
+            ("Open as query", Database("other", "query-documents")),
+            ("Export selected", Database("other", "read-document")),
+            ("Delete selected", Database("other", "batch-write")),
+            ("Preview", Nothing),
+            ("Show columns", Nothing),
             ("Deleted documents", Database("other", "read-revisions")),
             ("Apply", Nothing),
         ],
@@ -691,6 +699,10 @@ pub(crate) const PAGES: &[Page] = &[
         &[
             ("Run", Database("sales", "query-documents")),
             ("Explain", Database("sales", "query-documents")),
+            ("Export selected", Database("sales", "read-document")),
+            ("Delete selected", Database("sales", "batch-write")),
+            ("Preview", Nothing),
+            ("Show columns", Nothing),
             ("Table", Database("sales", "query-documents")),
             ("JSON", Database("sales", "query-documents")),
             ("JSON lines", Database("sales", "query-documents")),
@@ -855,8 +867,8 @@ pub(crate) const PAGES: &[Page] = &[
 /// Downloads and streams, with the permissions that they need. They are not pages, but they also provide access to
 /// data.
 pub(crate) const FILES: &[(&str, Needs)] = &[
-    ("/studio/documents/export?db=sales", Database("sales", "list-documents")),
-    ("/studio/documents/export?db=other", Database("other", "list-documents")),
+    ("/studio/documents/preview?db=sales&id=orders/1", Database("sales", "read-document")),
+    ("/studio/documents/preview?db=other&id=orders/1", Database("other", "read-document")),
     ("/studio/document/download?db=sales&id=orders/1", Database("sales", "read-document")),
     ("/studio/document/download?db=other&id=orders/1", Database("other", "read-document")),
     ("/studio/document/version?db=sales&id=orders/1", Database("sales", "list-documents")),

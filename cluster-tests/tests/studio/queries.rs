@@ -104,6 +104,10 @@ async fn links_from_other_sites_do_not_run(user: &Browser, url: &str) -> Result<
     user.click("a").await?;
     user.shows("main", "Examples").await?;
     assert_eq!(user.script(TEXT).await?, "from Orders");
+    let documents = url.replace("/query", "/documents");
+    user.goto(&format!("data:text/html,<a href='{documents}?db=shop&filter=a=1'>link</a>")).await?;
+    user.click("a").await?;
+    user.shows("main", "This link came from another site").await?;
     Ok(())
 }
 

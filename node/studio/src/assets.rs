@@ -53,6 +53,12 @@ static QUERY_STYLE: LazyLock<Asset> = LazyLock::new(|| {
 static QUERY_SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("query", "js", "text/javascript; charset=utf-8", include_str!("assets/query.js"))
 });
+static TABLE_STYLE: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("table", "css", "text/css; charset=utf-8", include_str!("assets/table.css"))
+});
+static TABLE_SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("table", "js", "text/javascript; charset=utf-8", include_str!("assets/table.js"))
+});
 static ICON: LazyLock<Asset> =
     LazyLock::new(|| Asset::new("icon", "svg", "image/svg+xml", include_str!("assets/icon.svg")));
 
@@ -97,6 +103,18 @@ pub fn query_script() -> String {
     path(&QUERY_SCRIPT)
 }
 
+/// Returns the path of the stylesheet for the table and the schema.
+#[must_use]
+pub fn table_style() -> String {
+    path(&TABLE_STYLE)
+}
+
+/// Returns the path of the table's script.
+#[must_use]
+pub fn table_script() -> String {
+    path(&TABLE_SCRIPT)
+}
+
 /// Returns the path of the icon.
 #[must_use]
 pub fn icon() -> String {
@@ -118,6 +136,7 @@ pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(asset) =
         [&STYLE, &SCRIPT, &EDITOR, &DOCUMENT_SCRIPT, &QUERY_STYLE, &QUERY_SCRIPT, &ICON]
             .into_iter()
+            .chain([&TABLE_STYLE, &TABLE_SCRIPT])
             .find(|asset| asset.name == name)
     else {
         return answer::alone(

@@ -2,9 +2,8 @@
 //!
 //! | file | content |
 //! | --- | --- |
-//! | [`pages`] | the query parameters for a list, and its links to the next and previous page |
-//! | [`list`] | the table, the collections with their counts, the export of the displayed rows |
-//! | [`columns`] | the columns of the table |
+//! | [`pages`] | the parameters of the list, its query, and its links to the next and previous page |
+//! | [`list`] | the collections with their counts, the filter and the table |
 //! | [`show`] | one document: text, metadata, forms |
 //! | [`related`] | the documents whose IDs are values of a document |
 //! | [`change`] | create, change, delete; conflicts with changes by others |
@@ -18,7 +17,6 @@
 
 mod attachments;
 pub(crate) mod change;
-pub(crate) mod columns;
 mod compare;
 mod counters;
 mod diff;
@@ -46,14 +44,16 @@ use super::{
     visit::Frame,
     words,
 };
-use crate::limits;
+use crate::{limits, table};
 
 /// Returns the routes for this section.
 pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/documents", get(list::page))
         .route("/studio/documents/create", get(show::create_form))
-        .route("/studio/documents/export", get(list::export))
+        .route("/studio/documents/preview", get(table::preview::fragment))
+        .route("/studio/documents/export", post(table::selected::export))
+        .route("/studio/documents/delete", post(table::selected::delete))
         .route("/studio/document", get(show::page).post(change::put))
         .route("/studio/document/download", get(show::download))
         .route("/studio/document/delete", post(change::delete))

@@ -23,6 +23,7 @@
 //! | [`invisible_characters`] | document text, with invisible characters made visible |
 //! | [`rights`] | the user's permissions on the server or on one database |
 //! | [`schema`] | collections and fields, as suggestions |
+//! | [`table`] | the table of the Documents and Query pages |
 //! | [`feed`] | the live table of the Logs and Traffic pages |
 //! | [`form_body`] | forms with a size limit |
 //! | [`fields`] | the text fields of long forms |
@@ -82,6 +83,7 @@ mod second_factor;
 mod selection;
 mod settings;
 mod slots;
+mod table;
 mod tasks;
 mod time_fields;
 mod traffic;

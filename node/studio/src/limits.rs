@@ -69,6 +69,14 @@ pub const STUDIO_QUERY_CELL_CHARS_MAX: usize = 60;
 pub const STUDIO_QUERY_JSON_CHARS_MAX: usize = 8_000;
 /// Maximum number of included documents that a page of query results links to.
 pub const STUDIO_QUERY_INCLUDED_MAX: usize = 100;
+/// Maximum number of paths that the column chooser offers besides the current columns.
+pub const STUDIO_OFFERED_COLUMNS_MAX: usize = 200;
+/// Maximum number of values on a page that are looked up as document IDs. A query can have so many constants.
+pub const STUDIO_LINKED_IDS_MAX: usize = 1_000;
+/// Maximum time that a table spends counting the rows that match a condition, unless the user asks for the count.
+pub const STUDIO_COUNT_TIME_MAX: Duration = Duration::from_millis(150);
+/// Maximum length of the URL that opens after selected documents are deleted, in bytes.
+pub const STUDIO_RETURN_PATH_BYTES_MAX: usize = 4_000;
 /// Maximum number of query exports that a node builds or sends concurrently.
 pub const STUDIO_EXPORTS_MAX: usize = 4;
 /// Maximum number of concurrent query exports for one certificate on a node.

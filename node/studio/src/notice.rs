@@ -97,6 +97,7 @@ notices! {
     AccessSaved "Access for “{}” saved.";
     DocumentSaved "Document “{}” saved.";
     DocumentDeleted "Document “{}” deleted.";
+    DocumentsDeleted "{} deleted.";
     DocumentRestored "Document “{}” restored.";
     HistoryDeleted "History of “{}” deleted.";
     AttachmentSaved "Attachment “{}” saved.";

@@ -3,7 +3,6 @@
 //! | file | content |
 //! | --- | --- |
 //! | [`form`] | the form fields, and paging |
-//! | [`results`] | rows and summary, shortened for display |
 //! | [`export`] | the whole result as JSON lines or CSV |
 //!
 //! The forms use POST, because a query can be too long for a URL. The script submits short queries with GET, so that
@@ -11,7 +10,6 @@
 
 mod export;
 mod form;
-mod results;
 
 use askama::Template;
 use axum::{
@@ -24,7 +22,7 @@ use rookery_proto::database::v1::CollectionStatistics;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use self::{form::Form, results::Results};
+use self::form::Form;
 use super::{
     answer::{self, Answer, ErrorPage},
     contract::Contract,
@@ -32,6 +30,7 @@ use super::{
     indexes,
     rights::Rights,
     schema,
+    table::Table,
     visit::{Frame, Visit},
     words,
 };
@@ -47,8 +46,18 @@ pub(crate) fn routes() -> Router<Contract> {
 
 /// Returns the path of the page that queries a whole collection.
 pub(crate) fn collection_path(database: &str, collection: &str) -> String {
-    let query = format!("from {}", schema::quote(collection));
-    format!("/studio/query{}", words::query(&[("db", database), ("query", &query)]))
+    path(database, &format!("from {}", schema::quote(collection)))
+}
+
+/// Returns the path of the page that runs a query.
+pub(crate) fn path(database: &str, query: &str) -> String {
+    format!("/studio/query{}", words::query(&[("db", database), ("query", query)]))
+}
+
+/// Returns whether the user followed a link on another site. Such a link only fills in the form. Otherwise that site
+/// could run queries as the user, and infer their results from the duration or size of the response.
+pub(crate) fn is_from_another_site(headers: &HeaderMap) -> bool {
+    headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none")
 }
 
 #[derive(Template)]
@@ -58,7 +67,7 @@ struct Page {
     rights: Rights,
     form: Form,
     collections: Vec<CollectionStatistics>,
-    results: Option<Results>,
+    results: Option<Table>,
     failure: Option<Failure>,
 }
 
@@ -67,15 +76,21 @@ impl Page {
         self.failure.as_ref().is_some_and(|failure| failure.field == field)
     }
 
+    /// Returns the page that opens after the selected documents are deleted. Parameters stay out of URLs.
+    fn return_path(&self) -> String {
+        path(
+            &self.form.db,
+            if self.form.parameters.is_empty() { self.form.query.as_str() } else { "" },
+        )
+    }
+
     fn position(&self) -> Option<&Position> {
         self.failure.as_ref()?.position.as_ref()
     }
 }
 
 async fn open(visit: Visit, headers: HeaderMap, Query(form): Query<Form>) -> Answer {
-    // A link from another site only fills in the editor. Otherwise that site could run queries as the user, and infer
-    // their results from the duration or size of the response.
-    if headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none") {
+    if is_from_another_site(&headers) {
         return render(visit, form.normalized(), Ok(None)).await;
     }
     submit(visit, FormBody(form)).await
@@ -86,12 +101,12 @@ async fn submit(visit: Visit, FormBody(form): FormBody<Form>) -> Answer {
     let is_incomplete = form.db.is_empty() || form.query.trim().is_empty();
     let outcome = match is_incomplete {
         true => Ok(None),
-        false => Results::load(&visit.calls, &form).await.map(Some),
+        false => Table::load(&visit.calls, form.page_request(), form.view()).await.map(Some),
     };
     render(visit, form, outcome).await
 }
 
-async fn render(visit: Visit, form: Form, outcome: Result<Option<Results>, Status>) -> Answer {
+async fn render(visit: Visit, form: Form, outcome: Result<Option<Table>, Status>) -> Answer {
     let Visit { calls, frame } = visit;
     let rights = match form.db.is_empty() {
         true => Rights::none(),

@@ -127,7 +127,7 @@ async fn a_document_is_created_changed_and_deleted() {
     changed.check(303, &[], &[]);
     root.get("/studio/documents?db=sales").await.check(
         200,
-        &["orders/1", "<td class=\"wrap\"><bdi>2</bdi>", "1 in sales", "C</bdi> <b>1</b>"],
+        &["orders/1", "<bdi class=\"numeral\">2</bdi>", "1 in sales", "C</bdi> <b>1</b>"],
         &["Next page"],
     );
     let etag = root.get(&made.location).await.value("etag");
@@ -236,7 +236,7 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
     let list = reader.get("/studio/documents?db=sales").await;
     list.check(
         200,
-        &["1 in sales", "disabled title=\"Needs Read/Write access", "Export this page"],
+        &["1 in sales", "disabled title=\"Needs Read/Write access", "Export selected"],
         &[],
     );
     let page = reader.get("/studio/document?db=sales&id=a").await;
@@ -265,7 +265,7 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
         "/studio/database?db=wages",
         "/studio/database?db=nowhere",
         "/studio/document?db=wages&id=a",
-        "/studio/documents/export?db=wages",
+        "/studio/documents/preview?db=wages&id=a",
         "/studio/database/delete?db=wages",
         "/studio/database/grant?db=sales",
     ] {
@@ -277,7 +277,7 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pagination_works_both_ways_and_export_contains_the_shown_rows() {
+async fn table_is_paged_sorted_and_filtered_and_its_selection_is_exported_and_deleted() {
     let (fixture, root) = started().await;
     let client = fixture.as_root().await;
     let write = |number: usize| rookery_proto::document::v1::Write {
@@ -286,7 +286,8 @@ async fn pagination_works_both_ways_and_export_contains_the_shown_rows() {
         operation: Some(rookery_proto::document::v1::write::Operation::Put(
             rookery_proto::document::v1::PutWrite {
                 collection: Some(["", "Odd"][number % 2].to_owned()),
-                json: format!("{{\"n\":{number}}}").into_bytes(),
+                json: format!("{{\"n\":{number},\"to\":{{\"a\":\"d119\",\"b\":\"no/1\"}}}}")
+                    .into_bytes(),
                 ..Default::default()
             },
         )),
@@ -301,34 +302,55 @@ async fn pagination_works_both_ways_and_export_contains_the_shown_rows() {
     let first = root.get("/studio/documents?db=sales").await;
     first.check(
         200,
-        &["d000", "d049", "120 in sales", "no collection <b>60"],
+        &["d000", "d049", "Rows 1–50 of 120", "120 in sales", "no collection <b>60"],
         &["d050", "Previous"],
     );
     let second = root.get(&first.link("rel=\"next\"").unwrap()).await;
-    second.check(200, &["d050", "d099", "Previous page"], &["d049"]);
+    second.check(200, &["d050", "d099", "Rows 51–100 of 120", "Previous page"], &["d049"]);
     let third = root.get(&second.link("rel=\"next\"").unwrap()).await;
     third.check(200, &["d100", "d119", "Previous page"], &["rel=\"next\""]);
     let back = root.get(&third.link("rel=\"prev\"").unwrap()).await;
     back.check(200, &["d050", "d099"], &["d049", "d100"]);
     let start = root.get(&back.link("rel=\"prev\"").unwrap()).await;
     start.check(200, &["d000"], &["d050", "Previous"]);
-    let filtered = root.get(&first.link("<ul class=\"chips\"").unwrap()).await;
+    let filtered = root.get(&first.link("no collection").unwrap()).await;
     filtered.check(200, &["d001", "d099"], &["d000", "d100"]);
 
-    let export = second.text.split("New document</a>").nth(1).unwrap();
-    let export = unescaped(export.split_once("href=\"").unwrap().1.split_once('"').unwrap().0);
-    let file = root.get(&export).await;
+    let path = "/studio/documents?db=sales&collection=Odd&filter=n%3E10&sort=n+desc&count=true";
+    let sorted = root.get(&format!("{path}&column1=to.a&column0=to.b")).await;
+    let says = ["Rows 1–50 of 55", "d119", "d021", "<bdi class=\"text\">no/1"];
+    sorted.check(200, &says, &["d019", "d118", "class=\"numeral\""]);
+    let link = sorted.link("no/1</bdi>").unwrap();
+    assert_eq!(link, "/studio/document?db=sales&id=d119", "only existing IDs are links");
+    let preview = root.get("/studio/documents/preview?db=sales&id=d000").await;
+    preview.check(200, &["id=d119", "no/1"], &["id=no"]);
+    root.get("/studio/documents?db=sales&filter=n%3E").await.check(400, &["expected"], &[]);
+
+    let keys = second.text.split("name=\"row\" value=\"").skip(1);
+    let keys: Vec<&str> = keys.map(|rest| rest.split_once('"').unwrap().0).collect();
+    let form = [("db", "sales"), ("row", keys[0]), ("row", keys[10])];
+    let file = root.post("/studio/documents/export", &form).await;
     let ids: Vec<String> = file
         .text
         .lines()
         .map(|line| serde_json::from_str::<BTreeMap<String, serde_json::Value>>(line).unwrap())
         .map(|line| line["id"].as_str().unwrap().to_owned())
         .collect();
-    let expected: Vec<String> = (50..100).map(|number| format!("d{number:03}")).collect();
-    assert_eq!(ids, expected);
+    assert_eq!(ids, ["d050", "d060"]);
+    let delete = "/studio/documents/delete";
+    root.post(delete, &form).await.check(200, &["Delete 2 documents?", "d050, d060"], &[]);
+    root.post(delete, &form[..1]).await.check(400, &["Select at least one"], &[]);
+
+    // If one of the selected documents has changed, nothing is exported or deleted.
     let etag = root.get("/studio/document?db=sales&id=d060").await.value("etag");
     root.put("d060", "{}", &etag).await.check(303, &[], &[]);
-    root.get(&export).await.check(409, &["have changed since the page was opened"], &["d050"]);
+    let refused = root.post("/studio/documents/export", &form).await;
+    refused.check(409, &["have changed since the page was opened"], &["d050"]);
+    let mut confirmed = [form[0], form[1], form[2], ("confirmed", "true")];
+    root.post(delete, &confirmed).await.check(409, &["has changed", "Nothing was changed"], &[]);
+    confirmed[2].1 = keys[1];
+    let deleted = root.post(delete, &confirmed).await;
+    root.get(&deleted.location).await.check(200, &["118 in sales"], &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -220,7 +220,7 @@ fn compared(ours: &Document, now: &Document) -> (Vec<compare::Difference>, bool)
     (found, more)
 }
 
-pub(super) fn is_conflict(status: &Status) -> bool {
+pub(crate) fn is_conflict(status: &Status) -> bool {
     status.code() == Code::Aborted && reason(status) == Reason::Concurrency
 }
 

@@ -1,12 +1,18 @@
-//! Pagination for document lists: the query parameters, and the links to the next and previous page.
+//! The parameters of the Documents page, the query that they describe, and the links to the next and previous page.
 //!
 //! A page token leads only to the next page. Each link therefore also carries the previous pages' tokens, so the server
 //! keeps no state between requests. A token grants no access; it is bound to its caller and query.
 
-use rookery_proto::document::v1::ListDocumentsRequest;
+use std::collections::BTreeMap;
+
+use rookery_proto::document::v1::QueryDocumentsRequest;
 use serde::Deserialize;
 
-use crate::words;
+use crate::{
+    schema,
+    table::{View, columns},
+    words,
+};
 
 /// Documents per page.
 const PAGE_SIZE: u32 = 50;
@@ -14,7 +20,7 @@ const PAGE_SIZE: u32 = 50;
 const BACK_MAX: usize = 16;
 /// Maximum total size of the page tokens in a link, in bytes. This keeps the URL within the request size limit.
 const BACK_BYTES_MAX: usize = 8 * 1024;
-/// The placeholder for the first page, which has no token. Real tokens never contain a dot.
+/// The placeholder for the first page, which has no token.
 const FIRST: &str = ".";
 
 /// The query parameters for a list.
@@ -27,48 +33,74 @@ pub(crate) struct PageRequest {
     pub prefix: String,
     /// The collection; empty for all.
     pub collection: String,
-    /// Field names, separated by commas; empty for the most frequent fields.
+    /// A condition in the query language.
+    pub filter: String,
+    /// What follows `order by`; empty for the order of the IDs.
+    pub sort: String,
+    /// Paths, separated by commas; empty for the top-level fields.
     pub columns: String,
-    /// The page token; empty for the first page.
+    /// The page token, with the number of earlier rows and a dot before it; empty for the first page.
     pub page: String,
     /// Comma-separated tokens for the previous pages, most recent last.
     pub back: String,
-    /// For an export: the digest of the displayed rows.
-    pub rows: String,
+    /// Whether to wait for the total count.
+    pub count: bool,
+    /// The checkboxes of the column chooser.
+    #[serde(flatten)]
+    pub others: BTreeMap<String, String>,
 }
 
 impl PageRequest {
-    /// Builds a link to another page of results, keeping the current filters and columns.
-    fn at(&self, path: &str, page: &str, back: &str, rows: &str) -> String {
-        let pairs = [
+    /// Applies the column chooser.
+    #[must_use]
+    pub(crate) fn normalized(self) -> Self {
+        let columns = columns::checked(&self.columns, &self.others);
+        Self { columns, filter: self.filter.trim().to_owned(), ..self }
+    }
+
+    fn settings(&self) -> [(&'static str, &str); 6] {
+        [
             ("db", self.db.as_str()),
             ("prefix", &self.prefix),
             ("collection", &self.collection),
+            ("filter", &self.filter),
+            ("sort", &self.sort),
             ("columns", &self.columns),
-            ("page", page),
-            ("back", back),
-            ("rows", rows),
-        ];
-        format!("{path}{}", words::query(&pairs))
+        ]
     }
 
-    /// Returns the link to the first page of a collection, or of all documents if `collection` is empty.
+    /// Returns the hidden fields of a form that sets the parameters in `changed`, which are separated by spaces.
     #[must_use]
-    pub(crate) fn of_collection(&self, collection: &str) -> String {
-        let request = Self { collection: collection.to_owned(), ..self.clone() };
-        request.first()
+    pub(crate) fn kept(&self, changed: &str) -> Vec<(&'static str, &str)> {
+        let mut settings = self.settings().to_vec();
+        settings
+            .retain(|(name, value)| !value.is_empty() && !changed.split(' ').any(|it| it == *name));
+        settings
+    }
+
+    /// Builds a link to another page of results, keeping the current filters and columns.
+    fn at(&self, page: &str, back: &str) -> String {
+        let mut pairs = self.settings().to_vec();
+        pairs.extend([("page", page), ("back", back)]);
+        format!("/studio/documents{}", words::query(&pairs))
     }
 
     /// Returns the path of the first page.
     #[must_use]
     pub(crate) fn first(&self) -> String {
-        self.at("/studio/documents", "", "", "")
+        self.at("", "")
     }
 
-    /// Returns the link to the database's first page, without filters or custom columns.
+    /// Returns the link to this page with its total count.
+    #[must_use]
+    pub(crate) fn counted(&self) -> String {
+        format!("{}&count=true", self.at(&self.page, &self.back))
+    }
+
+    /// Returns the link to the collection without filters, order or custom columns.
     #[must_use]
     pub(crate) fn unfiltered(&self) -> String {
-        Self { db: self.db.clone(), ..Self::default() }.first()
+        self.for_collection("")
     }
 
     /// Returns the path of the next page; empty on the last page.
@@ -85,7 +117,7 @@ impl PageRequest {
         while back.iter().map(|it| it.len() + 1).sum::<usize>() > BACK_BYTES_MAX {
             back.remove(0);
         }
-        self.at("/studio/documents", token, &back.join(","), "")
+        self.at(token, &back.join(","))
     }
 
     /// Returns the path of the previous page; empty on the first page, or if the link does not contain its token.
@@ -94,7 +126,7 @@ impl PageRequest {
         let mut back: Vec<&str> = self.before().collect();
         match back.pop() {
             Some(FIRST) => self.first(),
-            Some(token) => self.at("/studio/documents", token, &back.join(","), ""),
+            Some(token) => self.at(token, &back.join(",")),
             None => String::new(),
         }
     }
@@ -103,37 +135,75 @@ impl PageRequest {
         self.back.split(',').filter(|it| !it.is_empty())
     }
 
-    /// Returns the export link for this page. The export fails if the rows have changed.
-    #[must_use]
-    pub(crate) fn export(&self, rows: &str) -> String {
-        self.at("/studio/documents/export", &self.page, "", rows)
-    }
-
     /// Returns the link to the new document form.
     #[must_use]
     pub(crate) fn create(&self) -> String {
-        let pairs = [("db", self.db.as_str()), ("collection", &self.collection)];
-        format!("/studio/documents/create{}", words::query(&pairs))
+        self.for_collection("/create")
     }
 
-    /// Returns whether any filters or custom columns are set.
+    fn for_collection(&self, suffix: &str) -> String {
+        let pairs = [("db", self.db.as_str()), ("collection", &self.collection)];
+        format!("/studio/documents{suffix}{}", words::query(&pairs))
+    }
+
+    /// Returns whether a filter, an order or custom columns are set.
     #[must_use]
-    pub(crate) fn is_filtered(&self) -> bool {
-        [&self.prefix, &self.collection, &self.columns].into_iter().any(|it| !it.is_empty())
+    pub(crate) fn is_customized(&self) -> bool {
+        [&self.prefix, &self.filter, &self.sort, &self.columns].into_iter().any(|it| !it.is_empty())
+    }
+
+    /// Returns whether this is the first page of all documents.
+    #[must_use]
+    pub(crate) fn is_everything(&self) -> bool {
+        [&self.prefix, &self.filter, &self.collection, &self.page].into_iter().all(String::is_empty)
+    }
+
+    /// Returns the `from` clause for the collection.
+    #[must_use]
+    pub(crate) fn source(&self) -> String {
+        match self.collection.as_str() {
+            "" => "from @all_docs".to_owned(),
+            name => format!("from {}", schema::quote(name)),
+        }
+    }
+
+    /// Returns the query that the table shows.
+    #[must_use]
+    pub(crate) fn query(&self) -> String {
+        let prefix = format!("startsWith(id(), {})", serde_json::Value::from(self.prefix.as_str()));
+        let condition = match (self.prefix.is_empty(), self.filter.as_str()) {
+            (true, "") => String::new(),
+            (true, filter) => format!(" where {filter}"),
+            (false, "") => format!(" where {prefix}"),
+            (false, filter) => format!(" where {prefix} and ({filter})"),
+        };
+        let order = if self.sort.is_empty() { "" } else { "\norder by " };
+        format!("{}{condition}{order}{}", self.source(), self.sort)
+    }
+
+    /// Returns the number of rows before this page, and its token.
+    fn position(&self) -> (u64, &str) {
+        let (rows, token) = self.page.split_once('.').unwrap_or(("", self.page.as_str()));
+        (rows.parse().unwrap_or(0), token)
     }
 
     /// Returns the request for this page.
     #[must_use]
-    pub(crate) fn request(&self) -> ListDocumentsRequest {
-        ListDocumentsRequest {
+    pub(crate) fn request(&self) -> QueryDocumentsRequest {
+        QueryDocumentsRequest {
             database: self.db.clone(),
-            prefix: self.prefix.clone(),
-            collection: self.collection.clone(),
+            query: self.query(),
             page_size: PAGE_SIZE,
-            page_token: self.page.clone(),
-            stale_ok: false,
-            ids_only: false,
+            page_token: self.position().1.to_owned(),
+            ..QueryDocumentsRequest::default()
         }
+    }
+
+    /// Returns the settings of the table.
+    #[must_use]
+    pub(crate) fn view(&self) -> View<'_> {
+        let rows_before = self.position().0;
+        View { rows_before, columns: &self.columns, is_json: false, waits_for_total: self.count }
     }
 }
 
@@ -191,20 +261,29 @@ mod tests {
         let request = PageRequest {
             columns: "name,address.city".to_owned(),
             collection: "Ö \"<".to_owned(),
-            rows: "r".to_owned(),
             ..page_request("t1", ".")
         };
         let query = "db=sales&prefix=a%26b&collection=%C3%96%20%22%3C&columns=name%2Caddress.city";
         assert_eq!(request.first(), format!("/studio/documents?{query}"));
         assert_eq!(
-            request.export("abc"),
-            format!("/studio/documents/export?{query}&page=t1&rows=abc")
-        );
-        let other = query.replace("%C3%96%20%22%3C", "X");
-        assert_eq!(request.of_collection("X"), format!("/studio/documents?{other}"));
-        assert_eq!(
             request.create(),
             "/studio/documents/create?db=sales&collection=%C3%96%20%22%3C"
         );
+    }
+
+    #[test]
+    fn filter_and_order_become_a_query() {
+        for (collection, prefix, filter, sort, expected) in [
+            ("", "", "", "", "from @all_docs"),
+            ("Order", "", "a = 1", "b desc", "from `Order` where a = 1\norder by b desc"),
+            ("A", "\"", "", "", r#"from A where startsWith(id(), "\"")"#),
+            ("A", "a/", "b or c", "", r#"from A where startsWith(id(), "a/") and (b or c)"#),
+        ] {
+            let [collection, prefix, filter, sort] =
+                [collection, prefix, filter, sort].map(str::to_owned);
+            let request =
+                PageRequest { collection, prefix, filter, sort, ..PageRequest::default() };
+            assert_eq!(request.query(), expected);
+        }
     }
 }

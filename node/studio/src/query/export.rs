@@ -10,17 +10,14 @@ use bytes::Bytes;
 use serde_json::Value;
 use tonic::Status;
 
-use super::{
-    form::{Form, Format},
-    results::{incomplete, members},
-};
+use super::form::{Form, Format};
 use crate::{
     answer::Answer,
     contract::Calls,
-    documents::columns,
     form_body::FormBody,
     limits,
     slots::{Slot, Slots},
+    table::{columns, incomplete, members},
     visit::Visit,
     words,
 };

@@ -1,9 +1,14 @@
 //! The fields of the query forms, and the list of visited pages that makes "Previous page" possible.
 
+use std::collections::BTreeMap;
+
 use rookery_proto::document::v1::QueryDocumentsRequest;
 use serde::Deserialize;
 
-use crate::limits;
+use crate::{
+    limits,
+    table::{View, columns, outline::Outline},
+};
 
 /// The button that submitted a form.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -14,6 +19,7 @@ pub(super) enum Command {
     Explain,
     Table,
     Json,
+    Count,
     First,
     Previous,
     Next,
@@ -46,6 +52,13 @@ pub(super) struct Form {
     pub format: Format,
     /// Whether an export contains the document IDs.
     pub ids: bool,
+    /// The paths of the columns, separated by commas; empty for the top-level fields.
+    pub columns: String,
+    /// The new `order by` clause, after a click on a column.
+    sort: String,
+    /// The checkboxes of the column chooser.
+    #[serde(flatten)]
+    others: BTreeMap<String, String>,
 }
 
 impl Form {
@@ -53,7 +66,12 @@ impl Form {
     pub(super) fn normalized(mut self) -> Self {
         self.query = self.query.replace("\r\n", "\n");
         self.parameters = self.parameters.trim().replace("\r\n", "\n");
+        self.columns = columns::checked(&self.columns, &self.others);
+        if !self.sort.is_empty() {
+            self.query = Outline::new(&self.query).sorted(&self.sort);
+        }
         match self.command {
+            Command::Count => {}
             Command::Run | Command::Explain | Command::First => self.pages.clear(),
             Command::Table => self.json = false,
             Command::Json => self.json = true,
@@ -85,6 +103,26 @@ impl Form {
     /// Returns whether the input is too large to be shown in the editor again.
     pub(super) fn is_oversized(&self) -> bool {
         self.query.len() + self.parameters.len() > limits::QUERY_EXPANDED_BYTES_MAX
+    }
+
+    /// Returns the request for the current page.
+    pub(super) fn page_request(&self) -> QueryDocumentsRequest {
+        QueryDocumentsRequest {
+            page_size: limits::STUDIO_QUERY_PAGE_ROWS,
+            page_token: self.page().1.to_owned(),
+            plan_only: self.is_plan_only(),
+            ..self.request()
+        }
+    }
+
+    /// Returns the settings of the table.
+    pub(super) fn view(&self) -> View<'_> {
+        View {
+            rows_before: self.page().0,
+            columns: &self.columns,
+            is_json: self.json,
+            waits_for_total: self.command == Command::Count,
+        }
     }
 
     /// Returns the request for all rows.
