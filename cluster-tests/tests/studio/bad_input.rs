@@ -146,6 +146,7 @@ async fn planted(world: &World) -> Result<Vec<String>> {
         "/studio/documents/preview?db=sales&id=odd/0/%3Cscript%3Ewindow.__x%3D1%3C/script%3E"
             .to_owned(),
     );
+    paths.push("/studio/documents/schema?db=sales&collection=odd".to_owned());
     paths.push("/studio/database?db=sales".to_owned());
     Ok(paths)
 }

@@ -115,6 +115,7 @@ async fn the_table_of_a_million_documents_is_timed() -> Result<()> {
         ("all collections", "/studio/documents?db=sales"),
         ("last IDs first", "/studio/documents?db=sales&collection=Orders&sort=id()+desc"),
         ("filter", "/studio/documents?db=sales&collection=Orders&filter=Freight%3E500"),
+        ("schema", "/studio/documents/schema?db=sales&collection=Orders"),
         ("as a query", "/studio/query?db=sales&query=from+Orders"),
     ] {
         let median = time(&mut site, &format!("{count} documents, {what:<16}"), path).await?;

@@ -10,6 +10,7 @@
 //! | `navigation` | the menu and the database switcher, on a phone, with the keyboard and without JavaScript |
 //! | `editor` | the document editor, its notice about changes by others, and restoring, with and without JavaScript |
 //! | `queries` | the query editor, paging, export and indexes, with and without JavaScript |
+//! | `northwind` | the table with its filter, links and selection, an edit and its history, the schema |
 //! | `databases` | attachments, import and export, operations, subscriptions, node changes, delete and restore |
 //! | `backups` | a schedule is created and run, and its backup is verified and restored |
 //! | `tasks` | a SQL import, and each kind of task with a test run, failed documents and a reset |
@@ -30,6 +31,7 @@ mod forms;
 mod journey;
 mod live;
 mod navigation;
+mod northwind;
 mod operators;
 mod pages;
 mod queries;

@@ -559,6 +559,7 @@ pub(crate) const PAGES: &[Page] = &[
         Database("sales", "query-documents"),
         &[
             ("New document", Database("sales", "put-document")),
+            ("Schema", Database("sales", "query-documents")),
             ("Open as query", Database("sales", "query-documents")),
             ("Export selected", Database("sales", "read-document")),
             ("Delete selected", Database("sales", "batch-write")),
@@ -574,6 +575,7 @@ pub(crate) const PAGES: &[Page] = &[
         Database("other", "query-documents"),
         &[
             ("New document", Database("other", "put-document")),
+            ("Schema", Database("other", "query-documents")),
             ("Open as query", Database("other", "query-documents")),
             ("Export selected", Database("other", "read-document")),
             ("Delete selected", Database("other", "batch-write")),
@@ -582,6 +584,12 @@ pub(crate) const PAGES: &[Page] = &[
             ("Deleted documents", Database("other", "read-revisions")),
             ("Apply", Nothing),
         ],
+    ),
+    page(
+        "documents-schema",
+        "/studio/documents/schema?db=sales&collection=orders",
+        Database("sales", "query-documents"),
+        &[DOCUMENTS],
     ),
     page(
         "documents-create",

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`pages`] | the parameters of the list, its query, and its links to the next and previous page |
 //! | [`list`] | the collections with their counts, the filter and the table |
+//! | [`schema`], [`fields`] | the Schema page, and the statistics of its sample |
 //! | [`show`] | one document: text, metadata, forms |
 //! | [`related`] | the documents whose IDs are values of a document |
 //! | [`change`] | create, change, delete; conflicts with changes by others |
@@ -20,12 +21,14 @@ pub(crate) mod change;
 mod compare;
 mod counters;
 mod diff;
+mod fields;
 mod history;
 pub(crate) mod layout;
 pub(crate) mod list;
 mod pages;
 mod related;
 mod restore;
+mod schema;
 pub(crate) mod show;
 mod version;
 
@@ -51,6 +54,7 @@ pub(crate) fn routes() -> Router<Contract> {
     Router::new()
         .route("/studio/documents", get(list::page))
         .route("/studio/documents/create", get(show::create_form))
+        .route(schema::PATH, get(schema::page))
         .route("/studio/documents/preview", get(table::preview::fragment))
         .route("/studio/documents/export", post(table::selected::export))
         .route("/studio/documents/delete", post(table::selected::delete))

@@ -99,6 +99,14 @@ pub const STUDIO_SUGGESTED_FIELDS_MAX: usize = 500;
 pub const STUDIO_SAMPLED_DOCUMENTS_MAX: u32 = 50;
 /// Maximum total size of the documents that are parsed for field suggestions, in bytes.
 pub const STUDIO_SAMPLED_BYTES_MAX: usize = 512 * 1024;
+/// Maximum number of documents in the sample of the Schema page.
+pub const STUDIO_SCHEMA_DOCUMENTS_MAX: usize = 1_000;
+/// Size at which the sample of the Schema page ends, in bytes.
+pub const STUDIO_SCHEMA_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Number of values at which the sample of the Schema page ends.
+pub const STUDIO_SCHEMA_VALUES_MAX: usize = 200_000;
+/// Maximum number of fields on the Schema page.
+pub const STUDIO_SCHEMA_FIELDS_MAX: usize = 200;
 /// Maximum time that the index list page spends counting entries.
 pub const STUDIO_INDEX_COUNT_TIME_MAX: Duration = Duration::from_millis(750);
 

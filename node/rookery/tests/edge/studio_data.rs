@@ -325,6 +325,9 @@ async fn table_is_paged_sorted_and_filtered_and_its_selection_is_exported_and_de
     let preview = root.get("/studio/documents/preview?db=sales&id=d000").await;
     preview.check(200, &["id=d119", "no/1"], &["id=no"]);
     root.get("/studio/documents?db=sales&filter=n%3E").await.check(400, &["expected"], &[]);
+    let schema = root.get("/studio/documents/schema?db=sales&collection=Odd").await;
+    schema.check(200, &["Based on 60 documents", "<bdi>to.a</bdi>", "1 to 19"], &[]);
+    root.get(&schema.link("60 different values").unwrap()).await.check(200, &["10 rows"], &[]);
 
     let keys = second.text.split("name=\"row\" value=\"").skip(1);
     let keys: Vec<&str> = keys.map(|rest| rest.split_once('"').unwrap().0).collect();

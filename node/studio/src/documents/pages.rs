@@ -141,6 +141,12 @@ impl PageRequest {
         self.for_collection("/create")
     }
 
+    /// Returns the link to the schema of the collection.
+    #[must_use]
+    pub(crate) fn schema(&self) -> String {
+        self.for_collection("/schema")
+    }
+
     fn for_collection(&self, suffix: &str) -> String {
         let pairs = [("db", self.db.as_str()), ("collection", &self.collection)];
         format!("/studio/documents{suffix}{}", words::query(&pairs))
