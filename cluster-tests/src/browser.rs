@@ -18,6 +18,7 @@ mod look;
 mod policy;
 mod profile;
 mod site;
+mod wording;
 
 pub use driver::{Browser, MEDIUM, NARROW, Size, Theme, WIDE};
 pub use html::{Control, Html};

@@ -24,14 +24,6 @@ pub struct Control {
     pub why_not: Option<String>,
 }
 
-impl Control {
-    /// Returns the authorization rule cited by a disabled control.
-    #[must_use]
-    pub fn rule(&self) -> Option<&str> {
-        self.why_not.as_deref()?.rsplit_once("(rule ")?.1.strip_suffix(").")
-    }
-}
-
 impl Html {
     /// Parses a page.
     ///
@@ -139,13 +131,20 @@ mod tests {
             "<!doctype html><title>A · B</title><nav><button>Not this</button></nav>\
              <main><h1>Head <b>line</b></h1><a class=button href=/x>Go</a><a href=/y>Text</a>\
              <table><tr><th scope=row><a>n1</a> <span>leader</span></th><td>\
-             <button disabled title='Needs more; you have less (rule B1.2).'>Remove<span class=hidden>: Needs more</span></button></td></tr></table>\
+             <button disabled title='Needs more; you have less.'>Remove<span class=hidden>: Needs more</span></button></td></tr></table>\
              <button hidden>copy</button><div class=choice><input type=radio name=clearance value=big disabled>\
-             <span class=hint>All of it. Needs more (rule B9).</span></div></main>",
+             <span class=hint>All of it. Needs more.</span></div></main>",
         );
         let labels: Vec<_> =
-            page.controls.iter().map(|it| (it.label.as_str(), it.rule())).collect();
-        assert_eq!(labels, [("Go", None), ("Remove n1", Some("B1.2")), ("(big)", Some("B9"))]);
+            page.controls.iter().map(|it| (it.label.as_str(), it.why_not.as_deref())).collect();
+        assert_eq!(
+            labels,
+            [
+                ("Go", None),
+                ("Remove n1", Some("Needs more; you have less.")),
+                ("(big)", Some("Needs more."))
+            ]
+        );
         assert_eq!((page.title.as_str(), page.heading.as_str()), ("A · B", "Head line"));
         assert!(page.text.starts_with("Head line Go Text n1 leader"), "{}", page.text);
         assert_eq!(count("<p class=a></p><p></p>", "p.a"), 1);

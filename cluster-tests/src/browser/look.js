@@ -120,5 +120,5 @@ observer.observe({ type: "layout-shift", buffered: true });
 const frame = (then) => requestAnimationFrame(() => requestAnimationFrame(then));
 frame(() => {
   for (const entry of observer.takeRecords()) if (!entry.hadRecentInput) shift += entry.value;
-  done({ problems, lowest, shift, texts: measured.size, url: location.href });
+  done({ problems, lowest, shift, texts: measured.size, url: location.href, markup: document.body.innerHTML });
 });

@@ -36,6 +36,9 @@ impl Browser {
             problems.push(format!("what was shown moved while it loaded: {shift:.3}"));
         }
         let url = answer["url"].as_str().context("the address")?;
+        let markup = answer["markup"].as_str().context("the markup")?;
+        let word = super::wording::internal_word(url, markup);
+        problems.extend(word.map(|word| format!("a flag or a rule ID: {word}")));
         // The console also reports the page's own HTTP status, which shows up as an error when testing an error page.
         let own =
             format!("{url} - Failed to load resource: the server responded with a status of 4");

@@ -1,5 +1,5 @@
 //! An HTTPS client for the pages of a node, with a client certificate and without a browser. The test controls exactly
-//! what is sent.
+//! what is sent. A request fails if its page names a command-line flag or a rule ID.
 
 use std::{
     net::SocketAddr,
@@ -199,7 +199,13 @@ impl Site {
         let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| anyhow::anyhow!("the answer's body: {error}"))?.to_bytes();
         self.connection = Some((connection, Instant::now()));
-        Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
+        let answer = Answer { status: head.status.as_u16(), headers: head.headers, body };
+        if answer.header("content-type").starts_with("text/html")
+            && let Some(word) = super::wording::internal_word(path, &answer.text())
+        {
+            anyhow::bail!("the page names a flag or a rule ID: {word}");
+        }
+        Ok(answer)
     }
 
     /// Returns the connection used for the last request, unless it is too old or the node has closed it.

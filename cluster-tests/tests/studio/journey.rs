@@ -85,7 +85,7 @@ async fn sees_exactly_what_it_may(world: &World, user: &Browser, album: &mut Alb
     anyhow::ensure!(table.contains("Read") && !table.contains("other"), "the table says {table:?}");
     let why =
         user.script("return document.querySelector('main .head button:disabled').title").await?;
-    anyhow::ensure!(why.as_str().is_some_and(|it| it.contains("B1.16a")), "{why}");
+    anyhow::ensure!(why.as_str().is_some_and(|it| it.contains("Operator clearance")), "{why}");
     album.shoot(user, "4-databases-of-the-user").await?;
 
     user.press("Documents").await?;

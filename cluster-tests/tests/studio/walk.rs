@@ -203,17 +203,16 @@ impl Walk {
             }
             (Some(_), true) => self.problems.push(format!("{what}: disabled although allowed")),
             (Some(why), false) => {
-                let rule = self.rights.of(name, needs).map_or("", |it| it.rule.as_str());
-                if first.rule() != Some(rule) {
-                    self.problems.push(format!("{what}: {why:?} does not name the rule {rule}"));
+                let explanation = self.rights.of(name, needs);
+                let (rule, required) =
+                    explanation.map_or(("?", "?"), |it| (it.rule.as_str(), it.required.as_str()));
+                if !why.contains(&format!("Needs {required};")) {
+                    self.problems.push(format!("{what}: {why:?} does not ask for {required}"));
                 }
+                return format!("-{rule}");
             }
         }
-        match first.rule() {
-            Some(rule) => format!("-{rule}"),
-            None if first.why_not.is_some() => "-?".to_owned(),
-            None => "Y".to_owned(),
-        }
+        if first.why_not.is_some() { "-?" } else { "Y" }.to_owned()
     }
 
     /// Checks the status of a response against the permissions of the user. Returns the status, with the reason if it

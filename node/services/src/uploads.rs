@@ -128,7 +128,7 @@ impl Upload {
             result.map(drop).map_err(|mut refusal| {
                 if refusal.reason == Reason::DatabaseFull {
                     refusal.message +=
-                        ". Interrupted uploads count for an hour; see `rookery db stats --storage`";
+                        ". Interrupted uploads count for an hour; see the storage statistics";
                 }
                 convert::refusal(refusal)
             })

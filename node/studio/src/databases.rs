@@ -35,7 +35,7 @@ pub(crate) mod create;
 mod deleted;
 mod exchange;
 mod group;
-mod import_mapping;
+pub(crate) mod import_mapping;
 pub(crate) mod list;
 mod migrate;
 pub(crate) mod operations;

@@ -36,7 +36,7 @@ impl Rights {
     /// Returns the permissions in a scope, which is `server` or `database`.
     pub(crate) fn in_scope(explanations: &[Explanation], scope: &str) -> Self {
         Self::of(explanations.iter().filter(|it| it.scope == scope).map(|it| {
-            let why = || format!("Needs {}; you have {} (rule {}).", it.required, it.have, it.rule);
+            let why = || format!("Needs {}; you have {}.", it.required, it.have);
             (it.operation.clone(), (!it.allowed).then(why))
         }))
     }
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn unknown_operation_is_denied() {
-        let why = "Needs Read/Write access to the database; you have Read access (rule B2.4a).";
+        let why = "Needs Read/Write access to the database; you have Read access.";
         let response = [("read-document", None), ("put-document", Some(why.to_owned()))];
         let rights = Rights::of(response.map(|(name, why)| (name.to_owned(), why)).into_iter());
         for (operation, may, why_not) in [

@@ -214,7 +214,7 @@ async fn certificate_page_lists_connections_and_restricts_closing_them() {
     let page = page_of(&fixture.root).await;
     assert!(page.contains("disabled title=\"Needs Cluster Admin clearance"), "{page}");
     let page = page_of(&operator).await;
-    assert!(page.contains("(rule B3.own)"), "{page}");
+    assert!(page.contains("connections of your own certificate."), "{page}");
     // The same rules apply to a forged form.
     let form = format!("t={}", thumbprint(&fixture.root));
     let (status, page) = post(&as_operator, "/studio/certificate/cut", &form).await;

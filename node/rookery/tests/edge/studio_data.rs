@@ -226,11 +226,15 @@ async fn read_only_user_sees_why_other_actions_are_disabled() {
     fixture.register(&reader, Clearance::User, &[("sales", Access::Read)]).await;
     let reader = Browser::of(&fixture, &reader).await;
 
-    reader.get("/studio/databases").await.check(200, &["sales", "B1.16a"], &["wages"]);
+    reader.get("/studio/databases").await.check(
+        200,
+        &["sales", "Needs Operator clearance"],
+        &["wages"],
+    );
     let database = reader.get("/studio/database?db=sales").await;
     database.check(
         200,
-        &["</b>document</div>", "Needs Operator clearance", "B2.54a"],
+        &["</b>document</div>", "Needs Operator clearance"],
         &["<form class=\"inline\" method=\"post\" action=\"/studio/database/access"],
     );
     let list = reader.get("/studio/documents?db=sales").await;

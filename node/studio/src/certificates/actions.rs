@@ -50,10 +50,10 @@ impl Act {
     /// Returns why users cannot perform this action on their own certificate; empty if they can.
     fn to_oneself(self) -> &'static str {
         match self {
-            Self::Disable => "You cannot disable your own certificate (rule B3.own).",
-            Self::Enable => "You cannot enable your own certificate (rule B3.own).",
-            Self::Delete => "You cannot delete your own certificate (rule B3.own).",
-            Self::Cut => "You cannot close the connections of your own certificate (rule B3.own).",
+            Self::Disable => "You cannot disable your own certificate.",
+            Self::Enable => "You cannot enable your own certificate.",
+            Self::Delete => "You cannot delete your own certificate.",
+            Self::Cut => "You cannot close the connections of your own certificate.",
             Self::Edit | Self::Clone => "",
         }
     }
@@ -62,11 +62,9 @@ impl Act {
     fn to_a_member(self) -> &'static str {
         match self {
             Self::Edit | Self::Disable | Self::Enable | Self::Delete => {
-                "This certificate is in use by a node. Remove the node from the cluster first (rule B3.member)."
+                "This certificate is in use by a node. Remove the node from the cluster first."
             }
-            Self::Cut => {
-                "These connections belong to a cluster node. Remove the node instead (rule B3.member)."
-            }
+            Self::Cut => "These connections belong to a cluster node. Remove the node instead.",
             Self::Clone => "",
         }
     }
@@ -74,14 +72,11 @@ impl Act {
     /// Returns why this action is forbidden on a Cluster Node certificate; empty if it is allowed.
     fn to_a_node(self) -> &'static str {
         match self {
-            Self::Clone => "Cluster Node certificates cannot be generated (rule B3.generate-node).",
+            Self::Clone => "Cluster Node certificates cannot be generated.",
             Self::Disable => {
-                "Cluster Node certificates cannot be disabled. Remove the node, or delete the certificate (rule \
-                 B3.disable-node)."
+                "Cluster Node certificates cannot be disabled. Remove the node, or delete the certificate."
             }
-            Self::Cut => {
-                "Connections of Cluster Node certificates cannot be closed (rule B3.cut-node)."
-            }
+            Self::Cut => "Connections of Cluster Node certificates cannot be closed.",
             Self::Edit | Self::Enable | Self::Delete => "",
         }
     }
@@ -107,8 +102,8 @@ pub(super) fn forbids(frame: &Frame, act: Act, clearance: i32) -> Option<String>
 }
 
 impl CertificateView {
-    /// Returns why the user may not perform the action on this certificate, including the rule ID; `None` if no rule
-    /// checked here forbids it.
+    /// Returns why the user may not perform the action on this certificate; `None` if no rule checked here
+    /// forbids it.
     #[must_use]
     pub(crate) fn why_not(&self, act: Act) -> Option<String> {
         let of_table = forbids(&self.frame, act, self.it.clearance);
@@ -171,19 +166,18 @@ mod tests {
 
     const ALL: [Act; 6] = [Act::Edit, Act::Clone, Act::Disable, Act::Enable, Act::Delete, Act::Cut];
 
-    /// Returns the rule that forbids each action, in the order of `ALL`; a dot if the action is allowed.
+    /// Returns a keyword of the reason that forbids each action, in the order of `ALL`; a dot if it is allowed.
     fn rules(c: &CertificateView) -> String {
+        let keywords = ["own", "generated", "disabled", "closed", "use", "belong"];
         let rule = |act: Act| {
-            let why = c.why_not(act).unwrap_or_default();
-            let named = why.rsplit_once("(rule ").and_then(|(_, it)| it.strip_suffix(")."));
-            assert_eq!(named.is_none(), why.is_empty(), "{why}");
-            named.unwrap_or(".").to_owned()
+            let Some(why) = c.why_not(act) else { return "." };
+            keywords.into_iter().find(|it| why.contains(*it)).unwrap_or("?")
         };
         ALL.map(rule).join(" ")
     }
 
     #[test]
-    fn denied_actions_name_their_rule_for_each_target() {
+    fn denied_actions_give_their_reason_for_each_target() {
         let operations: Vec<&str> =
             ALL.iter().flat_map(|act| act.operations()).flat_map(|it| [it.0, it.1]).collect();
         let own = WhoAmIResponse { thumbprint: "own".to_owned(), ..Default::default() };
@@ -205,20 +199,10 @@ mod tests {
         // The columns are edit, clone, disable, enable, delete, cut.
         check(&frame, ["a", "b"], Clearance::User, ". . . . . .");
         check(&frame, ["a", "b"], Clearance::ClusterAdmin, ". . . . . .");
-        check(&frame, ["own", "b"], Clearance::ClusterAdmin, ". . B3.own B3.own B3.own B3.own");
-        check(&frame, ["a", "own"], Clearance::Operator, ". . B3.own B3.own B3.own B3.own");
-        check(
-            &frame,
-            ["a", "b"],
-            Clearance::ClusterNode,
-            ". B3.generate-node B3.disable-node . . B3.cut-node",
-        );
-        check(
-            &frame,
-            ["n1", "b"],
-            Clearance::ClusterNode,
-            "B3.member B3.generate-node B3.member B3.member B3.member B3.member",
-        );
+        check(&frame, ["own", "b"], Clearance::ClusterAdmin, ". . own own own own");
+        check(&frame, ["a", "own"], Clearance::Operator, ". . own own own own");
+        check(&frame, ["a", "b"], Clearance::ClusterNode, ". generated disabled . . closed");
+        check(&frame, ["n1", "b"], Clearance::ClusterNode, "use generated use use use belong");
         // Permissions are checked first. The required permission depends on the target's clearance.
         let ordinary: Vec<&str> =
             operations.iter().copied().filter(|it| !it.contains("admin")).collect();

@@ -36,6 +36,12 @@ const FIELDS: [(&str, &str, &str); 12] = [
     ("certificates", "file", "File"),
 ];
 
+/// The flags that the errors of a server certificate replacement name, and the check boxes of its form.
+const FLAGS: [(&str, &str); 2] = [
+    ("pass --force", "select “Skip the host name check”"),
+    ("pass --confirm-untrusted", "select “Accept an issuer that clients do not trust”"),
+];
+
 impl FieldError {
     /// Creates an error for one field.
     pub(crate) fn at(id: &'static str, why: impl Into<String>) -> Self {
@@ -58,7 +64,10 @@ impl FieldError {
     /// Creates an error from a failed file upload. `nodes` holds each file's target node, or an empty name if the file
     /// is for all nodes.
     pub(crate) fn of_files(status: &Status, nodes: &[String]) -> Self {
-        let error = Self::of(status, &Fields::default());
+        let mut error = Self::of(status, &Fields::default());
+        for (flag, label) in FLAGS {
+            error.why = error.why.replace(flag, label);
+        }
         let (path, _) = answer::field(status);
         let node = place(&path, "certificates").and_then(|place| nodes.get(place));
         match node.filter(|node| !node.is_empty()) {
@@ -131,6 +140,13 @@ mod tests {
             let error = FieldError::of_files(&status, &nodes);
             assert_eq!((error.id, error.label.as_str()), ("file", label));
         }
+    }
+
+    #[test]
+    fn flags_become_the_labels_of_check_boxes() {
+        let status = Status::failed_precondition("Use other certificates, or pass --force.");
+        let why = FieldError::of_files(&status, &[]).why;
+        assert_eq!(why, "Use other certificates, or select “Skip the host name check”.");
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(super) fn parse(field: impl Fn(&str) -> String) -> ImportMapping {
 }
 
 /// Rewrites a message of an import in the terms of the forms.
-pub(super) fn with_labels(message: &str) -> String {
+pub(crate) fn with_labels(message: &str) -> String {
     LABELS.iter().fold(message.to_owned(), |text, (option, label)| text.replace(*option, label))
 }
 

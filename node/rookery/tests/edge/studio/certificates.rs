@@ -361,7 +361,7 @@ async fn overwrite_is_reviewed_and_confirmed_like_an_edit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_rule() {
+async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_reason() {
     let fixture = Fixture::start().await;
     let foreign = identity("foreign");
     fixture.register(&foreign, Clearance::ClusterNode, &[]).await;
@@ -369,22 +369,18 @@ async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_rule()
     let list = root.get("/studio/certificates").await.text();
     let row = |name: &str| between(&list, &format!(">{name}</a>"), "</tr>").to_owned();
     let cases = [
-        (fixture.root.thumbprint(), row("root"), &["B3.own", "B3.own"][..]),
-        (
-            fixture.server.thumbprint(),
-            row("n1"),
-            &["B3.member", "B3.generate-node", "B3.member", "B3.member"],
-        ),
-        (foreign.thumbprint(), row("somebody"), &["B3.generate-node", "B3.disable-node"]),
+        (fixture.root.thumbprint(), row("root"), &["your own", "your own"][..]),
+        (fixture.server.thumbprint(), row("n1"), &["in use", "be generated", "in use", "in use"]),
+        (foreign.thumbprint(), row("somebody"), &["be generated", "be disabled"]),
     ];
     for (thumbprint, row, expected) in cases {
         let page = root.get(&format!("/studio/certificate?t={thumbprint}")).await;
         let page = page.has(200, "Thumbprint").text();
         for text in [row.as_str(), between(&page, "<h1>", "<div class=\"columns\">")] {
             let hidden = text.split("<span class=\"hidden\">: ").skip(1);
-            let rules: Vec<_> =
-                hidden.map(|it| between(it, "(rule ", ").</span>").to_owned()).collect();
-            assert_eq!(rules, expected, "{text}");
+            let reasons: Vec<_> = hidden.map(|it| it.split('<').next().unwrap()).collect();
+            assert_eq!(reasons.len(), expected.len(), "{text}");
+            assert!(reasons.iter().zip(expected).all(|(why, part)| why.contains(*part)), "{text}");
         }
     }
     // Users who may not see the server certificates get an explanation.

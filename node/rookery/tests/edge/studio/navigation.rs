@@ -108,7 +108,7 @@ async fn deleted_or_forbidden_selection_falls_back_and_reveals_nothing() {
     }
     reader.get("/studio/databases/search?q=wages").await.has(200, "No matching databases");
     let locked = menu(&reader.get("/studio/documents?db=sales").await);
-    for entry in ["B1.30).\">Nodes<", "B1.41a).\">Settings<", ").\">Certificates<"] {
+    for entry in [".\">Nodes<", ".\">Settings<", ".\">Certificates<"] {
         assert!(locked.contains(entry), "no {entry:?} in\n{locked}");
     }
 }
