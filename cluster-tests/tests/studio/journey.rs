@@ -56,6 +56,9 @@ async fn generated(world: &World, admin: &Browser, album: &mut Album) -> Result<
     admin.goto(&world.url(0, "/studio/certificates?q=Invoices")).await?;
     let list = admin.shows("main", NAME).await?;
     anyhow::ensure!(list.contains("sales · Read"), "the list shows {list}");
+    admin.press("Actions").await?;
+    admin.press("Edit").await?;
+    admin.shows("h1", "Edit Invoices").await?;
     Ok((package, password))
 }
 

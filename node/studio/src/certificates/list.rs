@@ -233,6 +233,8 @@ pub(crate) async fn page(visit: Visit, Query(request): Query<ListRequest>) -> An
     Ok(answer_page(&List {
         certificates: certificates
             .map(|it| CertificateView::new(it, &frame).among(&members))
+            // Without a filter, the table of the server certificates shows those of the nodes.
+            .filter(|it| request.is_filtered() || !it.is_a_members)
             .collect(),
         well_known: well_known.admins.into_iter().map(|it| WellKnown { it, now }).collect(),
         servers: servers.into_iter().map(|it| Server { it, now }).collect(),

@@ -367,7 +367,13 @@ async fn buttons_that_the_rules_always_refuse_are_shown_disabled_with_the_reason
     fixture.register(&foreign, Clearance::ClusterNode, &[]).await;
     let mut root = Browser::of(&fixture, Some(&fixture.root)).await;
     let list = root.get("/studio/certificates").await.text();
-    let row = |name: &str| between(&list, &format!(">{name}</a>"), "</tr>").to_owned();
+    let nodes = root.get("/studio/certificates?clearance=cluster-node").await.text();
+    let link = format!("href=\"/studio/certificate?t={}\"", fixture.server.thumbprint());
+    for page in [&list, &nodes] {
+        assert_eq!(page.matches(&link).count(), 1, "a node certificate appears once: {page}");
+    }
+    let both = format!("{list}{nodes}");
+    let row = |name: &str| between(&both, &format!(">{name}</a> <span"), "</tr>").to_owned();
     let cases = [
         (fixture.root.thumbprint(), row("root"), &["your own", "your own"][..]),
         (fixture.server.thumbprint(), row("n1"), &["in use", "be generated", "in use", "in use"]),
