@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
-    browser::{self, Browser, NARROW, Profile},
+    browser::{self, Browser, NARROW, Profile, Theme},
     cluster::Cluster,
 };
 use serde_json::json;
@@ -32,6 +32,8 @@ async fn a_database_is_selected_and_stays_selected_on_a_phone() -> Result<()> {
     enter(&user, ".switcher summary").await?;
     album.shown(&user, "open-menu").await?;
 
+    switches_the_theme(&user).await.context("theme")?;
+
     user.tools("Emulation.setScriptExecutionDisabled", json!({ "value": true })).await?;
     user.resize(NARROW).await?;
     user.goto(&format!("{home}/documents")).await?;
@@ -52,6 +54,19 @@ async fn a_database_is_selected_and_stays_selected_on_a_phone() -> Result<()> {
     user.close().await?;
     album.judge()?;
     cluster.finish().await
+}
+
+async fn switches_the_theme(user: &Browser) -> Result<()> {
+    let background = "return getComputedStyle(document.body).backgroundColor";
+    user.prefer(Theme::Dark).await?;
+    let dark = user.script(background).await?;
+    user.prefer(Theme::Light).await?;
+    enter(user, "#theme").await?;
+    user.driver.refresh().await?;
+    assert_eq!(user.script(background).await?, dark, "the next page keeps the choice");
+    enter(user, "#theme[aria-pressed=true]").await?;
+    assert_ne!(user.script(background).await?, dark);
+    Ok(())
 }
 
 /// Focuses an element and presses Enter.

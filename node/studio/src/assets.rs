@@ -35,6 +35,9 @@ impl Asset {
 static STYLE: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("style", "css", "text/css; charset=utf-8", include_str!("assets/style.css"))
 });
+static THEME: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("theme", "js", "text/javascript; charset=utf-8", include_str!("assets/theme.js"))
+});
 static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("script", "js", "text/javascript; charset=utf-8", include_str!("assets/script.js"))
 });
@@ -66,6 +69,12 @@ static ICON: LazyLock<Asset> =
 #[must_use]
 pub fn style() -> String {
     path(&STYLE)
+}
+
+/// Returns the path of the script that applies the theme.
+#[must_use]
+pub fn theme() -> String {
+    path(&THEME)
 }
 
 /// Returns the path of the script.
@@ -134,7 +143,7 @@ fn path(asset: &Asset) -> String {
 /// `GET /studio/assets/{name}`. Public, because the files contain no cluster data.
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(asset) =
-        [&STYLE, &SCRIPT, &EDITOR, &DOCUMENT_SCRIPT, &QUERY_STYLE, &QUERY_SCRIPT, &ICON]
+        [&STYLE, &THEME, &SCRIPT, &EDITOR, &DOCUMENT_SCRIPT, &QUERY_STYLE, &QUERY_SCRIPT, &ICON]
             .into_iter()
             .chain([&TABLE_STYLE, &TABLE_SCRIPT])
             .find(|asset| asset.name == name)
