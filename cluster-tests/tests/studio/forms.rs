@@ -840,7 +840,8 @@ fn hidden(text: &str) -> Vec<(String, String)> {
     let plain = |text: &str| {
         escapes.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
     };
-    let inputs = text.split("<input type=\"hidden\" name=\"").skip(1);
+    let main = text.split_once("<main").map_or(text, |(_, main)| main);
+    let inputs = main.split("<input type=\"hidden\" name=\"").skip(1);
     let pair = |input: &str| {
         let (name, rest) = input.split_once("\" value=\"")?;
         Some((plain(name), plain(rest.split_once('"')?.0)))

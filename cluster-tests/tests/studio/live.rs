@@ -207,7 +207,7 @@ async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
     // first window shows this on the next click.
     first.click(".rail a[href^='/studio/databases']").await?;
     first.shows("h1", "Log in").await?;
-    second.script("document.querySelector('.bar form').requestSubmit()").await?;
+    second.script("document.querySelector('.who form').requestSubmit()").await?;
     second.shows("main, .alone", "You are logged out").await?;
     second.goto(&world.url(0, "/studio")).await?;
     second.shows("h1", "Log in").await?;

@@ -33,6 +33,10 @@ async fn a_database_is_selected_and_stays_selected_on_a_phone() -> Result<()> {
     album.shown(&user, "open-menu").await?;
 
     switches_the_theme(&user).await.context("theme")?;
+    user.fill(".finder [name=find]", "north").await?;
+    user.shows(".finder .found", "northwind").await?;
+    user.fill(".finder [name=find]", &format!("audit{ENTER}")).await?;
+    user.shows("h1", "Audit").await?;
 
     user.tools("Emulation.setScriptExecutionDisabled", json!({ "value": true })).await?;
     user.resize(NARROW).await?;

@@ -214,6 +214,7 @@ pub(crate) const PAGES: &[Page] = &[
             ("Documents in other other", Nothing),
         ],
     ),
+    page("search", "/studio/search?db=sales&find=or", Nothing, &[]),
     page("databases-search", "/studio/databases/search", Nothing, &[("Search", Nothing)]),
     page(
         "databases-create",

@@ -43,6 +43,11 @@ const AREAS: &[Area] = &[
     Area { begins: "/studio/traffic", label: "studio/traffic", routes: crate::traffic::routes },
     Area { begins: "/studio/observer", label: "studio/observer", routes: crate::observer::routes },
     Area { begins: "/studio/console", label: "studio/console", routes: crate::console::routes },
+    Area {
+        begins: "/studio/search",
+        label: "studio/search",
+        routes: || Router::new().route("/studio/search", get(crate::search::page)),
+    },
     Area { begins: "/studio/settings", label: "studio/settings", routes: crate::settings::routes },
 ];
 

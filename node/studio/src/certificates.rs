@@ -181,6 +181,12 @@ pub(crate) fn state_class(state: &str) -> &'static str {
     }
 }
 
+/// Returns the digits of a search text that begins a thumbprint: eight or more hex digits, with any colons and spaces.
+pub(crate) fn thumbprint_prefix(text: &str) -> Option<String> {
+    let digits = text.replace([':', ' '], "");
+    (digits.len() >= 8 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(digits)
+}
+
 /// Encodes a certificate in PEM (RFC 7468).
 pub(crate) fn pem(der: &[u8]) -> String {
     use base64::Engine as _;

@@ -79,6 +79,7 @@ mod refusal_page;
 mod remote_build;
 mod rights;
 mod schema;
+mod search;
 mod second_factor;
 mod selection;
 mod settings;

@@ -32,6 +32,8 @@ pub const STUDIO_DIFF_CHARS_MAX: usize = 100_000;
 pub const STUDIO_SWITCHER_DATABASES_MAX: u32 = 20;
 /// Maximum number of databases that the search of the switcher shows.
 pub const STUDIO_FOUND_DATABASES_MAX: usize = 200;
+/// Maximum number of documents, of databases and of certificates that the search box finds.
+pub const STUDIO_SEARCH_RESULTS_MAX: u32 = 8;
 /// Maximum number of log events or calls on a page, and in one live update. The script keeps the same number of rows.
 pub const STUDIO_LIVE_ROWS_MAX: usize = 500;
 /// Number of log events of each node that the Logs page starts with.

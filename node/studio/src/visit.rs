@@ -163,6 +163,11 @@ impl Frame {
         selection.database.eq_ignore_ascii_case(database).then_some(&selection.rights)
     }
 
+    /// Returns the name of the selected database; empty without one.
+    pub(crate) fn selected_database(&self) -> &str {
+        &self.0.selection.database
+    }
+
     /// Returns `?db=NAME` for the selected database; empty without one. Forms append it to their URL, so that the
     /// response has the same selection.
     pub(crate) fn db_query(&self) -> String {

@@ -25,15 +25,63 @@ for (const form of document.querySelectorAll("form[data-apply]")) {
   }
 }
 
-// "/" focuses the search field.
+// Ctrl+K focuses the search box of the header. "/" prefers the search field of the page.
 document.addEventListener("keydown", (event) => {
-  const typing = event.target.closest("input, textarea, select");
-  const search = document.querySelector("main input[type=search]");
-  if (event.key === "/" && !typing && search) {
-    event.preventDefault();
-    search.focus();
-  }
+  const isTyping = event.target.closest("input, textarea, select, [contenteditable]");
+  const box = document.querySelector(".finder [name=find]");
+  let field = null;
+  if (event.key === "k" && (event.ctrlKey || event.metaKey)) field = box;
+  if (event.key === "/" && !isTyping) field = document.querySelector("main input[type=search]") ?? box;
+  if (!field || event.defaultPrevented) return;
+  event.preventDefault();
+  field.focus();
 });
+
+// Lists the results of the search box while the user types. The arrow keys move through them.
+function suggestWhileTyping(form) {
+  const [field, list] = [form.elements.find, form.querySelector(".found")];
+  let [timer, request] = [0, null];
+  const cancel = () => {
+    clearTimeout(timer);
+    request?.abort();
+  };
+  const close = () => {
+    cancel();
+    list.hidden = true;
+  };
+  const load = async () => {
+    request = new AbortController();
+    const parameters = new URLSearchParams({ db: form.elements.db.value, find: field.value });
+    try {
+      const response = await fetch(`${form.action}?${parameters}`, { signal: request.signal });
+      const page = new DOMParser().parseFromString(await response.text(), "text/html");
+      list.replaceChildren(...page.querySelector("#found").children);
+      list.hidden = false;
+    } catch (error) {
+      if (error.name !== "AbortError") list.hidden = true; // Enter opens the page, which shows the problem.
+    }
+  };
+  field.addEventListener("input", () => {
+    if (!field.value.trim()) return close();
+    cancel();
+    timer = setTimeout(load, 150);
+  });
+  form.addEventListener("keydown", (event) => {
+    if (event.key === "Escape") {
+      field.focus();
+      close();
+    }
+    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+    if (!step || list.hidden) return;
+    event.preventDefault();
+    const stops = [field, ...list.querySelectorAll("a")];
+    stops.at((stops.indexOf(document.activeElement) + step) % stops.length).focus();
+  });
+  // Safari does not focus a link that is clicked, so the list would close before the click arrives.
+  list.addEventListener("mousedown", (event) => event.preventDefault());
+  form.addEventListener("focusout", (event) => form.contains(event.relatedTarget) || close());
+}
+document.querySelectorAll(".finder").forEach(suggestWhileTyping);
 
 // Prepends new rows until paused, keeping at most 500. Each stream begins after the last row that is shown.
 const live = document.querySelector("#live[data-live]");

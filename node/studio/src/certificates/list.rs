@@ -63,17 +63,14 @@ impl ListRequest {
             _ => CertificateSort::Name,
         };
         let words = self.q.trim();
-        // Treat eight or more hex digits as a thumbprint prefix, and anything else as part of a name.
-        let digits = words.replace([':', ' '], "");
-        let is_thumbprint =
-            digits.len() >= 8 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let digits = super::thumbprint_prefix(words);
         ListCertificatesRequest {
             page_size: PAGE_SIZE,
             page_token: self.page.clone(),
             clearance: clearance.into(),
             database: self.database.trim().to_owned(),
-            name_contains: if is_thumbprint { String::new() } else { words.to_owned() },
-            thumbprint_prefix: if is_thumbprint { digits } else { String::new() },
+            name_contains: if digits.is_some() { String::new() } else { words.to_owned() },
+            thumbprint_prefix: digits.unwrap_or_default(),
             state: state.into(),
             expiring_within_seconds: 0,
             sort: sort.into(),

@@ -137,3 +137,35 @@ async fn switcher_is_bounded_and_its_search_finds_the_other_databases() {
     let elsewhere = root.get("/studio/databases/search?to=https%3A%2F%2Fevil.example&q=zoo").await;
     elsewhere.leads_to("/studio/database?db=zoo");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_jumps_to_what_the_user_may_open_and_reveals_nothing_else() {
+    let (fixture, mut root) = with_databases(&["sales", "wages"]).await;
+    for (db, id) in [("sales", "a1"), ("sales", "a10"), ("wages", "a2")] {
+        let form = format!("db={db}&id={id}&json=%7B%7D");
+        assert_eq!(root.post("/studio/document", &form).await.status, 303);
+    }
+    let search = |db: &str, text: &str| format!("/studio/search?jump=true&db={db}&find={text}");
+    let thumbprint = fixture.root.thumbprint().to_string();
+    let certificate = format!("/studio/certificate?t={thumbprint}");
+    for (text, expected) in [
+        ("a1", "/studio/document?db=sales&id=a1"),
+        ("WAG", "/studio/database?db=wages"),
+        ("root", certificate.as_str()),
+        (&thumbprint[..10], certificate.as_str()),
+        ("audit", "/studio/audit?db=sales"),
+    ] {
+        root.get(&search("sales", text)).await.leads_to(expected);
+    }
+    root.get(&search("sales", "backups")).await.has(200, "Database page").has(200, "Cluster page");
+    root.get(&search("sales", &"x".repeat(2_000))).await.has(200, "Nothing found");
+
+    let reader = identity("reader");
+    fixture.register(&reader, Clearance::User, &[("sales", Access::Read)]).await;
+    let mut reader = Browser::of(&fixture, Some(&reader)).await;
+    reader.get(&search("sales", "a10")).await.leads_to("/studio/document?db=sales&id=a10");
+    for text in ["a2", "wag", "root", "audit"] {
+        let page = reader.get(&search("wages", text)).await;
+        assert!(!page.has(200, "Nothing found").text().contains("not searched"), "{text}");
+    }
+}
