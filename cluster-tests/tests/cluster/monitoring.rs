@@ -131,6 +131,8 @@ async fn unresponsive_node_is_reported_and_does_not_block_the_call() -> Result<(
 async fn samples_contain_the_calls_and_outcomes_of_every_node() -> Result<()> {
     let cluster = Cluster::start(3).await?;
     let admin = cluster.admin(0)?;
+    admin.create_database("sales", 3).await?;
+    admin.put("sales", "orders/1", "{}").await?;
     let stranger = cluster.nodes[1].caller(Some(&Identity::new("stranger")?))?;
     for _ in 0..20 {
         admin.cluster().get_topology(rookery_proto::cluster::v1::GetTopologyRequest {}).await?;
@@ -160,6 +162,11 @@ async fn samples_contain_the_calls_and_outcomes_of_every_node() -> Result<()> {
         anyhow::ensure!(n1.1 >= 20 && n1.2 == 0, "{seen:?}");
         anyhow::ensure!(n2.1 >= 20 && n2.2 == 20, "{seen:?}");
         anyhow::ensure!(n3.2 == 0, "{seen:?}");
+        let request = GetMetricsRequest { database: "sales".to_owned(), local_only: false };
+        let sales = third.monitoring().get_metrics(request).await?.into_inner().nodes;
+        let calls: Vec<u64> =
+            sales.iter().map(|node| node.samples.iter().map(|it| it.calls).sum()).collect();
+        anyhow::ensure!(matches!(calls[..], [own, 0, 0] if own > 0 && own < n1.1), "{calls:?}");
         Ok(())
     })
     .await?;
@@ -405,7 +412,7 @@ async fn forwarded_request_is_authorized_again(
         limit: 10,
         ..peer::LocalConnections::default()
     }));
-    let figures = local(local_call::Call::Metrics(peer::LocalMetrics {}));
+    let figures = local(local_call::Call::Metrics(peer::LocalMetrics::default()));
     let diagnostic =
         |call| forward_request::Call::Diagnostic(peer::DiagnosticCall { call: Some(call) });
     let logs = diagnostic(peer::diagnostic_call::Call::Logs(Default::default()));

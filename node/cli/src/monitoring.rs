@@ -51,6 +51,9 @@ pub(super) struct Metrics {
     /// How far back to report, such as 10m (at most 1h)
     #[arg(long, value_parser = duration, default_value = "1m", value_name = "TIME")]
     last: Duration,
+    /// Count only the calls to this database
+    #[arg(long, value_name = "NAME")]
+    db: Option<String>,
     /// Show only the connected node
     #[arg(long)]
     local: bool,
@@ -173,7 +176,10 @@ fn cut(node: proto::NodeAnswer) -> Row {
 
 impl Metrics {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
-        let request = proto::GetMetricsRequest { local_only: self.local };
+        let request = proto::GetMetricsRequest {
+            local_only: self.local,
+            database: self.db.unwrap_or_default(),
+        };
         let answer = session.client()?.get_metrics(request).await?;
         let last = i64::try_from(self.last.as_millis()).unwrap_or(i64::MAX);
         let mut rows = Vec::new();

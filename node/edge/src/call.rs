@@ -27,6 +27,7 @@ use tonic::{Code, Status};
 use crate::{
     connections::{CloseReason, Connection, Ending, OpenCall},
     convert,
+    history::CalledDatabase,
     http_api::Translated,
     limits,
     metrics::Metrics,
@@ -69,6 +70,10 @@ pub(crate) async fn call<F: Future<Output = Response>>(
         true => metrics.traffic.begin(label.name, &mut request, began.into_std()),
         false => None,
     };
+    let database = (label.kind == Kind::Rpc).then(CalledDatabase::default);
+    if let Some(database) = &database {
+        request.extensions_mut().insert(database.clone());
+    }
     let span = metrics.spans.begin(label, request.headers());
     let token = request.headers_mut().remove(second_factor::SESSION_HEADER);
     let digest = token.and_then(|token| second_factor::token_digest(token.to_str().ok()?));
@@ -89,7 +94,11 @@ pub(crate) async fn call<F: Future<Output = Response>>(
         Err(_elapsed) => (StatusCode::GATEWAY_TIMEOUT, "The request timed out.\n").into_response(),
     };
     let code = code(&response, is_grpc);
-    metrics.answered(label, code, began.elapsed());
+    let took = began.elapsed();
+    metrics.answered(label, code, took);
+    if let Some(id) = database.and_then(|database| database.get()) {
+        metrics.databases.note(id, code, took);
+    }
     if let Some(span) = span {
         span.end(began.into_std(), code);
     }

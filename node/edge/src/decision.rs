@@ -32,7 +32,9 @@ use crate::{
     Edge,
     call::{Deadline, SessionDigest},
     connections::Connection,
-    convert, limits, second_factor, traffic,
+    convert,
+    history::CalledDatabase,
+    limits, second_factor, traffic,
 };
 
 /// The data on which an authorization decision is based: the caller, the time and the registry.
@@ -210,8 +212,15 @@ impl Edge {
             None => self.context(&extensions).await?,
         };
         traffic::note_database(&extensions, message.database(), &context.registry);
-        let permit = self.database_permit(&context, message.database(), operation)?;
-        Ok(Call { message, permit, context, extensions })
+        let permit = self.database_permit(&context, message.database(), operation);
+        let id = permit.as_ref().ok().map(DatabasePermit::database).or_else(|| {
+            let name = DatabaseName::parse(message.database()).ok()?;
+            context.registry.database(&name).map(|record| DatabaseId(record.id))
+        });
+        if let (Some(called), Some(id)) = (extensions.get::<CalledDatabase>(), id) {
+            called.set(id);
+        }
+        Ok(Call { message, permit: permit?, context, extensions })
     }
 
     /// Authorizes an additional database operation for the caller of `context`.

@@ -10,15 +10,18 @@
 //! queue.
 
 use std::{
-    collections::VecDeque,
-    sync::atomic::{AtomicU64, Ordering},
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rookery_base::{
     clock::{Clock, SystemClock},
-    names::Timestamp,
+    names::{DatabaseId, Timestamp},
 };
 use rookery_proto::monitoring::v1::Sample;
 use tonic::Code;
@@ -149,6 +152,74 @@ impl History {
     }
 }
 
+/// A request extension that receives the database of the call. The name is known only after the request is decoded.
+#[derive(Clone, Default)]
+pub(crate) struct CalledDatabase(Arc<OnceLock<DatabaseId>>);
+
+impl CalledDatabase {
+    /// Sets the database, unless it is already set.
+    pub(crate) fn set(&self, id: DatabaseId) {
+        self.0.get_or_init(|| id);
+    }
+
+    /// Returns the database, or `None` if the call names no existing database.
+    pub(crate) fn get(&self) -> Option<DatabaseId> {
+        self.0.get().copied()
+    }
+}
+
+/// The histories of the databases that were called in the last hour.
+#[derive(Default)]
+pub(crate) struct DatabaseHistories(RwLock<BTreeMap<DatabaseId, Arc<History>>>);
+
+impl DatabaseHistories {
+    /// Counts a completed call to a database.
+    pub(crate) fn note(&self, id: DatabaseId, code: Code, took: Duration) {
+        {
+            let all = self.0.read();
+            match all.get(&id) {
+                Some(history) => return history.note(code, took),
+                None if all.len() >= limits::METRICS_DATABASES_MAX => return,
+                None => {}
+            }
+        }
+        let mut all = self.0.write();
+        if all.len() < limits::METRICS_DATABASES_MAX {
+            all.entry(id).or_default().note(code, took);
+        }
+    }
+
+    /// Records a sample for each database, and forgets those without calls in the last hour.
+    fn close(&self, from: Timestamp, counted: Duration) {
+        // Works on a copy, so that calls do not wait for the lock.
+        let all = self.0.read().clone();
+        for (id, history) in all {
+            history.close(from, counted);
+            let is_idle = history.samples.lock().iter().rev().all(|sample| sample.calls == 0);
+            if is_idle {
+                self.0.write().remove(&id);
+            }
+        }
+    }
+
+    /// Returns a database's sample for each sample of the node. Returns no samples if the limit excludes the database.
+    pub(crate) fn samples(&self, id: DatabaseId, of_node: Vec<Sample>) -> Vec<Sample> {
+        let all = self.0.read();
+        let own = match all.get(&id) {
+            Some(history) => history.samples(),
+            None if all.len() >= limits::METRICS_DATABASES_MAX => return Vec::new(),
+            None => Vec::new(),
+        };
+        let mut own: BTreeMap<i64, Sample> =
+            own.into_iter().map(|sample| (sample.from_unix_ms, sample)).collect();
+        let samples = of_node.into_iter().map(|Sample { from_unix_ms, duration_ms, .. }| {
+            let idle = Sample { from_unix_ms, duration_ms, ..Sample::default() };
+            own.remove(&from_unix_ms).unwrap_or(idle)
+        });
+        samples.collect()
+    }
+}
+
 /// Returns the bucket for a latency.
 fn bucket(us: u64) -> usize {
     let index = match us.checked_ilog2() {
@@ -202,6 +273,8 @@ pub async fn sample_regularly(metrics: &Metrics) {
     loop {
         let (wait, from) = next_sample(SystemClock.wall(), every);
         tokio::time::sleep(wait).await;
+        // The databases come first, because a sample of the node without one of a database means "no calls".
+        metrics.databases.close(from, counted.elapsed());
         metrics.history.close(from, counted.elapsed());
         counted = Instant::now();
     }
@@ -279,6 +352,35 @@ mod tests {
         // The clock is set forward: samples older than an hour are removed.
         history.close(Timestamp(90_000_000), ms(10_000));
         assert_eq!(times(&history), [90_000_000]);
+    }
+
+    #[test]
+    fn databases_are_counted_separately_up_to_the_limit() {
+        let (node, databases) = (History::default(), DatabaseHistories::default());
+        let close = |from: i64| {
+            databases.close(Timestamp(from), ms(10_000));
+            node.close(Timestamp(from), ms(10_000));
+        };
+        let calls = |id: u64| -> Vec<u64> {
+            databases.samples(DatabaseId(id), node.samples()).iter().map(|it| it.calls).collect()
+        };
+        let note = |id: u64| databases.note(DatabaseId(id), Code::Ok, ms(1));
+        close(0);
+        note(1);
+        note(1);
+        close(10_000);
+        assert_eq!((calls(1), calls(2)), (vec![0, 2], vec![0, 0]));
+
+        let excluded = limits::METRICS_DATABASES_MAX as u64 + 1;
+        (2..=excluded).for_each(note);
+        close(20_000);
+        assert_eq!(calls(2), [0, 0, 1]);
+        assert!(calls(excluded).is_empty());
+
+        close(3_620_000); // After an idle hour, there is room again.
+        note(excluded);
+        close(3_630_000);
+        assert_eq!(calls(excluded), [0, 1]);
     }
 
     #[test]

@@ -123,6 +123,8 @@ pub const STUDIO_FORM_WAIT: Duration = Duration::from_secs(5);
 pub const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long samples are kept in memory.
 pub const METRICS_KEPT: Duration = Duration::from_secs(3600);
+/// Maximum number of databases that have samples of their own. Each needs up to 32 KiB.
+pub const METRICS_DATABASES_MAX: usize = 500;
 /// Maximum number of spans that wait for their export.
 pub const SPANS_QUEUED_MAX: usize = 8_192;
 

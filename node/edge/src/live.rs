@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rookery_authz::Permit;
-use rookery_base::names::Thumbprint;
+use rookery_base::names::{DatabaseId, Thumbprint};
 use rookery_consensus::peers::node_calls::{self, Local};
 use rookery_proto::{
     monitoring::v1::{Connection as ConnectionMessage, Sample},
@@ -54,8 +54,12 @@ impl Local for Live {
         cut as u64
     }
 
-    fn samples(&self, _: &Permit) -> Vec<Sample> {
-        self.metrics.history.samples()
+    fn samples(&self, _: &Permit, database: Option<DatabaseId>) -> Vec<Sample> {
+        let samples = self.metrics.history.samples();
+        match database {
+            Some(id) => self.metrics.databases.samples(id, samples),
+            None => samples,
+        }
     }
 }
 

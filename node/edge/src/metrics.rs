@@ -16,7 +16,7 @@ use crate::task_metrics::TaskMetrics;
 use crate::{
     allowance::Limit,
     expiry::{STATES, Survey},
-    history::History,
+    history::{DatabaseHistories, History},
     listener::Surface,
     rpcs::{Kind, Label},
     spans::Spans,
@@ -103,6 +103,8 @@ pub struct Metrics {
     pub tasks: TaskMetrics,
     /// Metrics for the last hour, for users without Prometheus.
     pub history: History,
+    /// The same metrics for each database.
+    pub(crate) databases: DatabaseHistories,
     /// The single calls, while an Operator watches them.
     pub traffic: Arc<Traffic>,
     /// The spans of calls, if the node exports traces.
@@ -138,6 +140,7 @@ impl Default for Metrics {
             peer_calls: Counter::default(),
             tasks: TaskMetrics::default(),
             history: History::default(),
+            databases: DatabaseHistories::default(),
             traffic: Arc::default(),
             spans: Spans::default(),
         };

@@ -9,7 +9,7 @@ use rookery_authz::{
     Permit, ServerOperation,
     certificates_rules::{Action, Target},
 };
-use rookery_base::names::{NodeId, Thumbprint};
+use rookery_base::names::{DatabaseName, NodeId, Thumbprint};
 use rookery_cluster::Registry;
 use rookery_consensus::peers::node_calls::{self, Silence};
 use rookery_database::page_token::Binding;
@@ -111,7 +111,17 @@ impl Service {
     ) -> Result<GetMetricsResponse, Status> {
         let Call { message: request, permit, context, .. } = call;
         let nodes = self.nodes(&context, request.local_only);
-        let response = self.ask(&permit, &context, nodes, |_| Ask::Metrics(LocalMetrics {})).await;
+        let database_id = match request.database.as_str() {
+            "" => 0,
+            name => {
+                let name =
+                    DatabaseName::parse(name).map_err(|why| convert::invalid("database", why))?;
+                let record = context.registry.database(&name);
+                record.ok_or_else(|| convert::not_found("database", &request.database))?.id
+            }
+        };
+        let asking = |_| Ask::Metrics(LocalMetrics { database_id });
+        let response = self.ask(&permit, &context, nodes, asking).await;
         let nodes = response.into_iter().map(|(node, response)| {
             let answer = self.node_answer(node, &context.registry);
             let (answer, samples) = match response {

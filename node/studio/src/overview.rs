@@ -257,7 +257,7 @@ async fn metrics(calls: &Calls, frame: &Frame) -> Result<Option<Vec<NodeMetrics>
     if !frame.may("view-metrics") {
         return Ok(None);
     }
-    let reported = calls.monitoring().get_metrics(GetMetricsRequest { local_only: false }).await?;
+    let reported = calls.monitoring().get_metrics(GetMetricsRequest::default()).await?;
     Ok(Some(reported.into_inner().nodes))
 }
 

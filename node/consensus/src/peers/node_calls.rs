@@ -16,7 +16,7 @@ use rookery_authz::{
     Author, Permit, ServerOperation,
     certificates_rules::{self, Action},
 };
-use rookery_base::names::{NodeId, Thumbprint};
+use rookery_base::names::{DatabaseId, NodeId, Thumbprint};
 use rookery_proto::{
     Reason,
     monitoring::v1::Sample,
@@ -39,8 +39,8 @@ pub trait Local: Send + Sync + 'static {
     /// Closes all open connections for the certificates in `whose`, or just the one whose ID is `only`. Returns the
     /// number closed.
     fn cut(&self, permit: &Permit, whose: &[Thumbprint], only: Option<u64>) -> u64;
-    /// Returns call counts and latencies for the last hour.
-    fn samples(&self, permit: &Permit) -> Vec<Sample>;
+    /// Returns call counts and latencies for the last hour, for one database or for all calls.
+    fn samples(&self, permit: &Permit, database: Option<DatabaseId>) -> Vec<Sample>;
 }
 
 /// Why the result contains no data from a node. The text is shown to the caller, so it contains no addresses.
@@ -110,7 +110,10 @@ pub fn serve(local: &dyn Local, permit: &Permit, call: &Call) -> Result<LocalAns
             let only = Some(request.connection_id).filter(|id| *id != 0);
             Answer::Cut(LocalCutAnswer { cut: local.cut(permit, &whose, only) })
         }
-        Call::Metrics(_) => Answer::Metrics(LocalMetricsAnswer { samples: local.samples(permit) }),
+        Call::Metrics(request) => {
+            let database = (request.database_id != 0).then_some(DatabaseId(request.database_id));
+            Answer::Metrics(LocalMetricsAnswer { samples: local.samples(permit, database) })
+        }
     };
     Ok(LocalAnswer { answer: Some(answer) })
 }
