@@ -81,6 +81,8 @@ async fn sees_exactly_what_it_may(world: &World, user: &Browser, album: &mut Alb
     let bar = user.text(".bar").await?;
     anyhow::ensure!(bar.contains(NAME) && bar.contains("User"), "the bar says {bar:?}");
     anyhow::ensure!(bar.contains("node n2"), "the bar says {bar:?}");
+    let own = user.shows(".cards", "sales").await?;
+    anyhow::ensure!(own.contains("Read") && !own.contains("other"), "the first page has {own:?}");
     album.shoot(user, "3-overview-of-the-user").await?;
 
     user.click(".rail a[href^='/studio/databases']").await?;

@@ -1,7 +1,10 @@
 //! Live updates of open pages: new audit records, certificate replacement progress, sessions that start and end, and
 //! nodes that change roles.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result};
 use cluster_tests::{
@@ -30,6 +33,7 @@ async fn live_pages_update_without_a_reload() -> Result<()> {
     changes_roles(&world, &admin, &mut album).await.context("roles")?;
     let console = admin.console().await?;
     anyhow::ensure!(console.is_empty(), "the console says {console:?}");
+    overview_turns_red(&mut world, &admin, &mut album).await.context("failures")?;
     admin.close().await?;
     println!("screenshots: {}", album.folder().display());
     world.cluster.finish().await
@@ -41,6 +45,47 @@ async fn overview_refreshes(world: &World, admin: &Browser) -> Result<()> {
     world.cluster.admin(0)?.create_database("latecomer", 3).await?;
     admin.shows("main", "latecomer").await.map(drop)
 }
+
+/// Reads the values of a database's chart. Then kills a follower, and then the other nodes.
+async fn overview_turns_red(world: &mut World, admin: &Browser, album: &mut Album) -> Result<()> {
+    let follower = (world.cluster.leader("cluster").await? + 1) % 3;
+    let serving = (follower + 1) % 3;
+    admin.goto(&world.url(serving, "/studio?of=sales&minutes=5")).await?;
+    admin.shows("#health", "Healthy").await?;
+    admin.shows(".chart", "Last 5 minutes").await?;
+    admin.click(".plot > svg").await?;
+    admin.shows("#readout p", "calls: ").await?;
+
+    let name = world.cluster.nodes[follower].name.clone();
+    // Counts refreshes and not seconds, so that a busy machine cannot fail the test. One refresh may be in progress,
+    // and the next one starts two seconds later.
+    admin.script(COUNT_HEALTHY_REFRESHES).await?;
+    world.cluster.nodes[follower].kill()?;
+    let killed = Instant::now();
+    admin.script("window.healthy = 0").await?;
+    admin.shows("#health .health.bad", &format!("Node {name} is unreachable")).await?;
+    println!("the overview turned red after {:?}", killed.elapsed());
+    let counts =
+        "return [window.healthy, +document.querySelector('[data-refresh]').dataset.refresh]";
+    let (healthy, seconds): (u64, u64) = serde_json::from_value(admin.script(counts).await?)?;
+    anyhow::ensure!(healthy <= 1 && seconds <= 2, "{healthy} refreshes, every {seconds} s");
+    admin.shows(".map .node.down", &name).await?;
+    admin.shows(".map .replica.down", "unreachable").await?;
+    album.shoot(admin, "5-node-killed").await?;
+
+    // Kills both, because a node without a quorum would log warnings.
+    world.cluster.nodes[(serving + 1) % 3].kill()?;
+    world.cluster.nodes[serving].kill()?;
+    admin.shows("#refresh-status", "Connection lost").await?;
+    let health = admin.shows("#health", "Status unknown").await?;
+    anyhow::ensure!(!health.contains("unreachable"), "the old status remains: {health:?}");
+    album.shoot(admin, "6-stale").await
+}
+
+/// Counts the refreshes after which the overview does not show a dead node.
+const COUNT_HEALTHY_REFRESHES: &str = "document.addEventListener('refreshed', () => {
+  if (!document.querySelector('.node.down')) window.healthy += 1;
+});";
 
 /// Replaces `EventSource` with a class whose streams fail immediately, as if the server had refused them.
 const REFUSED_STREAM: &str = "window.EventSource = class extends EventTarget {

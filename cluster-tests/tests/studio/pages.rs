@@ -53,7 +53,7 @@ const CANCEL: (&str, Needs) = ("Cancel", Nothing);
 
 /// Every page that is opened with GET.
 pub(crate) const PAGES: &[Page] = &[
-    page("overview", "/studio", Nothing, &[]),
+    page("overview", "/studio", Nothing, &[("Apply", Server("view-metrics"))]),
     page(
         "certificates",
         "/studio/certificates?q=target-",

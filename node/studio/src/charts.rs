@@ -1,4 +1,4 @@
-//! Small charts of the last hour as inline SVG. They need neither a script nor inline styles, which the Content
+//! Small charts of up to one hour as inline SVG. They need neither a script nor inline styles, which the Content
 //! Security Policy forbids.
 //!
 //! The drawing stretches to the width of the page, while its lines keep their width (CSS `vector-effect`). The labels
@@ -13,10 +13,14 @@ use super::words;
 
 /// Sampling interval: ten seconds.
 const SLOT_MS: i64 = 10_000;
-/// Samples per chart: one hour.
-const SLOTS: usize = 360;
-/// Samples per sparkline point: one minute.
-const SPARK_SLOTS: usize = 6;
+/// The time ranges that users can choose, in minutes. Nodes keep their samples for one hour.
+pub(crate) const RANGES: [usize; 3] = [5, 15, 60];
+/// The range if the user chose none, in minutes.
+const RANGE_DEFAULT: usize = 15;
+/// Samples per minute.
+const SLOTS_PER_MINUTE: usize = 6;
+/// Points per sparkline. The samples of each range are a multiple of it.
+const SPARK_POINTS: usize = 30;
 /// How long a node's sample may take to arrive before it counts as missing.
 const GRACE_MS: i64 = 2_000;
 
@@ -35,6 +39,10 @@ pub(crate) struct Chart {
     pub top: String,
     /// The label of the middle grid line.
     pub half: String,
+    /// The unit of the values; empty for plain numbers.
+    pub unit: &'static str,
+    /// The time that the chart covers.
+    pub window: Window,
     /// The lines.
     pub lines: Vec<Line>,
 }
@@ -49,6 +57,8 @@ pub(crate) struct Line {
     pub last: String,
     /// The SVG path.
     pub path: String,
+    /// The value of each sample, separated by commas; empty if it is missing. The script shows them under the pointer.
+    pub values: String,
 }
 
 /// The title, unit and summary of a chart.
@@ -60,17 +70,24 @@ struct Caption {
 }
 
 impl Chart {
-    fn new(about: Caption, lines: [(&'static str, &'static str, Values); 2]) -> Self {
+    fn new(
+        window: Window,
+        about: Caption,
+        lines: [(&'static str, &'static str, Values); 2],
+    ) -> Self {
         let Caption { id, title, unit, summary } = about;
         let highest = lines.iter().flat_map(|(_, _, values)| values.iter().flatten());
         let top = round_above(highest.copied().fold(0.0, f64::max));
         let lines = lines.map(|(name, class, values)| {
             let last = values.last().copied().flatten();
+            let texts: Vec<String> =
+                values.iter().map(|value| value.map(number).unwrap_or_default()).collect();
             Line {
                 name,
                 class,
                 last: last.map_or_else(|| words::NONE.to_owned(), |it| labelled(it, unit)),
                 path: path(&values, top),
+                values: texts.join(","),
             }
         });
         Self {
@@ -79,6 +96,8 @@ impl Chart {
             summary,
             top: labelled(top, unit),
             half: labelled(top / 2.0, unit),
+            unit,
+            window,
             lines: lines.into(),
         }
     }
@@ -90,23 +109,46 @@ impl Chart {
     }
 }
 
-/// The hour that the charts show.
+/// The time that the charts show.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Hour {
+pub(crate) struct Window {
     first_slot: i64,
+    /// The length, which is one of [`RANGES`].
+    pub minutes: usize,
 }
 
-impl Hour {
-    /// Returns the one-hour window ending at the latest sample that all nodes have had time to report.
+impl Window {
+    /// Returns a window that ends at the latest sample that all nodes have had time to report. Uses the default range
+    /// if `minutes` is not one of [`RANGES`].
     #[must_use]
-    pub(crate) fn until(now: i64) -> Self {
-        let last = now.saturating_sub(GRACE_MS).div_euclid(SLOT_MS) - 1;
-        Self { first_slot: last - (SLOTS as i64 - 1) }
+    pub(crate) fn until(now: i64, minutes: usize) -> Self {
+        let minutes = if RANGES.contains(&minutes) { minutes } else { RANGE_DEFAULT };
+        let end = now.saturating_sub(GRACE_MS).div_euclid(SLOT_MS);
+        Self { first_slot: end - (minutes * SLOTS_PER_MINUTE) as i64, minutes }
+    }
+
+    /// Returns the number of samples.
+    #[must_use]
+    pub(crate) fn slots(&self) -> usize {
+        self.minutes * SLOTS_PER_MINUTE
+    }
+
+    /// Returns the start of the first sample.
+    #[must_use]
+    pub(crate) fn start_unix_ms(&self) -> i64 {
+        self.first_slot.saturating_mul(SLOT_MS)
+    }
+
+    /// Returns the times of day at the start, in the middle and at the end.
+    #[must_use]
+    pub(crate) fn labels(&self) -> [String; 3] {
+        [0, self.slots() / 2, self.slots()]
+            .map(|slot| words::time(self.start_unix_ms().saturating_add(slot as i64 * SLOT_MS)))
     }
 
     fn at(self, sample: &Sample) -> Option<usize> {
         let slot = sample.from_unix_ms.div_euclid(SLOT_MS).checked_sub(self.first_slot)?;
-        usize::try_from(slot).ok().filter(|slot| *slot < SLOTS)
+        usize::try_from(slot).ok().filter(|slot| *slot < self.slots())
     }
 
     /// Returns one value per sample, aggregated across all nodes.
@@ -116,7 +158,7 @@ impl Hour {
         value: impl Fn(&Sample) -> Option<f64>,
         together: impl Fn(f64, f64) -> f64,
     ) -> Values {
-        let mut values = vec![None; SLOTS];
+        let mut values = vec![None; self.slots()];
         for sample in nodes.iter().flat_map(|node| &node.samples) {
             let place = self.at(sample).and_then(|at| values.get_mut(at));
             if let (Some(place), Some(new)) = (place, value(sample).filter(|it| it.is_finite())) {
@@ -143,14 +185,19 @@ impl Hour {
         );
         let highest = calls.iter().flatten().copied().fold(0.0, f64::max);
         let summary = format!(
-            "Last hour: {}, peak {} per second, {} denied, {} failed.",
+            "Last {} minutes: {}, peak {} per second, {} denied, {} failed.",
+            self.minutes,
             words::several(self.sum(nodes, |it| it.calls), "call"),
             number(highest),
             words::count(self.sum(nodes, |it| it.denied)),
             words::count(self.sum(nodes, |it| it.failed)),
         );
         let about = Caption { id: "rates", title: "Calls per second", unit: "", summary };
-        Chart::new(about, [("calls", "line-a", calls), ("denied or failed", "line-b", errors)])
+        Chart::new(
+            self,
+            about,
+            [("calls", "line-a", calls), ("denied or failed", "line-b", errors)],
+        )
     }
 
     /// Returns the latency chart (median and p99) for the slowest node.
@@ -162,26 +209,26 @@ impl Hour {
         let highest = |values: &Values| values.iter().flatten().copied().reduce(f64::max);
         let summary = match (highest(&half), highest(&most)) {
             (Some(half), Some(most)) => format!(
-                "Peak in the last hour: median {}, p99 {} (slowest node).",
+                "Peak: median {}, p99 {} (slowest node).",
                 labelled(half, "ms"),
                 labelled(most, "ms"),
             ),
-            _ => "No calls in the last hour.".to_owned(),
+            _ => format!("No calls in the last {} minutes.", self.minutes),
         };
         let about = Caption { id: "latencies", title: "Latency", unit: "ms", summary };
-        Chart::new(about, [("median", "line-a", half), ("p99", "line-b", most)])
+        Chart::new(self, about, [("median", "line-a", half), ("p99", "line-b", most)])
     }
 
-    /// Returns a sparkline of one node's calls per second, averaged over each minute: its SVG path and its summary.
+    /// Returns a sparkline of one node's calls per second: its SVG path and its summary.
     #[must_use]
     pub(crate) fn spark(self, node: &NodeMetrics) -> (String, String) {
         let calls =
             self.values(std::slice::from_ref(node), |it| per_second(it, it.calls), |a, b| a + b);
-        let minutes: Values = calls.chunks(SPARK_SLOTS).map(mean).collect();
-        let highest = minutes.iter().flatten().copied().fold(0.0, f64::max);
+        let points: Values = calls.chunks(self.slots() / SPARK_POINTS).map(mean).collect();
+        let highest = points.iter().flatten().copied().fold(0.0, f64::max);
         let calls = if number(highest) == "1" { "call" } else { "calls" };
-        let words = format!("Peak in the last hour: {} {calls} per second", number(highest));
-        (path(&minutes, round_above(highest)), words)
+        let words = format!("Peak: {} {calls} per second", number(highest));
+        (path(&points, round_above(highest)), words)
     }
 }
 
@@ -288,7 +335,7 @@ mod tests {
     #[test]
     fn chart_without_samples_shows_a_placeholder() {
         for nodes in [vec![], vec![node(&[])], vec![node(&[sample(400, 7, 7)])]] {
-            let chart = Hour::until(NOW).rates(&nodes);
+            let chart = Window::until(NOW, 60).rates(&nodes);
             assert!(chart.is_empty());
             let page = rendered(&chart);
             assert!(page.contains("No data yet") && !page.contains("<title"), "{page}");
@@ -297,7 +344,7 @@ mod tests {
 
     #[test]
     fn one_sample_is_a_dot_and_gaps_stay_gaps() {
-        let hour = Hour::until(NOW);
+        let hour = Window::until(NOW, 60);
         let check = |samples: &[Sample], expected: &str| {
             assert_eq!(drawn(&hour.rates(&[node(samples)]))[0], expected);
         };
@@ -310,12 +357,14 @@ mod tests {
 
     #[test]
     fn nodes_are_added_up_and_the_slowest_is_shown() {
-        let hour = Hour::until(NOW);
+        let hour = Window::until(NOW, 60);
         let nodes = [node(&[sample(0, 10, 4_000)]), node(&[sample(0, 30, 9_000), sample(1, 0, 0)])];
         let rates = hour.rates(&nodes);
         assert_eq!((rates.top.as_str(), rates.half.as_str()), ("5", "2.5"));
         assert_eq!(drawn(&rates)[0], "M358 100L359 20", "0, then 4 of 5 a second");
-        assert!(rates.summary.starts_with("Last hour: 40 calls, peak 4 per second, 0 denied"));
+        assert!(
+            rates.summary.starts_with("Last 60 minutes: 40 calls, peak 4 per second, 0 denied")
+        );
         let latencies = hour.latencies(&nodes);
         assert_eq!(latencies.top, "10\u{202f}ms");
         assert_eq!(drawn(&latencies), ["M359 55h.01", "M359 10h.01"], "no latency without calls");
@@ -325,23 +374,35 @@ mod tests {
     #[test]
     fn denied_and_failed_calls_have_a_separate_line() {
         let errors = Sample { denied: 3, failed: 2, ..sample(0, 10, 1) };
-        let chart = Hour::until(NOW).rates(&[node(&[errors])]);
+        let chart = Window::until(NOW, 60).rates(&[node(&[errors])]);
         assert_eq!(drawn(&chart), ["M359 0h.01", "M359 50h.01"]);
         assert!(chart.summary.ends_with("3 denied, 2 failed."), "{}", chart.summary);
         let one = Sample { denied: 1, ..sample(0, 1, 1) };
-        let chart = Hour::until(NOW).rates(&[node(&[one])]);
-        let summary = "Last hour: 1 call, peak 0.1 per second, 1 denied, 0 failed.";
+        let chart = Window::until(NOW, 60).rates(&[node(&[one])]);
+        let summary = "Last 60 minutes: 1 call, peak 0.1 per second, 1 denied, 0 failed.";
         assert_eq!(chart.summary, summary);
     }
 
     #[test]
     fn chart_has_labels_and_complies_with_the_csp() {
-        let page = Hour::until(NOW).rates(&[node(&[sample(1, 5, 1), sample(0, 5, 1)])]);
+        let page = Window::until(NOW, 60).rates(&[node(&[sample(1, 5, 1), sample(0, 5, 1)])]);
         let page = rendered(&page);
-        for part in ["<title", "<desc", "role=\"img\"", "aria-labelledby", "1 hour ago", "now"] {
+        for part in ["<title", "<desc", "role=\"img\"", "aria-labelledby", "07:00:00", "08:00:00"] {
             assert!(page.contains(part), "{part}: {page}");
         }
         assert!(!page.contains("style=") && !page.contains("<script"), "{page}");
+    }
+
+    #[test]
+    fn range_selects_the_samples_and_their_values() {
+        let nodes = [node(&[sample(30, 70, 1), sample(29, 10, 1), sample(0, 25, 1)])];
+        let chart = Window::until(NOW, 5).rates(&nodes);
+        assert_eq!(chart.lines[0].values, format!("1{}2.5", ",".repeat(29)));
+        assert_eq!(chart.window.start_unix_ms(), sample(29, 0, 0).from_unix_ms);
+        assert_eq!(chart.window.labels(), ["07:55:00", "07:57:30", "08:00:00"]);
+        for unknown in [0, 7, usize::MAX] {
+            assert_eq!(Window::until(NOW, unknown).minutes, RANGE_DEFAULT);
+        }
     }
 
     #[test]
@@ -352,7 +413,7 @@ mod tests {
         let ahead = Sample { from_unix_ms: i64::MAX, ..sample(1, 1, 1) };
         let nodes = [node(&[extreme, none, far, ahead])];
         for now in [i64::MIN, 0, NOW, i64::MAX] {
-            let hour = Hour::until(now);
+            let hour = Window::until(now, 60);
             for chart in [hour.rates(&nodes), hour.latencies(&nodes)] {
                 let page = rendered(&chart);
                 assert!(!page.contains("NaN") && !page.contains("inf"), "{page}");
@@ -381,10 +442,10 @@ mod tests {
     }
 
     #[test]
-    fn sparkline_has_one_point_per_minute() {
-        let samples: Vec<Sample> = (0..12).rev().map(|ago| sample(ago, 20, 1)).collect();
-        let (path, words) = Hour::until(NOW).spark(&node(&samples));
-        assert_eq!(path, "M58 0L59 0");
-        assert_eq!(words, "Peak in the last hour: 2 calls per second");
+    fn sparkline_averages_its_samples() {
+        let samples: Vec<Sample> = (0..24).rev().map(|ago| sample(ago, 20, 1)).collect();
+        let (path, words) = Window::until(NOW, 60).spark(&node(&samples));
+        assert_eq!(path, "M28 0L29 0");
+        assert_eq!(words, "Peak: 2 calls per second");
     }
 }

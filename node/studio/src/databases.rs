@@ -167,7 +167,7 @@ async fn nodes(calls: &Calls, frame: &Frame) -> Vec<NodeStatus> {
 }
 
 /// Returns the display name of an access level.
-fn spelled(access: &str) -> &str {
+pub(crate) fn spelled(access: &str) -> &str {
     if access == "ReadWrite" { words::access(Access::ReadWrite.into()) } else { access }
 }
 

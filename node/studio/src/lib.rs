@@ -19,7 +19,7 @@
 //! | [`assets`] | stylesheet, scripts and icon, embedded in the binary |
 //! | [`words`] | formatting of dates, names and numbers |
 //! | [`time_fields`] | times and durations in form fields |
-//! | [`charts`], [`health`] | charts of the last hour, and problems, for the overview |
+//! | [`charts`], [`health`], [`replica_map`] | charts, problems and the picture of the cluster, for the overview |
 //! | [`invisible_characters`] | document text, with invisible characters made visible |
 //! | [`rights`] | the user's permissions on the server or on one database |
 //! | [`schema`] | collections and fields, as suggestions |
@@ -77,6 +77,7 @@ mod prompt;
 mod query;
 mod refusal_page;
 mod remote_build;
+mod replica_map;
 mod rights;
 mod schema;
 mod search;

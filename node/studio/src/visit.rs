@@ -198,6 +198,11 @@ impl Frame {
         self.0.now
     }
 
+    /// Formats the render time as the time of day.
+    pub(crate) fn time(&self) -> String {
+        words::time(self.0.now)
+    }
+
     /// Returns whether this is a state-changing request.
     #[must_use]
     pub fn changes(&self) -> bool {

@@ -35,6 +35,13 @@ pub(crate) fn moment(unix_ms: i64) -> String {
         .map_or_else(|_| NONE.to_owned(), |at| at.strftime("%Y-%m-%d %H:%M:%S").to_string())
 }
 
+/// Formats the time of day in UTC: `08:15:30`.
+#[must_use]
+pub(crate) fn time(unix_ms: i64) -> String {
+    Timestamp::from_millisecond(unix_ms)
+        .map_or_else(|_| NONE.to_owned(), |at| at.strftime("%H:%M:%S").to_string())
+}
+
 /// Formats a timestamp relative to now: `in 89 days`, `3 hours ago`; a dash for 0.
 #[must_use]
 pub(crate) fn relative(unix_ms: i64, now: i64) -> String {

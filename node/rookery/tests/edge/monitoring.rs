@@ -191,6 +191,20 @@ async fn pages_and_their_calls_are_counted_separately() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn overview_accepts_any_range_but_only_existing_databases() {
+    let fixture = Fixture::start().await;
+    let root = fixture.as_root().await;
+    for (query, expected, part) in [
+        ("minutes=60", 200, "selected>Last 60 minutes"),
+        ("minutes=-1&of=", 200, "selected>Last 15 minutes"),
+        ("of=missing", 404, "was not found"),
+    ] {
+        let (status, page) = get(&root, &format!("/studio?{query}")).await;
+        assert!(status == expected && page.contains(part), "{query}: {status} {page}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn certificate_page_lists_connections_and_restricts_closing_them() {
     let fixture = Fixture::start().await;
     let (operator, user) = (identity("operator"), identity("user"));

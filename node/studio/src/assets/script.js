@@ -19,11 +19,9 @@ for (const button of document.querySelectorAll("button[data-copy]")) {
 }
 
 // Applies a filter as soon as an option is selected.
-for (const form of document.querySelectorAll("form[data-apply]")) {
-  for (const select of form.querySelectorAll("select")) {
-    select.addEventListener("change", () => form.requestSubmit());
-  }
-}
+document.addEventListener("change", ({ target }) => {
+  if (target.matches("form[data-apply] select")) target.form.requestSubmit();
+});
 
 // Ctrl+K focuses the search box of the header. "/" prefers the search field of the page.
 document.addEventListener("keydown", (event) => {
@@ -148,26 +146,81 @@ function updateNode(current, next) {
   }
 }
 
-// Reloads a part of the page every `data-refresh` seconds, until the server sets that number to 0.
+// Reloads a part of the page every `data-refresh` seconds, until the server sets that number to 0. The page has the
+// class `stale` while its last update has failed or is three seconds overdue.
 async function refreshRegularly(status) {
   const region = (root) => root.querySelector("[data-refresh]");
-  while (region(document).dataset.refresh > 0) {
-    await new Promise((resolve) => setTimeout(resolve, region(document).dataset.refresh * 1000));
+  const pause = () => region(document).dataset.refresh * 1000;
+  let [staleAt, wake] = [Date.now() + pause() + 3000, null];
+  const markStale = () => document.body.classList.toggle("stale", Date.now() >= staleAt);
+  setInterval(markStale, 250); // A single timeout would not count the time that the computer sleeps.
+  document.addEventListener("visibilitychange", () => {
+    markStale();
+    wake?.();
+  });
+  while (pause() > 0) {
+    await new Promise((resolve) => setTimeout((wake = resolve), pause()));
     if (document.hidden) continue;
     try {
-      const response = await fetch(location.href);
+      const response = await fetch(location.href, { signal: AbortSignal.timeout(30_000) });
       if (response.status >= 500 || response.status === 429) throw new Error(response.statusText);
       const next = region(new DOMParser().parseFromString(await response.text(), "text/html"));
       status.textContent = next ? "" : "Updates have stopped. Reload the page for details.";
+      staleAt = next ? Date.now() + pause() + 3000 : 0;
       if (!next) return;
       updateNode(region(document), next);
+      document.dispatchEvent(new Event("refreshed"));
     } catch {
       status.textContent = "Connection lost, reconnecting…";
+      staleAt = 0;
+    } finally {
+      markStale();
     }
   }
 }
 const refreshStatus = document.querySelector("#refresh-status");
 if (refreshStatus) refreshRegularly(refreshStatus);
+
+// Shows the values of a chart under the pointer. In a chart that has the focus, the arrow keys select a sample.
+function showChartValues(readout) {
+  const SAMPLE_MS = 10_000;
+  let [chart, sample] = [null, 0];
+  const show = (target, position = sample) => {
+    chart = target?.isConnected ? target.closest(".plot > svg") : null;
+    if (!chart) return readout.replaceChildren();
+    const [count, box] = [chart.viewBox.baseVal.width, chart.getBoundingClientRect()];
+    sample = Math.max(0, Math.min(position, count - 1));
+    const start = Number(chart.querySelector("[data-start]").dataset.start) + sample * SAMPLE_MS;
+    const lines = [...chart.querySelectorAll("[data-values]")].map(({ dataset: { name, unit, values } }) => {
+      const value = values.split(",")[sample];
+      return `${name}: ${value ? `${value} ${unit}`.trim() : "no data"}`;
+    });
+    const text = [`${new Date(start).toISOString().slice(11, 19)} UTC`, ...lines].join("\n");
+    if (readout.textContent !== text) {
+      readout.replaceChildren(Object.assign(document.createElement("p"), { textContent: text }));
+    }
+    const left = box.left + (box.width * (sample + 0.5)) / count;
+    Object.assign(readout.style, { translate: `${left}px ${box.top}px`, height: `${box.height}px` });
+    readout.classList.toggle("flipped", sample > count / 2);
+  };
+  const follow = ({ target, clientX }) => {
+    const plot = target.closest(".plot > svg");
+    const box = plot?.getBoundingClientRect();
+    show(plot, box && Math.floor(((clientX - box.left) / box.width) * plot.viewBox.baseVal.width));
+  };
+  document.addEventListener("pointermove", follow);
+  document.addEventListener("pointerdown", follow);
+  document.addEventListener("focusin", ({ target }) => target === chart || show(target, Infinity));
+  document.addEventListener("keydown", (event) => {
+    if (event.key === "Escape") show(null);
+    const position = { ArrowLeft: sample - 1, ArrowRight: sample + 1, Home: 0, End: Infinity }[event.key];
+    if (position === undefined || !event.target.matches(".plot > svg")) return;
+    event.preventDefault();
+    show(event.target, position);
+  });
+  for (const name of ["refreshed", "scroll"]) document.addEventListener(name, () => show(chart));
+}
+document.querySelectorAll("#readout").forEach(showChartValues);
 
 // Submits a form with a progress bar, and then shows the page that the server responds with.
 function uploadWithProgress(form, button) {

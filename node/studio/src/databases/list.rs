@@ -104,7 +104,7 @@ pub(crate) async fn page(visit: Visit, Query(requested): Query<PageRequest>) -> 
 
 /// Loads the statistics of all databases concurrently. Any replica can serve them, so they are available even without a
 /// leader.
-async fn sizes(
+pub(crate) async fn sizes(
     calls: &Calls,
     databases: &[Database],
 ) -> Vec<Option<GetDatabaseStatisticsResponse>> {
