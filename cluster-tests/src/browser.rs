@@ -12,6 +12,7 @@
 //! Chromium asks which certificate to send unless a machine-wide policy selects one ([`policy`]). Each profile has at
 //! most one certificate, so each profile represents one identity. Every wait has a timeout.
 
+mod axe;
 mod driver;
 pub mod html;
 mod look;

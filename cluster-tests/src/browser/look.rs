@@ -1,11 +1,11 @@
-//! Automatic checks of a page: structure, labels, contrast, width, layout shift, focus, console messages.
+//! Automatic checks of a page: structure, labels, contrast, width, layout shift, focus, axe-core, console messages.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use thirtyfour::Key;
 
-use super::{Browser, Size, Theme, driver::bounded};
+use super::{Browser, Size, Theme, WIDE, driver::bounded};
 
 /// Maximum cumulative layout shift while a page loads.
 const SHIFT_MAX: f64 = 0.01;
@@ -39,6 +39,9 @@ impl Browser {
         let markup = answer["markup"].as_str().context("the markup")?;
         let word = super::wording::internal_word(url, markup);
         problems.extend(word.map(|word| format!("a flag or a rule ID: {word}")));
+        // Each page is checked wide in one theme and smaller in the other. The second check needs only the colours.
+        let violations = self.axe_violations(size != WIDE).await?;
+        problems.extend(violations.into_iter().map(|it| format!("axe-core: {it}")));
         // The console also reports the page's own HTTP status, which shows up as an error when testing an error page.
         let own =
             format!("{url} - Failed to load resource: the server responded with a status of 4");
