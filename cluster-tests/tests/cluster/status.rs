@@ -18,8 +18,14 @@ async fn status_reports_a_dead_node_and_missing_replicas() -> Result<()> {
         let output = cluster.run(0, line).await?;
         ensure!(output.code == 0, "{line}: {output:?}");
     }
-    check(&cluster, 0, &["n3 ok 2 1", "cluster ok n1 3/3", "sales ok n2 3/3", "solo ok n3 1/1"])
-        .await?;
+    let healthy = [
+        "n1 ok leader 1 0",
+        "n2 ok follower 1 1",
+        "n3 ok follower 2 1",
+        "The cluster is healthy: 3 nodes, 2 databases.",
+    ];
+    let printed = check(&cluster, 0, &healthy).await?;
+    ensure!(!printed.contains("sales"), "{printed}");
     cluster.nodes[2].kill()?;
     let degraded = [
         "n3 unreachable",
@@ -37,14 +43,15 @@ async fn status_reports_a_dead_node_and_missing_replicas() -> Result<()> {
     cluster.finish().await
 }
 
-/// Waits until the command has this exit code and prints these texts. Ignores the alignment of columns.
-async fn check(cluster: &Cluster, code: i32, texts: &[&str]) -> Result<()> {
+/// Waits until the command has this exit code and prints these texts. Returns its output without the alignment of
+/// columns.
+async fn check(cluster: &Cluster, code: i32, texts: &[&str]) -> Result<String> {
     eventually("the status", START_LIMIT, async || {
         let output = cluster.run(0, "cluster status").await?;
         let words = output.stdout.split_whitespace().chain(output.stderr.split_whitespace());
         let printed = words.collect::<Vec<_>>().join(" ");
         ensure!(output.code == code && texts.iter().all(|it| printed.contains(it)), "{output:?}");
-        Ok(())
+        Ok(printed)
     })
     .await
 }

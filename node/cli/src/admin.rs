@@ -159,6 +159,7 @@ fn trusted_row(trusted: &proto::TrustCertificateResponse) -> Row {
     Row::new()
         .with("name", trusted.name.clone())
         .with("thumbprint", trusted.thumbprint.clone())
+        .with_whole_thumbprint()
         .with("clearance", clearance_name(trusted.clearance))
         .with("expires", time(trusted.not_after_unix_ms))
 }

@@ -20,8 +20,10 @@ use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
 
 use super::{
-    Column, CommandError, Result, Row, Session, duration,
-    output::{column, time, wide},
+    Column, CommandError, Result, Row, Session,
+    cluster::{node_name, node_of},
+    duration,
+    output::{Format, column, time, wide},
 };
 
 /// Records per page.
@@ -87,9 +89,9 @@ pub(super) struct FilterArgs {
     /// Filter by outcome
     #[arg(long, value_parser = ["applied", "refused", "denied", "started"])]
     outcome: Option<String>,
-    /// Filter by the ID of the node that received the request
-    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "ID")]
-    node: u64,
+    /// Filter by the node that received the request: its name or ID
+    #[arg(long)]
+    node: Option<String>,
     /// Filter by request ID
     // clap merges this with the global option of the same name, so both must have the same type.
     #[arg(long, value_name = "UUID")]
@@ -97,18 +99,26 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
-    fn message(&self) -> proto::Filter {
+    async fn message(&self, session: &mut Session) -> Result<proto::Filter> {
+        let node_id = match &self.node {
+            None => 0,
+            // An ID needs no lookup, so that it also finds the records of a removed node.
+            Some(node) => match node.parse::<u64>() {
+                Ok(id) => id,
+                Err(_) => node_of(&session.client()?, node).await?.0,
+            },
+        };
         let outcome = self.outcome.as_deref().and_then(lines::outcome_of);
-        proto::Filter {
+        Ok(proto::Filter {
             from_unix_ms: self.since.map_or(0, ago),
             to_unix_ms: self.until.map_or(0, ago),
             actor: self.actor.clone(),
             operation: self.operation.clone(),
             target: self.target.clone(),
             outcome: outcome.map_or(0, |it| it as i32),
-            node_id: self.node,
+            node_id,
             request_id: self.request_id.map_or_else(String::new, |id| id.to_string()),
-        }
+        })
     }
 }
 
@@ -128,7 +138,7 @@ const COLUMNS: &[Column] = &[
     column("reason"),
     column("count"),
     wide("actor"),
-    wide("node_id"),
+    wide("node"),
     wide("rule"),
     wide("database"),
     wide("remote"),
@@ -141,9 +151,13 @@ impl Verb {
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
             Self::List { filter, oldest_first, limit } => {
-                list(session, filter.message(), oldest_first, limit).await
+                let filter = filter.message(session).await?;
+                list(session, filter, oldest_first, limit).await
             }
-            Self::Tail { filter, after } => tail(session, filter.message(), after).await,
+            Self::Tail { filter, after } => {
+                let filter = filter.message(session).await?;
+                tail(session, filter, after).await
+            }
             Self::Verify { file: Some(file), certs } => verify_file(session, &file, &certs),
             Self::Verify { file: None, .. } => verify(session).await,
             Self::Export { out } => export(session, out.as_deref()).await,
@@ -164,10 +178,18 @@ async fn list(
         page_size: PAGE_SIZE.min(u32::try_from(limit).unwrap_or(PAGE_SIZE)),
         page_token: String::new(),
     };
+    let is_wide = session.out.format == Format::Wide;
+    let nodes = if is_wide { client.topology().await?.nodes } else { Vec::new() };
+    let named_row = |record: &AuditRecord| {
+        if is_wide && record.node_id != 0 {
+            return row(record).with("node", node_name(&nodes, record.node_id));
+        }
+        row(record)
+    };
     let mut rows = Vec::new();
     loop {
         let page = client.list_records(request.clone()).await?;
-        rows.extend(page.records.iter().map(row));
+        rows.extend(page.records.iter().map(named_row));
         if rows.len() >= limit || page.next_page_token.is_empty() {
             break;
         }
@@ -233,7 +255,8 @@ fn line(record: &AuditRecord) -> String {
 }
 
 async fn verify(session: &mut Session) -> Result<()> {
-    let found = session.client()?.verify(proto::VerifyRequest {}).await?;
+    let client = session.client()?;
+    let found = client.verify(proto::VerifyRequest {}).await?;
     let peers: Vec<String> = found
         .peers
         .iter()
@@ -246,7 +269,7 @@ async fn verify(session: &mut Session) -> Result<()> {
             format!("{}: {word}", peer.name)
         })
         .collect();
-    let row = Row::new()
+    let mut row = Row::new()
         .with("intact", found.intact)
         .with("bad_sequence", found.bad_sequence)
         .with("why", found.why.clone())
@@ -260,7 +283,12 @@ async fn verify(session: &mut Session) -> Result<()> {
         .with("signatures_not_checked", found.checkpoints_without_certificate)
         .with("head_hash", hex::encode(&found.head_hash))
         .with("peers", peers);
-    session.out.one("intact", &row)?;
+    if session.out.is_table()
+        && let Ok(topology) = client.topology().await
+    {
+        row = row.with("node", node_name(&topology.nodes, found.node_id));
+    }
+    session.out.outcome("intact", &row, &["intact"])?;
     if found.intact { Ok(()) } else { Err(CommandError::check(found.why)) }
 }
 
@@ -279,7 +307,7 @@ fn verify_file(session: &mut Session, file: &Path, certs: &[PathBuf]) -> Result<
                     verified.walked.unchecked
                 ));
             }
-            session.out.one("intact", &verified_row(&verified))
+            session.out.outcome("intact", &verified_row(&verified), &["intact"])
         }
         Err(Verify::Read(error)) => Err(CommandError::file(file, &error)),
         Err(Verify::ChainError(problem)) => {

@@ -274,7 +274,7 @@ fn entry(certificate: &proto::Certificate) -> String {
 
 fn show(session: &mut Session, certificate: Option<proto::Certificate>) -> Result<()> {
     let certificate = certificate.unwrap_or_default();
-    let described = row(&certificate);
+    let described = row(&certificate).with_whole_thumbprint();
     let described = match session.out.format {
         Format::Json | Format::Jsonl | Format::Yaml => {
             described.with("der", hex::encode(&certificate.der))

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use rookery_base::names::{Thumbprint, Timestamp};
+use rookery_base::names::{Thumbprint, ThumbprintPrefix, Timestamp};
 use rookery_client::{Context, proto::security::v1 as proto};
 use rookery_pki::certificates;
 use zeroize::Zeroizing;
@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 use super::{
     Action, Column, CommandError, Result, Row, Session,
     cert::read_bounded,
+    certificate_ref::complete,
     duration,
     output::{Format, column, time, wide},
 };
@@ -39,8 +40,8 @@ pub(super) enum Verb {
     Reload,
     /// Revoke a node's previous certificate now, without waiting for nodes that are down
     Revoke {
-        /// SHA-256 thumbprint, from `rookery cert server show`
-        thumbprint: Thumbprint,
+        /// SHA-256 thumbprint or thumbprint prefix, from `rookery cert server show`
+        thumbprint: ThumbprintPrefix,
     },
     /// Manage the CAs with which clients verify the nodes
     #[command(subcommand)]
@@ -61,8 +62,8 @@ pub(super) enum CaVerb {
     },
     /// Remove a CA that no node uses
     Remove {
-        /// SHA-256 thumbprint of the CA
-        thumbprint: Thumbprint,
+        /// SHA-256 thumbprint or thumbprint prefix, from `rookery cert server ca list`
+        thumbprint: ThumbprintPrefix,
     },
 }
 
@@ -136,15 +137,21 @@ impl Verb {
             Self::Ca(verb) => verb.run(session).await,
             Self::Acme(verb) => verb.run(session).await,
             Self::Revoke { thumbprint } => {
+                let client = session.client()?;
+                let all = client
+                    .list_server_certificates(proto::ListServerCertificatesRequest {})
+                    .await?
+                    .certificates;
+                let known = all.into_iter().map(|it| it.thumbprint).collect();
+                let thumbprint = complete(&thumbprint, known, "rookery cert server show")?;
                 session.confirm(
                     Action::Delete,
                     &format!("the registration of server certificate {thumbprint}"),
                 )?;
-                let thumbprint = thumbprint.to_string();
                 let row = Row::new().with("thumbprint", thumbprint.clone()).with("revoked", true);
                 let request =
                     proto::RevokeServerCertificateRequest { thumbprint, ..Default::default() };
-                session.client()?.revoke_server_certificate(request).await?;
+                client.revoke_server_certificate(request).await?;
                 session.out.one("thumbprint", &row)
             }
             Self::Show => show(session).await,
@@ -182,8 +189,11 @@ impl CaVerb {
                 ("added", added, "before you replace the server certificates")
             }
             Self::Remove { thumbprint } => {
-                request.remove = thumbprint.to_string();
-                ("removed", vec![thumbprint.to_string()], "so that they stop trusting this CA")
+                let all =
+                    session.client()?.list_server_cas(proto::ListServerCasRequest {}).await?.cas;
+                let known = all.into_iter().map(|it| it.thumbprint).collect();
+                request.remove = complete(&thumbprint, known, "rookery cert server ca list")?;
+                ("removed", vec![request.remove.clone()], "so that they stop trusting this CA")
             }
         };
         session.client()?.change_server_cas(request).await?;

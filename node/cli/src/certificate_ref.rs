@@ -1,6 +1,6 @@
 //! Certificate references on the command line: a thumbprint, a unique thumbprint prefix or a unique name.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use rookery_base::{
     limits,
@@ -107,6 +107,35 @@ impl CertificateRef {
     }
 }
 
+/// Returns the one thumbprint among `known` that starts with the prefix. `listing` is the command that lists them.
+pub(super) fn complete(
+    prefix: &ThumbprintPrefix,
+    known: Vec<String>,
+    listing: &str,
+) -> Result<String> {
+    let prefix = prefix.as_str();
+    if prefix.parse::<Thumbprint>().is_ok() {
+        return Ok(prefix.to_owned());
+    }
+    let digits_min = limits::THUMBPRINT_PREFIX_DIGITS_MIN;
+    if prefix.len() < digits_min {
+        return Err(CommandError::usage(format!(
+            "a thumbprint prefix must have at least {digits_min} digits"
+        )));
+    }
+    let mut found: BTreeSet<String> =
+        known.into_iter().filter(|it| it.starts_with(prefix)).collect();
+    match found.pop_first() {
+        Some(thumbprint) if found.is_empty() => Ok(thumbprint),
+        Some(_) => Err(CommandError::usage(format!(
+            "several thumbprints start with {prefix}; see `{listing} -o wide`"
+        ))),
+        None => Err(CommandError::not_found(format!(
+            "no thumbprint starts with {prefix}; see `{listing}`"
+        ))),
+    }
+}
+
 fn primary(entry: &proto::Certificate) -> Candidate {
     Candidate {
         thumbprint: entry.thumbprint.clone(),
@@ -158,6 +187,20 @@ mod tests {
         for candidate in ["ab", "cd"] {
             assert!(ambiguous.to_string().contains(&candidate.repeat(32)), "{ambiguous}");
         }
+    }
+
+    #[test]
+    fn a_prefix_is_completed_only_if_it_is_unique() {
+        let (first, second) = ("ab".repeat(32), format!("{}cd", "ab".repeat(31)));
+        let check = |prefix: &str, known: &[&str]| {
+            let known = known.iter().map(|it| (*it).to_owned()).collect();
+            complete(&prefix.parse().unwrap(), known, "list").map_err(|error| error.exit)
+        };
+        assert_eq!(check("ABABABAB", &[&first, &first]), Ok(first.clone()));
+        assert_eq!(check(&second, &[]), Ok(second.clone()));
+        assert_eq!(check("abababab", &[&first, &second]), Err(Exit::Usage));
+        assert_eq!(check("abab", &[&first]), Err(Exit::Usage));
+        assert_eq!(check("cdcdcdcd", &[&first]), Err(Exit::NotFound));
     }
 
     #[test]

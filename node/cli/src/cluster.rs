@@ -225,9 +225,15 @@ impl JoinToken {
 }
 
 /// Returns the ID and the name of a node.
-async fn node_of(client: &Client, text: &str) -> Result<(u64, String)> {
+pub(super) async fn node_of(client: &Client, text: &str) -> Result<(u64, String)> {
     let nodes = client.topology().await?.nodes;
     find_node(&nodes, text).map(|node| (node.id, node.name.clone()))
+}
+
+/// Returns the name of a node. A node that is not among `nodes`, such as a removed one, has only its ID.
+pub(super) fn node_name<'a>(nodes: impl IntoIterator<Item = &'a proto::Node>, id: u64) -> String {
+    let node = nodes.into_iter().find(|node| node.id == id);
+    node.map_or_else(|| format!("node {id}"), |node| node.name.clone())
 }
 
 /// Finds a node by ID or name.

@@ -165,7 +165,9 @@ impl Verb {
                 if let Some(path) = &put.out {
                     std::fs::write(path, certificate_pem(&stored.certificate))
                         .map_err(|error| CommandError::file(path, &error))?;
-                    row = row.with("thumbprint", Thumbprint::of(&stored.certificate).to_string());
+                    row = row
+                        .with("thumbprint", Thumbprint::of(&stored.certificate).to_string())
+                        .with_whole_thumbprint();
                 }
                 session.out.one("name", &row)
             }

@@ -298,7 +298,7 @@ fn size(text: &str) -> std::result::Result<u64, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let number: u64 = number.parse().map_err(|_| BAD)?;
-    let factor = match unit {
+    let factor = match unit.trim_start() {
         "" | "B" => 1,
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
@@ -346,8 +346,7 @@ pub(super) fn row(database: proto::Database) -> Row {
 
 /// Returns the fields of a record that a person wants to see after a change.
 fn summary_row(record: proto::DatabaseRecord) -> Row {
-    let size_max = size_text(record.size_bytes_max);
-    record_row(record).only(&["name", "state", "nodes", "replicas"]).with("size_max", size_max)
+    record_row(record).only(&["name", "state", "nodes", "replicas", "size_max"])
 }
 
 /// Formats a size limit in the notation that [`size`] accepts.
@@ -386,6 +385,7 @@ mod tests {
         check("none", Some(0));
         check("700", Some(700));
         check("500MiB", Some(500 * 1024 * 1024));
+        check("1 KiB", Some(1024));
         check("20GiB", Some(20 * 1024 * 1024 * 1024));
         for bad in ["", "0", "0GiB", "-1", "1.5GiB", "5GB", "GiB", "99999999999TiB"] {
             check(bad, None);

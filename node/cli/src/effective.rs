@@ -74,7 +74,7 @@ impl Effective {
             .map(|explanation| row(&answer, explanation))
             .collect();
         match (one, rows.as_slice()) {
-            (true, [row]) => session.out.one("operation", row),
+            (true, [row]) => session.out.outcome("operation", row, &["allowed"]),
             (true | false, rows) => {
                 if matches!(session.out.format, Format::Table | Format::Wide) {
                     super::message(&headline(&answer));
@@ -87,7 +87,8 @@ impl Effective {
 
 fn headline(answer: &proto::ExplainResponse) -> String {
     let name = if answer.name.is_empty() { "not registered" } else { &answer.name };
-    format!("{name} ({}), {}", answer.thumbprint, answer.state)
+    let short = answer.thumbprint.get(..12).unwrap_or_default();
+    format!("{name} ({short}), {}", answer.state)
 }
 
 fn row(answer: &proto::ExplainResponse, explanation: &proto::Explanation) -> Row {

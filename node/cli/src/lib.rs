@@ -314,8 +314,9 @@ fn report(format: Format, failed: &CommandError) -> ExitCode {
     failed.exit.into()
 }
 
-/// Writes a human-readable message to standard error.
+/// Writes a human-readable message to standard error. It may quote the cluster, so control characters are escaped.
 fn message(text: &str) {
+    let text = output::escaped(text);
     let _ = writeln!(std::io::stderr().lock(), "{text}"); // There is nowhere else to report it.
 }
 

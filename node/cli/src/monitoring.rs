@@ -63,14 +63,13 @@ const CONNECTIONS: &[Column] = &[
     column("node"),
     column("id"),
     column("name"),
-    column("short"),
+    column("thumbprint"),
     column("remote_address"),
     column("surface"),
     column("opened"),
     column("last_call"),
     column("calls"),
     column("closing"),
-    wide("thumbprint"),
 ];
 
 const CUT: &[Column] = &[column("node"), column("answered"), column("cut"), column("why")];

@@ -193,7 +193,7 @@ fn print(out: &mut Out, operation: &Operation) -> Result<()> {
             failures.map(|it| json!({"id": it.id, "reason": it.reason, "message": it.message}));
         return out.one("id", &row(operation).with("failures", failures.collect::<Value>()));
     }
-    out.one("id", &row(operation))?;
+    out.outcome("id", &row(operation), &["changed", "failed", "state"])?;
     let rows: Vec<_> = failures
         .map(|it| {
             Row::new()

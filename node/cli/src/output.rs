@@ -1,14 +1,22 @@
 //! Prints rows as a table, JSON, YAML or names. No other module writes to standard output.
 //!
 //! The JSON output of a command is stable: fields may be added, but never renamed or removed. A list is an array, and a
-//! single result is an object. Documents are included byte for byte.
+//! single result is an object. Documents are included byte for byte, except that a terminal receives control
+//! characters as escapes. Tables are for people, and may change.
 
-use std::io::Write;
+mod human;
+
+use std::io::{IsTerminal as _, Write};
 
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Value, value::RawValue};
 
+pub(super) use self::human::{count, escaped, size};
 use super::error::{CommandError, Result};
+
+/// Fields with node IDs. The default format omits them from a result that has one of the `NODE_NAMES`.
+const NODE_IDS: &[&str] = &["node_id", "node_ids", "leader_id"];
+const NODE_NAMES: &[&str] = &["node", "nodes", "leader", "name"];
 
 /// Output format
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -49,6 +57,8 @@ enum Field {
     Value(Value),
     /// JSON that is printed byte for byte.
     Raw(Box<RawValue>),
+    /// A value, and the text that tables show instead.
+    Described(Value, String),
 }
 
 /// One result: its fields, in order.
@@ -80,11 +90,40 @@ impl Row {
         self
     }
 
+    /// Sets the text that tables show for a field, if the row has it. Other formats keep the value.
+    pub(super) fn shown_as(mut self, name: &str, text: &str) -> Self {
+        if let Some((_, field)) = self.0.iter_mut().find(|(field, _)| *field == name)
+            && let Field::Value(value) = &mut *field
+        {
+            *field = Field::Described(value.take(), printable(text));
+        }
+        self
+    }
+
+    /// Shows the whole thumbprint in all tables. A short one is too weak to decide whether to trust a certificate.
+    pub(super) fn with_whole_thumbprint(self) -> Self {
+        let thumbprint = self.text("thumbprint");
+        self.shown_as("thumbprint", &thumbprint)
+    }
+
+    fn field(&self, name: &str) -> Option<&Field> {
+        self.0.iter().find(|(field, _)| *field == name).map(|(_, field)| field)
+    }
+
+    /// Returns the exact value of a field as text.
     fn text(&self, name: &str) -> String {
-        match self.0.iter().find(|(field, _)| *field == name) {
-            Some((_, Field::Value(value))) => cell(value),
-            Some((_, Field::Raw(raw))) => raw.get().to_owned(),
+        match self.field(name) {
+            Some(Field::Value(value) | Field::Described(value, _)) => cell(value),
+            Some(Field::Raw(raw)) => raw.get().to_owned(),
             None => String::new(),
+        }
+    }
+
+    fn table_text(&self, name: &str, is_wide: bool) -> String {
+        match self.field(name) {
+            Some(Field::Value(value)) => human::text(name, value, is_wide),
+            Some(Field::Described(_, text)) => text.clone(),
+            Some(Field::Raw(_)) | None => self.text(name),
         }
     }
 }
@@ -94,7 +133,9 @@ impl Serialize for Row {
         let mut map = serializer.serialize_map(Some(self.0.len()))?;
         for (name, field) in &self.0 {
             match field {
-                Field::Value(value) => map.serialize_entry(name, value)?,
+                Field::Value(value) | Field::Described(value, _) => {
+                    map.serialize_entry(name, value)?
+                }
                 Field::Raw(raw) => map.serialize_entry(name, raw)?,
             }
         }
@@ -110,7 +151,9 @@ impl Serialize for YamlRow<'_> {
         let mut map = serializer.serialize_map(Some(self.0.0.len()))?;
         for (name, field) in &self.0.0 {
             match field {
-                Field::Value(value) => map.serialize_entry(name, value)?,
+                Field::Value(value) | Field::Described(value, _) => {
+                    map.serialize_entry(name, value)?
+                }
                 Field::Raw(raw) => map.serialize_entry(name, raw.get())?,
             }
         }
@@ -164,15 +207,22 @@ pub(super) struct Out {
     writer: Box<dyn Write + Send>,
     /// The requested output format.
     pub(super) format: Format,
+    is_terminal: bool,
 }
 
 impl Out {
     pub(super) fn stdout(format: Format) -> Self {
-        Self::new(Box::new(std::io::stdout()), format)
+        let is_terminal = std::io::stdout().is_terminal();
+        Self { is_terminal, ..Self::new(Box::new(std::io::stdout()), format) }
     }
 
     pub(super) fn new(writer: Box<dyn Write + Send>, format: Format) -> Self {
-        Self { writer, format }
+        Self { writer, format, is_terminal: false }
+    }
+
+    /// Returns whether the format is one of the two for people.
+    pub(super) fn is_table(&self) -> bool {
+        matches!(self.format, Format::Table | Format::Wide)
     }
 
     /// Writes raw bytes.
@@ -181,9 +231,17 @@ impl Out {
         written.map_err(|e| CommandError::stdout(&e))
     }
 
+    /// Writes text. A terminal receives control characters as escapes, because text from the cluster is untrusted.
+    pub(super) fn text(&mut self, text: &str) -> Result<()> {
+        if self.is_terminal {
+            return self.bytes(escaped(text).as_bytes());
+        }
+        self.bytes(text.as_bytes())
+    }
+
     /// Writes one line.
     pub(super) fn line(&mut self, text: &str) -> Result<()> {
-        self.bytes(format!("{text}\n").as_bytes())
+        self.text(&format!("{text}\n"))
     }
 
     /// Writes a list of results. `name` is the field that `-o name` prints.
@@ -199,13 +257,13 @@ impl Out {
 
     /// Writes a single result, as a list of its fields.
     pub(super) fn one(&mut self, name: &str, row: &Row) -> Result<()> {
+        self.outcome(name, row, &[])
+    }
+
+    /// Writes a single result. Tables end with the fields in `last`, which a reader sees next to the prompt.
+    pub(super) fn outcome(&mut self, name: &str, row: &Row, last: &[&str]) -> Result<()> {
         match self.format {
-            Format::Table | Format::Wide => {
-                let width = row.0.iter().map(|(field, _)| field.len()).max().unwrap_or_default();
-                row.0.iter().try_for_each(|(field, _)| {
-                    self.line(format!("{field:width$}  {}", row.text(field)).trim_end())
-                })
-            }
+            Format::Table | Format::Wide => self.fields(row, last),
             Format::Json => self.json(row),
             Format::Jsonl => self.json_line(row),
             Format::Yaml => self.yaml(&YamlRow(row)),
@@ -219,8 +277,7 @@ impl Out {
         if self.format != Format::Table {
             return self.one(name, row);
         }
-        self.bytes(json)?;
-        self.bytes(b"\n")
+        self.line(&String::from_utf8_lossy(json))
     }
 
     /// Writes one result of a stream. A table or a JSON array would never be complete, so both become JSON lines.
@@ -232,13 +289,29 @@ impl Out {
         }
     }
 
+    fn fields(&mut self, row: &Row, last: &[&str]) -> Result<()> {
+        let is_wide = self.format == Format::Wide;
+        let mut fields: Vec<&str> = row.0.iter().map(|(field, _)| *field).collect();
+        if !is_wide && fields.iter().any(|field| NODE_NAMES.contains(field)) {
+            fields.retain(|field| !NODE_IDS.contains(field));
+        }
+        fields.sort_by_key(|field| last.iter().position(|it| it == field));
+        let width = fields.iter().map(|field| human::label(field).len()).max().unwrap_or_default();
+        fields.iter().try_for_each(|field| {
+            let (label, text) = (human::label(field), row.table_text(field, is_wide));
+            self.line(format!("{label:width$}  {text}").trim_end())
+        })
+    }
+
     fn table(&mut self, columns: &[Column], rows: &[Row]) -> Result<()> {
         let all = self.format == Format::Wide;
         let shown: Vec<&Column> = columns.iter().filter(|column| all || !column.wide).collect();
         let mut table = comfy_table::Table::new();
-        table.set_header(shown.iter().map(|c| c.field.to_uppercase().replace('_', " ")));
+        table.set_header(
+            shown.iter().map(|c| human::label(c.field).to_uppercase().replace('_', " ")),
+        );
         for row in rows {
-            table.add_row(shown.iter().map(|column| row.text(column.field)));
+            table.add_row(shown.iter().map(|column| row.table_text(column.field, all)));
         }
         self.render(table)
     }
@@ -279,7 +352,7 @@ impl Out {
     fn yaml(&mut self, value: &impl Serialize) -> Result<()> {
         let text =
             serde_yaml_ng::to_string(value).map_err(|e| CommandError::unexpected(e.to_string()))?;
-        self.bytes(text.as_bytes())
+        self.text(&text)
     }
 }
 
@@ -344,6 +417,36 @@ mod tests {
              \"document\":{\"n\":12345678901234567890123,\"b\":1.10}}\n",
         );
         assert!(written(Format::Json, |out| out.list(&columns, "name", &[])) == "[]\n");
+    }
+
+    #[test]
+    fn only_tables_use_the_notations_for_people() {
+        let thumbprint = "ab".repeat(32);
+        let row = Row::new()
+            .with("state", "done")
+            .with("node", "n1")
+            .with("node_id", 1)
+            .with("free_bytes", 10_u64 << 30)
+            .with("author", thumbprint.as_str())
+            .with("voters", vec![1])
+            .shown_as("voters", "n1");
+        let print = |format| written(format, |out| out.outcome("author", &row, &["state"]));
+        assert_eq!(
+            print(Format::Table),
+            "node    n1\nfree    10 GiB\nauthor  abababababab\nvoters  n1\nstate   done\n"
+        );
+        let wide = print(Format::Wide);
+        assert!(wide.contains("node_id  1\n") && wide.contains(&thumbprint), "{wide}");
+        assert_eq!(print(Format::Name), format!("{thumbprint}\n"));
+        assert_eq!(
+            print(Format::Jsonl),
+            format!(
+                "{{\"state\":\"done\",\"node\":\"n1\",\"node_id\":1,\"free_bytes\":10737418240,\
+                 \"author\":\"{thumbprint}\",\"voters\":[1]}}\n"
+            )
+        );
+        let pin = Row::new().with("thumbprint", thumbprint.as_str()).with_whole_thumbprint();
+        assert!(written(Format::Table, |out| out.one("thumbprint", &pin)).contains(&thumbprint));
     }
 
     #[test]

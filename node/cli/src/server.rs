@@ -120,7 +120,8 @@ impl Bootstrap {
         if let Some(file) = &self.admin_certificate {
             let certificate = std::fs::read(file).map_err(|e| CommandError::file(file, &e))?;
             let formed = admin.bootstrap(certificate, &self.admin_name).await?;
-            return session.out.one("cluster_id", &formed_row(&formed));
+            let row = with_node_name(formed_row(&formed), session.out.is_table(), &admin).await;
+            return session.out.one("cluster_id", &row);
         }
         let (Some(name), Some(out)) = (&self.generate_admin, &self.out) else {
             return Err(CommandError::usage(
@@ -143,10 +144,18 @@ impl Bootstrap {
         super::message(
             "Save the password for the PFX file in the package now. It will not be shown again.",
         );
-        let row = formed_row(&formed).with("password", package.password.expose());
-        let row = row.with("package", written);
-        session.out.one("cluster_id", &row)
+        let row = with_node_name(formed_row(&formed), session.out.is_table(), &admin).await;
+        let row = row.with("password", package.password.expose()).with("package", written);
+        session.out.outcome("cluster_id", &row, &["package", "password"])
     }
+}
+
+/// Adds the name of the local node to a table. The change is already made, so an error only leaves the name out.
+async fn with_node_name(row: Row, is_table: bool, admin: &Admin) -> Row {
+    if is_table && let Ok(state) = admin.node_state().await {
+        return row.with("node", state.node_name);
+    }
+    row
 }
 
 fn formed_row(formed: &rookery_client::proto::admin::v1::BootstrapResponse) -> Row {
@@ -173,8 +182,10 @@ impl Join {
         config::host_and_port(address)
             .map_err(|why| CommandError::usage(format!("the address {why}")))?;
         let token = if self.token == "-" { read_line()? } else { self.token.clone() };
-        let joined = self.socket.connect(session)?.join(address, token.trim()).await?;
+        let admin = self.socket.connect(session)?;
+        let joined = admin.join(address, token.trim()).await?;
         let row = Row::new().with("cluster_id", joined.cluster_id).with("node_id", joined.node_id);
+        let row = with_node_name(row, session.out.is_table(), &admin).await;
         session.out.one("node_id", &row)
     }
 }
@@ -220,7 +231,7 @@ impl Health {
             .with("status", status.clone())
             .with("reason", (!serving).then_some(state.reason.as_str()))
             .with("certificate_days_left", days_left);
-        session.out.one("status", &row)?;
+        session.out.outcome("status", &row, &["status"])?;
         if serving {
             Ok(())
         } else {

@@ -250,7 +250,16 @@ pub(crate) fn print(out: &mut Out, task: &Task) -> Result<()> {
     if !matches!(out.format, Format::Table | Format::Wide) {
         return out.one("name", &row.with("errors", json!(errors)));
     }
-    out.one("name", &row)?;
+    let transforms = etl::transforms_of(task);
+    let names = transforms.iter().map(|it| format!("{} ({})", it.name, it.collections.join(",")));
+    let row = row.shown_as("transforms", &Vec::from_iter(names).join(", "));
+    out.outcome("name", &row, &["state"])?;
+    for transform in transforms.iter().filter(|it| !it.script.is_empty()) {
+        out.line(&format!("\nScript of {}:", printable(&transform.name)))?;
+        for line in transform.script.lines() {
+            out.line(format!("  {}", printable(&line.replace('\t', "    "))).trim_end())?;
+        }
+    }
     if task.attachments_not_sent > 0 {
         message(
             "The copy lacks the attachments of this database, because a replication does not send them. To protect them, use: rookery backup schedule",

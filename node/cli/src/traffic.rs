@@ -10,7 +10,7 @@ use super::{
     certificate_ref::CertificateRef,
     duration,
     follow::{self, Progress},
-    output::{printable, time},
+    output::{printable, size, time},
 };
 
 #[derive(Debug, Subcommand)]
@@ -49,8 +49,8 @@ const COLUMNS: [(&str, usize); 10] = [
     ("ADDRESS", 21),
     ("RPC", 22),
     ("DATABASE", 12),
-    ("IN", 8),
-    ("OUT", 8),
+    ("IN", 9),
+    ("OUT", 9),
     ("MS", 8),
     ("RESULT", 0),
 ];
@@ -110,8 +110,8 @@ fn cells(call: proto::TrafficCall) -> [String; COLUMNS.len()] {
         call.remote_address,
         call.rpc.rsplit('/').next().unwrap_or_default().to_owned(),
         call.database,
-        call.request_bytes.to_string(),
-        call.response_bytes.to_string(),
+        size(call.request_bytes),
+        size(call.response_bytes),
         format!("{:.1}", Duration::from_micros(call.duration_us).as_secs_f64() * 1_000.0),
         if call.reason.is_empty() { call.code } else { call.reason },
     ]

@@ -126,6 +126,7 @@ async fn well_known(session: &mut Session) -> Result<()> {
     let row = |admin: proto::WellKnownAdmin| {
         Row::new()
             .with("thumbprint", admin.thumbprint)
+            .with_whole_thumbprint()
             .with("nodes", admin.nodes)
             .with("in_force", admin.in_force)
             .with("last_used", time(admin.last_used_unix_ms))

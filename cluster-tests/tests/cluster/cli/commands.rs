@@ -153,7 +153,7 @@ const ROWS: &str = r#"
 2 rookery cert server replace
 5 rookery cert server abort
 0 rookery cert server reload
-6 rookery cert server revoke $(rookery cert server show -o name | head -1) --yes
+6 rookery cert server revoke $(rookery cert server show -o name | head -1 | cut -c -12) --yes
 0 rookery cert server acme set https://ca.example/directory --challenge dns-01 --contact ops@example.com --agree-to-terms
 0 rookery cert server acme renew n1
 0 rookery cert server acme status
@@ -174,6 +174,8 @@ const ROWS: &str = r#"
 0 rookery admin delete $(rookery cert list --name erik -o name | cut -c -12) --yes --config $NODE/rookery.toml
 0 rookery admin trust pki/admin/admin.crt --name erik --clearance user --config $NODE/rookery.toml
 0 rookery audit list --outcome applied
+0 rookery audit list --node n1 -o wide | grep -c ' NODE  *RULE '
+5 rookery audit list --node n9
 0 rookery audit list --request-id 0b5fe7b3-6d3c-4f6e-9c1c-8a7c0d2f5b11
 - rookery audit tail --after 1
 0 rookery audit verify

@@ -65,7 +65,7 @@ async fn ca_changes_without_locking_out_updated_clients() -> Result<()> {
     let old = desk.expect(0, "cert server ca list -o name").await?.stdout.trim().to_owned();
     let generated = desk.expect(0, "cert generate early --clearance user").await?.stdout;
     let fields: Vec<_> = generated.lines().filter_map(|line| line.split(' ').next()).collect();
-    anyhow::ensure!(fields.len() == 7 && fields[..2] == ["package", "password"], "{generated}");
+    anyhow::ensure!(fields.len() == 7 && fields[5..] == ["package", "password"], "{generated}");
     desk.expect(0, "context import early.zip").await?;
     let admin = cluster.admin(0)?;
     let refused = replace(
@@ -92,7 +92,10 @@ async fn ca_changes_without_locking_out_updated_clients() -> Result<()> {
         desk.connects(&cluster, selection).await?;
     }
 
-    desk.expect(0, &format!("cert server ca remove {old}")).await?;
+    let short = &old[..12];
+    let listed = desk.expect(0, "cert server ca list").await?.stdout;
+    anyhow::ensure!(listed.contains(short) && !listed.contains(&old), "{listed}");
+    desk.expect(0, &format!("cert server ca remove {short}")).await?;
     desk.expect(5, &format!("cert server ca remove {old}")).await?;
     desk.expect(0, "context update").await?;
     let trusted = std::fs::read(desk.0.join("store/contexts/admin/ca.crt"))?;

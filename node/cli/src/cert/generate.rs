@@ -17,7 +17,7 @@ use crate::{
 
 /// The fields that the default format shows.
 const SUMMARY: &[&str] =
-    &["package", "password", "name", "clearance", "databases", "expires", "thumbprint"];
+    &["name", "clearance", "databases", "expires", "thumbprint", "package", "password"];
 
 /// Options for the generated package.
 #[derive(Debug, Args)]

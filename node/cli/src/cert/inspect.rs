@@ -25,14 +25,13 @@ pub(crate) struct Inspect {
 
 const COLUMNS: &[Column] = &[
     column("subject"),
-    column("short"),
+    column("thumbprint"),
     column("issuer"),
     column("key_algorithm"),
     column("state"),
     column("expires"),
     wide("valid_from"),
     wide("serial"),
-    wide("thumbprint"),
 ];
 
 impl Inspect {
@@ -45,7 +44,7 @@ impl Inspect {
         let answer = answer.map_err(|error| self.password.explain(&self.file, error))?;
         explain_left_out(answer.private_key_dropped, answer.authorities_skipped);
         let read = |certificate| {
-            row(certificate).only(&[
+            row(certificate).with_whole_thumbprint().only(&[
                 "subject",
                 "thumbprint",
                 "short",

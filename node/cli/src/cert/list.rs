@@ -71,12 +71,11 @@ enum SortArg {
 
 const COLUMNS: &[Column] = &[
     column("name"),
-    column("short"),
+    column("thumbprint"),
     column("clearance"),
     column("databases"),
     column("state"),
     column("expires"),
-    wide("thumbprint"),
     wide("certificates"),
     wide("owner"),
     wide("note"),

@@ -82,7 +82,8 @@ impl RemoteBuild {
             .with("version", build.version)
             .with("build", (build.build != 0).then_some(build.build))
             .with("cluster_id", build.cluster_id)
-            .with("thumbprint", build.thumbprint);
+            .with("thumbprint", build.thumbprint)
+            .with_whole_thumbprint();
         session.out.one("thumbprint", &row)
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     db::group::replication_text,
     error::{Exit, LOST_MAJORITY},
     message,
-    output::{Format, column, printable, time, wide},
+    output::{Format, column, count, printable, time, wide},
     server,
 };
 
@@ -22,8 +22,14 @@ const PROBLEMS_SHOWN_MAX: usize = 10;
 const NO_MAJORITY: &str =
     "Most nodes may be down. Run `rookery health` on the machine of each node.";
 
-const NODES: &[Column] =
-    &[column("node"), column("state"), column("replicas"), column("leads"), column("version")];
+const NODES: &[Column] = &[
+    column("node"),
+    column("state"),
+    column("role"),
+    column("replicas"),
+    column("leads"),
+    column("version"),
+];
 const GROUPS: &[Column] =
     &[column("group"), column("state"), column("leader"), column("replicas"), column("lag")];
 const REPLICAS: &[Column] = &[
@@ -72,6 +78,9 @@ pub(super) async fn run(
                 if status.observer_suspended {
                     message(super::observer::SUSPENDED);
                 }
+                if problems.is_empty() && is_summary(&session.out, local) {
+                    session.out.line(&format!("\n{}", healthy_text(&status)))?;
+                }
                 verdict(problems)
             }
             Err(error) => Err(error),
@@ -113,15 +122,38 @@ async fn fetch(
     }
 }
 
+fn is_summary(out: &Out, local: bool) -> bool {
+    !local && out.format == Format::Table
+}
+
 fn print(out: &mut Out, status: &proto::GetStatusResponse, local: bool) -> Result<()> {
     let groups = groups(status);
-    if local || out.format != Format::Table {
+    if !is_summary(out, local) {
         return out.list(REPLICAS, "node", &replica_rows(status, &groups, local));
     }
     let nodes: Vec<Row> = status.nodes.iter().map(node_row).collect();
     out.list(NODES, "node", &nodes)?;
+    // The first table already shows the members of the cluster group.
+    let degraded = groups.iter().filter(|it| it.leader.is_none() || it.is_under_replicated());
+    let degraded: Vec<Row> = degraded.map(GroupSummary::row).collect();
+    if degraded.is_empty() {
+        return Ok(());
+    }
     out.line("")?;
-    out.list(GROUPS, "group", &groups.iter().map(GroupSummary::row).collect::<Vec<_>>())
+    out.list(GROUPS, "group", &degraded)
+}
+
+/// Returns the last line for a cluster without problems.
+fn healthy_text(status: &proto::GetStatusResponse) -> String {
+    let (nodes, databases) =
+        (count(status.nodes.len(), "node"), count(status.databases.len(), "database"));
+    let text = format!("The cluster is healthy: {nodes}, {databases}.");
+    match groups(status).iter().filter(|it| it.is_under_replicated()).count() {
+        0 => text,
+        lacking => {
+            format!("{text} Add nodes to complete the replicas of {}.", count(lacking, "database"))
+        }
+    }
 }
 
 fn verdict(mut problems: Vec<String>) -> Result<()> {
@@ -170,9 +202,11 @@ fn id_of(node: &proto::NodeStatus) -> u64 {
 fn node_row(node: &proto::NodeStatus) -> Row {
     let databases = || node.groups.iter().filter(|group| group.group_id != 0);
     let leads = databases().filter(|group| group.role == "leader").count();
+    let cluster_group = node.groups.iter().find(|group| group.group_id == 0);
     Row::new()
         .with("node", name_of(node))
         .with("state", node_problem(node).map_or("ok", |(state, _)| state))
+        .with("role", cluster_group.map(|group| group.role.as_str()))
         .with("replicas", node.reachable.then(|| databases().count()))
         .with("leads", node.reachable.then_some(leads))
         .with("version", node.version.clone())
@@ -226,6 +260,10 @@ impl<'a> GroupSummary<'a> {
         Self { name, id, leader, running: members.iter().filter(runs).count(), wanted, lag }
     }
 
+    fn is_under_replicated(&self) -> bool {
+        self.id != 0 && self.running < self.wanted
+    }
+
     fn row(&self) -> Row {
         let replication = replication_text(self.running < self.wanted);
         Row::new()
@@ -270,6 +308,10 @@ fn replica_rows(
     local: bool,
 ) -> Vec<Row> {
     let none = [proto::GroupStatus::default()];
+    // With `--local`, the names of other nodes are unknown.
+    let name =
+        |id: u64| super::node_name(status.nodes.iter().filter_map(|it| it.node.as_ref()), id);
+    let names = |ids: &[u64]| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(",");
     let mut rows = Vec::new();
     for node in &status.nodes {
         for group in if node.groups.is_empty() { &none[..] } else { &node.groups[..] } {
@@ -277,14 +319,13 @@ fn replica_rows(
             let is_lacking = status.under_replicated.contains(&group.group)
                 || summary.is_some_and(|it| it.running < it.wanted);
             let replication = (group.group_id != 0).then_some(replication_text(is_lacking));
-            // With `--local`, the names of other nodes are unknown.
-            let leader = status.nodes.iter().find(|it| id_of(it) == group.leader_id);
-            let leader = match leader {
-                Some(leader) => Some(name_of(leader).to_owned()),
-                None => (group.leader_id != 0).then(|| format!("node {}", group.leader_id)),
-            };
+            let leader = (group.leader_id != 0).then(|| name(group.leader_id));
             rows.push(
-                group_row(node, group).with("replication", replication).with("leader", leader),
+                group_row(node, group)
+                    .with("replication", replication)
+                    .with("leader", leader)
+                    .shown_as("voters", &names(&group.voters))
+                    .shown_as("learners", &names(&group.learners)),
             );
         }
     }

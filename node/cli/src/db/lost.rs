@@ -2,19 +2,24 @@
 
 use rookery_client::{Client, proto::backup::v1 as proto};
 
-use crate::{Action, Column, Result, Row, Session, output::column};
+use crate::{
+    Action, Column, Result, Row, Session,
+    output::{column, size},
+};
 
 const COLUMNS: &[Column] =
     &[column("id"), column("name"), column("cluster_id"), column("grants"), column("size_max")];
 
 pub(super) async fn list(session: &mut Session) -> Result<()> {
     let row = |lost: proto::LostDatabase| {
+        let shown = super::limit(lost.size_bytes_max).map_or_else(|| "none".to_owned(), size);
         Row::new()
             .with("id", lost.id)
             .with("name", lost.name)
             .with("cluster_id", lost.cluster_id)
             .with("grants", lost.grants)
             .with("size_max", super::size_text(lost.size_bytes_max))
+            .shown_as("size_max", &shown)
     };
     let mut rows = Vec::new();
     let add =

@@ -84,7 +84,8 @@ impl Bulk {
             report.fail(error);
         }
         if session.out.format != Format::Jsonl {
-            session.out.one("documents", &report.row(&self.database, started.elapsed()))?;
+            let row = report.row(&self.database, started.elapsed());
+            session.out.outcome("documents", &row, &["documents"])?;
         }
         if let Some(offset) = report.invalid_offset {
             // Nothing from the invalid line on was sent, so the user may correct it.

@@ -82,6 +82,11 @@ loadTo(this.target ?? 'Jobs', { other: load('secret') });";
         .await?;
     desk.fails(6, "on purpose", "task test jobs c --script jobs.js").await?;
     desk.run(&format!("{put} jobs.js")).await?;
+    let shown = desk.run("task show jobs all").await?;
+    ensure!(
+        shown.contains("Script of main:\n  while (this.loop) {}\n  if (this.large)"),
+        "{shown}"
+    );
     // The document `secret` exists, but in another database.
     ensure!(holds(site, "results", "e").await?["e"].1 == json!({ "other": null }));
     let failed = desk.run("task failures jobs all -o name").await?;

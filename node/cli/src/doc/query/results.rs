@@ -74,7 +74,7 @@ impl<'a> Printer<'a> {
             return self.out.line(&line);
         }
         let separator = if std::mem::replace(&mut self.has_rows, true) { ',' } else { '[' };
-        self.out.bytes(format!("{separator}\n  {line}").as_bytes())
+        self.out.text(&format!("{separator}\n  {line}"))
     }
 
     /// Prints a new table for each page, because later rows can have other columns.
