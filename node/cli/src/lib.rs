@@ -10,7 +10,7 @@
 //! | [`output`] | output formats and all writes to standard output |
 //! | [`error`] | exit codes |
 //! | [`contexts`] | the user's saved contexts |
-//! | `examples` | one example for each command |
+//! | `help`, `examples` | the commands by subject; one example for each command |
 //! | `certificate_ref` | certificates by thumbprint, prefix or name |
 //! | `server` | start, join, bootstrap, health, config |
 //! | [`Node`] | the functions of the server, which the binary passes in |
@@ -61,6 +61,7 @@ mod examples;
 mod exchange;
 mod expiration;
 mod follow;
+mod help;
 mod index;
 mod init;
 mod keys;
@@ -301,7 +302,7 @@ pub fn main(node: Node) -> ExitCode {
 fn parse(
     arguments: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>,
 ) -> std::result::Result<Cli, clap::Error> {
-    let mut command = examples::add(Cli::command());
+    let mut command = help::by_subject(examples::add(Cli::command()));
     let matches = command.try_get_matches_from_mut(arguments)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }

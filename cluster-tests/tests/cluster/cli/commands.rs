@@ -279,10 +279,15 @@ async fn leaves(folder: &Path) -> Result<Vec<String>> {
     while let Some(command) = open.pop() {
         let help = shell(folder, &format!("{command} -h")).await?;
         anyhow::ensure!(help.code == 0, "`{command} -h`: {help:?}");
-        let listed = help.stdout.split("\nCommands:\n").nth(1).unwrap_or_default();
+        // The program lists its commands under several headings.
+        let (start, end) = match command.as_str() {
+            "rookery" => ("<COMMAND>\n", "\nOptions:\n"),
+            _ => ("\nCommands:\n", "\n\n"),
+        };
+        let listed = help.stdout.split(start).nth(1).and_then(|rest| rest.split(end).next());
         let names: Vec<&str> = listed
+            .unwrap_or_default()
             .lines()
-            .take_while(|line| !line.is_empty())
             .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
             .filter_map(|line| line.split_whitespace().next())
             .filter(|name| *name != "help")
