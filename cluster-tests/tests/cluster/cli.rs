@@ -26,6 +26,7 @@ mod ravendb;
 mod recovery;
 mod snmp;
 mod sql;
+mod terminal;
 mod transfers;
 
 use std::{

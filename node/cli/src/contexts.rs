@@ -205,6 +205,12 @@ impl Store {
         Ok(Self { folder })
     }
 
+    /// Returns the path of the shell's history, and creates its folder.
+    pub(super) fn history_file(&self) -> Result<PathBuf> {
+        private_folder(&self.folder)?;
+        Ok(self.folder.join("history"))
+    }
+
     /// Extracts a package and returns the context name.
     pub(super) fn import(
         &self,

@@ -263,7 +263,7 @@ impl Stats {
 }
 
 /// Prints all collections. Documents without a collection are listed under an empty name.
-async fn collections(
+pub(super) async fn collections(
     session: &mut Session,
     request: proto::GetDatabaseStatisticsRequest,
 ) -> Result<()> {

@@ -18,7 +18,10 @@ use clap::{Args, Subcommand};
 use rookery_base::limits;
 use rookery_client::proto::document::v1::{self as proto, precondition::Condition};
 
-pub(super) use self::bulk::interrupted;
+pub(super) use self::{
+    bulk::interrupted,
+    query::{explain, print_next_page},
+};
 use super::{
     Column, CommandError, Result, Row, Session,
     listing::{Limit, Listing},
@@ -140,6 +143,12 @@ const COLUMNS: &[Column] = &[
 ];
 
 impl Verb {
+    /// Returns whether this is a put or a patch that reads standard input.
+    pub(super) fn reads_json_from_stdin(&self) -> bool {
+        matches!(self, Self::Put(put) if put.reads_stdin())
+            || matches!(self, Self::Patch(patch) if patch.reads_stdin())
+    }
+
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         match self {
             Self::Get(get) => get.run(session).await,

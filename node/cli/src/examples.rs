@@ -181,6 +181,7 @@ const EXAMPLES: &[&str] = &[
     "rookery debug package --out debug.zip",
     "rookery debug process -o wide",
     "rookery console run tenants.js",
+    "rookery shell sales",
     "rookery keys status --node n1",
     "rookery keys rotate --database sales --all",
     "rookery recovery-export --out recovery.bin",

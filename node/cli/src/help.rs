@@ -3,7 +3,7 @@
 /// The headings, and the names of their commands. A test fails if a command is missing.
 const SUBJECTS: &[(&str, &str)] = &[
     ("Getting started", "dev context whoami completion licence"),
-    ("Data", "doc index attachment counter value subscription conflict"),
+    ("Data", "shell doc index attachment counter value subscription conflict"),
     ("Databases", "db revisions expiration operation client-config"),
     ("Backups and tasks", "backup task connstr"),
     ("Security", "cert second-factor keys audit"),

@@ -20,6 +20,7 @@
 //! | `conflict`, `client_config` | conflicts between databases; the configuration of client libraries |
 //! | `connstr` | connection strings |
 //! | `ravendb` | the login to a RavenDB server, and the migration of its certificates |
+//! | `shell` | a prompt for queries and document commands |
 //! | `console` | scripts of administrative steps |
 //! | `operation` | long-running operations and their progress display |
 //! | `write_args`, `listing` | preconditions and times of writes; long lists |
@@ -78,6 +79,7 @@ mod recover;
 mod revisions;
 mod second_factor;
 mod server;
+mod shell;
 mod snmp;
 mod subscription;
 mod task;
@@ -185,6 +187,8 @@ enum Command {
     /// Read, write and query documents
     #[command(subcommand)]
     Doc(doc::Verb),
+    /// Open a prompt for queries and document commands
+    Shell(shell::Shell),
     /// Manage indexes
     #[command(subcommand)]
     Index(index::Verb),
@@ -322,7 +326,8 @@ fn message(text: &str) {
 }
 
 async fn run(cli: Cli, node: Node) -> Result<()> {
-    let mut session = Session { out: Out::stdout(cli.global.output), global: cli.global };
+    let mut session =
+        Session { out: Out::stdout(cli.global.output), global: cli.global, shared_client: None };
     match cli.command {
         Command::Dev(dev) => dev.run(&mut session).await,
         Command::Init(init) => init.run(&mut session),
@@ -339,6 +344,7 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
         Command::SecondFactor(verb) => verb.run(&mut session).await,
         Command::Db(verb) => verb.run(&mut session).await,
         Command::Doc(verb) => verb.run(&mut session).await,
+        Command::Shell(shell) => shell.run(&mut session).await,
         Command::Index(verb) => verb.run(&mut session).await,
         Command::Value(verb) => verb.run(&mut session).await,
         Command::Counter(verb) => verb.run(&mut session).await,
@@ -376,6 +382,8 @@ async fn run(cli: Cli, node: Node) -> Result<()> {
 struct Session {
     global: Global,
     out: Out,
+    /// The client of a shell, whose statements share their connections.
+    shared_client: Option<Client>,
 }
 
 impl Session {
@@ -391,7 +399,10 @@ impl Session {
     }
 
     fn client(&self) -> Result<Client> {
-        self.client_of(&self.context()?)
+        match &self.shared_client {
+            Some(client) => Ok(client.clone()),
+            None => self.client_of(&self.context()?),
+        }
     }
 
     fn client_of(&self, context: &Context) -> Result<Client> {
@@ -420,7 +431,11 @@ impl Session {
             .default(false)
             .wait_for_newline(true)
             .interact()
-            .map_err(|e| CommandError::unexpected(e.to_string()))?;
+            .map_err(|e| {
+                // After Ctrl-C, the prompt leaves the cursor hidden.
+                let _ = dialoguer::console::Term::stderr().show_cursor();
+                CommandError::unexpected(e.to_string())
+            })?;
         if confirmed { Ok(()) } else { Err(CommandError::cancelled()) }
     }
 }

@@ -207,6 +207,8 @@ pub(super) struct Out {
     writer: Box<dyn Write + Send>,
     /// The requested output format.
     pub(super) format: Format,
+    /// The number of characters to which the shell cuts the table of a query.
+    pub(super) width: Option<usize>,
     is_terminal: bool,
 }
 
@@ -217,7 +219,7 @@ impl Out {
     }
 
     pub(super) fn new(writer: Box<dyn Write + Send>, format: Format) -> Self {
-        Self { writer, format, is_terminal: false }
+        Self { writer, format, width: None, is_terminal: false }
     }
 
     /// Returns whether the format is one of the two for people.

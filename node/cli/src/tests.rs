@@ -104,6 +104,7 @@ fn commands_in_the_documents_exist() {
         "docs/operations.md",
         "docs/performance.md",
         "docs/replication.md",
+        "docs/shell.md",
         "docs/sql.md",
         "docs/studio.md",
         "docs/testing.md",
@@ -291,7 +292,7 @@ fn destructive_commands_require_yes_without_a_terminal() {
     // Standard input is not a terminal in tests.
     let session = |yes: bool| {
         let cli = parse(["rookery", "whoami"].into_iter().chain(yes.then_some("--yes"))).unwrap();
-        Session { out: Out::stdout(cli.global.output), global: cli.global }
+        Session { out: Out::stdout(cli.global.output), global: cli.global, shared_client: None }
     };
     let refused = session(false).confirm(Action::Delete, "database \"sales\"").unwrap_err();
     assert_eq!(refused.exit, Exit::Usage);

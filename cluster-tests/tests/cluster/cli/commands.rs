@@ -66,6 +66,7 @@ const ROWS: &str = r#"
 0 rookery doc list stock --all -o jsonl > stock.jsonl
 0 rookery doc bulk stock --file stock.jsonl
 0 rookery doc query stock 'from @all_docs'
+2 rookery shell stock
 0 rookery index put stock ByN --collection Items --field n
 0 rookery index list stock
 0 rookery index stop stock

@@ -66,16 +66,12 @@ impl Query {
             return print_plan(out, &summary, false);
         }
         if self.explain {
-            let summary = read_pages(query, &text, |_| Ok(())).await?;
-            return print_plan(out, &summary, true);
+            return explain(out, query, &text).await;
         }
         let mut printer = Printer::new(out, self.metadata);
-        let mut summary = read_pages(query, &text, |page| printer.page(page)).await?;
+        let summary = read_pages(query, &text, |page| printer.page(page)).await?;
         printer.finish()?;
-        if Duration::from_micros(summary.micros) < SLOW_QUERY {
-            summary.notes.retain(|note| !note.starts_with(SCAN_NOTE));
-        }
-        print_notes(&summary);
+        print_notes_after_rows(summary);
         Ok(())
     }
 
@@ -86,6 +82,33 @@ impl Query {
         String::from_utf8(super::read(Path::new("-"), limits::QUERY_BYTES_MAX)?)
             .map_err(|_| CommandError::usage("the query is not valid UTF-8"))
     }
+}
+
+/// Runs a query, and prints its plan and cost instead of its rows.
+pub(crate) async fn explain(out: &mut Out, query: rookery_client::Query, text: &str) -> Result<()> {
+    let summary = read_pages(query, text, |_| Ok(())).await?;
+    print_plan(out, &summary, true)
+}
+
+/// Prints the next page that has rows. Returns their number, and whether more can follow.
+pub(crate) async fn print_next_page(
+    out: &mut Out,
+    query: &mut rookery_client::Query,
+    text: &str,
+) -> Result<(usize, bool)> {
+    while let Some(page) = query.next_page().await.map_err(|error| locate(error, text))? {
+        let (rows, has_more) = (page.rows.len(), !page.summary.next_page_token.is_empty());
+        if rows > 0 {
+            let mut printer = Printer::new(out, false);
+            printer.page(&page)?;
+            printer.finish()?;
+        } else if has_more {
+            continue;
+        }
+        print_notes_after_rows(page.summary);
+        return Ok((rows, has_more));
+    }
+    Ok((0, false))
 }
 
 /// Passes every page to `each`. Returns the plan of the first page with the cost of all pages.
@@ -143,6 +166,13 @@ fn print_plan(out: &mut Out, summary: &QuerySummary, with_cost: bool) -> Result<
     out.one("index", &row)?;
     print_notes(summary);
     Ok(())
+}
+
+fn print_notes_after_rows(mut summary: QuerySummary) {
+    if Duration::from_micros(summary.micros) < SLOW_QUERY {
+        summary.notes.retain(|note| !note.starts_with(SCAN_NOTE));
+    }
+    print_notes(&summary);
 }
 
 fn print_notes(summary: &QuerySummary) {

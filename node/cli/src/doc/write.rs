@@ -42,6 +42,10 @@ pub(crate) struct Put {
 }
 
 impl Put {
+    pub(super) fn reads_stdin(&self) -> bool {
+        self.json.is_none() && self.file.as_ref().is_none_or(|file| file.as_os_str() == "-")
+    }
+
     pub(super) async fn run(self, session: &mut Session) -> Result<()> {
         let Metadata { collection, expires, refresh } = self.metadata;
         let request = proto::PutDocumentRequest {
@@ -105,6 +109,10 @@ pub(crate) struct Patch {
 }
 
 impl Patch {
+    pub(super) fn reads_stdin(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.as_os_str() == "-")
+    }
+
     pub(super) async fn run(mut self, session: &mut Session) -> Result<()> {
         if self.selection.query.is_some() {
             // Without an ID, the patch is the second positional argument.

@@ -5,12 +5,15 @@ use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::shorten;
-use crate::{CommandError, Format, Out, Result, Row, doc, message};
+use crate::{CommandError, Format, Out, Result, Row, doc, message, output::count};
 
 /// Rows with more distinct members than this are shown as JSON in a single column.
 const COLUMNS_MAX: usize = 64;
 /// Longer strings, arrays and objects are shortened, except with `-o wide`.
 const CELL_CHARS_MAX: usize = 48;
+/// A narrow terminal loses columns before its cells get shorter than this.
+const CELL_CHARS_MIN: usize = 16;
+const COLUMN_GAP: usize = 2;
 
 pub(super) struct Printer<'a> {
     out: &'a mut Out,
@@ -107,8 +110,43 @@ impl<'a> Printer<'a> {
                 row.insert(0, document.id.clone());
             }
         }
-        self.out.text_table(&header, &rows)
+        let width = self.out.width.filter(|_| self.out.format == Format::Table);
+        let hidden = width.map_or(0, |width| fit(&mut header, &mut rows, width));
+        self.out.text_table(&header, &rows)?;
+        if hidden > 0 {
+            message(&format!(
+                "note: no room for {}; use `select` or `format wide`",
+                count(hidden, "more column")
+            ));
+        }
+        Ok(())
     }
+}
+
+/// Shortens the longest cells, then removes the last columns, until a row fits into `width` characters. The first
+/// column identifies the row, and stays whole. Returns the number of removed columns.
+fn fit(header: &mut Vec<String>, rows: &mut [Vec<String>], width: usize) -> usize {
+    let mut widths: Vec<usize> = header.iter().map(|name| name.chars().count()).collect();
+    for row in rows.iter() {
+        for (longest, text) in widths.iter_mut().zip(row) {
+            *longest = text.chars().count().max(*longest);
+        }
+    }
+    let needed = |columns: usize, chars_max: usize| -> usize {
+        let others = widths.iter().take(columns).skip(1).map(|it| COLUMN_GAP + chars_max.min(*it));
+        widths.first().copied().unwrap_or_default() + others.sum::<usize>()
+    };
+    let columns = (1..=widths.len()).rfind(|it| needed(*it, CELL_CHARS_MIN) <= width).unwrap_or(1);
+    let chars_max = (CELL_CHARS_MIN..=width)
+        .rfind(|it| needed(columns, *it) <= width)
+        .unwrap_or(CELL_CHARS_MIN);
+    for row in std::iter::once(header).chain(rows) {
+        row.truncate(columns);
+        for text in row.iter_mut().skip(1).filter(|text| text.chars().count() > chars_max) {
+            *text = shorten(text, chars_max - 1);
+        }
+    }
+    widths.len().saturating_sub(columns)
 }
 
 fn metadata_row(document: &Document) -> Row {
@@ -182,6 +220,20 @@ mod tests {
         let rows = rows.iter().map(|json| Document { json: (*json).into(), ..Default::default() });
         let page = QueryPage { rows: rows.collect(), ..Default::default() };
         written(Format::Table, |out| Printer::new(out, false).page(&page))
+    }
+
+    #[test]
+    fn narrow_terminal_shortens_cells_before_it_loses_columns() {
+        let check = |width: usize, hidden: usize, expected: &[&str]| {
+            let mut header = Vec::from(["ID", "a", "b"].map(String::from));
+            let mut rows = [vec!["id/1".to_owned(), "é".repeat(20), "1".to_owned()]];
+            assert_eq!(fit(&mut header, &mut rows, width), hidden, "{width}");
+            assert_eq!(rows[0], expected, "{width}");
+        };
+        check(29, 0, &["id/1", &"é".repeat(20), "1"]);
+        check(28, 0, &["id/1", &format!("{}…", "é".repeat(18)), "1"]);
+        check(22, 1, &["id/1", &format!("{}…", "é".repeat(15))]);
+        check(1, 2, &["id/1"]);
     }
 
     #[test]
