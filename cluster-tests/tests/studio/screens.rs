@@ -14,7 +14,7 @@ use cluster_tests::{
 };
 
 use crate::{
-    pages::{self, PAGES},
+    pages::{self, PAGES, Page},
     world::{World, put},
 };
 
@@ -133,19 +133,47 @@ impl Album {
     }
 }
 
+/// The pages are divided between two tests, which run in parallel. The second also checks the responses of forms.
+const FIRST_PART_PAGES: usize = PAGES.len() * 3 / 5;
+
+async fn open_pages(
+    world: &World,
+    admin: &Browser,
+    album: &mut Album,
+    part: &[Page],
+) -> Result<()> {
+    let place = pages::paths(world).await?;
+    for page in part {
+        let url = world.url(0, &place(page.path));
+        album.page(admin, page.name, &url).await.with_context(|| page.name)?;
+    }
+    Ok(())
+}
+
 #[tokio::test]
-async fn every_page_is_legible_labelled_and_stable() -> Result<()> {
+async fn every_page_is_legible_labelled_and_stable_part_1() -> Result<()> {
     if !browser::prepare("the pages in a browser") {
         return Ok(());
     }
     let world = World::start().await?.with_history().await?;
-    let mut album = Album::new("pages")?;
+    let mut album = Album::new("pages-1")?;
+    let admin = world.browser("cluster-admin").await?;
+    open_pages(&world, &admin, &mut album, &PAGES[..FIRST_PART_PAGES]).await?;
+    admin.close().await?;
+    album.judge()?;
+    world.cluster.finish().await
+}
+
+#[tokio::test]
+async fn every_page_is_legible_labelled_and_stable_part_2() -> Result<()> {
+    if !browser::prepare("the pages in a browser") {
+        return Ok(());
+    }
+    let world = World::start().await?.with_history().await?;
+    let mut album = Album::new("pages-2")?;
     let place = pages::paths(&world).await?;
     let admin = world.browser("cluster-admin").await?;
-    for page in PAGES {
-        let url = world.url(0, &place(page.path));
-        album.page(&admin, page.name, &url).await.with_context(|| page.name)?;
-    }
+    open_pages(&world, &admin, &mut album, &PAGES[FIRST_PART_PAGES..]).await?;
     let reader = world.browser("read").await?;
     for page in PAGES.iter().filter(|page| SEEN_BY_A_READER.contains(&page.name)) {
         let url = world.url(0, &place(page.path));
