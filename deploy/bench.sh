@@ -1,14 +1,6 @@
 # Sourced by `./dev bench`: the load generator against three nodes on loopback, release build.
 rookery=$CARGO_TARGET_DIR/release/rookery
-folder=$(mktemp -d)
-export ROOKERY_CONFIG=$folder/contexts
-"$rookery" dev --nodes 3 --data "$folder/cluster" >"$folder/dev.txt" 2>&1 &
-playground=$!
-trap 'kill "$playground" 2>/dev/null; wait "$playground" 2>/dev/null; rm -rf "$folder"' EXIT
-for _ in $(seq 120); do
-  grep -q 'The cluster is ready' "$folder/dev.txt" && break
-  sleep 0.5
-done
+. deploy/bench-cluster.sh 3
 nodes=$(pgrep -P "$playground")
 idle=$(for pid in $nodes; do grep VmRSS "/proc/$pid/status"; done)
 "$rookery" db create bench >/dev/null

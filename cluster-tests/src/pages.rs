@@ -91,7 +91,7 @@ impl Browser {
     /// Requests a page, as if the user followed a link on the same node.
     ///
     /// # Errors
-    /// There is no response.
+    /// The node does not respond.
     pub async fn get(&mut self, path: &str) -> Result<Page> {
         self.ask("GET", path, &[("sec-fetch-site", "same-origin")], "").await
     }
@@ -99,7 +99,7 @@ impl Browser {
     /// Submits a form from a page on the same node.
     ///
     /// # Errors
-    /// There is no response.
+    /// The node does not respond.
     pub async fn post(&mut self, path: &str, form: &str) -> Result<Page> {
         let origin = format!("https://{}", self.address);
         let headers = [
@@ -113,7 +113,7 @@ impl Browser {
     /// Sends a request with any method, headers and body.
     ///
     /// # Errors
-    /// There is no response.
+    /// The node does not respond.
     pub async fn ask(
         &mut self,
         method: &str,
@@ -143,7 +143,7 @@ impl Browser {
     /// Sends a request, and returns before the body of the response.
     ///
     /// # Errors
-    /// There is no response.
+    /// The node does not respond.
     pub async fn open(
         &mut self,
         method: &str,

@@ -197,7 +197,7 @@ fn read_tail(read: &dyn Read, group: GroupId) -> io::Result<Tail> {
     })
 }
 
-/// Returns the entries of the first record that ends at `index` or later, or no entries if there is no such record.
+/// Returns the entries of the first record that ends at `index` or later. Empty if the log ends earlier.
 fn next_record(read: &dyn Read, group: GroupId, index: u64) -> io::Result<Vec<Recent>> {
     let mut record = Ok(Vec::new());
     read.scan(space(group), &entry_key(index), Bound::Unbounded, &mut |key, value| {

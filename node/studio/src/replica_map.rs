@@ -35,7 +35,7 @@ impl Replica {
         self.lag.is_some_and(|lag| lag >= LAG_WARN)
     }
 
-    /// Formats the lag; empty if there is no lag.
+    /// Formats the lag. Empty if the replica is up to date.
     pub(crate) fn lag_words(&self) -> String {
         let lag = self.lag.filter(|lag| *lag > 0);
         lag.map(|lag| format!("{} behind", words::count(lag))).unwrap_or_default()

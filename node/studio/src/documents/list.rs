@@ -69,7 +69,7 @@ pub(super) struct Totals {
 pub(super) struct Collection {
     pub name: String,
     pub documents: String,
-    /// Empty for documents without a collection, because there is no filter for them.
+    /// Empty for documents without a collection, because a query cannot select them.
     pub path: String,
 }
 

@@ -99,7 +99,7 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 /// The values of a row. Each object is parsed at most once.
 pub(super) struct Values<'a> {
     top: Fields<'a>,
-    /// The nested objects that were parsed, by their address. `None` if the row is too large to look into them.
+    /// The nested objects that were parsed, by their address. `None` if the row is too large to parse them.
     nested: Option<BTreeMap<usize, Fields<'a>>>,
 }
 
