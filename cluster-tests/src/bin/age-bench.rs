@@ -29,8 +29,8 @@ const CLIENTS: u32 = 16;
 /// The number of IDs for expiring documents. They are reused, because each deleted ID keeps a tombstone for two weeks.
 const SESSIONS: u32 = 50_000;
 const SESSION_LIFE_MS: i64 = 20_000;
-/// Lets the compactions of the load end.
-const SETTLE_TIME: Duration = Duration::from_secs(20);
+/// The compactions of a load have ended when no store changes its size for this long.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 const ROUND: Duration = Duration::from_millis(500);
 const ROUNDS: usize = 7;
 /// These fill the cache, and are not counted.
@@ -120,8 +120,16 @@ async fn load(count: u32, cache_mib: u32) -> Result<Cluster> {
     caller.put_index(DATABASE, &indexes::definition("Number", COLLECTION, &["Number"])).await?;
     caller.wait_for_indexes(DATABASE, Duration::from_secs(60)).await?;
     ORDERS.insert(&pinned_clients(&cluster)?[leader], DATABASE, count as usize).await?;
-    sleep(SETTLE_TIME).await;
-    Ok(cluster)
+    let mut previous = Vec::new();
+    loop {
+        let sizes = (0..cluster.nodes.len()).map(|node| Ok(usage_mib(&cluster, node)?.1));
+        let sizes = sizes.collect::<Result<Vec<_>>>()?;
+        if sizes == previous {
+            return Ok(cluster);
+        }
+        previous = sizes;
+        sleep(SETTLE_TIME).await;
+    }
 }
 
 /// Returns the resident memory of a node and the size of its store.

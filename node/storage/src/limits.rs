@@ -32,3 +32,6 @@ pub const RESERVE_LOAN: Duration = Duration::from_secs(1);
 pub const UNCLAIMED_WRITE_BYTES_MAX: usize = 4 * 1024;
 /// The disk space that one automatic compaction may need, in bytes.
 pub const AUTOMATIC_COMPACTION_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// RocksDB starts a second compaction only if the first falls behind. Otherwise flushed files would pile up during a
+/// long one.
+pub const CONCURRENT_COMPACTIONS_MAX: u8 = 2;

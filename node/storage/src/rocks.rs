@@ -92,6 +92,8 @@ const EMPTY_MEMTABLE_BYTES: u64 = 1024 * 1024;
 /// The number of flushed files of Raft logs that starts a compaction. A file with entries of two groups overlaps all
 /// entries between them, so each compaction rewrites those. Entries are rarely read, and most are soon purged.
 const NEW_LOG_FILES_MAX: i32 = 16;
+/// The number of flushed files that stops all writes, including those of Raft logs. RocksDB slows them down long before.
+const STOP_WRITES_FILES: i32 = 64;
 /// How much a compaction reads and decrypts at once. It fits into the processor's cache.
 const COMPACTION_READ_BYTES: usize = 256 * 1024;
 /// The size of the files in the two upper levels of the state. It doubles with each further level. A compaction
@@ -292,7 +294,7 @@ fn database_options(env: &rocksdb::Env, create: bool) -> Result<Options> {
     options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
     options.set_max_open_files(table_files_max());
-    options.set_max_background_jobs(2);
+    options.set_max_background_jobs(1 + i32::from(limits::CONCURRENT_COMPACTIONS_MAX));
     options.set_compaction_readahead_size(COMPACTION_READ_BYTES);
     options.set_bytes_per_sync(1024 * 1024);
     options.set_stats_dump_period_sec(0);
@@ -327,6 +329,7 @@ fn family_options(name: &str, env: &rocksdb::Env, cache: &Cache) -> Result<Optio
     options.set_bottommost_compression_type(DBCompressionType::None);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(3);
+    options.set_level_zero_stop_writes_trigger(STOP_WRITES_FILES);
     if name == Table::State.name() {
         options.set_target_file_size_base(STATE_FILE_BYTES);
         options.set_target_file_size_multiplier(2);
@@ -334,7 +337,6 @@ fn family_options(name: &str, env: &rocksdb::Env, cache: &Cache) -> Result<Optio
     if name == Table::Raft.name() {
         options.set_level_zero_file_num_compaction_trigger(NEW_LOG_FILES_MAX);
         options.set_level_zero_slowdown_writes_trigger(2 * NEW_LOG_FILES_MAX);
-        options.set_level_zero_stop_writes_trigger(3 * NEW_LOG_FILES_MAX);
     }
     Ok(options)
 }

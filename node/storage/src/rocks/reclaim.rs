@@ -89,14 +89,15 @@ pub(super) fn note_deleted_ranges(inner: &Inner, changes: &[Change]) {
     }
 }
 
-/// Returns whether an automatic compaction is sure to fit on the disk. It cannot be cancelled, and would stop the node
+/// Returns whether automatic compactions are sure to fit on the disk. They cannot be cancelled, and would stop the node
 /// otherwise. If not, small tables get a manual compaction instead.
 pub(super) fn fits_automatic_compaction(inner: &Inner, free_bytes: u64) -> bool {
     const NEW_FILES_MAX: u64 = 4; // RocksDB's own threshold.
     let max = limits::AUTOMATIC_COMPACTION_BYTES_MAX;
     let sizes = TABLES.map(|table| (table, inner.property(table, "rocksdb.live-sst-files-size")));
     let spare_bytes = free_bytes.saturating_sub(inner.room.needed_bytes() / 2);
-    if sizes.iter().all(|(_, bytes)| max.min(*bytes) <= spare_bytes) {
+    let total_bytes: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+    if total_bytes.min(max * u64::from(limits::CONCURRENT_COMPACTIONS_MAX)) <= spare_bytes {
         return true;
     }
     for (table, bytes) in sizes {
