@@ -62,7 +62,12 @@ pub(crate) fn encode(route: &Route, target: &Target<'_>, head: &Parts) -> Result
     if let Some(key) = head.headers.get("idempotency-key")
         && route.input.get_field_by_name("request_id").is_some()
     {
-        set("request_id", key.to_str().unwrap_or("?").trim_matches('"').as_bytes())?;
+        let key = key.to_str().unwrap_or("?").trim_matches('"');
+        // The call would take an empty ID as none, and apply each retry.
+        if key.is_empty() {
+            return Err(convert::invalid("Idempotency-Key", "must be a UUID"));
+        }
+        set("request_id", key.as_bytes())?;
     }
     if let Some((path, value)) = precondition(route, head)? {
         set(path, value.as_bytes())?;
@@ -145,6 +150,7 @@ mod tests {
                 r#""collection":"A","expires_unix_ms":0"#,
             ),
             ("PUT documents/a", "idempotency-key: \"k\"", r#""request_id":"k""#),
+            ("PUT documents/a", "idempotency-key: \"\"", "Idempotency-Key: must be a UUID"),
             ("PUT documents/a", "if-match: \"1-2\"", r#""precondition":{"etag":"1-2"}"#),
             ("PATCH documents/a", "if-match: *", r#"{"must_exist":true}"#),
             ("PUT documents/a", "if-none-match: *", r#"{"must_not_exist":true}"#),
