@@ -155,5 +155,5 @@ pub(crate) fn as_http(code: Code) -> (StatusCode, &'static str) {
 /// Returns the paths of the stylesheet, the script and the icon.
 #[must_use]
 pub(crate) fn files() -> (String, String, String) {
-    assets::all().into()
+    (assets::style(), assets::script(), assets::icon())
 }

@@ -132,8 +132,8 @@ pub fn icon() -> String {
 
 /// Returns the paths of the assets that every page links to.
 #[must_use]
-pub fn all() -> [String; 3] {
-    [style(), script(), icon()]
+pub fn all() -> [String; 4] {
+    [style(), theme(), script(), icon()]
 }
 
 fn path(asset: &Asset) -> String {
