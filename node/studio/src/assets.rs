@@ -20,15 +20,25 @@ struct Asset {
     kind: &'static str,
     content: &'static str,
     /// The gzipped content; empty if compression does not reduce the size.
-    short: Bytes,
+    short: OnceLock<Bytes>,
 }
 
 impl Asset {
     fn new(stem: &str, ending: &str, kind: &'static str, content: &'static str) -> Self {
         let digest = hex::encode(&Sha256::digest(content)[..6]);
-        let short =
-            compress::gzip(content.as_bytes(), Compression::best()).unwrap_or_default().into();
-        Self { name: format!("{stem}-{digest}.{ending}"), kind, content, short }
+        Self { name: format!("{stem}-{digest}.{ending}"), kind, content, short: OnceLock::new() }
+    }
+
+    /// Returns the gzipped content. The first call compresses it on a blocking thread, because the editor is large.
+    async fn gzipped(&'static self) -> Bytes {
+        if let Some(short) = self.short.get() {
+            return short.clone();
+        }
+        let content = self.content.as_bytes();
+        let gzip =
+            move || Bytes::from(compress::gzip(content, Compression::best()).unwrap_or_default());
+        let task = tokio::task::spawn_blocking(move || self.short.get_or_init(gzip).clone());
+        task.await.unwrap_or_default()
     }
 }
 
@@ -154,9 +164,10 @@ pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
             "The requested file does not exist.",
         );
     };
-    let is_short = !asset.short.is_empty() && compress::accepts_gzip(&headers);
+    let short = if compress::accepts_gzip(&headers) { asset.gzipped().await } else { Bytes::new() };
+    let is_short = !short.is_empty();
     let mut response = match is_short {
-        true => Body::from(asset.short.clone()).into_response(),
+        true => Body::from(short).into_response(),
         false => asset.content.into_response(),
     };
     let headers = response.headers_mut();
