@@ -15,7 +15,10 @@
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -237,6 +240,17 @@ impl ReservedBody {
 #[derive(Clone, Copy)]
 pub(super) struct NotResumable;
 
+/// A response extension for a body that sends one message as several frames. These frames share one time limit.
+#[derive(Clone, Default)]
+pub struct Continuation(Arc<AtomicBool>);
+
+impl Continuation {
+    /// Declares whether the next frame belongs to the same message as the previous one.
+    pub fn set(&self, is_same_message: bool) {
+        self.0.store(is_same_message, Ordering::Relaxed);
+    }
+}
+
 /// A response body that sends large messages in chunks and counts them against the budget until the client has read
 /// them.
 pub struct MeteredBody {
@@ -248,6 +262,8 @@ pub struct MeteredBody {
     budget: Option<Arc<ConnectionBudget>>,
     /// Deadline for reading the first message. `None` for all further messages.
     deadline: Option<Instant>,
+    continuation: Option<Continuation>,
+    message: Option<UnreadMessage>,
     is_resumable: bool,
     is_grpc: bool,
     ended: bool,
@@ -267,6 +283,7 @@ impl MeteredBody {
         let reserved = reserved.and_then(|body| body.0.lock().take());
         let budget = reserved.is_none().then_some(budget);
         let is_resumable = response.extensions().get::<NotResumable>().is_none();
+        let continuation = response.extensions_mut().remove::<Continuation>();
         response.map(|body| {
             let body = reserved.unwrap_or(body);
             let (rest, deadline) = (Bytes::new(), Some(deadline));
@@ -276,6 +293,8 @@ impl MeteredBody {
                 reservation,
                 budget,
                 deadline,
+                continuation,
+                message: None,
                 is_resumable,
                 is_grpc,
                 ended: false,
@@ -312,9 +331,13 @@ impl HttpBody for MeteredBody {
                 Ok(data) => data,
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             };
-            let since = Instant::now();
-            let deadline = self.deadline.take().unwrap_or(since + limits::DEADLINE_DEFAULT);
-            set_unread(Some(UnreadMessage { since, deadline, is_resumable: self.is_resumable }));
+            if !self.continuation.as_ref().is_some_and(|flag| flag.0.load(Ordering::Relaxed)) {
+                let since = Instant::now();
+                let deadline = self.deadline.take().unwrap_or(since + limits::DEADLINE_DEFAULT);
+                self.message =
+                    Some(UnreadMessage { since, deadline, is_resumable: self.is_resumable });
+            }
+            set_unread(self.message);
             if data.len() <= limits::RESPONSE_PIECE_BYTES {
                 self.reservation = None;
                 return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -439,5 +462,24 @@ mod tests {
         let _held: Vec<_> = (0..1_000).filter_map(|_| reserve(&greedy)).collect();
         assert_eq!(node.used_bytes(), limits::UNREAD_BYTES_MAX / limits::UNREAD_SHARES);
         assert!(reserve(&CertificateBudget::default()).is_some());
+    }
+
+    #[tokio::test]
+    async fn frames_of_one_message_share_its_deadline() {
+        let node = NodeBudget::new(limits::UNREAD_TIME_MIN);
+        let budget = Arc::new(ConnectionBudget::new(&node, CertificateBudget::default()));
+        let frames = futures::stream::repeat(Ok::<_, std::convert::Infallible>("row"));
+        let mut response = axum::response::Response::new(Body::from_stream(frames));
+        let continuation = Continuation::default();
+        response.extensions_mut().insert(continuation.clone());
+        let first = Instant::now();
+        let mut body = MeteredBody::response(response, budget, first, false).into_body();
+        let unread = Arc::new(Mutex::new(None));
+        for (is_same_message, has_first_deadline) in [(false, true), (true, true), (false, false)] {
+            continuation.set(is_same_message);
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+            UNREAD.scope(unread.clone(), frame).await.unwrap().unwrap();
+            assert_eq!(unread.lock().unwrap().deadline == first, has_first_deadline);
+        }
     }
 }

@@ -11,7 +11,10 @@ use futures::{StreamExt as _, stream};
 use http::StatusCode;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DynamicMessage, Value};
-use rookery_edge::json::{self, Style};
+use rookery_edge::{
+    json::{self, Style},
+    unread::Continuation,
+};
 use tonic::Status;
 
 use crate::{
@@ -38,13 +41,21 @@ pub(crate) async fn answer(
     let all = stream::iter(first.map(Ok::<Bytes, Status>)).chain(messages.into_stream());
     let is_query = route.action == Action::Query;
     let all = all.flat_map(move |message: Result<Bytes, Status>| {
-        stream::iter(match message {
+        let parts = match message {
             Ok(message) if is_query => Vec::from_iter(parts(message).into_iter().map(Ok)),
             whole => vec![whole],
-        })
+        };
+        stream::iter(parts.into_iter().enumerate())
     });
-    let body = Body::from_stream(all.then(move |message| translate(route, message)));
-    Ok(reply.respond(StatusCode::OK, if is_query { LINES } else { EVENTS }, body))
+    let continuation = Continuation::default();
+    let extension = continuation.clone();
+    let body = Body::from_stream(all.then(move |(position, part)| {
+        continuation.set(position > 0);
+        translate(route, part)
+    }));
+    let mut response = reply.respond(StatusCode::OK, if is_query { LINES } else { EVENTS }, body);
+    response.extensions_mut().insert(extension);
+    Ok(response)
 }
 
 /// Splits a message between its fields. Only the message counts as unread, and the JSON of a short row is thirty times
