@@ -1,5 +1,7 @@
 //! Clients find the leader of a database, which serves their reads under a lease.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use cluster_tests::{
     caller::put_request,
@@ -12,7 +14,7 @@ use cluster_tests::{
 use rookery_client::{Client, Context};
 use rookery_proto::{
     LEADER_HEADER, cluster::v1::TransferLeaderRequest, database::v1::GetDatabaseStatisticsRequest,
-    security::v1::Clearance,
+    document::v1::GetDocumentRequest, security::v1::Clearance,
 };
 
 use super::costs;
@@ -21,7 +23,8 @@ const DB: &str = "sales";
 
 #[tokio::test]
 async fn leader_serves_its_database() -> Result<()> {
-    let mut cluster = Cluster::prepare(3, &[]).await?;
+    // A stale registry would stop a cut-off leader before its read lease has to.
+    let mut cluster = Cluster::prepare(3, &[("authorization.freshness_ms", "30000")]).await?;
     cluster.nodes[0].set("raft.lease_reads", "false");
     for node in &mut cluster.nodes {
         node.start()?;
@@ -36,6 +39,7 @@ async fn leader_serves_its_database() -> Result<()> {
             leader_without_lease_reads_asks_a_majority(&cluster),
             client_follows_the_leader(&cluster),
             paused_leader_serves_no_old_data(&mut cluster),
+            lease_expires_without_followers(&mut cluster),
         ]
     );
     runner.finish()?;
@@ -119,11 +123,35 @@ async fn paused_leader_serves_no_old_data(cluster: &mut Cluster) -> Result<()> {
         Ok(old.get(DB, "b").await?)
     });
     let (read, resumed) = tokio::join!(read, async {
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
         cluster.nodes[leader].resume()
     });
     resumed?;
     written?;
     ensure!(read? == json.as_bytes(), "the old leader served the old document");
+    cluster.ready().await
+}
+
+async fn lease_expires_without_followers(cluster: &mut Cluster) -> Result<()> {
+    let (leader, admin) = (1, cluster.admin(1)?);
+    eventually("n2 leads and has a lease", 2 * HEAL_LIMIT, async || {
+        let transfer = TransferLeaderRequest { group: DB.to_owned(), node_id: 2 };
+        admin.cluster().transfer_leader(transfer).await?;
+        admin.put(DB, "c", "{}").await?;
+        admin.get(DB, "c").await?;
+        ensure!(cluster.leader(DB).await? == leader, "another node leads");
+        Ok(())
+    })
+    .await?;
+    let followers = [&cluster.nodes[0], &cluster.nodes[2]];
+    followers.iter().try_for_each(|node| node.pause())?;
+    tokio::time::sleep(Duration::from_millis(600)).await; // The lease lasts for 400 ms.
+    let linearizable = tokio::time::timeout(Duration::from_millis(500), admin.get(DB, "c")).await;
+    let request =
+        GetDocumentRequest { database: DB.to_owned(), id: "c".to_owned(), stale_ok: true };
+    let stale = admin.documents().get_document(request).await;
+    followers.iter().try_for_each(|node| node.resume())?;
+    stale?;
+    ensure!(!matches!(linearizable, Ok(Ok(_))), "the leader answered after its lease had expired");
     cluster.ready().await
 }
