@@ -120,6 +120,7 @@ struct NodeCard {
     name: String,
     address: String,
     is_reachable: bool,
+    accepts_calls: bool,
     memory: String,
     free: String,
     /// The sparkline of its calls: the SVG path and a summary.
@@ -136,6 +137,7 @@ impl NodeCard {
             name: node.name,
             address: node.client_address,
             is_reachable: status.reachable,
+            accepts_calls: status.reachable && status.authorization_fresh,
             memory: words::bytes(status.resident_bytes),
             free: words::bytes(status.disk_free_bytes),
             spark: window.spark(own.unwrap_or(&NodeMetrics::default())),
