@@ -256,7 +256,9 @@ export class Caller {
         if (error) reject(signal?.aborted ? signal.reason : Failure.of(error));
         else resolve(response!);
       };
-      const call = connection.client.makeUnaryRequest(rpc.path, same, rpc.decode, request, metadata, finish);
+      const call = withoutStackTraces(() =>
+        connection.client.makeUnaryRequest(rpc.path, same, rpc.decode, request, metadata, finish),
+      );
       call.on("metadata", (received: Metadata) => (headers = received));
       signal?.addEventListener("abort", abort);
     });
@@ -349,6 +351,18 @@ export function requestIdOf(request: unknown, options?: WriteOptions): string {
 
 export function ignore(): undefined {
   return undefined;
+}
+
+/** grpc-js captures a stack trace for every call, which takes a tenth of its time. Our errors do not use it. */
+function withoutStackTraces<T>(action: () => T): T {
+  const limit = Error.stackTraceLimit;
+  // An assignment would throw under `--frozen-intrinsics`.
+  Reflect.set(Error, "stackTraceLimit", 0);
+  try {
+    return action();
+  } finally {
+    Reflect.set(Error, "stackTraceLimit", limit);
+  }
 }
 
 function same(bytes: Buffer): Buffer {
