@@ -188,6 +188,8 @@ impl Session {
         self.album.shoot(&self.user, "conflict").await?;
         self.user.press("Compare the versions").await?;
         self.user.shows("#version-1 pre", "\"n\": 2").await?;
+        self.user.console().await?; // Discards the error statuses of refused forms.
+        self.album.shown(&self.user, "conflict-versions").await?;
         self.user.click("#version-1 button").await?;
         self.user.shows("#conflicts", "No conflicts").await?;
         assert_eq!(self.admin.document("shop", "a").await?.json, br#"{"n":2}"#);

@@ -258,6 +258,7 @@ async fn second_factor_setup_and_login_work_in_a_browser() -> Result<()> {
     second.shows("h1", "Log in").await?;
     first.close().await?;
     second.close().await?;
+    album.judge()?;
     world.cluster.finish().await
 }
 
@@ -278,7 +279,7 @@ async fn makes_it(world: &World, browser: &Browser, album: &mut Album) -> Result
         drawn.as_f64().is_some_and(|width| width > 20.0),
         "the QR code is {drawn} wide"
     );
-    album.shoot(browser, "1-made").await?;
+    album.shown(browser, "1-made").await?;
     browser.fill("#code", &authenticator::code(&secret, 0)?).await?;
     browser.press("Activate").await?;
     browser.shows(".head", "active").await?;
@@ -290,6 +291,7 @@ async fn makes_it(world: &World, browser: &Browser, album: &mut Album) -> Result
 async fn logs_in(world: &World, browser: &Browser, secret: &str, album: &mut Album) -> Result<()> {
     browser.goto(&world.url(1, "/studio/certificates?state=valid")).await?;
     browser.shows("h1", "Log in").await?;
+    album.shown(browser, "log-in").await?;
     let before = cookies(browser).await?;
     anyhow::ensure!(before.is_empty(), "before the log-in there are {before:?}");
     browser.fill("#code", "000000").await?;

@@ -536,6 +536,12 @@ pub(crate) const PAGES: &[Page] = &[
         &[("Compact", Server("compact-database"))],
     ),
     page(
+        "database-transactions",
+        "/studio/database/transactions?db=sales",
+        Database("sales", "view-transactions"),
+        &[],
+    ),
+    page(
         "database-import",
         "/studio/database/import?db=sales",
         Database("sales", "view-database"),
@@ -793,6 +799,12 @@ pub(crate) const PAGES: &[Page] = &[
         &[("Demote n3", Server("demote-node")), CANCEL],
     ),
     page(
+        "cluster-remote",
+        "/studio/cluster/remote",
+        Nothing,
+        &[("Connect", Server("view-remote-build"))],
+    ),
+    page(
         "cluster-transfer",
         "/studio/cluster/node?node=3&action=transfer",
         Nothing,
@@ -859,6 +871,12 @@ pub(crate) const PAGES: &[Page] = &[
             ("Force election", Server("force-election")),
             ("Save timeout", Server("set-election-timeout")),
         ],
+    ),
+    page(
+        "settings-clients",
+        "/studio/settings/clients",
+        Server("put-cluster-client-configuration"),
+        &[("Save", Server("put-cluster-client-configuration"))],
     ),
     page("settings-monitoring", "/studio/settings/monitoring", Server("view-snmp-oids"), &[]),
     page(

@@ -51,8 +51,17 @@ impl Album {
         &self.folder
     }
 
-    /// Takes a screenshot of the current page.
+    /// Takes a screenshot of the current page. A full run takes one in each theme.
     pub(crate) async fn shoot(&mut self, browser: &Browser, name: &str) -> Result<()> {
+        if scaled(false, true) {
+            browser.prefer(Theme::Dark).await?;
+            self.save(browser, &format!("{name}-dark")).await?;
+            browser.prefer(Theme::Light).await?;
+        }
+        self.save(browser, name).await
+    }
+
+    async fn save(&mut self, browser: &Browser, name: &str) -> Result<()> {
         self.pictures += 1;
         browser.shoot(&self.folder.join(format!("{name}.png"))).await
     }
@@ -106,7 +115,7 @@ impl Album {
         let found = browser.inspect(size, theme).await.with_context(|| name.to_owned())?;
         self.contrast_lowest = self.contrast_lowest.min(found.contrast_lowest);
         self.texts += found.texts;
-        self.shoot(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;
+        self.save(browser, &format!("{name}-{}-{}", theme.name(), size.name)).await?;
         Ok(found.problems)
     }
 

@@ -101,13 +101,14 @@ impl Session<'_> {
         self.user.console().await?; // Discards the error status of the failed test run.
         self.album.shown(&self.user, "test-run").await?;
         self.press("Save", "#failed", "Orders/2").await?;
-        self.album.shoot(&self.user, "failed-documents").await?;
+        self.album.shown(&self.user, "failed-documents").await?;
 
         self.postgres.query("ALTER TABLE buyers DROP CONSTRAINT named").await?;
         self.press("Retry documents", "#notice", "retried").await?;
         self.wait_for_buyers(&["Orders/1", "Orders/2"]).await?;
         self.postgres.query("INSERT INTO buyers VALUES ('stale', 'Bob')").await?;
         self.press("Clean and reset", ".note.warn", "did not write: buyers").await?;
+        self.album.shown(&self.user, "task-reset").await?;
         self.press("Clean and reset this task", "#notice", "reset").await?;
         self.wait_for_buyers(&["Orders/1", "Orders/2"]).await?;
         self.delete().await
@@ -131,7 +132,7 @@ impl Session<'_> {
         self.run(&format!("cert upload {} {grant}", file.display())).await
     }
 
-    async fn document_etl(&self) -> Result<()> {
+    async fn document_etl(&mut self) -> Result<()> {
         self.open("tasks/new?db=shop&kind=etl").await?;
         self.user.fill("#name", "names").await?;
         self.user.fill("#collections0", "Orders").await?;
@@ -142,6 +143,8 @@ impl Session<'_> {
         self.wait_for("copy", "Orders/1/Names/1", "Ada").await?;
         // Saving the editor unchanged keeps the definition.
         self.press("Edit", "h1", "Edit task").await?;
+        self.user.console().await?; // Discards the error status of the refused form.
+        self.album.shown(&self.user, "task-edit").await?;
         self.press("Save", "#task pre", "loadTo('Names'").await?;
         self.delete().await
     }
