@@ -103,6 +103,28 @@ pub fn raise_open_files_limit(wanted: u64) -> io::Result<OpenFilesLimit> {
     Ok(OpenFilesLimit { soft, ..before })
 }
 
+/// Limits a statically linked program to the name services that are built into glibc: files and DNS.
+///
+/// Otherwise glibc loads the modules that `/etc/nsswitch.conf` names, such as `myhostname` or `mdns4`. They bring the
+/// system's glibc into the process, which can crash it if the versions differ. Call this function before threads are
+/// started. It does nothing in a dynamically linked program.
+#[allow(unsafe_code)]
+pub fn use_built_in_name_services() {
+    #[cfg(target_env = "gnu")]
+    if cfg!(target_feature = "crt-static") {
+        use std::ffi::{c_char, c_int};
+        // SAFETY: this is the declaration in glibc's nss.h.
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+        }
+        for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files")] {
+            // SAFETY: both strings are static and end with a zero byte. With valid names, the call fails only if it
+            // cannot allocate memory.
+            unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+        }
+    }
+}
+
 /// Configures the allocator to return the memory used by large messages to the system.
 ///
 /// By default, glibc increases its threshold for separately mapped blocks to the size of the largest freed block, up to

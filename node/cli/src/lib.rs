@@ -272,6 +272,7 @@ enum Command {
 #[must_use]
 pub fn main(node: Node) -> ExitCode {
     rookery_base::os::return_freed_memory();
+    rookery_base::os::use_built_in_name_services();
     let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(e) => {
