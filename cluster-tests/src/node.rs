@@ -195,6 +195,8 @@ impl Node {
             .arg("start")
             .arg("--config")
             .arg(self.configuration())
+            // Most tests expect leaders and replicas to stay where they are. The others override this.
+            .env("ROOKERY_RAFT__BALANCE_AFTER_MS", "0")
             .envs(self.environment.iter().cloned())
             .current_dir(&self.folder)
             .stdin(Stdio::null())

@@ -83,20 +83,6 @@ async fn node_that_restarts_during_its_removal_gets_no_substitute() -> Result<()
     cluster.finish().await
 }
 
-#[tokio::test]
-async fn leaders_of_new_databases_are_spread_over_the_nodes() -> Result<()> {
-    let mut cluster = Cluster::start(3).await?;
-    let mut led = [0; 3];
-    for number in 0..12 {
-        let name = format!("d{number}");
-        cluster.admin(0)?.create_database(&name, 3).await?;
-        led[cluster.leader(&name).await?] += 1;
-    }
-    // Each node should lead four. A node that starts a group late loses its turn.
-    ensure!(led.iter().all(|count| (2..=6).contains(count)), "{led:?}");
-    cluster.finish().await
-}
-
 struct World {
     cluster: Cluster,
     /// Starts with only the address of the first node.

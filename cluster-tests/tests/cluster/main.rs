@@ -6,6 +6,7 @@ mod addresses;
 mod at_rest;
 mod audit;
 mod bad_input;
+mod balance;
 mod certificates;
 mod cli;
 mod clocks;

@@ -260,6 +260,9 @@ pub struct Raft {
     /// Whether this node serves linearizable reads under a lease while it leads a database. Otherwise it confirms each
     /// read with a majority, which does not depend on the speed of clocks.
     pub lease_reads: bool,
+    /// How long nodes and leaders must be stable before the cluster moves replicas and leaders to balance the nodes.
+    /// 0 turns balancing off. The value of the cluster's leader applies.
+    pub balance_after_ms: u64,
 }
 
 impl Raft {
@@ -282,6 +285,7 @@ impl Default for Raft {
             hold_entries_ms: 30_000,
             idle_ms: 10_000,
             lease_reads: true,
+            balance_after_ms: 300_000,
         }
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! **Invariant:** a member of the cluster holds a database until a membership without it has been committed.
 
+pub(super) mod balance;
 mod decisions;
 pub(super) mod placement;
 pub(super) mod plan;

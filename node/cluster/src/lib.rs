@@ -102,6 +102,7 @@ pub use self::{
     effect::{idle_answer, is_administrative, is_unprivileged, revokes},
     election_timeout::stored_election_timeout,
     groups::{
+        balance::{Balancer, Move, NodeLoad},
         placement::{Layout, Placement, change_operation},
         plan::NodeHealth,
     },

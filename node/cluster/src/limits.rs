@@ -102,6 +102,8 @@ pub const GROUP_REASON_BYTES_MAX: usize = 256;
 pub const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(15 * 60);
 /// How long a substitute may be unreachable before the cluster selects another one.
 pub const SUBSTITUTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Free disk space that a node needs in order to receive a replica for balance, beyond twice the size of the database.
+pub const BALANCE_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
 /// Number of decisions that the observer log keeps.
 pub const DECISIONS_KEPT: u64 = 10_000;
 

@@ -3,6 +3,7 @@
 
 mod acme;
 mod backup;
+mod balance;
 mod client_configuration;
 mod connection_strings;
 mod deleted_databases;

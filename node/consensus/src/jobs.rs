@@ -29,6 +29,7 @@ pub const JOBS: &[Job<Consensus>] = jobs! {
     "database replicas" "every 500 ms, on the cluster leader" rebalancer.maintain_replicas;
     "database group changes" "on registry change, or every 500 ms" rebalancer.change_groups;
     "preferred leaders" "every 500 ms" rebalancer.yield_to_preferred_leaders;
+    "balance" "at least every 30 seconds, on the cluster leader" rebalancer.balance;
     "stalled disk" "every 375 ms" handover.watch_disk;
     "stale registry on a leader" "every 250 ms" handover.watch_freshness;
     "flapping links of a leader" "every 100 ms" handover.watch_links;

@@ -22,7 +22,7 @@
 //! | [`AuditLog`] | `audit` | reading the audit log, signing checkpoints, and recording denials |
 //! | [`LeaderCalls`] | `leader_calls` | calls that only the leader of a group can serve |
 //! | [`Operations`] | `operations` | advances long-running operations on the leader of their database |
-//! | `Rebalancer` | `placement` | adds, removes and replaces the nodes of databases |
+//! | `Rebalancer` | `placement` | adds, removes and replaces the nodes of databases; balances replicas and leaders |
 //! | `Replicas` | `replicas` | starts and destroys this node's replicas, as the registry says |
 //! | [`Consensus`] | `lifecycle`, `jobs`, `membership`, `cluster_backup`, `duties` | starts the components; forms and joins a cluster |
 //! | [`PeerCalls`] | `peer_calls` | the server side of calls between nodes |

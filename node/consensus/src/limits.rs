@@ -151,6 +151,8 @@ pub const RESTART_WAIT: Duration = Duration::from_secs(15);
 pub const PREFERRED_LEADER_DELAY: Duration = Duration::from_secs(30);
 /// How often leaders compare their databases with the registry.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum time between two rounds in which the cluster's leader asks all nodes for their load.
+pub const BALANCE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// How long a node without a replica keeps forwarding to the node that accepted its last write.
 pub const LEADER_HINT_LIFE: Duration = Duration::from_secs(1);
 

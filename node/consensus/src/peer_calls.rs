@@ -158,6 +158,18 @@ impl PeerHandler for PeerCalls {
         }
     }
 
+    async fn load(&self) -> Result<peer::LoadResponse, peer::PeerError> {
+        self.0.rebalancer.own_load().await.map_err(|e| e.to_peer())
+    }
+
+    async fn yield_leadership(
+        &self,
+        from: NodeId,
+        request: peer::YieldRequest,
+    ) -> Result<(), peer::PeerError> {
+        self.0.rebalancer.yield_for_balance(from, request).await.map_err(|e| e.to_peer())
+    }
+
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest) {
         let Some(member) = self.0.peers.known_member(from) else { return };
         if let Err(seen) = self.0.local.ages.hear(from, &member.incarnation, request.age.as_ref()) {

@@ -1,8 +1,10 @@
 //! Moves databases between nodes (ADR 32).
 //!
-//! The cluster's leader decides which nodes hold a database (`observer`). The database's leader changes the Raft
-//! membership (`changes`) and yields to a preferred leader (`preferred`). Neither keeps state that a successor needs.
+//! The cluster's leader decides which nodes hold a database (`observer`), and evens out their load (`balance`). The
+//! database's leader changes the Raft membership (`changes`) and yields to a preferred leader (`preferred`). Neither
+//! keeps state that a successor needs.
 
+mod balance;
 mod changes;
 mod observer;
 mod preferred;

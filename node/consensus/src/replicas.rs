@@ -130,7 +130,7 @@ impl Replicas {
         match initialized {
             Ok(()) => {
                 tracing::info!(database = %id, "starting database group");
-                self.spread_leader(group, &record.founding_node_ids);
+                self.spread_leader(group, registry.first_leader(id).map(NodeId));
             }
             Err(openraft::errors::RaftError::APIError(_)) => {}
             Err(openraft::errors::RaftError::Fatal(e)) => {

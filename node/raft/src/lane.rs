@@ -34,6 +34,7 @@ impl Lane {
             Body::Confirm(request) => Self::Heartbeat.in_group(request.group),
             Body::Forward(request) => Self::of_forward(request),
             Body::Status(_) | Body::AuditHash(_) | Body::FolderAge(_) => Self::Data,
+            Body::Load(_) | Body::YieldLeadership(_) => Self::Data,
             Body::Hello(_) | Body::Freshness(_) | Body::Presence(_) => Self::Control,
         }
     }

@@ -139,6 +139,14 @@ pub trait PeerHandler: Send + Sync + 'static {
     async fn forward(&self, from: NodeId, request: peer::ForwardRequest) -> peer::ForwardResponse;
     /// Returns this node's status.
     async fn status(&self) -> peer::StatusResponse;
+    /// Returns this node's health and the databases that it leads.
+    async fn load(&self) -> Result<peer::LoadResponse, peer::PeerError>;
+    /// Transfers leadership of a database, at the request of the cluster's leader.
+    async fn yield_leadership(
+        &self,
+        from: NodeId,
+        request: peer::YieldRequest,
+    ) -> Result<(), peer::PeerError>;
     /// Records the folder age that a peer reported, for rollback detection.
     fn folder_age(&self, from: NodeId, request: &peer::FolderAgeRequest);
     /// Records that a leader sent a heartbeat, an append or a presence message.
@@ -652,6 +660,11 @@ async fn control<H: PeerHandler>(
         Ask::Confirm(request) => handler.confirm(request).await.map(Answer::Confirm),
         Ask::Status(peer::StatusRequest {}) => Ok(Answer::Status(handler.status().await)),
         Ask::AuditHash(request) => handler.audit_hash(request).await.map(Answer::AuditHash),
+        Ask::Load(peer::LoadRequest {}) => handler.load().await.map(Answer::Load),
+        Ask::YieldLeadership(request) => {
+            handler.yield_leadership(node, request).await?;
+            Ok(Answer::YieldLeadership(peer::YieldResponse {}))
+        }
         Ask::FolderAge(request) => {
             handler.folder_age(node, &request);
             Ok(Answer::FolderAge(peer::FolderAgeResponse {}))

@@ -142,6 +142,18 @@ impl PeerHandler for Fake {
 
     fn refused(&self, _: &Thumbprint, _: &PeerRefusal) {}
 
+    async fn load(&self) -> Result<peer::LoadResponse, peer::PeerError> {
+        Ok(peer::LoadResponse::default())
+    }
+
+    async fn yield_leadership(
+        &self,
+        _: NodeId,
+        _: peer::YieldRequest,
+    ) -> Result<(), peer::PeerError> {
+        Ok(())
+    }
+
     fn folder_age(&self, _: NodeId, _: &FolderAgeRequest) {}
 
     fn heard_leader(&self, _: NodeId) {}

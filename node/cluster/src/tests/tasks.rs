@@ -52,12 +52,12 @@ fn with_task(author: &'static str) -> Replica {
     replica
 }
 
-fn new_secret(replaces: u64) -> C {
+pub(super) fn new_secret(replaces: u64) -> C {
     let sealed = vec![SealedFor { node_id: 1, sealed: vec![1; 81] }];
     C::PutClusterSecret(PutClusterSecret { replaces, sealed })
 }
 
-fn declare(node_id: u64, names: &[&str]) -> C {
+pub(super) fn declare(node_id: u64, names: &[&str]) -> C {
     let folders = names.iter().map(|name| (*name).to_owned()).collect();
     C::DeclareFolders(DeclareFolders { node_id, folders })
 }
@@ -163,13 +163,13 @@ fn run_task(full: bool, server_wide: bool) -> C {
 }
 
 /// Assigns all tasks. `silent` has node IDs with their seconds of silence.
-fn assign(replica: &mut Replica, silent: &[(u64, u32)]) {
+pub(super) fn assign(replica: &mut Replica, silent: &[(u64, u32)]) {
     let instances = replica.registry().instances().map(|it| it.id()).collect();
     let silent_seconds = silent.iter().copied().collect();
     replica.ok(Cert("n1"), C::AssignTasks(AssignTasks { instances, silent_seconds }));
 }
 
-fn report_command(epoch: u64, event: Event) -> C {
+pub(super) fn report_command(epoch: u64, event: Event) -> C {
     C::ReportTask(ReportTask { instance: Some(FIRST), epoch, event: Some(event) })
 }
 

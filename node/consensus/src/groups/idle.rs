@@ -113,7 +113,7 @@ impl Presence {
     }
 
     /// Returns whether a node has been running for at least `time`. Also true if its start time is unknown.
-    fn runs_for(&self, node: NodeId, time: Duration) -> bool {
+    pub(crate) fn runs_for(&self, node: NodeId, time: Duration) -> bool {
         let first_heard = self.nodes.lock().get(&node).and_then(|process| process.first_heard);
         first_heard.is_none_or(|at| at.elapsed() >= time)
     }

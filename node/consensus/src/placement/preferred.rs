@@ -54,7 +54,7 @@ impl Rebalancer {
         })
     }
 
-    async fn yield_to(&self, group: &Group, node: NodeId) -> Result<(), Error> {
+    pub(super) async fn yield_to(&self, group: &Group, node: NodeId) -> Result<(), Error> {
         if !self.status.status_of(node).await.authorization_fresh {
             return Err(Error::Stale);
         }

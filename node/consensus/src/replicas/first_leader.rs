@@ -13,16 +13,14 @@ use rookery_base::{jobs::ShutdownPolicy, names::NodeId};
 use rookery_raft::types::Metrics;
 use tokio::time::Instant;
 
-use crate::{Group, Replicas};
+use crate::{Error, Group, Replicas, limits};
 
-/// Maximum time for the first election, and again for the transfer.
+/// Maximum time for each step: the first election, the start of the next leader's replica, and the transfer.
 const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 impl Replicas {
-    /// Arranges for the right founder to lead a database that this node has just initialized.
-    pub(super) fn spread_leader(self: &Arc<Self>, group: Arc<Group>, founders: &[u64]) {
-        let turn = usize::try_from(group.id.0.saturating_sub(1)).unwrap_or(0);
-        let first = founders.iter().rev().nth(turn % founders.len().max(1)).copied().map(NodeId);
+    /// Arranges for `first` to lead a database that this node has just initialized.
+    pub(super) fn spread_leader(self: &Arc<Self>, group: Arc<Group>, first: Option<NodeId>) {
         let Some(first) = first.filter(|id| *id != self.local.node_id()) else { return };
         let this = self.clone();
         group.is_founding.store(true, Ordering::Relaxed);
@@ -40,11 +38,24 @@ impl Replicas {
         if is_elected
             && group.is_leader()
             && !self.disk_space.full_nodes().contains(&first)
-            && matches!(self.groups.keeps_up(group, first).await, Ok(true))
+            && self.has_started(group, first).await
             && let Err(error) =
                 self.groups.transfer_leader(group.id, first, Instant::now() + STEP_TIMEOUT).await
         {
             tracing::info!(group = %group.id, %error, "leadership transfer failed");
+        }
+    }
+
+    /// Returns whether a founder runs the group and keeps up. Waits for one that is late, but not for one that is down.
+    async fn has_started(&self, group: &Group, node: NodeId) -> bool {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        loop {
+            match self.groups.keeps_up(group, node).await {
+                Ok(true) => return true,
+                Ok(false) | Err(Error::NotLeader) if Instant::now() < deadline => {}
+                Ok(false) | Err(_) => return false,
+            }
+            tokio::time::sleep(limits::RETRY_PAUSE).await;
         }
     }
 }

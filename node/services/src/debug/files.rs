@@ -49,6 +49,7 @@ const SETTINGS: &[&str] = &[
     "raft.hold_entries_ms",
     "raft.idle_ms",
     "raft.lease_reads",
+    "raft.balance_after_ms",
     "authorization.freshness_ms",
     "authorization.last_used_interval_ms",
     "authorization.log_time_floor",
