@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 use rookery_proto::{
     cluster::v1::{GetTopologyRequest, RemoveNodeRequest, TransferLeaderRequest},
     database::v1::{
-        DeleteDatabaseRequest, GetDatabaseRequest, RemoveDatabaseNodeRequest,
-        SetDatabaseReplicasRequest,
+        CreateDatabaseRequest, DeleteDatabaseRequest, GetDatabaseRequest,
+        RemoveDatabaseNodeRequest, SetDatabaseReplicasRequest,
     },
 };
 
@@ -46,7 +46,11 @@ const PROXY_API_PORT: u16 = 8474;
 /// First of the consecutive proxy ports in each node's namespace. Port `PROXY_PORT + i` forwards to node `i`.
 const PROXY_PORT: u16 = 21_000;
 /// Number of log entries between snapshots. It is low, so that snapshots are created, sent and installed all the time.
-const SNAPSHOT_AFTER: &str = "50";
+const SNAPSHOTS: (&str, &str) = ("raft.snapshot_after_entries", "50");
+/// The idle timeout is short, so that databases become idle whenever a fault blocks writes.
+const IDLE: (&str, &str) = ("raft.idle_ms", "500");
+/// The wait is short, so that moves for balance overlap with faults.
+const BALANCE: (&str, &str) = ("raft.balance_after_ms", "500");
 /// The database that the workloads use, with a replica on each original member.
 pub const DATABASE: &str = "ledger";
 /// The database that is repeatedly deleted and recreated.
@@ -104,9 +108,15 @@ impl Arena {
     /// # Errors
     /// This machine lacks a program or permission, or the cluster does not become ready.
     pub async fn start() -> Result<Self> {
-        // The idle timeout is short, so that databases become idle whenever a fault blocks writes.
-        let settings = [("raft.snapshot_after_entries", SNAPSHOT_AFTER), ("raft.idle_ms", "500")];
-        Self::start_with(&settings).await
+        Self::start_with(&[SNAPSHOTS, IDLE]).await
+    }
+
+    /// Same as [`Arena::start`], but the cluster also balances replicas and leaders.
+    ///
+    /// # Errors
+    /// Same as for [`Arena::start`].
+    pub async fn start_balancing() -> Result<Self> {
+        Self::start_with(&[SNAPSHOTS, IDLE, BALANCE]).await
     }
 
     /// Same as [`Arena::start`], with these configuration keys instead of the ones that provoke rare events.
@@ -152,9 +162,15 @@ impl Arena {
         }
         arena.cluster.ready().await?;
         let admin = arena.cluster.admin(0)?;
-        for database in [DATABASE, BRIEF] {
-            admin.create_database(database, MEMBERS as u32).await?;
-        }
+        // The checks need a replica on each original member. Naming the nodes leaves only the leader to balancing.
+        let create = CreateDatabaseRequest {
+            name: DATABASE.to_owned(),
+            nodes: (0..MEMBERS).map(link).collect(),
+            request_id: request_id(),
+            ..Default::default()
+        };
+        admin.databases().create_database(create).await?;
+        admin.create_database(BRIEF, MEMBERS as u32).await?;
         arena.cluster.ready().await?;
         Ok(arena)
     }
@@ -380,7 +396,7 @@ impl Arena {
         let at =
             self.cluster.add_passive_at(SPARE_NAME, &folder, addresses(&self.network, SPARE))?;
         prepare(&mut self.cluster, at, &self.network, self.clocks.as_ref())?;
-        self.cluster.nodes[at].set("raft.snapshot_after_entries", SNAPSHOT_AFTER);
+        self.cluster.nodes[at].set(SNAPSHOTS.0, SNAPSHOTS.1);
         self.cluster.nodes[at].start()?;
         let outcome = tokio::time::timeout(JOIN_LIMIT, self.join_through_anybody(at)).await;
         let joined = matches!(outcome, Ok(true));
@@ -454,7 +470,7 @@ impl Arena {
             request_id: request_id(),
             keep_seconds: 0,
         };
-        let create = rookery_proto::database::v1::CreateDatabaseRequest {
+        let create = CreateDatabaseRequest {
             size_bytes_max: None,
             name: BRIEF.to_owned(),
             replicas: MEMBERS as u32,

@@ -83,7 +83,7 @@ impl Plan {
 /// # Errors
 /// The test harness fails, so there is no result.
 pub async fn run(plan: &Plan) -> Result<Report> {
-    let mut arena = Arena::start().await.context("starting the cluster")?;
+    let mut arena = Arena::start_balancing().await.context("starting the cluster")?;
     arena.cluster.expect_in_logs(EXPECTED_IN_LOGS);
     let (kinds, not_run) = possible(plan, &arena);
     let (pace, unfinished) = match plan.length {
@@ -297,6 +297,7 @@ impl Run<'_> {
         report.coverage.extend(warnings(&arena));
         let effects = arena.effects();
         report.coverage.push(effects.text());
+        report.coverage.push(moves_for_balance(&arena));
         report.rejected.extend(effects.lacks(plan.is_full()));
         let kept = keep_logs(&arena, plan.seed);
         if let Err(why) = arena.finish().await {
@@ -313,6 +314,16 @@ impl Run<'_> {
         report.hold_to(gate(plan, report.took));
         Ok(report)
     }
+}
+
+/// Counts the moves for balance in the logs of the nodes.
+fn moves_for_balance(arena: &Arena) -> String {
+    let mut moves = 0;
+    for node in &arena.cluster.nodes {
+        let log = std::fs::read(node.log()).unwrap_or_default();
+        moves += String::from_utf8_lossy(&log).matches("started a move for balance").count();
+    }
+    format!("{moves} moves of replicas or leaders for balance")
 }
 
 /// Counts the warnings of all nodes, grouped by their first words.

@@ -36,7 +36,10 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use rookery_proto::{database::v1::GetDatabaseRecordRequest, security::v1::Clearance};
+use rookery_proto::{
+    database::v1::{GetDatabaseRecordRequest, SetDatabaseReplicasRequest},
+    security::v1::Clearance,
+};
 use rustls_pki_types::CertificateDer;
 use tokio::task::JoinHandle;
 
@@ -161,6 +164,14 @@ impl Administrators {
         let (_, admin) = admins.at(0);
         let replicas = u32::try_from(doors.len().clamp(1, 2))?;
         admin.create_database(&plan.database, replicas).await.context("creating the database")?;
+        // Balancing must not move the replicas: the checks know their nodes, and a node with one of two cannot leave.
+        let pin = SetDatabaseReplicasRequest {
+            name: plan.database.clone(),
+            replicas,
+            replace_after_seconds: Some(0),
+            ..Default::default()
+        };
+        admin.databases().set_database_replicas(pin).await.context("pinning the database")?;
         admin.put(&plan.database, PLANTED, "{}").await.context("planting a document")?;
         let request = GetDatabaseRecordRequest { name: plan.database.clone() };
         let record = admin.databases().get_database_record(request).await?.into_inner().record;
