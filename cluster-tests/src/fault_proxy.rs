@@ -1,5 +1,5 @@
-//! A TCP proxy that injects network faults and implements the Toxiproxy 2 HTTP API. Tests can use this proxy, or the
-//! real one if its image is available. Like Toxiproxy, it calls a link fault a **toxic**.
+//! A TCP proxy that injects network faults and implements the Toxiproxy 2 HTTP API. The chaos tests use it if the
+//! real one is not installed. Like Toxiproxy, it calls a link fault a **toxic**.
 //!
 //! ```text
 //! client ──> listen ─┬─ link "upstream":   toxics of that stream ─┬─> upstream server
@@ -30,3 +30,11 @@ pub use api::serve;
 pub use client::{Toxiproxy, cut, healed};
 pub use proxy::{Proxies, ProxySpec};
 pub use toxic::{Attributes, Kind, Stream, Toxic};
+
+/// Returns the command line of the real Toxiproxy with its API at `api`, or `None` if it is not on the `PATH`.
+#[must_use]
+pub fn real_server(api: std::net::SocketAddr) -> Option<[String; 3]> {
+    const PROGRAM: &str = "toxiproxy-server";
+    let line = [PROGRAM.to_owned(), format!("-host={}", api.ip()), format!("-port={}", api.port())];
+    crate::machine::missing_program(&[PROGRAM]).is_none().then_some(line)
+}

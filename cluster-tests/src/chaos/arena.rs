@@ -25,7 +25,7 @@ use crate::{
     backup_schedule,
     caller::{Caller, request_id},
     cluster::{Cluster, HEAL_LIMIT},
-    fault_proxy::Toxiproxy,
+    fault_proxy::{Toxiproxy, real_server},
     net::Network,
     node::Addresses,
     wait::eventually,
@@ -67,6 +67,8 @@ const CHANGE_LIMIT: Duration = Duration::from_secs(6);
 struct Sidecar {
     process: Child,
     api: Toxiproxy,
+    /// Whether the process is the real Toxiproxy.
+    is_real: bool,
 }
 
 impl Drop for Sidecar {
@@ -83,8 +85,8 @@ pub struct Arena {
     pub cluster: Cluster,
     /// Reason why this machine cannot change the clocks of nodes, or `None` if it can.
     pub no_clocks: Option<String>,
-    /// Version of the proxy: the real Toxiproxy if `TOXIPROXY_BIN` is set, otherwise this crate's own proxy.
-    pub proxy_version: String,
+    /// A line that names the proxy between the nodes: the real Toxiproxy, or this crate's own.
+    pub proxy_description: String,
     clocks: Option<Clocks>,
     sidecars: Vec<Sidecar>,
     /// Whether the spare node is a member of the cluster.
@@ -123,6 +125,7 @@ impl Arena {
     ///
     /// # Errors
     /// Same as for [`Arena::start`].
+    #[allow(clippy::print_stderr)] // Every run names its proxy.
     pub async fn start_with(settings: &[(&str, &str)]) -> Result<Self> {
         let network = Network::new(PLACES)?;
         let members: Vec<_> =
@@ -137,7 +140,12 @@ impl Arena {
         for place in 0..PLACES {
             sidecars.push(sidecar(&network, place).await?);
         }
-        let proxy_version = sidecars[0].api.version().await?;
+        let proxy_description = if sidecars[0].is_real {
+            format!("proxy: Toxiproxy {}", sidecars[0].api.version().await?)
+        } else {
+            "proxy: fault-proxy, because toxiproxy-server is not on the PATH".to_owned()
+        };
+        eprintln!("{proxy_description}");
         for at in 0..MEMBERS {
             prepare(&mut cluster, at, &network, clocks.as_ref())?;
         }
@@ -147,7 +155,7 @@ impl Arena {
         let mut arena = Self {
             cluster,
             no_clocks,
-            proxy_version,
+            proxy_description,
             clocks,
             sidecars,
             spare_is_member: false,
@@ -573,24 +581,20 @@ fn prepare(
 }
 
 /// Starts a proxy process in the namespace of the node with index `place`, with one proxy for each other node. Uses the
-/// real Toxiproxy if `TOXIPROXY_BIN` is set, otherwise this crate's own proxy.
+/// real Toxiproxy if it is on the `PATH`, otherwise this crate's own proxy.
 async fn sidecar(network: &Network, place: usize) -> Result<Sidecar> {
     let launcher = network.launcher(place);
     let mut command = Command::new(&launcher[0]);
     command.args(&launcher[1..]);
     let api = SocketAddr::new(network.address(place), PROXY_API_PORT);
-    match std::env::var_os("TOXIPROXY_BIN") {
-        Some(real) => {
-            let (host, port) = (api.ip().to_string(), api.port().to_string());
-            command.arg(real).args(["-host", &host, "-port", &port]);
-        }
-        None => {
-            command.arg(beside("fault-proxy")?).args(["--listen", &api.to_string()]);
-        }
-    }
+    let real = real_server(api);
+    match &real {
+        Some(line) => command.args(line),
+        None => command.arg(beside("fault-proxy")?).args(["--listen", &api.to_string()]),
+    };
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let process = command.spawn().context("starting a fault proxy")?;
-    let sidecar = Sidecar { process, api: Toxiproxy::at(api) };
+    let sidecar = Sidecar { process, api: Toxiproxy::at(api), is_real: real.is_some() };
     eventually("the fault proxy answers", HEAL_LIMIT, async || {
         sidecar.api.version().await.map(drop)
     })

@@ -296,6 +296,7 @@ impl Run<'_> {
         }
         report.coverage.extend(warnings(&arena));
         let effects = arena.effects();
+        report.coverage.push(arena.proxy_description.clone());
         report.coverage.push(effects.text());
         report.coverage.push(moves_for_balance(&arena));
         report.rejected.extend(effects.lacks(plan.is_full()));

@@ -37,8 +37,11 @@ impl Toxiproxy {
     /// # Errors
     /// The process does not respond.
     pub async fn version(&self) -> Result<String> {
-        let answer: serde_json::Value = self.call("GET", "/version", None::<&()>).await?;
-        answer["version"].as_str().map(str::to_owned).context("an answer without a version")
+        let answer = self.send("GET", "/version", None::<&()>).await?;
+        // Older releases of Toxiproxy do not respond with JSON.
+        let json: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
+        let text = String::from_utf8_lossy(&answer);
+        Ok(json["version"].as_str().unwrap_or(text.trim()).to_owned())
     }
 
     /// Returns all proxies by name.
@@ -166,7 +169,7 @@ pub fn cut(stream: Stream) -> Toxic {
     Toxic::new(Kind::Timeout, stream, Attributes::default())
 }
 
-/// Returns the name of the toxic that [`cut`] creates. Removing it heals the link.
+/// Returns the name of the toxic that [`cut`] creates. Removing it closes the open connections, and heals the link.
 #[must_use]
 pub fn healed(stream: Stream) -> String {
     cut(stream).name

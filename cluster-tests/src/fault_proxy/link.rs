@@ -42,8 +42,12 @@ pub(super) struct Link {
     random: SmallRng,
     /// Whether each toxic affects this link, keyed by toxic name. Decided at random, once per toxic.
     drawn: BTreeMap<String, bool>,
+    /// Number of bytes that have passed the current data limit toxic.
     passed: u64,
-    began: Instant,
+    /// When a timeout toxic began to affect this link.
+    timeout_began: Option<Instant>,
+    /// Whether a reset toxic existed when the connection was opened. Otherwise such a toxic closes it normally.
+    may_reset: bool,
 }
 
 struct DelayedChunk {
@@ -54,8 +58,10 @@ struct DelayedChunk {
 impl Link {
     pub(super) fn new(stream: Stream, toxics: watch::Receiver<Toxics>, seed: u64) -> Self {
         let random = SmallRng::seed_from_u64(seed);
-        let began = Instant::now();
-        Self { stream, toxics, random, drawn: BTreeMap::new(), passed: 0, began }
+        let is_reset = |toxic: &Toxic| toxic.stream == stream && toxic.kind == Kind::ResetPeer;
+        let may_reset = toxics.borrow().iter().any(is_reset);
+        let drawn = BTreeMap::new();
+        Self { stream, toxics, random, drawn, passed: 0, timeout_began: None, may_reset }
     }
 
     /// Copies data until one side closes or a toxic terminates the link.
@@ -72,8 +78,8 @@ impl Link {
         let mut held_bytes = 0;
         let mut open = true;
         loop {
-            if let Some(end) = self.ended_by_toxic() {
-                return Ok(end);
+            if self.has_timed_out() {
+                return Ok(End::Closed);
             }
             if !open && held.is_empty() {
                 self.slow_close().await;
@@ -84,6 +90,10 @@ impl Link {
             tokio::select! {
                 read = from.read(&mut buffer), if open && held_bytes < HELD_BYTES_MAX => {
                     let count = read?;
+                    if let Some(toxic) = self.of(Kind::ResetPeer) {
+                        sleep(Duration::from_millis(toxic.attributes.timeout)).await;
+                        return Ok(if self.may_reset { End::Reset } else { End::Closed });
+                    }
                     open = count > 0;
                     if let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty())
                         && !self.swallows()
@@ -105,7 +115,7 @@ impl Link {
                         return Ok(End::Closed); // The proxy was removed.
                     }
                 }
-                () = sleep(Duration::from_millis(20)), if self.has_deadline() => {}
+                () = sleep(Duration::from_millis(20)), if self.timeout_began.is_some() => {}
             }
         }
     }
@@ -134,18 +144,11 @@ impl Link {
         self.mine().into_iter().find(|toxic| toxic.kind == kind)
     }
 
-    fn has_deadline(&mut self) -> bool {
-        self.of(Kind::Timeout).is_some() || self.of(Kind::ResetPeer).is_some()
-    }
-
-    fn ended_by_toxic(&mut self) -> Option<End> {
-        let age = self.began.elapsed();
-        let over = |toxic: &Toxic| age >= Duration::from_millis(toxic.attributes.timeout);
-        if self.of(Kind::ResetPeer).is_some_and(|toxic| over(&toxic)) {
-            return Some(End::Reset);
-        }
-        let closes = |toxic: Toxic| toxic.attributes.timeout > 0 && over(&toxic);
-        self.of(Kind::Timeout).is_some_and(closes).then_some(End::Closed)
+    /// Returns whether a timeout toxic has expired or was removed. After a removal, data would be missing.
+    fn has_timed_out(&mut self) -> bool {
+        let Some(toxic) = self.of(Kind::Timeout) else { return self.timeout_began.is_some() };
+        let age = self.timeout_began.get_or_insert_with(Instant::now).elapsed();
+        toxic.attributes.timeout > 0 && age >= Duration::from_millis(toxic.attributes.timeout)
     }
 
     /// Returns whether the link reads and discards data, because it has a timeout toxic.
@@ -205,7 +208,7 @@ impl Link {
     async fn limited(&mut self, piece: &[u8], to: &mut WriteHalf<'_>) -> io::Result<Option<End>> {
         let Some(limit) = self.of(Kind::LimitData).map(|toxic| toxic.attributes.bytes) else {
             to.write_all(piece).await?;
-            self.passed += piece.len() as u64;
+            self.passed = 0;
             return Ok(None);
         };
         let left = usize::try_from(limit.saturating_sub(self.passed)).unwrap_or(usize::MAX);

@@ -1,24 +1,57 @@
 //! Tests of each toxic on a real connection, through the HTTP API.
+//!
+//! The tests of how connections end also run against the real Toxiproxy if it is on the `PATH`.
 
-use std::time::{Duration, Instant};
+use std::{
+    io::ErrorKind,
+    process::Stdio,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
+    process::{Child, Command},
     time::timeout,
 };
 
-use super::{Attributes, Kind, Proxies, Stream, Toxic, Toxiproxy, cut, healed, serve};
+use super::{Attributes, Kind, Proxies, Stream, Toxic, Toxiproxy, cut, healed, real_server, serve};
+use crate::{cluster::START_LIMIT, ports::Ports, wait::eventually};
 
 /// An echo server, a proxy in front of it, and the API.
 struct Fixture {
     toxiproxy: Toxiproxy,
     address: String,
+    /// The process of the real Toxiproxy, and the ports that include that of its API.
+    real: Option<(Child, Ports)>,
 }
 
 impl Fixture {
     async fn start() -> Result<Self> {
+        let api = TcpListener::bind("127.0.0.1:0").await?;
+        let toxiproxy = Toxiproxy::at(api.local_addr()?);
+        tokio::spawn(serve(api, Proxies::new(7)));
+        Self::with(toxiproxy, None).await
+    }
+
+    /// Returns a fixture with this crate's proxy, and one with the real Toxiproxy if it is installed.
+    async fn start_both() -> Result<Vec<Self>> {
+        let mut fixtures = vec![Self::start().await?];
+        let mut ports = Ports::claim()?;
+        let api = ports.take()?;
+        if let Some(line) = real_server(api) {
+            let mut command = Command::new(&line[0]);
+            command.args(&line[1..]).stdout(Stdio::null()).kill_on_drop(true);
+            let (process, toxiproxy) = (command.spawn()?, Toxiproxy::at(api));
+            eventually("Toxiproxy responds", START_LIMIT, async || toxiproxy.version().await)
+                .await?;
+            fixtures.push(Self::with(toxiproxy, Some((process, ports))).await?);
+        }
+        Ok(fixtures)
+    }
+
+    async fn with(toxiproxy: Toxiproxy, real: Option<(Child, Ports)>) -> Result<Self> {
         let echo = TcpListener::bind("127.0.0.1:0").await?;
         let upstream = echo.local_addr()?.to_string();
         tokio::spawn(async move {
@@ -29,11 +62,12 @@ impl Fixture {
                 });
             }
         });
-        let api = TcpListener::bind("127.0.0.1:0").await?;
-        let toxiproxy = Toxiproxy::at(api.local_addr()?);
-        tokio::spawn(serve(api, Proxies::new(7)));
         let made = toxiproxy.create("echo", "127.0.0.1:0", &upstream).await?;
-        Ok(Self { toxiproxy, address: made.listen })
+        Ok(Self { toxiproxy, address: made.listen, real })
+    }
+
+    fn name(&self) -> &'static str {
+        if self.real.is_some() { "Toxiproxy" } else { "fault-proxy" }
     }
 
     async fn connect(&self) -> Result<TcpStream> {
@@ -85,37 +119,71 @@ async fn latency_delays_open_connections_until_it_is_removed() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn cut_link_stays_open_and_drops_data_in_one_direction_only() -> Result<()> {
-    let fixture = Fixture::start().await?;
-    let mut stream = fixture.connect().await?;
-    echoed(&mut stream, b"before").await?;
-    fixture.toxiproxy.add("echo", &cut(Stream::Downstream)).await?;
-    stream.write_all(b"lost").await?;
+/// Waits until a connection ends, and returns the bytes that arrived first.
+async fn read_rest(stream: &mut TcpStream) -> Result<Result<Vec<u8>, ErrorKind>> {
+    let mut rest = Vec::new();
+    let ended = timeout(Duration::from_secs(5), stream.read_to_end(&mut rest)).await?;
+    Ok(ended.map(|_| rest).map_err(|error| error.kind()))
+}
+
+/// Returns whether a connection stays open and silent for a while.
+async fn is_silent(stream: &mut TcpStream) -> bool {
     let mut byte = [0];
-    assert!(timeout(Duration::from_millis(300), stream.read(&mut byte)).await.is_err());
-    fixture.toxiproxy.remove("echo", &healed(Stream::Downstream)).await?;
-    echoed(&mut stream, b"after").await?;
+    timeout(Duration::from_millis(300), stream.read(&mut byte)).await.is_err()
+}
+
+#[tokio::test]
+async fn cut_link_drops_data_and_closes_when_it_is_healed() -> Result<()> {
+    for fixture in Fixture::start_both().await? {
+        let mut stream = fixture.connect().await?;
+        echoed(&mut stream, b"before").await?;
+        fixture.toxiproxy.add("echo", &cut(Stream::Downstream)).await?;
+        stream.write_all(b"lost").await?;
+        assert!(is_silent(&mut stream).await, "{}", fixture.name());
+        fixture.toxiproxy.remove("echo", &healed(Stream::Downstream)).await?;
+        assert_eq!(read_rest(&mut stream).await?, Ok(Vec::new()), "{}", fixture.name());
+        echoed(&mut fixture.connect().await?, b"after").await?;
+    }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_timeout_closes_and_a_reset_resets() -> Result<()> {
-    let fixture = Fixture::start().await?;
-    let soon = Attributes { timeout: 50, ..Attributes::default() };
-    fixture.add(Kind::Timeout, Stream::Upstream, soon).await?;
-    let mut stream = fixture.connect().await?;
-    stream.write_all(b"lost").await?;
-    let mut byte = [0];
-    let ended = timeout(Duration::from_secs(5), stream.read(&mut byte)).await?;
-    assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
-    fixture.toxiproxy.reset().await?;
+async fn timeout_and_data_limit_count_from_their_addition() -> Result<()> {
+    for fixture in Fixture::start_both().await? {
+        let mut stream = fixture.connect().await?;
+        echoed(&mut stream, b"before").await?;
+        assert!(is_silent(&mut stream).await, "{}", fixture.name());
+        let (added, soon) = (Instant::now(), Attributes { timeout: 200, ..Attributes::default() });
+        fixture.add(Kind::Timeout, Stream::Downstream, soon).await?;
+        assert_eq!(read_rest(&mut stream).await?, Ok(Vec::new()), "{}", fixture.name());
+        assert!(added.elapsed() >= Duration::from_millis(200), "{}", fixture.name());
+        fixture.toxiproxy.reset().await?;
 
-    fixture.add(Kind::ResetPeer, Stream::Downstream, soon).await?;
-    let mut stream = fixture.connect().await?;
-    let ended = timeout(Duration::from_secs(5), stream.read(&mut byte)).await?;
-    let kind = ended.err().map(|error| error.kind());
-    assert_eq!(kind, Some(std::io::ErrorKind::ConnectionReset));
+        let mut stream = fixture.connect().await?;
+        echoed(&mut stream, b"before").await?;
+        let limit = Attributes { bytes: 3, ..Attributes::default() };
+        fixture.add(Kind::LimitData, Stream::Downstream, limit).await?;
+        stream.write_all(b"after").await?;
+        assert_eq!(read_rest(&mut stream).await?, Ok(b"aft".to_vec()), "{}", fixture.name());
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn reset_waits_for_data_and_closes_older_connections_normally() -> Result<()> {
+    for fixture in Fixture::start_both().await? {
+        let mut older = fixture.connect().await?;
+        echoed(&mut older, b"before").await?;
+        let soon = Attributes { timeout: 50, ..Attributes::default() };
+        fixture.add(Kind::ResetPeer, Stream::Downstream, soon).await?;
+        let newer = fixture.connect().await?;
+        for (mut stream, end) in [(older, Ok(Vec::new())), (newer, Err(ErrorKind::ConnectionReset))]
+        {
+            assert!(is_silent(&mut stream).await, "{}", fixture.name());
+            stream.write_all(b"lost").await?;
+            assert_eq!(read_rest(&mut stream).await?, end, "{}", fixture.name());
+        }
+    }
     Ok(())
 }
 

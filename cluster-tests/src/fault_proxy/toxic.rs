@@ -23,13 +23,14 @@ pub enum Kind {
     Bandwidth,
     /// Delays closing the connection by `delay` milliseconds.
     SlowClose,
-    /// Drops all data, and closes the connection after `timeout` milliseconds. 0 means never.
+    /// Drops all data, and closes the connection after `timeout` milliseconds (0: never), or when it is removed.
     Timeout,
-    /// Resets the connection after `timeout` milliseconds.
+    /// Resets the connection `timeout` milliseconds after data arrives. Connections that are older than the toxic are
+    /// closed normally.
     ResetPeer,
     /// Splits data into pieces of `average_size` ± `size_variation` bytes, `delay` microseconds apart.
     Slicer,
-    /// Closes the connection once `bytes` bytes have passed.
+    /// Closes the connection once `bytes` more bytes have passed.
     LimitData,
 }
 

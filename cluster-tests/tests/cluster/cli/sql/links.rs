@@ -41,7 +41,7 @@ impl Links {
         Ok(Self { api, proxies })
     }
 
-    /// Resets all open and new connections between a node and its peers.
+    /// Ends all open and new connections between a node and its peers, as soon as they carry a request.
     pub(super) async fn cut_off(&self, node: usize) -> Result<()> {
         let reset = Toxic::new(Kind::ResetPeer, Stream::Upstream, Attributes::default());
         for (name, _) in self.proxies.iter().filter(|(_, ends)| ends.contains(&node)) {
