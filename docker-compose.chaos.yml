@@ -8,8 +8,8 @@ version: "3.8"
 
 services:
   toxiproxy:
-    # The proxy of this repository (./dev image chaos); CHAOS_PROXY_IMAGE selects another image, such as Toxiproxy.
-    image: ${CHAOS_PROXY_IMAGE:-rookery-fault-proxy:dev}
+    # The official image. TOXIPROXY_IMAGE selects a newer one, or rookery-fault-proxy:dev from `./dev image chaos`.
+    image: ${TOXIPROXY_IMAGE:-shopify/toxiproxy:2.1.4}
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]

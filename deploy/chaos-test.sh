@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Runs a short fault schedule on the cluster of docker-compose.yml and docker-compose.chaos.yml, through the HTTP API
 # of the proxy: cut, one-way cut, latency, broken connections, a killed container, a revocation behind a cut. Exits with 0
-# only if all checks pass. Requires Docker and the images of `./dev image chaos`.
+# only if all checks pass. Requires Docker and the image of `./dev image`.
 #
-# CHAOS_PROXY_IMAGE selects another proxy image, such as Toxiproxy.
+# The proxy is the official image of Toxiproxy. Without access to a registry, run `./dev image chaos` and set
+# TOXIPROXY_IMAGE=rookery-fault-proxy:dev.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -40,6 +41,16 @@ toxic() { # LINK STREAM TYPE ATTRIBUTES
   call POST "/proxies/link$1/toxics" "{\"name\":\"$3_$2\",\"type\":\"$3\",\"stream\":\"$2\",\"attributes\":$4}"
 }
 heal() { call POST /reset; }
+has_toxic() { # TYPE: whether the proxy knows this type. It refuses unknown types with status 400.
+  local status
+  status=$(curl -sS -o /dev/null -w '%{http_code}' -H 'Content-Type: application/json' \
+    -d "{\"name\":\"probe\",\"type\":\"$1\",\"toxicity\":0}" "$api/proxies/link12/toxics") || true
+  case $status in
+    2??) call DELETE /proxies/link12/toxics/probe ;;
+    400) return 1 ;;
+    *) fail "the proxy responded to a toxic of type $1 with status $status" ;;
+  esac
+}
 cut() { # NUMBER: drops all traffic to and from the node
   for link in "${links[@]}"; do
     case $link in
@@ -65,6 +76,8 @@ each() { # TYPE ATTRIBUTES: on every link, in both directions
 step "start the cluster with a proxy on each directed link"
 "${compose[@]}" up -d toxiproxy 2>&1 | tail -n 1
 within 30 curl -sf "$api/version" || fail "the proxy does not answer"
+image=$(docker inspect -f '{{.Config.Image}}' "$("${compose[@]}" ps -q toxiproxy)")
+echo "proxy: $image"
 proxies=
 for link in "${links[@]}"; do
   proxies+="{\"name\":\"link$link\",\"listen\":\"0.0.0.0:210$link\",\"upstream\":\"n${link#?}:7444\",\"enabled\":true},"
@@ -109,8 +122,14 @@ step "close connections after 20,000 bytes, then reset connections"
 each limit_data '{"bytes":20000}'
 for number in 1 2 3 4 5; do writes "n$((number % 3 + 1))" "cut-short-$number"; done
 heal
-toxic 12 upstream reset_peer '{"timeout":100}'
-toxic 21 upstream reset_peer '{"timeout":100}'
+if has_toxic reset_peer; then
+  toxic 12 upstream reset_peer '{"timeout":100}'
+  toxic 21 upstream reset_peer '{"timeout":100}'
+else # Toxiproxy has it since 2.2.0.
+  echo "NOT RUN: reset_peer: $image lacks it, so connections are closed instead" | tee -a "${ROOKERY_NOT_RUN:-/dev/null}"
+  toxic 12 upstream timeout '{"timeout":100}'
+  toxic 21 upstream timeout '{"timeout":100}'
+fi
 writes n3 resets
 heal
 recovered resets
@@ -140,4 +159,4 @@ while read -r id; do
 done <"$folder/acknowledged"
 healthy
 
-step "all checks passed ($(wc -l <"$folder/acknowledged") acknowledged writes)"
+step "all checks passed ($(wc -l <"$folder/acknowledged") acknowledged writes, proxy: $image)"
