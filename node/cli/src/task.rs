@@ -307,6 +307,7 @@ fn row(task: &Task) -> Row {
         .with("only_there", placement.pin_strict)
         .with("failover", period(placement.failover_seconds.into()))
         .with("revision", task.revision)
+        .with("id", task.id)
 }
 
 fn with_schedule(row: Row, task: &Task, schedule: BackupSchedule) -> Row {
