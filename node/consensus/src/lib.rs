@@ -77,7 +77,10 @@ pub use self::{
     proposals::Proposals,
     queries::{ExportMessages, QueryMessages},
     reads::Reads,
-    status::StatusReports,
+    status::{
+        StatusReports,
+        health::{GroupHealth, MemberHealth},
+    },
 };
 use self::{
     disk_space::DiskSpace, groups::Group, handover::Handover, placement::Rebalancer,

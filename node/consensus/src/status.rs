@@ -1,5 +1,7 @@
 //! The status of the cluster's nodes and groups, as each node sees them.
 
+pub(crate) mod health;
+
 use std::sync::Arc;
 
 use futures::future::join_all;

@@ -228,6 +228,8 @@ pub const SUBSCRIPTION_WORKER_BYTES_MAX: usize = 256;
 pub const SUBSCRIPTION_QUERY_BYTES_MAX: usize = 4 * 1024;
 /// How long a hold lasts without renewal, in milliseconds.
 pub const SUBSCRIPTION_HOLD_MS: i64 = 10_000;
+/// Maximum number of changes that are counted for the metric of a subscription's backlog.
+pub const REPORTED_CHANGES_MAX: u64 = 10_000;
 
 // Limits on the failed documents of ETL tasks. They affect `apply`.
 

@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use rookery_proto::{
     database::v1::{GetStorageStatisticsResponse, StoredItems},
-    log::v1::{ContentRecord, HistoryRecord, ValueRecord},
+    index::v1::IndexState,
+    log::v1::{ContentRecord, HistoryRecord, IndexesRecord, SubscriptionRecord, ValueRecord},
 };
 use rookery_state::{
     results::Error,
@@ -12,10 +13,73 @@ use rookery_state::{
 };
 
 use super::{
-    Size, attachments,
+    Size, attachments, changes,
+    position::Position,
     records::{Keyspace, Prefix, Records as _, parse},
+    sizes,
 };
 use crate::limits;
+
+/// The figures of a database that metrics report.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Figures {
+    /// The number of documents.
+    pub documents: u64,
+    /// The size to which the limit of the database applies.
+    pub size_bytes: u64,
+    /// The number of indexes that are being built.
+    pub indexes_building: u64,
+    /// The number of indexes whose build has failed.
+    pub indexes_failed: u64,
+}
+
+/// Reads the figures for metrics. Examines only a few records.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn figures(read: &dyn Read, space: Space) -> Result<Figures, Error> {
+    let state = Keyspace { read, space };
+    let mut figures = Figures {
+        documents: crate::size(read, space)?.documents,
+        size_bytes: sizes::counted_bytes(&state)?,
+        ..Figures::default()
+    };
+    state.each(&[Prefix::Indexes as u8], &[], |_, record| {
+        for index in parse::<IndexesRecord>(&record)?.indexes {
+            figures.indexes_building += u64::from(index.state() == IndexState::Building);
+            figures.indexes_failed += u64::from(index.state() == IndexState::Failed);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(figures)
+}
+
+/// Counts the changes after the cursor of the slowest enabled subscription, up to [`limits::REPORTED_CHANGES_MAX`].
+/// This can take many milliseconds.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn subscription_changes_behind(read: &dyn Read, space: Space) -> Result<u64, Error> {
+    let state = Keyspace { read, space };
+    let mut cursors = Vec::new();
+    state.each(&[Prefix::Subscription as u8], &[], |_, record| {
+        let subscription: SubscriptionRecord = parse(&record)?;
+        if !subscription.disabled {
+            cursors.push(Position::decode(&subscription.scanned)?);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let Some(slowest) = cursors.into_iter().min() else { return Ok(0) };
+    let mut count = 0;
+    state.each(&[Prefix::Change as u8], &changes::key_after(slowest), |_, _| {
+        if count == limits::REPORTED_CHANGES_MAX {
+            return Ok(ControlFlow::Break(()));
+        }
+        count += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(count)
+}
 
 /// Counts old versions, attachments, tombstones and values. This can take seconds.
 ///

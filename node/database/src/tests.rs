@@ -11,6 +11,7 @@ mod costs;
 mod expiration;
 mod failed_documents;
 mod feed;
+mod figures;
 mod formats;
 mod imports;
 mod index_sizes;

@@ -72,7 +72,6 @@ pub mod rpcs;
 pub mod second_factor;
 pub mod spans;
 mod streams;
-pub mod task_metrics;
 pub mod traffic;
 pub mod unread;
 pub mod unregistered_certificates;

@@ -1,7 +1,7 @@
 //! The ops listener: `/livez`, `/readyz` and `/metrics` over plain HTTP on loopback. It reveals no data, and nothing
 //! about the cluster except the metrics.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use axum::{
     Router,
@@ -9,24 +9,59 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use http::{HeaderValue, StatusCode, header};
+use bytes::Bytes;
+use http::{StatusCode, header};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
     service::TowerToHyperService,
 };
+use rookery_base::cpu;
 use rookery_consensus::Consensus;
-use tokio::{net::TcpListener, sync::Semaphore, time::sleep};
+use tokio::{
+    net::TcpListener,
+    sync::{Mutex, Semaphore},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Edge, expiry, health, limits};
+use crate::{Edge, health, limits, metrics::Page};
 
-/// Returns the router of the ops listener.
-pub fn router(edge: Arc<Edge>) -> Router {
+const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// The last page of metrics, and the time at which its reading began.
+#[derive(Default)]
+struct LatestPage(Mutex<Option<(Instant, Bytes)>>);
+
+impl LatestPage {
+    /// Returns a page that was read after this call began. Requests that wait together share one page, so that each
+    /// waits for at most two, and holds no thread meanwhile.
+    async fn read(&self, page: impl FnOnce() -> Page) -> Bytes {
+        let arrived = Instant::now();
+        let mut latest = self.0.lock().await;
+        if let Some((began, text)) = &*latest
+            && *began > arrived
+        {
+            return text.clone();
+        }
+        let began = Instant::now();
+        let text = Bytes::from(cpu::blocking(|| page().prometheus()));
+        *latest = Some((began, text.clone()));
+        text
+    }
+}
+
+/// Returns the router of the ops listener. `page` reads the metrics, most of which belong to higher layers.
+pub fn router(edge: Arc<Edge>, page: impl Fn() -> Page + Clone + Send + Sync + 'static) -> Router {
+    let latest = Arc::new(LatestPage::default());
+    let metrics = move || {
+        let (latest, page) = (latest.clone(), page.clone());
+        async move { ([(header::CONTENT_TYPE, METRICS_TYPE)], latest.read(page).await) }
+    };
     Router::new()
         .route("/livez", get(async || "alive\n"))
         .route("/readyz", get(ready))
-        .route("/metrics", get(metrics_page))
+        .route("/metrics", get(metrics))
         .with_state(edge)
 }
 
@@ -47,26 +82,6 @@ fn state_name(consensus: &Consensus) -> &'static str {
         State::Member => "the registry is stale",
         State::Removed => "removed",
     }
-}
-
-/// Returns the current metrics in the OpenMetrics text format.
-#[must_use]
-pub fn metrics_text(edge: &Edge) -> String {
-    // Some gauges are cleared and filled again, so a concurrent reader would miss values.
-    static UPDATE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    let _update = UPDATE.lock();
-    let status = edge.consensus.status.status_local();
-    let certificates = expiry::survey(&edge.consensus.local.registry(), edge.clock.wall());
-    edge.metrics.tasks.update(&edge.consensus.local.registry(), edge.clock.wall());
-    edge.metrics.encode(&status, &certificates)
-}
-
-async fn metrics_page(State(edge): State<Arc<Edge>>) -> Response {
-    let mut response = metrics_text(&edge).into_response();
-    let kind =
-        HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
 }
 
 /// Serves until `shutdown`. The number of open connections is limited. Further connections wait in the listen backlog.
@@ -97,5 +112,27 @@ pub async fn serve(tcp: TcpListener, router: Router, shutdown: CancellationToken
             }
             drop(place);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_requests_share_a_page_but_later_ones_get_a_new_one() {
+        let (latest, reads) = (LatestPage::default(), Cell::new(0));
+        let page = || {
+            reads.set(reads.get() + 1);
+            Page::default()
+        };
+        let busy = latest.0.lock().await;
+        futures::future::join3(latest.read(page), latest.read(page), async move { drop(busy) })
+            .await;
+        assert_eq!(reads.get(), 1);
+        latest.read(page).await;
+        assert_eq!(reads.get(), 2);
     }
 }

@@ -271,7 +271,8 @@ impl RunningNode {
         self.jobs.start(background::JOBS, &Arc::new(background));
         self.peer_tasks.push(tokio::spawn(listener::serve(peer, self.peers.clone())));
         self.client_tasks.push(tokio::spawn(listener::serve(client, self.clients.clone())));
-        let pages = ops::router(edge.clone());
+        let measured = services.clone();
+        let pages = ops::router(edge.clone(), move || rookery_services::metrics::page(&measured));
         self.client_tasks.push(tokio::spawn(ops::serve(sockets.ops, pages, self.clients.clone())));
         if let Some(tcp) = sockets.acme {
             let answers = acme::router(edge.clone());

@@ -62,6 +62,7 @@ mod key;
 mod licence;
 pub mod limits;
 mod log;
+pub mod metrics;
 mod monitoring;
 pub mod node_keys;
 mod observer;

@@ -231,6 +231,11 @@ pub const SNMP_TRAPS_PER_ROUND_MAX: usize = 100;
 /// How long a member must be silent before it counts as gone.
 pub const SNMP_NODE_SILENCE: Duration = Duration::from_secs(4);
 
+// Limits on metrics.
+
+/// How long one page of metrics may read databases. Prometheus waits 10 seconds by default.
+pub const METRICS_DATABASES_TIMEOUT: Duration = Duration::from_secs(3);
+
 // Limits on ACME.
 
 /// Timeout for each of the two halves of an order: validation and issuance. Both fit into the reservation of its names.

@@ -399,6 +399,22 @@ pub(crate) fn shown(registry: &Registry, instance: &Instance<'_>, now: Timestamp
     }
 }
 
+/// Returns whether a task needs attention. This stays true during its retries, until one succeeds.
+pub(crate) fn is_failing(instance: &Instance<'_>, at: Timestamp) -> bool {
+    let (state, _) = instance.state(at);
+    matches!(state, TaskState::Retrying | TaskState::Failed | TaskState::Blocked)
+        || (state != TaskState::Disabled && instance.status().attempts > 0)
+}
+
+/// Returns the next backup of an enabled schedule. It is in the past if it was missed.
+pub(crate) fn next_backup(instance: &Instance<'_>, now: Timestamp) -> Option<TaskRun> {
+    // The expressions of a restored task have never been checked.
+    if instance.task.disabled || instance.task.author.is_empty() {
+        return None;
+    }
+    next_run(&schedule(instance.task)?, instance, now)
+}
+
 fn schedule(task: &TaskRecord) -> Option<Schedule> {
     Schedule::parse(task.backup()?).ok()
 }

@@ -17,7 +17,7 @@ mod room;
 mod rotation;
 mod sentinel;
 
-pub use counts::operation_counts;
+pub use counts::{operation_counts, sync_seconds};
 pub use rocks::{FilesByKey, OldKeyUsage, Rocks, Step, UnusedKeys, Walk, open_read_only, verify};
 pub use room::{Level, Probe, RESERVE_FILE, Room, free_bytes};
 pub use rotation::{Phase, Progress, Rotation, Subject};

@@ -651,7 +651,9 @@ impl Inner {
         // until the sync is complete.
         if durability == Durability::Synced {
             counts::SYNCS.add();
+            let began = Instant::now();
             self.database.flush_wal(true).map_err(|error| self.fail(&error))?;
+            counts::SYNC_SECONDS.observe(began.elapsed().as_secs_f64());
         }
         fault_point!("store-write-after").map_err(|error| self.fail(&error))
     }

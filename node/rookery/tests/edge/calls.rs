@@ -553,18 +553,16 @@ async fn calls_and_decisions_are_counted() {
     fixture.as_root().await.empty("rookery.cluster.v1.ClusterService/GetTopology").await;
     fixture.connect(None).await.empty("rookery.cluster.v1.ClusterService/GetTopology").await;
     fixture.connect(None).await.empty("made.up/Name").await;
-    let status = fixture.edge.consensus.status.status_local();
-    let survey = rookery_edge::expiry::survey(
-        &fixture.edge.consensus.local.registry(),
-        fixture.edge.clock.wall(),
-    );
-    let page = fixture.edge.metrics.encode(&status, &survey);
+    let page = rookery_services::metrics::page(&fixture.services).prometheus();
     for line in [
         r#"rookery_requests_total{rpc="rookery.cluster.v1.ClusterService/GetTopology",code="OK"} 1"#,
         r#"rookery_requests_total{rpc="rookery.cluster.v1.ClusterService/GetTopology",code="UNAUTHENTICATED"} 1"#,
         r#"rookery_requests_total{rpc="other",code="UNIMPLEMENTED"} 1"#,
         r#"rookery_authorization_decisions_total{operation="view-topology",result="CERTIFICATE_REQUIRED"} 1"#,
         r#"rookery_leader{group="cluster"} 1"#,
+        r#"rookery_has_leader{group="cluster"} 1"#,
+        r#"rookery_replicas_responding{group="cluster"} 1"#,
+        r#"rookery_request_seconds_count{rpc="rookery.cluster.v1.ClusterService/GetTopology"} 2"#,
         "rookery_authorization_fresh 1",
         r#"rookery_registered_certificates{state="valid"} 2"#,
         r#"rookery_registered_certificates{state="expired"} 0"#,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
-use rookery_edge::expiry;
 use rookery_pki::tls::{TlsIdentity, testing::identity};
 use rookery_proto::{
     monitoring::v1 as monitoring,
@@ -153,9 +152,25 @@ async fn answered(client: &Client, request: http::Request<tonic::body::Body>) ->
 }
 
 fn counted(fixture: &Fixture) -> String {
-    let consensus = &fixture.edge.consensus;
-    let survey = expiry::survey(&consensus.local.registry(), fixture.edge.clock.wall());
-    fixture.edge.metrics.encode(&consensus.status.status_local(), &survey)
+    rookery_services::metrics::page(&fixture.services).prometheus()
+}
+
+const REFERENCE_HEAD: &str = "# Metrics
+
+<!-- Generated from node/services/src/metrics.rs. To update: UPDATE_EXPECT=1 ./dev test reference_of_metrics -->
+
+Each node serves these metrics at `/metrics`; see [Monitoring](../monitoring.md). A metric with labels is absent while it has no series.
+
+- `group` is `cluster`, or `database` followed by an ID. `database`, `task` and `peer` are IDs.
+- Only the leader of a database reports the metrics under [Databases](#databases). Every node reports all tasks.
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reference_of_metrics_is_current() {
+    let fixture = Fixture::start().await;
+    let page = rookery_services::metrics::page(&fixture.services);
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+    expect_test::expect_file![file].assert_eq(&format!("{REFERENCE_HEAD}{}", page.reference()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,14 +195,13 @@ async fn pages_and_their_calls_are_counted_separately() {
     // The connection counts only the client's requests, not the RPCs that a page calls in-process.
     let open = list(&root, &thumbprint(&fixture.root)).await;
     assert_eq!(open.iter().map(|it| it.calls).max(), Some(3), "two pages and this list: {open:?}");
-    let calls = |text: &str| -> u64 {
-        let rpcs =
-            text.lines().filter(|it| it.starts_with(r#"rookery_requests_total{rpc="rookery."#));
-        rpcs.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
-    };
     let text = counted(&fixture);
-    let timed = format!("rookery_request_seconds_count {}", calls(&text));
-    assert!(text.contains(&timed), "latency is not recorded for pages: {timed}\n{text}");
+    let sum = |start: &str| -> u64 {
+        let series = text.lines().filter(|it| it.starts_with(start));
+        series.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    let calls = sum(r#"rookery_requests_total{rpc="rookery."#);
+    assert_eq!(sum("rookery_request_seconds_count{"), calls, "pages have no latency:\n{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

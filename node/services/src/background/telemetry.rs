@@ -6,14 +6,14 @@ use std::{
 };
 
 use rookery_base::{config::Telemetry, cpu, destination::Endpoint};
-use rookery_edge::{Edge, history::Fate, ops, spans::Span};
+use rookery_edge::{Edge, history::Fate, spans::Span};
 use rookery_outbound::otlp::{self, Collector, Export};
 use rookery_proto::task::v1::{TlsSettings, tls_settings::Trust};
 use tokio::{sync::mpsc::Receiver, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Background;
-use crate::outbound::connector_for_collector;
+use crate::{Services, metrics, outbound::connector_for_collector};
 
 pub(super) async fn export_regularly(node: Arc<Background>, _: CancellationToken) {
     let settings = &node.consensus.local.configuration().telemetry;
@@ -31,7 +31,7 @@ pub(super) async fn export_regularly(node: Arc<Background>, _: CancellationToken
     loop {
         sleep(Duration::from_millis(settings.interval_ms)).await;
         let mut error = None;
-        for export in cpu::blocking(|| exports(edge, start_ns, spans.as_mut())) {
+        for export in cpu::blocking(|| exports(&node.services, start_ns, spans.as_mut())) {
             error = collector.send(export).await.err().or(error);
         }
         match (&error, was_failing) {
@@ -61,7 +61,8 @@ fn collector(
 }
 
 /// Encodes the current metrics, and the spans that are queued.
-fn exports(edge: &Edge, start_ns: u64, spans: Option<&mut Receiver<Span>>) -> Vec<Export> {
+fn exports(services: &Services, start_ns: u64, spans: Option<&mut Receiver<Span>>) -> Vec<Export> {
+    let edge = &*services.edge;
     let local = &edge.consensus.local;
     let resource = [
         ("service.name", "rookery".to_owned()),
@@ -69,7 +70,7 @@ fn exports(edge: &Edge, start_ns: u64, spans: Option<&mut Receiver<Span>>) -> Ve
         ("service.namespace", local.registry().cluster_id.clone()),
         ("service.instance.id", local.node_id().0.to_string()),
     ];
-    let page = ops::metrics_text(edge);
+    let page = metrics::page(services).open_metrics();
     let mut exports = vec![Export::metrics(&resource, &page, start_ns, now_ns(edge))];
     if let Some(queue) = spans.filter(|queue| !queue.is_empty()) {
         let (count, now) = (queue.len(), (Instant::now(), now_ns(edge)));

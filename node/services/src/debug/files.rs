@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use rookery_base::{config::Config, names::GroupId, telemetry::recent};
 use rookery_cluster::{Placement as _, Registry};
-use rookery_edge::expiry;
 use rookery_proto::{cluster::v1::NodeStatus, monitoring::v1::NodeAnswer};
 use serde_json::{Map, Value, json};
 
@@ -258,8 +257,7 @@ fn groups(source: &Source<'_>) -> String {
 
 /// Returns the page of the ops listener, which has no names.
 fn metrics(source: &Source<'_>) -> String {
-    let certificates = expiry::survey(&source.registry, source.services.clock.wall());
-    source.services.metrics.encode(&source.status, &certificates)
+    crate::metrics::page(source.services).prometheus()
 }
 
 fn calls(source: &Source<'_>) -> String {

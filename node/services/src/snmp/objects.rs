@@ -11,8 +11,7 @@ use rookery_proto::{
     monitoring::v1::Process,
 };
 
-use super::traps::is_failing;
-use crate::{Services, debug};
+use crate::{Services, debug, task::is_failing};
 
 /// The branch of the databases. The ID of a database follows it.
 pub(super) const DATABASES: [u32; 2] = [5, 2];

@@ -7,10 +7,9 @@ use std::{
 };
 
 use rookery_base::names::Timestamp;
-use rookery_cluster::{Instance, Registry, expiry_threshold};
+use rookery_cluster::{Registry, expiry_threshold};
 use rookery_consensus::Consensus;
 use rookery_outbound::agentx::{Session, Value, Values};
-use rookery_proto::task::v1::TaskState;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -141,18 +140,11 @@ impl Watch {
     }
 }
 
-/// Returns whether a task needs attention. This stays true during its retries, until one succeeds.
-pub(super) fn is_failing(instance: &Instance<'_>, at: Timestamp) -> bool {
-    let (state, _) = instance.state(at);
-    matches!(state, TaskState::Retrying | TaskState::Failed | TaskState::Blocked)
-        || (state != TaskState::Disabled && instance.status().attempts > 0)
-}
-
 fn task_problems(registry: &Registry, at: Timestamp) -> BTreeSet<Problem> {
     let mut problems: BTreeSet<Problem> = BTreeSet::new();
     for instance in registry.instances() {
         let ids = [instance.database.id, instance.task.id];
-        if is_failing(&instance, at) {
+        if task::is_failing(&instance, at) {
             problems.insert((&TASK_FAILED, ids.to_vec()));
         }
         if task::shown(registry, &instance, at).overdue {

@@ -69,8 +69,6 @@ impl Runner {
             let ended = joined.map_or_else(|error| error.id(), |(id, ())| id);
             self.running.retain(|_, id| *id != ended);
         }
-        let busy = limits::HEAVY_OPERATIONS_MAX - services.heavy_operations.available_permits();
-        services.metrics.tasks.operations_running.set(busy.try_into().unwrap_or(i64::MAX));
         let consensus = &services.consensus;
         if consensus.local.registry().all_tasks().next().is_none() {
             return;
