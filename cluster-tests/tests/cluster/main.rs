@@ -39,6 +39,7 @@ mod peer_port;
 mod permissions;
 mod pki;
 mod pki_bad_input;
+mod prometheus;
 mod python;
 mod queries;
 mod request_memory;

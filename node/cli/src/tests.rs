@@ -104,6 +104,7 @@ fn commands_in_the_documents_exist() {
         "docs/operations.md",
         "docs/performance.md",
         "docs/replication.md",
+        "docs/runbook.md",
         "docs/shell.md",
         "docs/sql.md",
         "docs/studio.md",
