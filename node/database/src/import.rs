@@ -15,7 +15,7 @@ use rookery_proto::{
         SetIndexState, SettingsRecord, import_item::Kind,
     },
 };
-use rookery_state::results::Stop;
+use rookery_state::results::{FIRST_COMMAND_VERSION, Stop};
 
 use super::{
     bulk::set_bit,
@@ -40,6 +40,10 @@ impl Command for ImportBatch {
             Some(Kind::Version(_)) => Some(DatabaseOperation::ConfigureRevisions),
             None => Some(DatabaseOperation::BatchWrite),
         }
+    }
+
+    fn since(&self) -> u32 {
+        self.items.iter().map(item_since).max().unwrap_or(FIRST_COMMAND_VERSION)
     }
 
     fn input_cost(&self) -> usize {
@@ -76,6 +80,18 @@ impl Command for ImportBatch {
             context.check_cost()?;
         }
         Ok(outcome)
+    }
+}
+
+/// Returns the command version that an item needs.
+pub(super) fn item_since(item: &ImportItem) -> u32 {
+    match &item.kind {
+        Some(Kind::Expiration(command)) => command.since(),
+        Some(Kind::RevisionRules(command)) => command.since(),
+        Some(Kind::TombstoneRetention(command)) => command.since(),
+        Some(Kind::ConflictRules(command)) => command.since(),
+        Some(Kind::Index(index)) => create_index(index).since(),
+        Some(Kind::Sequence(_) | Kind::Version(_)) | None => FIRST_COMMAND_VERSION,
     }
 }
 

@@ -19,7 +19,7 @@ use rookery_proto::{
         subscription_command::Action,
     },
 };
-use rookery_state::results::Stop;
+use rookery_state::results::{FIRST_COMMAND_VERSION, Stop};
 
 use super::{
     attachments, changes,
@@ -36,6 +36,11 @@ use crate::limits;
 impl Command for RestoreBatch {
     fn operation(&self) -> Option<DatabaseOperation> {
         None
+    }
+
+    fn since(&self) -> u32 {
+        let items = self.items.iter().filter_map(|it| it.item.as_ref());
+        items.map(item_since).max().unwrap_or(FIRST_COMMAND_VERSION)
     }
 
     fn input_cost(&self) -> usize {
@@ -84,6 +89,25 @@ impl Command for RestoreBatch {
         indexes::check_unique(context)?;
         let has_index_work = context.settings.0.has_index_work;
         Ok(DatabaseOutcome { has_index_work, skipped, ..DatabaseOutcome::default() })
+    }
+}
+
+/// Returns the command version that an item needs.
+fn item_since(item: &Item) -> u32 {
+    match item {
+        Item::Chunk(chunk) => chunk.since(),
+        Item::Write(write) => writes::since(write),
+        Item::Source(source) => source.since(),
+        Item::Index(index) => put_index(index).since(),
+        Item::Imported(item) => import::item_since(item),
+        Item::Settings(_)
+        | Item::ReplacedHistory(_)
+        | Item::Version(_)
+        | Item::Document(_)
+        | Item::Deletion(_)
+        | Item::Loser(_)
+        | Item::Sequence(_)
+        | Item::Subscription(_) => FIRST_COMMAND_VERSION,
     }
 }
 

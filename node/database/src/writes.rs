@@ -116,6 +116,11 @@ pub(super) fn known(index: u64, write: &DocumentWrite) -> Result<&dyn Write, Err
     typed(write).ok_or(Error::UnknownCommand { index, what: "write operation" })
 }
 
+/// Returns the command version that a write needs.
+pub(super) fn since(write: &DocumentWrite) -> u32 {
+    typed(write).map_or(FIRST_COMMAND_VERSION, Write::since)
+}
+
 impl Command for Vec<DocumentWrite> {
     fn operation(&self) -> Option<DatabaseOperation> {
         Some(match self.as_slice() {
@@ -125,7 +130,7 @@ impl Command for Vec<DocumentWrite> {
     }
 
     fn since(&self) -> u32 {
-        self.iter().filter_map(typed).map(Write::since).max().unwrap_or(FIRST_COMMAND_VERSION)
+        self.iter().map(since).max().unwrap_or(FIRST_COMMAND_VERSION)
     }
 
     fn input_cost(&self) -> usize {
