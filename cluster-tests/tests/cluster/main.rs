@@ -60,3 +60,4 @@ mod telemetry;
 mod troubleshooting;
 mod trust;
 mod typescript;
+mod upgrades;

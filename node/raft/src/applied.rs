@@ -364,10 +364,10 @@ pub(crate) fn put_record(
 }
 
 /// Returns the current generation of a group's state, and its `applied` record.
-pub(crate) fn read_record(
-    read: &dyn Read,
-    group: GroupId,
-) -> Result<(u32, AppliedRecord), MachineError> {
+///
+/// # Errors
+/// Fails if the record cannot be read, or has an unsupported format.
+pub fn read_record(read: &dyn Read, group: GroupId) -> Result<(u32, AppliedRecord), MachineError> {
     let Some(bytes) = read.get(record_space(group), APPLIED)? else {
         return Ok(Default::default());
     };
