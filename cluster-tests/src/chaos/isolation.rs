@@ -31,7 +31,7 @@ const REVOCATION_MAX: Duration = Duration::from_secs(1);
 const BYSTANDER_PAUSE: Duration = Duration::from_millis(20);
 const SLOW_LINK_MBIT: u32 = 20;
 const ONE_WAY_DELAY_MS: u64 = 150;
-/// The settings that `docs/operations.md` recommends for round trips of up to 300 ms.
+/// The settings that `docs/nodes.md` recommends for round trips of up to 300 ms.
 const DISTANT: [(&str, &str); 4] = [
     ("raft.heartbeat_ms", "600"),
     ("raft.election_timeout_min_ms", "2400"),

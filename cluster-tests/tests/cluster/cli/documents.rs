@@ -1,4 +1,4 @@
-//! Runs the commands in README.md, docs/documents.md and docs/operations.md exactly as documented.
+//! Runs the commands of the tour and of the guides to documents, nodes and keys, exactly as documented.
 //!
 //! The test runs every fenced block that contains a line starting with `rookery`, line by line and in order. Each line
 //! must succeed. The test also does what a reader would do: it starts the nodes, confirms prompts, and enters codes.
@@ -17,7 +17,10 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     // The tour uses the context of `rookery dev`. The setup of a real cluster starts without one.
     problems.extend(reader.run(&folder, "rookery context import admin.zip --name dev").await?);
-    for line in blocks("README.md")?.concat() {
+    for line in blocks("docs/getting-started.md")?.concat() {
+        problems.extend(reader.run(&folder, &line).await?);
+    }
+    for line in blocks("docs/nodes.md")?.concat() {
         if line.starts_with("rookery init --out") {
             fs::remove_dir_all(folder.join("config"))?;
         }
@@ -37,7 +40,10 @@ pub(super) async fn check(cluster: &mut Cluster) -> Result<Vec<String>> {
     for line in blocks("docs/databases.md")?.concat() {
         problems.extend(reader.run(&folder, &line).await?);
     }
-    for (number, block) in blocks("docs/operations.md")?.iter().enumerate() {
+    let mut administration = blocks("docs/keys.md")?;
+    administration.extend(blocks("docs/second-factors.md")?);
+    administration.extend(blocks("docs/health.md")?);
+    for (number, block) in administration.iter().enumerate() {
         problems.extend(operations(cluster, number, block).await?);
     }
     Ok(problems)
