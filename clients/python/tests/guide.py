@@ -1,6 +1,6 @@
-"""Runs the Python examples of a guide in order, and compares what they print with their `# prints:` comments.
+"""Runs the Python examples of guides in order, and compares what they print with their `# prints:` comments.
 
-Usage: guide.py GUIDE.md PACKAGE. The package is that of an Operator, and the database `shop` must not exist.
+Usage: guide.py PACKAGE GUIDE.md... The package is that of an Operator, and the database `shop` must not exist.
 """
 
 import contextlib
@@ -13,10 +13,11 @@ from pathlib import Path
 
 import rookery
 
-blocks = re.findall(r"(?ms)^```python\n(.*?)^```", Path(sys.argv[1]).read_text())
+package, *guides = sys.argv[1:]
+blocks = [block for guide in guides for block in re.findall(r"(?ms)^```python\n(.*?)^```", Path(guide).read_text())]
 assert len(blocks) > 10, "the examples were not found"
-with tempfile.TemporaryDirectory() as folder, rookery.connect(sys.argv[2]) as admin:
-    shutil.copy(sys.argv[2], f"{folder}/admin.zip")
+with tempfile.TemporaryDirectory() as folder, rookery.connect(package) as admin:
+    shutil.copy(package, f"{folder}/admin.zip")
     admin.create_database("shop")
     admin.generate_certificate("alice", clearance="user", grants={"shop": "rw"}).save(f"{folder}/alice.zip")
     variables: dict[str, object] = {}
