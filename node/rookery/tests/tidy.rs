@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+
 /// Files that exceed the line limit (excluding tests), and the reason.
 const LONG_FILES: &[(&str, &str)] = &[
     ("base/src/config.rs", "all settings with their defaults and checks"),
@@ -301,6 +303,112 @@ fn banned_phrases_match_only_whole_words() {
     ] {
         assert_eq!(banned_phrase(line).map(|(phrase, _)| phrase), expected, "{line}");
     }
+}
+
+/// The link targets and the heading anchors of a Markdown file.
+#[derive(Default)]
+struct Page {
+    links: Vec<String>,
+    anchors: Vec<String>,
+}
+
+impl Page {
+    fn parse(text: &str) -> Self {
+        let mut page = Self::default();
+        let mut title = String::new();
+        for event in Parser::new_ext(text, Options::ENABLE_TABLES) {
+            if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = &event {
+                page.links.push(dest_url.to_string());
+            } else if let Event::Text(words) | Event::Code(words) = &event {
+                title.push_str(words);
+            } else if matches!(event, Event::Start(Tag::Heading { .. })) {
+                title.clear();
+            } else if matches!(event, Event::End(TagEnd::Heading(_))) {
+                page.add_anchor(&title);
+            }
+        }
+        page
+    }
+
+    /// Derives an anchor as GitHub and mdBook do. A repeated title gets a number.
+    fn add_anchor(&mut self, title: &str) {
+        let mut base = title.to_lowercase().replace(' ', "-");
+        base.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
+        let mut anchor = base.clone();
+        let mut repeats = 0;
+        while self.anchors.contains(&anchor) {
+            repeats += 1;
+            anchor = format!("{base}-{repeats}");
+        }
+        self.anchors.push(anchor);
+    }
+}
+
+/// Returns all Markdown files, by their canonical path.
+fn pages() -> BTreeMap<PathBuf, Page> {
+    let mut files = Vec::new();
+    text_files(root(), &mut files);
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    assert!(files.len() > 100, "found only {} Markdown files", files.len());
+    let mut pages = BTreeMap::new();
+    for path in files {
+        let page = Page::parse(&fs::read_to_string(&path).unwrap());
+        pages.insert(path.canonicalize().unwrap(), page);
+    }
+    pages
+}
+
+#[test]
+fn markdown_links_lead_to_existing_files_and_headings() {
+    let pages = pages();
+    let mut checked = 0;
+    let mut problems = Vec::new();
+    for (path, page) in &pages {
+        for link in page.links.iter().filter(|link| !link.contains("://")) {
+            checked += 1;
+            let (file, anchor) = link.split_once('#').unwrap_or((link.as_str(), ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            let Ok(target) = target.canonicalize() else {
+                problems.push(format!("{}: {link}: no such file", path.display()));
+                continue;
+            };
+            let has_anchor = |page: &Page| page.anchors.iter().any(|it| it == anchor);
+            if !anchor.is_empty() && !pages.get(&target).is_some_and(has_anchor) {
+                problems.push(format!("{}: {link}: no such heading", path.display()));
+            }
+        }
+    }
+    assert!(checked > 400, "found only {checked} links");
+    assert!(problems.is_empty(), "\n{}", problems.join("\n"));
+}
+
+#[test]
+fn the_summary_lists_every_page_of_the_book() {
+    let docs = root().join("docs").canonicalize().unwrap();
+    let summary = docs.join("SUMMARY.md");
+    let pages = pages();
+    let listed: Vec<PathBuf> = pages[&summary].links.iter().map(|link| docs.join(link)).collect();
+    for path in pages.keys().filter(|path| path.starts_with(&docs) && **path != summary) {
+        assert!(listed.contains(path), "add {} to docs/SUMMARY.md", path.display());
+    }
+}
+
+#[test]
+fn guides_that_messages_and_comments_name_exist() {
+    let mut files = Vec::new();
+    text_files(root(), &mut files);
+    let mut checked = 0;
+    for path in files {
+        let text = fs::read_to_string(&path).unwrap();
+        let words = text.split(|c: char| !c.is_alphanumeric() && !"/-_.".contains(c));
+        for word in words.map(|word| word.trim_end_matches('.')) {
+            if word.starts_with("docs/") && word.ends_with(".md") {
+                checked += 1;
+                assert!(root().join(word).is_file(), "{}: {word} is missing", path.display());
+            }
+        }
+    }
+    assert!(checked > 50, "found only {checked} names of guides");
 }
 
 #[test]
