@@ -5,6 +5,9 @@
 //! paths in all layers are resolved against the configuration file's folder. [`Config`] never contains a secret, only
 //! the file, variable or command that provides it.
 //!
+//! `docs/reference/configuration.md` is generated from the comments of the fields. If a field has no default value, its
+//! comment may end with `Required.` or `Default: what applies instead.`
+//!
 //! | step | what it does | what it rejects |
 //! | --- | --- | --- |
 //! | [`load`] | reads and merges the layers, validates the values | unknown keys, wrong types, values out of range |
@@ -98,9 +101,9 @@ pub struct Config {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// The node's name in its cluster.
+    /// The name of the node in its cluster. It cannot be changed later. Required.
     pub name: String,
-    /// The data folder. Created with mode 0700 if it does not exist.
+    /// The data folder. It is created with mode 0700 if it does not exist. Required.
     pub data: PathBuf,
 }
 
@@ -114,7 +117,7 @@ pub struct Listen {
     pub peer: SocketAddr,
     /// Listen address for `/livez`, `/readyz` and `/metrics` (plain HTTP).
     pub ops: SocketAddr,
-    /// Listen address for the ACME challenge http-01 (plain HTTP).
+    /// Listen address for the ACME challenge `http-01` (plain HTTP).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<SocketAddr>,
 }
@@ -134,9 +137,11 @@ impl Default for Listen {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Advertise {
-    /// `host:port` at which clients and other nodes reach the client listener.
+    /// The `host:port` at which clients reach this node. Set it if the node listens on all interfaces. Default:
+    /// `listen.client`.
     pub client: String,
-    /// `host:port` at which other nodes reach the peer listener.
+    /// The `host:port` at which other nodes reach this node. Set it if the node listens on all interfaces. Default:
+    /// `listen.peer`.
     pub peer: String,
 }
 
@@ -152,17 +157,16 @@ pub struct Tls {
     pub pfx: Option<PathBuf>,
     /// A file with the password for `pfx`, mode 0600. Leave unset if there is no password.
     pub pfx_password_file: Option<PathBuf>,
-    /// A command (with arguments) that prints the certificate and key in PEM within 30 s. Used instead of the files
-    /// above.
+    /// A command (with arguments) that prints the certificate and key in PEM within 30 s. Replaces the files above.
     pub certificate_exec: Option<Vec<String>>,
     /// The CAs with which clients verify the nodes. A cluster that this node creates starts with this list.
     pub ca: Option<PathBuf>,
-    /// Also accept TLS 1.2 on the client listener.
+    /// Accept TLS 1.2 from clients, in addition to TLS 1.3.
     pub tls12: bool,
-    /// The DNS names for which this node orders its certificate if ACME is enabled.
+    /// Up to 16 DNS names for which this node orders its certificate if ACME is enabled.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub acme_names: Vec<String>,
-    /// A command (with arguments) that creates and deletes the TXT records for the ACME challenge dns-01.
+    /// A command (with arguments) that creates and deletes the TXT records for the ACME challenge `dns-01`.
     pub acme_dns_exec: Option<Vec<String>>,
 }
 
@@ -176,7 +180,7 @@ pub struct Encryption {
     pub master_key_env: Option<String>,
     /// A command (with arguments) that prints 32 raw bytes or 64 hex digits within 30 s.
     pub master_key_exec: Option<Vec<String>>,
-    /// A file with a passphrase, mode 0600.
+    /// A file with a passphrase of at least 12 bytes, mode 0600.
     pub master_passphrase_file: Option<PathBuf>,
     /// A command (with arguments) that prints the passphrase within 30 s.
     pub master_passphrase_exec: Option<Vec<String>>,
@@ -191,10 +195,10 @@ pub struct Encryption {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
-    /// Disk space in MiB that is reserved for revocations when the disk is full. Writes are refused when the free disk
-    /// space falls below half of this amount.
+    /// Disk space in MiB that is reserved for revocations on a full disk, from 16 to 65,536. Writes are refused when
+    /// less than half of this amount is free.
     pub reserve_mib: u64,
-    /// Memory in MiB for caching blocks of the store. Default: an eighth of the memory that the node can use.
+    /// Memory in MiB for recently read data, at least 64. Default: an eighth of the memory that the node can use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<u64>,
 }
@@ -225,7 +229,8 @@ impl Storage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FormationSource {
-    /// `cluster.toml`, as created by `rookery init`. See [`Formation`].
+    /// The `cluster.toml` from `rookery init`, which lists the nodes that form a new cluster together. Without it, a
+    /// new node waits for `rookery bootstrap` or `rookery join`.
     pub file: Option<PathBuf>,
 }
 
@@ -233,7 +238,7 @@ pub struct FormationSource {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Peer {
-    /// `host:port` to connect to instead of the address that the peer advertises.
+    /// The `host:port` at which this node reaches the node with this name or ID, instead of its advertised address.
     pub dial: String,
 }
 
@@ -241,24 +246,28 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Raft {
-    /// Interval between leader heartbeats.
+    /// Interval between the heartbeats of a leader, from 10 to 10,000.
     pub heartbeat_ms: u64,
-    /// Minimum time without a heartbeat before a follower starts an election.
+    /// Minimum time without a heartbeat before a follower starts an election. At least two heartbeats.
     pub election_timeout_min_ms: u64,
-    /// Maximum time without a heartbeat before a follower starts an election.
+    /// Maximum time without a heartbeat before a follower starts an election, at most 120,000. It is also the lease of
+    /// a leader: a failover takes at least this long.
     pub election_timeout_max_ms: u64,
     /// Number of new log entries that triggers a snapshot.
     pub snapshot_after_entries: u64,
-    /// Log growth that triggers a snapshot, in MiB.
+    /// Log growth in MiB that triggers a snapshot, from 1 to 65,536. A smaller database uses its own size instead, but
+    /// at least 16 MiB. A group's log takes up to about three times this size, and more only while a follower receives
+    /// a snapshot.
     pub snapshot_after_mib: usize,
-    /// How long a node keeps log entries that a snapshot already contains. A leader also keeps entries for a follower
-    /// for this long after the follower's last response. A follower that returns within this time catches up from the
-    /// log; otherwise it receives a snapshot.
+    /// How long a node keeps log entries that a snapshot already contains, at most 3,600,000. A leader also keeps
+    /// entries for a follower for this long after the follower's last response. A follower that returns within this
+    /// time catches up from the log; otherwise it receives a snapshot.
     pub hold_entries_ms: u64,
     /// How long a database must go without write attempts before it stops sending heartbeats. 0 means never.
     pub idle_ms: u64,
     /// Whether this node serves linearizable reads under a lease while it leads a database. Otherwise it confirms each
-    /// read with a majority, which does not depend on the speed of clocks.
+    /// read with a majority, which does not depend on the speed of clocks. Set it to `false` on all nodes if their
+    /// machines can be frozen together with their clocks.
     pub lease_reads: bool,
     /// How long nodes and leaders must be stable before the cluster moves replicas and leaders to balance the nodes.
     /// 0 turns balancing off. The value of the cluster's leader applies.
@@ -295,11 +304,11 @@ impl Default for Raft {
 #[serde(default, deny_unknown_fields)]
 pub struct Authorization {
     /// How long a node may keep authorizing calls after the leader last confirmed that the node's registry is current,
-    /// in milliseconds.
+    /// at most 60,000. A revocation waits this long for an unreachable node. 0: ask the leader for every call.
     pub freshness_ms: u64,
     /// SHA-256 thumbprints of certificates that are Cluster Admins while they are listed here. For emergencies.
     pub well_known_admins: Vec<String>,
-    /// How often this node reports to the cluster which certificates it has accepted, in milliseconds.
+    /// How often this node reports to the cluster which certificates it has accepted, from 1,000 to 3,600,000.
     pub last_used_interval_ms: u64,
     /// Whether to use the time of the last audit log checkpoint as a lower bound on the current time when checking
     /// validity dates. Expired certificates are then refused even if all clocks are set back. Set this to false to
@@ -367,9 +376,9 @@ impl Authorization {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clients {
-    /// Calls per second.
+    /// Calls per second that one certificate may make to this node. 0: no limit.
     pub calls_per_second: u32,
-    /// Request data per second in MiB.
+    /// Request data in MiB per second that one certificate may send to this node. 0: no limit.
     pub mib_per_second: u32,
 }
 
@@ -383,11 +392,12 @@ impl Default for Clients {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,rookery_edge=debug`.
+    /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,rookery_edge=debug`. A target matches by
+    /// prefix: `rookery=debug` covers all crates of the node.
     pub level: String,
-    /// Whether each event is a line of text or a JSON object.
+    /// `text`, or `json` for one object per line.
     pub format: LogFormat,
-    /// Queries that take at least this many milliseconds are logged. 0 disables this.
+    /// Queries that take at least this long are logged, at most 60,000. 0 disables this.
     pub slow_query_ms: u64,
 }
 
@@ -1111,5 +1121,7 @@ impl Encryption {
     }
 }
 
+#[cfg(test)]
+mod reference_tests;
 #[cfg(test)]
 mod tests;

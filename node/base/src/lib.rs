@@ -13,6 +13,8 @@ pub mod fuzzing;
 pub mod jobs;
 pub mod jsonl;
 pub mod limits;
+#[cfg(any(test, feature = "testing"))]
+pub mod markdown;
 pub mod names;
 pub mod os;
 pub mod ring;

@@ -23,9 +23,9 @@ pub struct Tasks {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Folder {
-    /// An existing folder that belongs to the node's user and has mode 0700.
+    /// An existing folder outside the data folder. It must belong to the node's user and have mode 0700. Required.
     pub path: PathBuf,
-    /// Maximum size of the backups of one database, in GiB.
+    /// Maximum size of the backups of one database, in GiB. Default: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database_gib_max: Option<u64>,
 }

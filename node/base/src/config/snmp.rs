@@ -10,10 +10,10 @@ use crate::limits;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Snmp {
-    /// The AgentX socket of `snmpd`. SNMP is off without it.
+    /// The AgentX socket of `snmpd`, such as `/var/agentx/master`. SNMP is off without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agentx: Option<PathBuf>,
-    /// The OID below which the node's values appear.
+    /// The OID below which the node's values appear. It must be below `1.3.6.1`.
     pub root: String,
     /// Whether the names of databases are sent.
     pub names: bool,

@@ -10,13 +10,13 @@ use crate::{destination::Endpoint, limits};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Telemetry {
-    /// The collector for OTLP over HTTP, such as `https://otel.example.com:4318`. Nothing is exported without it.
+    /// The collector for OTLP over HTTP, as `https://HOST:PORT` or `http://HOST:PORT`. Nothing is exported without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp: Option<String>,
     /// A file with the CAs of the collector. Default: the public CAs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    /// Interval between exports, in milliseconds.
+    /// Interval between exports, from 100 to 3,600,000.
     pub interval_ms: u64,
     /// The share of calls that get a span, unless their client decides. 0 turns traces off.
     pub trace_percent: u8,
