@@ -5,6 +5,8 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::*;
 
+mod reference;
+
 #[test]
 fn command_tree_is_valid() {
     Cli::command().debug_assert();
