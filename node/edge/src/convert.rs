@@ -1,32 +1,6 @@
 //! Converts lower-layer errors to client errors: a `google.rpc.Status` with a stable reason.
 //!
-//! | code | reasons | what the client does |
-//! | --- | --- | --- |
-//! | UNAUTHENTICATED | `CERTIFICATE_*` | uses another certificate |
-//! | PERMISSION_DENIED | `CLEARANCE_TOO_LOW`, `DATABASE_ACCESS_DENIED`, rules about certificates | asks an administrator |
-//! | PERMISSION_DENIED | `JOIN_TOKEN_REFUSED`, `SECOND_FACTOR_WRONG_CODE` | asks an administrator |
-//! | INVALID_ARGUMENT | `INVALID_ARGUMENT`, `REQUEST_ID_REUSED`, `MALFORMED_REQUEST`; field path in `BadRequest` | corrects the call |
-//! | INVALID_ARGUMENT | `ATTACHMENT_MISMATCH` | uploads the file again |
-//! | NOT_FOUND, ALREADY_EXISTS | `NOT_FOUND`; `ALREADY_EXISTS`, `NAME_IN_USE` | uses another name |
-//! | ABORTED | `CONCURRENCY` | reads again and repeats the change |
-//! | FAILED_PRECONDITION | `DATABASE_DISABLED`, `NOT_FORMED`, `ALREADY_FORMED`, `NODE_ID_REUSED` | fixes the cause |
-//! | FAILED_PRECONDITION | `SECONDARY_CERTIFICATE`, `CONFIRMATION_REQUIRED`, `WELL_KNOWN`, `LAST_VOTER` | fixes the cause |
-//! | FAILED_PRECONDITION | `PATCH_FAILED`, `PATCH_TEST_FAILED` | reads the document and corrects the patch |
-//! | FAILED_PRECONDITION | `CHANGES_PRUNED` | reads the change feed from the start |
-//! | FAILED_PRECONDITION | `CHANGE_UNDER_WAY` | waits |
-//! | FAILED_PRECONDITION | `SECOND_FACTOR_REQUIRED`, `SECOND_FACTOR_NOT_ENROLLED` | calls the RPC in `call` |
-//! | FAILED_PRECONDITION | `SECOND_FACTOR_CODE_USED`, `SECOND_FACTOR_LOCKED` (`RetryInfo`) | waits, then tries again |
-//! | RESOURCE_EXHAUSTED | `LIMIT_EXCEEDED`, `MESSAGE_TOO_LARGE` | sends less |
-//! | RESOURCE_EXHAUSTED | `RATE_LIMITED`, `NODE_BUSY`; `RetryInfo` | retries after the delay |
-//! | RESOURCE_EXHAUSTED | `TOO_MANY_REFUSED`; `RetryInfo` | waits, and stops repeating refused calls |
-//! | RESOURCE_EXHAUSTED | `DISK_FULL` | frees space on the disk that the message names |
-//! | RESOURCE_EXHAUSTED | `DATABASE_FULL` | deletes documents, or asks for a higher size limit |
-//! | UNAVAILABLE | `NO_LEADER`, `NO_QUORUM`, `NOT_LEADER`, `AUTHORIZATION_STALE`; `RetryInfo` | retries on any node |
-//! | UNAVAILABLE | `QUERY_INTERRUPTED`; `RetryInfo` | requests the page again |
-//! | UNAVAILABLE | `EXPORT_INTERRUPTED` | starts the export again |
-//! | UNAVAILABLE | `STREAM_IDLE`, `SUBSCRIPTION_INTERRUPTED` | opens a new stream |
-//! | UNAVAILABLE | `NODE_STOPPED` | asks another node |
-//! | DEADLINE_EXCEEDED | `DEADLINE_EXCEEDED` with `outcome = unknown` | retries with the same `request_id` |
+//! `docs/reference/errors.md` lists the reasons with their codes.
 //!
 //! Messages say what happened, why, and what to do. Internal causes are written only to the node's log.
 

@@ -31,6 +31,8 @@ mod guard;
 mod limits;
 mod openapi;
 mod problem;
+#[cfg(test)]
+mod reference_tests;
 mod routes;
 mod streams;
 mod unary;
