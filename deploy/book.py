@@ -9,7 +9,9 @@ import re
 import sys
 
 # Code comes first, so that text in code is never taken for a link.
-CODE_OR_LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]*`|\[(?P<text>[^][\n]*)\]\((?P<file>[^)#:\s]+)(?P<anchor>#[^)]*)?\)")
+CODE = r"^ *```.*?^ *```|`[^`\n]*`"
+LINK = r"\[(?P<text>[^][\n]*)\]\((?P<file>[^)#:\s]+)(?P<anchor>#[^)]*)?\)"
+CODE_OR_LINK = re.compile(f"(?ms){CODE}|{LINK}")
 
 
 def chapters(items):
@@ -47,6 +49,7 @@ if sys.argv[1:2] != ["supports"]:
     _, book = json.load(sys.stdin)
     pages = list(chapters(book["items"]))
     places = {in_repository(page["path"]): place_in_book(page["path"]) for page in pages}
+    places["docs/SUMMARY.md"] = "toc.md"  # mdBook writes the summary to toc.html.
     for page in pages:
         rewrite(page, places)
     json.dump(book, sys.stdout)

@@ -15,7 +15,7 @@ packages python3
 book_tool mdbook 0.5.2
 book=$cache/book
 [ "${1:-}" != serve ] || exec mdbook serve docs --dest-dir "$book"
-book_tool lychee 0.24.2
+book_tool lychee 0.23.0
 mdbook build docs --dest-dir "$book"
 # The links of 404.html start at the root of a web server.
 lychee --offline --include-fragments --no-progress --root-dir "$book" "$book/**/*.html"
