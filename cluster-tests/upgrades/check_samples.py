@@ -21,7 +21,7 @@ SAMPLES = Path(__file__).resolve().parent / "samples"
 @contextlib.contextmanager
 def unpacked(binary, sample, unix_seconds):
     """Unpacks a sample. Its processes see the given time, so that no certificate or record has expired."""
-    libraries = glob.glob("/usr/lib/**/faketime/libfaketimeMT.so.1") + glob.glob("/usr/lib/faketime/libfaketimeMT.so.1")
+    libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
     if not libraries:
         raise Failure("this check needs libfaketime (Debian: libfaketime)")
     with Cluster(binary, ["n1"]) as cluster:
@@ -87,7 +87,7 @@ def check(binary, sample, part):
         for command, output in expected[part]:
             actual = output_of(cluster, command)
             if not matches(output, actual):
-                differences.append(f"rookery {command}\n  expected {json.dumps(output)}\n  actual   {json.dumps(actual)}")
+                differences.append(f"rookery {command}\n  before {json.dumps(output)}\n  now    {json.dumps(actual)}")
         if differences:
             raise Failure(f"the sample {sample.name} is read differently:\n" + "\n".join(differences))
         cluster.nodes[0].stop()

@@ -79,7 +79,8 @@ class Cluster(contextlib.ExitStack):
         super().__init__()
         self.binary = Path(binary).resolve()
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="rookery-upgrade-")))
-        self.package = "admin/admin.zip"
+        # The difference between the wall clock of the processes and the real one, in seconds.
+        self.clock_offset = 0
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("ROOKERY_")}
         self.environment["ROOKERY_CONFIG"] = str(self.folder / "contexts")
         ports = reserve_ports(self)
@@ -101,7 +102,7 @@ class Cluster(contextlib.ExitStack):
         """Runs a command on a node, by default the first, and returns the JSON values of its output."""
         arguments = shlex.split(command)
         if "--context-file" not in arguments:
-            arguments += ["--context-file", self.package]
+            arguments += ["--context-file", "admin/admin.zip"]
         arguments += ["--address", f"localhost:{(node or self.nodes[0]).client}", "--output", "jsonl", "--yes"]
         result = subprocess.run(
             [self.binary, *arguments],

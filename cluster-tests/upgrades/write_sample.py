@@ -17,7 +17,7 @@ from check_samples import PARTS, SAMPLES, check, output_of, unpacked
 from nodes import Cluster, Failure, call, totp, wait_for
 
 BYTES_MAX = 1_000_000
-FILES = ["n1", "admin/admin.zip", "alice.zip", "totp.txt", "ca", "backups", "backup.key", "cluster.backup"]
+FILES = "n1 ca admin/admin.zip alice.zip revoked.zip totp.txt backups backup.key cluster.backup".split()
 CONFIGURATION = f"""
 [authorization]
 last_used_interval_ms = 1000
@@ -26,17 +26,19 @@ well_known_admins = ["{"5a" * 32}"]
 [tasks.folders.backups]
 path = "../backups"
 """
-REPEATED_WRITE = """doc put shop orders/ '{"Total":7}' --collection Orders --request-id 0b5fe7b3-6d3c-4f6e-9c1c-8a7c0d2f5b31"""
+REPEATED_WRITE = (
+    """doc put shop orders/ '{"Total":7}' --collection Orders --request-id 0b5fe7b3-6d3c-4f6e-9c1c-8a7c0d2f5b31"""
+)
 SOURCE = "5e" * 16
 
-# Each command comes with a text that its output must contain, so that an empty result is never recorded.
+# Each command comes with a text that its output must contain, so that an empty result is never recorded. The
+# names after it are fields that differ between two runs.
 DATABASE_READS = [
     ("doc get shop orders/1", '"12.50"'),
     ("doc list shop", "invoice.txt"),
     ("doc list shop --collection Customers", "customers/1"),
     ("doc revisions shop orders/1", '"current": false'),
-    ("doc watch shop --from-start --until-current", "orders/2"),
-    ("doc query shop 'from Orders where Country = \"Peru\"'", "orders/1"),
+    ("doc query shop 'from Orders where Country = \"Peru\"'", "Paid"),
     ("doc query shop 'from Orders group by Country select Country, count(), sum(Total)'", "Peru"),
     ("revisions deleted shop", "orders/2"),
     ("revisions show shop", '"versions": 5'),
@@ -50,7 +52,7 @@ DATABASE_READS = [
     ("subscription list shop", "billing"),
     ("conflict list shop", "customers/1"),
     ("conflict show shop customers/1", "Grace"),
-    ("conflict rule shop", "manual"),
+    ("conflict rule shop", "manual", "source"),
     (f"conflict accept-source shop {SOURCE} alice", "thumbprints"),
     ("attachment get shop orders/1 invoice.txt --out invoice.copy", "sha256"),
     ("connstr list shop", "reporting"),
@@ -59,9 +61,9 @@ DATABASE_READS = [
     ("""doc put shop customers/3 '{"Name":"Linus"}' --collection Customers""", "UNIQUE"),
 ]
 CLUSTER_READS = [
-    ("cert list", "alice"),
+    ("cert list --clearance user", "alice"),
     ("cert show alice", "shop"),
-    ("cert upload revoked.crt --name again --clearance user", "REVOKED"),
+    ("db list --context-file revoked.zip", "CERTIFICATE_"),
     ("cert policy show", "same-key"),
     ("cert server ca list", "subject"),
     ("cluster outbound list", "localhost"),
@@ -73,18 +75,19 @@ CLUSTER_READS = [
 COMMANDS = {
     "folder": [
         ("audit list --oldest-first --limit 12", "create-database"),
-        ("audit verify", "checkpoint"),
+        ("audit verify", '"intact": true', "last_sequence", "sealed_sequence", "records", "checkpoints", "head_hash"),
         ("cert list-well-known", "5a5a"),
         ("cert server show", "n1"),
         ("cert server status", "n1"),
-        ("cert server acme status", "FAILED"),
-        ("cluster nodes", "n1"),
+        ("cert server acme status", "failed"),
+        ("cluster nodes", "n1", "client_address", "peer_address"),
         ("cluster join-token list", "expires"),
         ("cluster observer log", "shop"),
-        ("cluster election-timeout show", "1s"),
+        ("cluster election-timeout show", "1000"),
         ("db list", "paused"),
         ("db list --deleted", "deleted"),
         ("backup restores", "shop"),
+        ("doc watch shop --from-start --until-current", "orders/2"),
         ("operation list shop", "patch"),
         ("task show shop orders", "loadTo"),
         ("task failures shop orders", "no country"),
@@ -92,27 +95,30 @@ COMMANDS = {
         *DATABASE_READS,
         (REPEATED_WRITE, "orders/3"),
         # These two need the secrets that are sealed with the cluster secret.
-        ("second-factor login --code-stdin --no-limits --context-file alice.zip", '"logged_in": true'),
-        ("backup now shop --schedule nightly", "shop"),
-        ("db enable paused", "paused"),
+        ("second-factor login --code-stdin --no-limits --context-file alice.zip", '"logged_in": true', "expires"),
+        ("backup now shop --schedule nightly", '"sequence": 2', "time", "bytes"),
+        ("db enable paused", "paused", "revision"),
         ("doc list paused", "notes/1"),
     ],
     "backups": [
         *CLUSTER_READS,
         ("second-factor login --code-stdin --context-file alice.zip", "SECOND_FACTOR_LOST"),
-        ("backup restore --from folder:backups --database shop --key-file backup.key", "shop"),
+        (
+            "backup restore --from folder:backups --database shop --key-file backup.key",
+            "done",
+            "id",
+            "started",
+            "ended",
+        ),
         *DATABASE_READS,
     ],
 }
-# The fields that differ between two runs on the same sample.
-VARYING = {
-    "folder": set(),
-    "backups": set(),
-}
+# A restore assigns new positions in the log.
+VARYING_IN_PART = {"folder": [], "backups": ["etag", "cursor", "revision"]}
 
 
 def run_all(cluster, commands):
-    for command in commands.strip().splitlines():
+    for command in map(str.strip, commands.strip().splitlines()):
         cluster.run(command)
 
 
@@ -154,8 +160,6 @@ def write_certificates(cluster):
         cert server replace --cert renewed/n1/node.crt --key renewed/n1/node.key
         """,
     )
-    shutil.unpack_archive(cluster.folder / "revoked.zip", cluster.folder / "revoked")
-    shutil.copy(cluster.folder / "revoked/revoked.crt", cluster.folder)
     wait_for("the new server certificate", lambda: len(cluster.run("cert server show")) == 1)
     secret = cluster.run("second-factor enrol --context-file alice.zip")[0]["secret"]
     (cluster.folder / "totp.txt").write_text(secret)
@@ -182,7 +186,7 @@ def write_settings(cluster):
         cluster observer suspend
         cluster election-timeout set 1s 2s
         client-config set --read-balance round-robin
-        licence activate --holder 'Example Ltd' --number 4711
+        licence activate --holder 'Example Ltd' --number 4711 --valid-until 2099-12-31
         db create deleted
         db delete deleted --keep 7d
         """,
@@ -229,11 +233,12 @@ def write_tasks(cluster):
     """Runs an ETL task until a document has failed."""
     script = "if (!this.Country) throw new Error('no country'); loadTo('Orders', this);"
     (cluster.folder / "orders.js").write_text(script)
+    reports = f"localhost:{cluster.nodes[0].client}/reports"
     run_all(
         cluster,
         f"""
         db create reports
-        connstr put shop reporting --cluster localhost:{cluster.nodes[0].client}/reports --ca ca/ca.crt --purpose etl --out etl.pem
+        connstr put shop reporting --cluster {reports} --ca ca/ca.crt --purpose etl --out etl.pem
         cert upload etl.pem --name etl --clearance user --db reports:rw
         task put etl shop orders --to reporting --collection Orders --script orders.js
         """,
@@ -244,6 +249,7 @@ def write_tasks(cluster):
 
 def write_backups(cluster):
     """Writes a full backup, an incremental one, and that of the cluster."""
+    (cluster.folder / "patch.json").write_text('{"Paid":true}')
     rarely = "--full '0 0 29 2 *' --to folder:backups --key-file backup.key"
     run_all(
         cluster,
@@ -284,7 +290,6 @@ def write_index_removal(cluster):
 
 def write_files(binary, archive):
     with Cluster(binary, ["n1", "n2"]) as cluster:
-        (cluster.folder / "patch.json").write_text('{"Paid":true}')
         form_and_recover(cluster)
         for write in [write_certificates, write_settings, write_documents, write_tasks, write_backups]:
             write(cluster)
@@ -297,9 +302,11 @@ def write_files(binary, archive):
         wait_for("a checkpoint of the audit log", lambda: cluster.run("audit verify")[0]["checkpoints"])
         node.kill()
         options = ["--owner=0", "--group=0", "--exclude=n1/data/reserve", "--exclude=n1/data/admin.sock"]
-        subprocess.run(["tar", *options, "-czf", archive, "-C", cluster.folder, *FILES, "revoked.crt"], check=True)
+        subprocess.run(["tar", *options, "-czf", archive, "-C", cluster.folder, *FILES], check=True)
     if archive.stat().st_size > BYTES_MAX:
-        raise Failure(f"the sample has {archive.stat().st_size} bytes, but at most {BYTES_MAX} belong in the repository")
+        raise Failure(
+            f"the sample has {archive.stat().st_size} bytes, but at most {BYTES_MAX} belong in the repository"
+        )
 
 
 def without(names, value):
@@ -310,14 +317,16 @@ def without(names, value):
 
 def record(binary, sample, unix_seconds, part):
     """Returns the commands of a part with their output."""
-    steps = []
+    steps, problems = [], []
     with unpacked(binary, sample, unix_seconds) as cluster:
         PARTS[part](cluster)
-        for command, text in COMMANDS[part]:
-            output = without(VARYING[part], output_of(cluster, command))
+        for command, text, *varying in COMMANDS[part]:
+            output = without(varying + VARYING_IN_PART[part], output_of(cluster, command))
             if text not in json.dumps(output):
-                raise Failure(f"the output of `rookery {command}` lacks {text}: {json.dumps(output)}")
+                problems.append(f"the output of `rookery {command}` lacks {text}: {json.dumps(output)}")
             steps.append([command, output])
+    if problems:
+        raise Failure("\n".join(problems))
     return steps
 
 
