@@ -1,5 +1,5 @@
 # Builds the image rookery-fault-proxy:dev FROM scratch: the test proxy, which implements the Toxiproxy API.
-# Sourced by `./dev image chaos`, after deploy/image.sh, whose folders it uses.
+# Sourced by `./dev image chaos`, after deploy/static.sh, whose folders it uses.
 # shellcheck shell=bash
 
 CARGO_TARGET_DIR=$image_target RUSTFLAGS="-C target-feature=+crt-static -L native=$libstdcxx" \

@@ -1,23 +1,8 @@
-# Builds the container image rookery:dev FROM scratch, from a static binary built on this machine. Sourced by `./dev image`.
+# Builds the container image $image FROM scratch, from the static binary $binary. Sourced by `./dev image` and
+# `./dev release`.
 # shellcheck shell=bash
-#
-# The binary is self-contained: glibc is linked statically (`crt-static`, with an explicit --target, so that
-# build scripts stay dynamic). The static libstdc++ must come first and alone in its folder: otherwise the program links
-# without an error and crashes.
 
-image_target=$cache/image-target
-libstdcxx=$image_target/libstdc++
-triple=$(uname -m)-unknown-linux-gnu
-mkdir -p "$libstdcxx"
-cp "$(g++ -print-file-name=libstdc++.a)" "$libstdcxx/"
-
-for step in --lib --bins; do
-  [ $step = --lib ] || linkable
-  CARGO_TARGET_DIR=$image_target RUSTFLAGS="-C target-feature=+crt-static -L native=$libstdcxx" \
-    cargo build --locked --release -p rookery --target "$triple" $step
-done
-
-context=$image_target/context
+context=$cache/image-target/context
 rm -rf "$context"
 mkdir -p "$context"
 # Mount points. Only folders below the copied one keep their mode.
@@ -25,7 +10,10 @@ for folder in etc/rookery var/lib/rookery var/backups/rookery setup/ca setup/adm
   mkdir -p "$context/rootfs/$folder"
   chmod 0700 "$context/rootfs/$folder"
 done
-cp "$image_target/$triple/release/rookery" "$context/rookery"
+if [ -n "${image_documents:-}" ]; then
+  install -D -m 644 -t "$context/rootfs/usr/share/doc/rookery" "$image_documents"/{licences.txt,sbom.cdx.json}
+fi
+cp "$binary" "$context/rookery"
 strip "$context/rookery"
 "$context/rookery" --version >/dev/null || { say "the static binary does not run"; exit 1; }
 
@@ -33,5 +21,5 @@ if ! docker info >/dev/null 2>&1; then
   say "cannot connect to Docker; the build context is in $context (build it with deploy/Dockerfile.binary)"
   exit 1
 fi
-docker build -q -f deploy/Dockerfile.binary -t rookery:dev "$context" >/dev/null
-say "rookery:dev is $(docker image inspect -f '{{.Size}}' rookery:dev | awk '{printf "%.0f MB", $1/1e6}')"
+docker build -q -f deploy/Dockerfile.binary -t "$image" "$context" >/dev/null
+say "$image is $(docker image inspect -f '{{.Size}}' "$image" | awk '{printf "%.0f MB", $1/1e6}')"

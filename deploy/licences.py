@@ -82,4 +82,5 @@ def main():
     OUTPUT.write_text("\n".join([HEADER, "\n".join(listed) + "\n", *sections]), encoding="utf-8")
 
 
-main()
+if __name__ == "__main__":
+    main()
