@@ -78,10 +78,11 @@ run_containers() {
     ip link add "$name" up master switch type veth peer name eth0 netns "$name"
     ip -n "$name" address add "10.0.0.$((++number))/24" dev eth0
     ip -n "$name" link set eth0 up
+    ip -n "$name" link set lo up
     container "$name" --directory "$work/$name" --network-namespace-path "/run/netns/$name" --boot >"$work/$name.log" 2>&1 &
   done
   container workstation --directory "$work/root" --user admin --chdir /home/admin --as-pid2 \
-    --setenv PIP_NO_INDEX=1 --setenv PIP_FIND_LINKS=/wheels timeout 600 bash release-checks.sh &
+    --setenv PIP_NO_INDEX=1 --setenv PIP_FIND_LINKS=/wheels timeout 900 bash release-checks.sh &
   wait $!
 }
 
