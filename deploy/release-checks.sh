@@ -31,7 +31,7 @@ say "the unit and its sandbox"
 # Unknown keys are only warnings, so any output is a failure.
 problems=$(on n1 systemd-analyze verify rookery.service 2>&1) && [ -z "$problems" ] || { echo "$problems" >&2; exit 1; }
 on n1 systemd-analyze security --threshold=20 rookery.service | tail -n 1
-on n1 cat "/proc/$(pid n1)/status" | grep -Ec '^(Seccomp:\s2|NoNewPrivs:\s1|CapBnd:\s0+)$' | grep -qx 3
+on n1 cat "/proc/$(pid n1)/status" | grep -Ec '^(Seccomp:\s2|NoNewPrivs:\s1|CapBnd:\s0+|VmLck:\s+[1-9].*)$' | grep -qx 4
 on n1 sudo -u rookery rookery config check --config /etc/rookery/rookery.toml
 echo 'print(6 * 7)' >script.js
 [ "$(rookery console run script.js)" = 42 ]
@@ -46,7 +46,7 @@ rookery backup schedule shop --name nightly --full '0 2 * * 0' --to folder:local
 rookery backup now shop --schedule nightly
 
 say "man pages and completions"
-man rookery | grep 'rookery-db(1)' >/dev/null
+MANWIDTH=2000 man rookery | grep 'rookery-db(1)' >/dev/null
 man rookery-db-create | grep -e --size-max >/dev/null
 bash -c '. /usr/share/bash-completion/completions/rookery && complete -p rookery'
 

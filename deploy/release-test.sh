@@ -44,7 +44,7 @@ container() {
   mkdir "$cgroup/$1"
   echo "$BASHPID" >"$cgroup/$1/cgroup.procs"
   SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 exec systemd-nspawn --quiet --register=no --keep-unit --console=pipe \
-    --link-journal=no --resolv-conf=off --machine "$@" </dev/null
+    --link-journal=no --resolv-conf=off --system-call-filter=@memlock --machine "$@" </dev/null
 }
 
 finish() {
