@@ -220,6 +220,10 @@ impl Row {
             Some(thumbprint) => &self.it.target[..self.it.target.len() - thumbprint.len()],
             None if self.it.target == "trust \\u{0}" => "security policy",
             None if self.it.target.starts_with("certificate replacement") => "server certificates",
+            // The cluster's ID is shortened to its first group, as in the top bar.
+            None if self.it.operation == "form-cluster" => {
+                self.it.target.split('-').next().unwrap_or_default()
+            }
             None => &self.it.target,
         }
     }
