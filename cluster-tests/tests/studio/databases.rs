@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use cluster_tests::{
     browser::{self, Browser, Profile, Site},
     caller::Caller,
-    cluster::{Cluster, HEAL_LIMIT},
+    cluster::{Cluster, START_LIMIT},
     scaled,
     wait::eventually,
 };
@@ -69,7 +69,7 @@ impl Session {
     async fn steps(&self, steps: &[(&str, &str, &str)]) -> Result<()> {
         for (button, element, text) in steps {
             // A live update can replace the button just before the click.
-            eventually(button, HEAL_LIMIT, async || self.user.press(button).await).await?;
+            eventually(button, START_LIMIT, async || self.user.press(button).await).await?;
             self.user.shows(element, text).await?;
         }
         Ok(())
