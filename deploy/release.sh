@@ -28,6 +28,21 @@ archive() {
     --directory "$(dirname "$1")" "$(basename "$1")" | gzip --no-name >"$dist/$(basename "$1").tar.gz"
 }
 
+# The chart's appVersion is the tag of the image that it runs, and the client packages are named by their own versions.
+check_versions() {
+  local file line
+  while read -r file line; do
+    grep -qxE " *${line//./\\.},?" "$file" && continue
+    say "Cargo.toml has version $version, but $file does not: set $line there"
+    exit 1
+  done <<END
+deploy/helm/rookery/Chart.yaml version: $version
+deploy/helm/rookery/Chart.yaml appVersion: "$version"
+clients/python/pyproject.toml version = "$version"
+clients/typescript/package.json "version": "$version"
+END
+}
+
 program() {
   install -D -m 755 "$binary" "$files/bin/rookery"
   binary=$files/bin/rookery
@@ -156,6 +171,7 @@ client_packages() {
   cargo check --quiet --manifest-path "$rust/Cargo.toml" --target-dir "$cache/rust-client-target"
 }
 
+check_versions
 packages build-essential debhelper help2man python3 python3-venv
 command -v node >/dev/null && command -v npm >/dev/null || packages nodejs npm
 $is_prebuilt || . deploy/static.sh
