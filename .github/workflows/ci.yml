@@ -43,12 +43,14 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --init --privileged
+      # The runner's own client matches its Docker engine, whose socket is mounted into every job container.
+      volumes:
+        - /usr/bin/docker:/usr/bin/docker:ro
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install a client for the Docker engine of the runner
-        run: apt-get update && apt-get install -y --no-install-recommends docker.io
+      - run: docker version
       - run: git config --global --add safe.directory "$PWD"
       - run: ./dev release
       - run: ./dev release-test
