@@ -11,8 +11,11 @@ use tokio::{
 
 const CALLS: usize = 300;
 
-/// While a database is written to, its leader polls for background work. A slow machine makes more polls per put.
+/// Until a database is idle, its leader polls for background work. A slow machine makes more polls per call.
 const POLL_READS_PER_SECOND: f64 = 30.0;
+
+/// The metrics pages read the figures of the database, with a margin.
+const SCRAPE_READS: f64 = 30.0;
 
 /// Heartbeats and other calls that do not depend on the load, with a margin.
 const BACKGROUND_CALLS_PER_SECOND: f64 = 150.0;
@@ -54,12 +57,16 @@ async fn put_and_get_stay_within_their_cost_budgets() -> Result<()> {
         client.get("sales", "a").await?;
     }
     let after = work(&cluster).await?;
-    let background_calls = start.elapsed().as_secs_f64() * BACKGROUND_CALLS_PER_SECOND;
+    let get_seconds = start.elapsed().as_secs_f64();
     let mut problems = Vec::new();
     for (at, (name, _, put_max, get_max)) in COSTS.into_iter().enumerate() {
         let polls = if name == "reads" { poll_reads } else { 0.0 };
         let put = (between[at] - before[at] - polls) / CALLS as f64;
-        let background = if name == "calls between nodes" { background_calls } else { 0.0 };
+        let background = match name {
+            "calls between nodes" => get_seconds * BACKGROUND_CALLS_PER_SECOND,
+            "reads" => get_seconds * POLL_READS_PER_SECOND + SCRAPE_READS,
+            _ => 0.0,
+        };
         let get = (after[at] - between[at] - background).max(0.0) / CALLS as f64;
         eprintln!("{name}: {put:.2} for a put, {get:.2} for a get");
         if put > put_max || get > get_max {
