@@ -200,8 +200,20 @@ fn judge(
         Version { invoked, acknowledged: Some(acknowledged), allows: false },
     ];
     let line = session_result.line;
-    authorization_history::check(&versions, &session_result.requests)
-        .with_context(|| format!("{line:?}, revoked at {invoked:.1?} to {acknowledged:.1?}"))?;
+    // The node that receives a forwarded call authorizes it again. Until the acknowledgement, that node can be ahead,
+    // so the decisions that one node returns need not be in order.
+    let may_be_forwarded = match line {
+        Kept(call) | New(call) => matches!(call, Call::Read | Call::StaleRead | Call::Write),
+        Http1 => true,
+        Stream => false,
+    };
+    let requests = &session_result.requests;
+    let checked = if may_be_forwarded {
+        authorization_history::check_apart(&versions, requests)
+    } else {
+        authorization_history::check(&versions, requests)
+    };
+    checked.with_context(|| format!("{line:?}, revoked at {invoked:.1?} to {acknowledged:.1?}"))?;
     let late =
         session_result.requests.iter().filter(|request| request.start > acknowledged).count();
     anyhow::ensure!(
