@@ -83,7 +83,12 @@ impl Plan {
 /// # Errors
 /// The test harness fails, so there is no result.
 pub async fn run(plan: &Plan) -> Result<Report> {
-    let mut arena = Arena::start_balancing().await.context("starting the cluster")?;
+    // Short runs share the machine with other tests, where moves could prolong a recovery beyond its limit.
+    let arena = match plan.length {
+        Length::Once => Arena::start().await,
+        Length::For(_) => Arena::start_balancing().await,
+    };
+    let mut arena = arena.context("starting the cluster")?;
     arena.cluster.expect_in_logs(EXPECTED_IN_LOGS);
     let (kinds, not_run) = possible(plan, &arena);
     let (pace, unfinished) = match plan.length {
